@@ -218,10 +218,14 @@ fn node_of(node: &Value) -> Result<Node> {
 }
 
 /// The binary beside the running test: `cargo test --workspace` builds it with the tests.
+/// `MERIDIAN_BINARY` overrides it, for example to see a regression test fail on an older release.
 ///
 /// # Errors
 /// It is not there.
 pub fn binary() -> Result<PathBuf> {
+    if let Some(binary) = std::env::var_os("MERIDIAN_BINARY") {
+        return Ok(binary.into());
+    }
     let test = std::env::current_exe()?;
     let profile = test.parent().and_then(Path::parent).context("tests run from target/*/deps")?;
     let binary = profile.join("meridian");
