@@ -1,5 +1,5 @@
 //! What changes of a datacenter copy, beside what they could not do without: the figures of
-//! `docs/topology-changes.md`.
+//! `docs/internals/topology-changes.md`.
 //!
 //! `cargo run --release -p meridian-topology --example change_costs`
 #![expect(clippy::print_stdout, reason = "prints a table; the library does not")]

@@ -1,4 +1,4 @@
-//! How long layouts take to compute, and how much they move: the figures of `docs/placement.md`.
+//! How long layouts take to compute, and how much they move: the figures of `docs/internals/placement.md`.
 //!
 //! `cargo run --release -p meridian-topology --example layout_cost`
 #![expect(

@@ -14,7 +14,7 @@
 //! - A vnode's replicas are distinct nodes, on as many racks as there can be.
 //! - A vnode's list is never shorter than [`effective_replicas`] says.
 //!
-//! The algorithm, its sources and its costs are in `docs/placement.md`.
+//! The algorithm, its sources and its costs are in `docs/internals/placement.md`.
 //!
 //! ```
 //! use meridian_topology::{Placement, Shape};

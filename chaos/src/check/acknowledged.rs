@@ -1,6 +1,6 @@
 //! No acknowledged write is lost.
 //!
-//! Property (`docs/consistency.md`, *what survives what*): (a) a write that was acknowledged at a
+//! Property (`docs/consistency.md`, *Durability*): (a) a write that was acknowledged at a
 //! level is known to a sound replica in the end; whether it shows is `siblings`' business. (b) A
 //! crash takes nothing back that the replica had told anybody of: with the policy `always`, nothing
 //! at all; with a period, nothing that is older than the period.

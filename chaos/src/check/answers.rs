@@ -1,6 +1,6 @@
 //! One answer to each request, and a true one.
 //!
-//! Property (`docs/consistency.md`, *when it does not work out*; Jepsen's success reported as
+//! Property (`docs/consistency.md`, *Errors and retries*; Jepsen's success reported as
 //! failure and the reverse): (a) nobody is answered twice; (b) `not_applied` means that no replica
 //! ever has the write; (c) an acknowledgement means that as many replicas as the level waits for have
 //! said that they have it, its leading replica counted; a hint is no replica; (d) what is read was

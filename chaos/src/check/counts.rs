@@ -1,6 +1,6 @@
 //! Nodes count what they show.
 //!
-//! Property (`docs/data-types.md`, *counting without a scan*): in the end the number of elements that a
+//! Property (`docs/internals/collections.md`, *counting without a scan*): in the end the number of elements that a
 //! node keeps of a key is that of the elements which it shows a reader.
 //!
 //! Excuses: none.

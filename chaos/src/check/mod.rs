@@ -4,7 +4,7 @@
 //! An invariant watches a run and judges at its end, when everything is known that anybody saw.
 //! Excuses are where such checks rot, so each is counted ([`Report::excused`]).
 //!
-//! Knows: histories, and what `docs/consistency.md` and `docs/causality.md` promise.
+//! Knows: histories, and what `docs/consistency.md` and `docs/internals/causality.md` promise.
 //! Must not know: how the world runs, or how replicas decide.
 
 mod acknowledged;

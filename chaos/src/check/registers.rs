@@ -1,6 +1,6 @@
 //! A key's register does one thing at a time.
 //!
-//! Property (`docs/register.md`, *Keys*; linearizability, Herlihy and Wing, 1990): what clients were told at SERIAL,
+//! Property (`docs/internals/paxos.md`, *Keys*; linearizability, Herlihy and Wing, 1990): what clients were told at SERIAL,
 //! or at LOCAL_SERIAL in a datacenter, is what one register could have told them that does one operation after the
 //! other, each between its begin and its end. *Strict*: a write that ended with an unknown outcome took effect
 //! before that, or never. An operation that is tried again under its name counts once.

@@ -4,7 +4,7 @@
 //! A request is split in three. A *plan* ([`WritePlan`], [`ReadPlan`]) says who must answer and who
 //! is down, and refuses what cannot be met before anything is sent. A *tally* ([`Tally`]) says
 //! whether they did: pending, met, unreachable. A *machine*, one for each kind of request, says
-//! what is done next. Longer, with every error: `docs/coordination.md`.
+//! what is done next. Longer, with every error: `docs/internals/coordination.md`.
 //!
 //! # The contract of `step`
 //!

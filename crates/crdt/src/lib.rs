@@ -39,7 +39,7 @@
 //!
 //! What collections and counters are made of is in [`typed`].
 //!
-//! `docs/causality.md` tells the rules, `docs/formats/rows.md` the bytes.
+//! `docs/internals/causality.md` tells the rules, `docs/formats/rows.md` the bytes.
 //!
 //! Sources: dotted version vectors (Preguiça et al., 2010), server-wide clocks per node
 //! (Gonçalves et al., "DottedDB", 2017), delta-state CRDTs (Almeida, Shoker, Baquero, 2018).

@@ -320,7 +320,7 @@ pub const KEYS: &[Key] = &[
         Kind::Bool,
         Default::Bool(true),
         "Deletes and expired values are forgotten when every replica durably knows them. Off, they \
-         are kept for ever. docs/healing.md says what it needs.",
+         are kept for ever. docs/repair.md says what it needs.",
     ),
     number(
         "forgetting.interval_s",
@@ -340,7 +340,7 @@ pub const KEYS: &[Key] = &[
         Kind::Bool,
         Default::Bool(true),
         "Replicas compare what they store, row by row, and give back what one has lost unseen. \
-         docs/healing.md says what it costs.",
+         docs/repair.md says what it costs.",
     ),
     number(
         "verification.interval_s",

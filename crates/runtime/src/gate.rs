@@ -1,4 +1,4 @@
-//! Whose requests this replica answers while vnodes change their owners (`docs/topology-changes.md`).
+//! Whose requests this replica answers while vnodes change their owners (`docs/internals/topology-changes.md`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

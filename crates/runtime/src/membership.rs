@@ -1,4 +1,4 @@
-//! What gossip needs of the world, and who is told what it thinks (docs/membership.md).
+//! What gossip needs of the world, and who is told what it thinks (docs/internals/membership.md).
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Each of these steps is a new epoch, which one register decides for the datacenter. Who holds a
-//! vnode changes in no other way. `docs/topology-changes.md` has the argument.
+//! vnode changes in no other way. `docs/internals/topology-changes.md` has the argument.
 
 mod gate;
 mod members;

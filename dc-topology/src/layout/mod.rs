@@ -2,7 +2,7 @@
 //!
 //! Computed in four steps, each a module: what racks and loads there must be (`fair`), a first
 //! layout drawn to these loads (`draw`) or the previous one bent towards them (`carry`), and the
-//! order inside each list (`order`). `docs/placement.md` says why, with sources and costs.
+//! order inside each list (`order`). `docs/internals/placement.md` says why, with sources and costs.
 //!
 //! INVARIANT: every list has the same length, so that a layout is one flat array.
 

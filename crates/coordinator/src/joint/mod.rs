@@ -1,5 +1,5 @@
 //! What a level needs while a vnode moves: its numbers among those that hold the vnode, and among
-//! those that it moves to (`docs/topology-changes.md`). As in Raft's joint consensus (Ongaro 2014,
+//! those that it moves to (`docs/internals/topology-changes.md`). As in Raft's joint consensus (Ongaro 2014,
 //! section 4.3), with a node in both lists counted in both.
 //!
 //! A datacenter in which the vnode moves has three places in a tally: the replicas that stay, those

@@ -2,7 +2,7 @@
 //!
 //! `DEL` writes to the head row what its leading replica had: its exact clock. Each replica keeps a
 //! mask of all that head rows ever told it, hides it from readers whenever it comes, and removes it
-//! when compaction passes. The rules, and why each is needed, are in `docs/data-types.md`; the model
+//! when compaction passes. The rules, and why each is needed, are in `docs/internals/collections.md`; the model
 //! `cleared` checks them on this code.
 
 use bytes::Bytes;

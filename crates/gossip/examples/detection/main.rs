@@ -1,5 +1,5 @@
 //! How fast facts spread, what gossip costs, and how soon and how often nodes are taken for dead: the
-//! figures of `docs/membership.md`.
+//! figures of `docs/internals/membership.md`.
 //!
 //! `cargo run --release -p meridian-gossip --example detection`
 //!

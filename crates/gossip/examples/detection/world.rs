@@ -1,7 +1,7 @@
 //! A cluster that gossips, in simulated time: links that lose, double and delay messages; nodes that
 //! stop, pause and come back. The same seed gives the same history.
 //!
-//! The figures of `docs/membership.md` and the tests of this crate run in it.
+//! The figures of `docs/internals/membership.md` and the tests of this crate run in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! Layouts that change under load: this node's part in it ([`Moves`]), and the watch over the whole
-//! ([`Steward`]). The rules themselves are in [`Tenure`]. `docs/topology-changes.md` has the argument.
+//! ([`Steward`]). The rules themselves are in [`Tenure`]. `docs/internals/topology-changes.md` has the argument.
 
 mod message;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The layouts of each datacenter: what this node knows of them, and its part in deciding its own.
 //!
-//! Each datacenter (DC) has a chain of decisions (`docs/register.md`): a decree is one version, and its
+//! Each datacenter (DC) has a chain of decisions (`docs/internals/paxos.md`): a decree is one version, and its
 //! value a [`DcLayouts`]. Every node keeps the latest decree of every DC, durably, where registers
 //! are kept. What the data path reads is [`Layouts::load`].
 //!

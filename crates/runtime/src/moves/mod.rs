@@ -1,5 +1,5 @@
 //! Vnodes that change their owners: does what the control plane's machines ask for
-//! (`meridian_node::layouts`, `docs/topology-changes.md`).
+//! (`meridian_node::layouts`, `docs/internals/topology-changes.md`).
 //!
 //! | file | |
 //! |---|---|

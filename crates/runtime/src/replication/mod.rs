@@ -1,5 +1,5 @@
 //! How many replicas a keyspace has in each datacenter: from what the catalog wants to what the datacenters'
-//! registers decide, one replica at a time (`docs/topology-changes.md`).
+//! registers decide, one replica at a time (`docs/internals/topology-changes.md`).
 //!
 //! | file | |
 //! |---|---|

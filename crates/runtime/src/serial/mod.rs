@@ -1,5 +1,5 @@
 //! `SERIAL` and `LOCAL_SERIAL`: this node's part in the registers of single keys
-//! (`docs/register.md`), as an acceptor and as a proposer.
+//! (`docs/internals/paxos.md`), as an acceptor and as a proposer.
 //!
 //! Any node proposes, whether it is a replica of the key or not. What is decided is in the register
 //! alone: rows of the table do not know of it, and ordinary reads do not show it.

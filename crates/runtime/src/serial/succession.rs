@@ -1,4 +1,4 @@
-//! The registers of a vnode pass to the replicas that it has now (`docs/register.md`).
+//! The registers of a vnode pass to the replicas that it has now (`docs/internals/paxos.md`).
 //!
 //! Whoever needs a vnode's registers sees to it, and so does whoever has a part in them ([`super::passing`]).
 //! All may do so at the same time: those who decide the registers now also decide who follows them, once.

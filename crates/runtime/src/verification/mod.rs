@@ -1,4 +1,4 @@
-//! Compares what replicas store, at leisure, and gives back what was lost (`docs/healing.md`).
+//! Compares what replicas store, at leisure, and gives back what was lost (`docs/repair.md`).
 //!
 //! Each vnode is led by one of its replicas, another for each, so that a row is read once a round on
 //! every replica that has it.

@@ -1,4 +1,4 @@
-//! What this node remembers as an acceptor of registers (`docs/register.md`): promises and votes.
+//! What this node remembers as an acceptor of registers (`docs/internals/paxos.md`): promises and votes.
 //!
 //! INVARIANT: an answer leaves when what it rests on is durable. So [`Registers::answer`] and its
 //! like do not return before, and whoever asks for the same thing meanwhile waits. All of them

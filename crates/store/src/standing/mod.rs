@@ -3,7 +3,7 @@
 //! Two questions are asked of a replica that lost something, and they are not the same. *May it
 //! answer a read?* depends on whom it has pulled from since anything that it had acknowledged may
 //! have been lost (`pulled`). *May its rows hold what the others forgot?* depends on whom it has
-//! pulled from in full since the last loss beyond the unsynced tail (`swept`). `docs/causality.md`
+//! pulled from in full since the last loss beyond the unsynced tail (`swept`). `docs/internals/causality.md`
 //! has the rule and the histories that each part of it stands for.
 //!
 //! INVARIANT: clock and proven rows are always what the deltas in the clock give. An entry whose

@@ -1,5 +1,5 @@
 //! What this replica has promised of each vnode to those who change its owners, and its end here
-//! (`docs/topology-changes.md`).
+//! (`docs/internals/topology-changes.md`).
 //!
 //! INVARIANT: a promise is in force when [`Store::promise`] returns, and durable when the caller has
 //! synced; nobody hears of it before. Whoever acknowledges a write looks at [`Store::gate`] after the

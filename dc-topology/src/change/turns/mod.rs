@@ -2,7 +2,7 @@
 //!
 //! The catalog says how many replicas each datacenter is to have; each datacenter decides in its own
 //! register who holds them. Majorities over all datacenters bear one replica more or fewer at a time
-//! (`docs/topology-changes.md`), so the datacenters take turns, without anybody who hands them out:
+//! (`docs/internals/topology-changes.md`), so the datacenters take turns, without anybody who hands them out:
 //!
 //! 1. Each *takes note* of the latest map, in its register. From then on it does nothing about an older one.
 //! 2. When all have, and none is on its way any more, those that get more go first, then those that get fewer;

@@ -1,4 +1,4 @@
-//! Deleting a collection of any size with one small write (docs/data-types.md).
+//! Deleting a collection of any size with one small write (docs/internals/collections.md).
 //!
 //! Each element of a key is a row of its own, and the key has a *head row* before them. `DEL` does not
 //! look at the elements: it writes to the head row which dots they can have, the exact clock of its

@@ -42,7 +42,7 @@ enum ChaosCommand {
     /// Runs a scenario in a simulated world, once for each seed. Exit codes: 0 all pass; 1 one
     /// fails; 2 too many of them could not be decided.
     Sim(SimArgs),
-    /// Counts what healing costs: messages, bytes and simulated time. docs/healing.md has them.
+    /// Counts what healing costs: messages, bytes and simulated time. docs/repair.md has them.
     Figures(FiguresArgs),
 }
 

@@ -1,5 +1,5 @@
 //! An exhaustive search for a way in which a change of owners loses something, lets a read go back in
-//! time, or leaves replicas that refuse everything. See `docs/topology-changes.md`.
+//! time, or leaves replicas that refuse everything. See `docs/internals/topology-changes.md`.
 //!
 //! It runs the real rules: [`super::tenure`], the gates and transitions of `dc-topology`, and the
 //! coordinator's plans, which say who is a quorum. Everything else is free: coordinators plan by any
