@@ -29,7 +29,7 @@ pub enum KeyspaceMapError {
         known: String,
     },
     /// A datacenter that is not there.
-    #[error("the replication map names datacenter `{dc}`, which is not there; known are {known}")]
+    #[error("the replication map names unknown datacenter `{dc}`; known datacenters: {known}")]
     UnknownDc {
         /// The name or number given.
         dc: String,
@@ -37,7 +37,7 @@ pub enum KeyspaceMapError {
         known: String,
     },
     /// A number of replicas that the datacenter cannot hold.
-    #[error("{replicas} replicas in datacenter `{dc}` are not possible; allowed is 1 to {most}")]
+    #[error("invalid replication factor {replicas} for datacenter `{dc}`; use 1 to {most}")]
     Replicas {
         /// The datacenter's name.
         dc: String,

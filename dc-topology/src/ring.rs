@@ -27,7 +27,7 @@ pub struct VnodeCount {
 
 /// A number of vnodes that no ring can have. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{count} is no number of vnodes; it must be a power of two from 1 to {}", VnodeCount::MAX)]
+#[error("invalid vnode count {count}; use a power of two from 1 to {}", VnodeCount::MAX)]
 pub struct VnodeCountError {
     /// The number asked for.
     pub count: u64,

@@ -17,7 +17,7 @@ pub struct Capacity(u32);
 
 /// A number that is no capacity. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
-#[error("{0} is no capacity; it must be from 0.001 to 1000")]
+#[error("invalid capacity {0}; use 0.001 to 1000")]
 pub struct CapacityError(pub f64);
 
 impl Capacity {
@@ -122,25 +122,25 @@ pub enum TopologyError {
     #[error("a cluster needs at least one datacenter and one node")]
     Empty,
     /// More nodes than the vnodes can be given to.
-    #[error("{nodes} nodes are too many; at most {} are allowed", Topology::MAX_NODES)]
+    #[error("{nodes} nodes exceed the limit of {}", Topology::MAX_NODES)]
     TooManyNodes {
         /// How many there are.
         nodes: usize,
     },
     /// More datacenters than allowed.
-    #[error("{dcs} datacenters are too many; at most {} are allowed", Topology::MAX_DCS)]
+    #[error("{dcs} datacenters exceed the limit of {}", Topology::MAX_DCS)]
     TooManyDcs {
         /// How many there are.
         dcs: usize,
     },
     /// Two datacenters, or two nodes, of one name or one number.
-    #[error("{what} is there twice")]
+    #[error("{what} is defined twice")]
     Duplicate {
         /// Which, by kind and name.
         what: String,
     },
     /// A node stands in a datacenter, or a link ends at one, that is not there.
-    #[error("{what} names datacenter {dc}, which is not there")]
+    #[error("{what} refers to unknown datacenter {dc}")]
     UnknownDc {
         /// The node or link concerned.
         what: String,

@@ -298,10 +298,10 @@ pub struct PageRow {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The table is not in the replica's catalog yet.
-    #[error("table {0} is not known here yet")]
+    #[error("table {0} is not yet known to this replica")]
     UnknownTable(TableId),
     /// The replica's storage failed; the change may or may not be in its log.
-    #[error("storage: {0}")]
+    #[error("storage error: {0}")]
     Storage(String),
     /// The replica's queue is full.
     #[error("overloaded")]
@@ -310,7 +310,7 @@ pub enum Refusal {
     #[error("{0}")]
     Stamp(meridian_types::StampTooFarAhead),
     /// The replica has another layout.
-    #[error("planned with layout {asked}, this replica has {has}")]
+    #[error("the request uses layout epoch {asked}, but this replica is at epoch {has}")]
     StaleEpoch {
         /// The request's epoch.
         asked: Epoch,
@@ -322,15 +322,15 @@ pub enum Refusal {
     DeadlinePassed,
     /// The replica may have lost something, and has not pulled from enough others since to answer a
     /// read like this one (rule 10).
-    #[error("it makes good what it may have lost, and does not answer such reads until then")]
+    #[error("the replica is rebuilding and cannot serve reads at this consistency level yet")]
     Rebuilding,
     /// The replica lacks something that the session has seen. Nothing was changed.
-    #[error("it does not have everything yet that the session has seen")]
+    #[error("the replica has not caught up with the session")]
     Behind,
     /// The replica cannot read the request.
-    #[error("malformed: {0}")]
+    #[error("malformed request: {0}")]
     Malformed(String),
     /// Somebody was told that the batch's dots are not needed any more.
-    #[error("the batch was given up")]
+    #[error("the batch was aborted")]
     GivenUp,
 }

@@ -64,8 +64,8 @@ pub(crate) fn tally_for(
     let local_only = matches!(level, L::LocalOne | L::LocalQuorum);
     if local_only && replicas.in_dc(local_dc).is_empty() {
         return refuse(
-            "needs replicas in the coordinator's datacenter, and this keyspace has none there; \
-             use a level that is not local, or ask a node of another datacenter",
+            "needs replicas in the coordinator's datacenter, but this keyspace has none there; \
+             use a non-local level or connect to another datacenter",
         );
     }
     // A datacenter that is new to the keyspace holds nothing before its first replica is there.

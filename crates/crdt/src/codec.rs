@@ -223,7 +223,7 @@ fn encode_entry_head(entry: &Entry, out: &mut Vec<u8>) {
 /// The entry without its value.
 fn decode_entry_head(flags: u8, reader: &mut Reader<'_>) -> Result<Entry, DecodeError> {
     let dot = Dot::decode(reader)?;
-    let stamp = Hlc(reader.fixed_u64("stamp of an entry")?);
+    let stamp = Hlc(reader.fixed_u64("entry timestamp")?);
     let expires = match flags & ENTRY_EXPIRES {
         0 => None,
         _ => Some(Millis(reader.u64("expiry of an entry")?)),
@@ -241,7 +241,7 @@ fn with_value(
         return Ok(Entry { value: Some(value), ..entry });
     }
     if !value.is_empty() {
-        return Err(reader.invalid("value of a marker"));
+        return Err(reader.invalid("value of a tombstone"));
     }
     Ok(entry)
 }

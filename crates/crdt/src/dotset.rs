@@ -278,7 +278,7 @@ impl DotSet {
             }
         }
         if set.version() != version {
-            return Err(reader.invalid("closed lives"));
+            return Err(reader.invalid("retired incarnations"));
         }
         Ok(set)
     }

@@ -236,7 +236,7 @@ impl Session {
             return Err(reader.invalid("actor of a session"));
         }
         if vnodes.iter().map(|seen| seen.dots.dots().version()).max().unwrap_or(DOTS) != version {
-            return Err(reader.invalid("closed lives"));
+            return Err(reader.invalid("retired incarnations"));
         }
         let fold = Fold::decode(&mut reader)?;
         reader.finish()?;
@@ -362,10 +362,10 @@ pub struct SessionToken(Vec<u8>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionTokenError {
     /// The bytes are no token, or were cut.
-    #[error("the session token is damaged: {0}")]
+    #[error("the session token is malformed: {0}")]
     Malformed(#[from] DecodeError),
     /// The authentication code does not fit.
-    #[error("the session token was not given by this cluster, or was changed on the way")]
+    #[error("the session token was modified or was not issued by this cluster")]
     Forged,
 }
 

@@ -60,10 +60,10 @@ pub struct ContextToken(Vec<u8>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The bytes are no token, or were cut.
-    #[error("the context is damaged: {0}")]
+    #[error("the causal context is malformed: {0}")]
     Malformed(#[from] DecodeError),
     /// The token was given for another table.
-    #[error("the context was given for another table (id {given}, this one is {asked})")]
+    #[error("the causal context belongs to another table (id {given}, expected {asked})")]
     OtherTable {
         /// The table that the token names.
         given: TableId,
@@ -71,10 +71,10 @@ pub enum TokenError {
         asked: TableId,
     },
     /// The token was given for another key.
-    #[error("the context was given for another key of this table")]
+    #[error("the causal context belongs to another key of this table")]
     OtherKey,
     /// The authentication code does not fit: changed on the way, or from another cluster.
-    #[error("the context was not given by this cluster, or was changed on the way")]
+    #[error("the causal context was modified or was not issued by this cluster")]
     Forged,
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn write_list(values: &[Bytes], out: &mut Vec<u8>) {
 
 /// Reads a list of values that a module gave: exactly one list, nothing behind it.
 pub(crate) fn read_list(list: &Bytes) -> Result<Vec<Bytes>, MergeFault> {
-    let cut = || MergeFault::BadAnswer("a list of values that is cut off".into());
+    let cut = || MergeFault::BadAnswer("the value list is truncated".into());
     let mut at = 0;
     let number = |at: &mut usize| {
         let bytes = list.get(*at..*at + 4)?;
@@ -50,7 +50,7 @@ pub(crate) fn read_list(list: &Bytes) -> Result<Vec<Bytes>, MergeFault> {
     }
     match at == list.len() {
         true => Ok(values),
-        false => Err(MergeFault::BadAnswer("bytes behind a list of values".into())),
+        false => Err(MergeFault::BadAnswer("the value list has trailing bytes".into())),
     }
 }
 

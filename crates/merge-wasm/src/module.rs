@@ -22,7 +22,7 @@ pub fn module_id(wasm: &[u8]) -> ModuleId {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ModuleError {
     /// It is larger than modules may be.
-    #[error("the module has {bytes} bytes: at most {most} are allowed")]
+    #[error("the module is {bytes} bytes; the limit is {most}")]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -30,22 +30,22 @@ pub enum ModuleError {
         most: usize,
     },
     /// It is no WebAssembly, or uses what is switched off here.
-    #[error("no module that can run here: {0}")]
+    #[error("invalid or unsupported WebAssembly module: {0}")]
     Invalid(String),
     /// It wants something from outside. A merge may depend on the siblings and on nothing else.
-    #[error("the module imports {0}: a merge function must get along without imports")]
+    #[error("the module imports {0}; merge modules must not have imports")]
     Imports(String),
     /// A part of the interface is missing, or has another type.
-    #[error("the module exports no {0}")]
+    #[error("the module does not export {0}")]
     Missing(&'static str),
     /// It was made for another version of the interface.
-    #[error("the module speaks version {found} of the interface, this node version {ABI_VERSION}")]
+    #[error("the module uses ABI version {found}, but this node supports version {ABI_VERSION}")]
     OtherAbi {
         /// Its version.
         found: i32,
     },
     /// It fails before it was given anything to merge.
-    #[error("the module cannot be started: {0}")]
+    #[error("cannot instantiate the module: {0}")]
     Unusable(MergeFault),
 }
 
@@ -190,7 +190,9 @@ impl Run {
     }
 
     fn write(&mut self, place: usize, bytes: &[u8]) -> Result<(), MergeFault> {
-        let outside = || MergeFault::BadAnswer("`alloc` gave a place outside the memory".into());
+        let outside = || {
+            MergeFault::BadAnswer("`alloc` returned an address outside the module's memory".into())
+        };
         let memory = self.memory.ok_or_else(outside)?.data_mut(&mut self.store);
         let end = place.checked_add(bytes.len()).ok_or_else(outside)?;
         memory.get_mut(place..end).ok_or_else(outside)?.copy_from_slice(bytes);
@@ -199,13 +201,13 @@ impl Run {
 
     fn answer(&self, answer: i64) -> Result<Bytes, MergeFault> {
         let Some((place, bytes)) = abi::unpack(answer) else {
-            return Err(MergeFault::NotUnderstood("the module refused them".into()));
+            return Err(MergeFault::NotUnderstood("the module returned an error".into()));
         };
         let most = self.limits.output_bytes;
         if bytes > most {
             return Err(MergeFault::TooLarge { what: "merged value", bytes, most });
         }
-        let outside = || MergeFault::BadAnswer("it lies outside the module's memory".into());
+        let outside = || MergeFault::BadAnswer("the result is outside the module's memory".into());
         let memory = self.memory.ok_or_else(outside)?.data(&self.store);
         // Both are 32 bits.
         memory.get(place..place + bytes).map(Bytes::copy_from_slice).ok_or_else(outside)

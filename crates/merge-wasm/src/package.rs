@@ -24,7 +24,7 @@ pub struct Package {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PackageError {
     /// It is larger than packages may be.
-    #[error("the module and its samples have {bytes} bytes: at most {most} are allowed")]
+    #[error("the module and its samples total {bytes} bytes; the limit is {most}")]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -32,13 +32,13 @@ pub enum PackageError {
         most: usize,
     },
     /// The bytes are no package of a version that this program knows.
-    #[error("the module's package is damaged, or of a later version")]
+    #[error("the module package is corrupt or uses a newer format")]
     Unreadable,
     /// The module is no merge function here.
     #[error(transparent)]
     Module(#[from] ModuleError),
     /// The module answers otherwise here than where it was registered.
-    #[error("this node merges sample {number} of the module otherwise: {got}")]
+    #[error("the module returns a different result for sample {number} on this node: {got}")]
     Differs {
         /// Which, from 1.
         number: usize,

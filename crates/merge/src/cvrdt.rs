@@ -52,7 +52,8 @@ impl<T: Serialize + DeserializeOwned> StateMerge<T> {
     /// # Errors
     /// A state that CBOR cannot hold, such as an integer of more than 64 bits.
     pub fn encode(&self, state: &T) -> Result<Bytes, MergeFault> {
-        let unwritable = |why: String| MergeFault::NotUnderstood(format!("no state: {why}"));
+        let unwritable =
+            |why: String| MergeFault::NotUnderstood(format!("invalid CRDT state: {why}"));
         let mut value = Value::serialized(state).map_err(|why| unwritable(why.to_string()))?;
         sort_maps(&mut value);
         Ok(spelled(&value)?.into())
@@ -64,10 +65,11 @@ impl<T: Serialize + DeserializeOwned> StateMerge<T> {
     /// Bytes that are no state of this type.
     pub fn decode(&self, mut value: &[u8]) -> Result<T, MergeFault> {
         let state = ciborium::from_reader(&mut value);
-        let state = state.map_err(|why| MergeFault::NotUnderstood(format!("no state: {why}")))?;
+        let state =
+            state.map_err(|why| MergeFault::NotUnderstood(format!("invalid CRDT state: {why}")))?;
         match value {
             [] => Ok(state),
-            rest => Err(MergeFault::NotUnderstood(format!("{} bytes too many", rest.len()))),
+            rest => Err(MergeFault::NotUnderstood(format!("{} trailing bytes", rest.len()))),
         }
     }
 }
@@ -82,7 +84,7 @@ impl<T: CvRDT + Serialize + DeserializeOwned> MergeFn for StateMerge<T> {
             // Two states that no correct use of the type makes, such as one dot for two values: the
             // order in which they meet would decide.
             merged.validate_merge(&state).map_err(|why| {
-                MergeFault::NotUnderstood(format!("these states exclude each other: {why}"))
+                MergeFault::NotUnderstood(format!("the CRDT states conflict: {why}"))
             })?;
             merged.merge(state);
         }
@@ -94,7 +96,7 @@ fn spelled(value: &Value) -> Result<Vec<u8>, MergeFault> {
     let mut bytes = Vec::new();
     match ciborium::into_writer(value, &mut bytes) {
         Ok(()) => Ok(bytes),
-        Err(why) => Err(MergeFault::NotUnderstood(format!("no state: {why}"))),
+        Err(why) => Err(MergeFault::NotUnderstood(format!("invalid CRDT state: {why}"))),
     }
 }
 

@@ -5,25 +5,25 @@
 pub enum MergeFault {
     /// A value is not of the kind that the function takes. Who writes such values must change, or
     /// the table needs another function.
-    #[error("the function does not take these values: {0}")]
+    #[error("the function rejected the values: {0}")]
     NotUnderstood(String),
     /// The function stopped in the middle: a panic, a division by zero, a read outside its memory.
     #[error("the function crashed: {0}")]
     Crashed(String),
     /// The function was still at work when it had used up its steps.
-    #[error("the function did not end within {fuel} units of fuel")]
+    #[error("the function did not finish within {fuel} units of fuel")]
     OutOfFuel {
         /// What it had.
         fuel: u64,
     },
     /// The function asked for more memory than it may have.
-    #[error("the function wanted more than {bytes} bytes of memory")]
+    #[error("the function exceeded the memory limit of {bytes} bytes")]
     OutOfMemory {
         /// What it may have.
         bytes: usize,
     },
     /// The values together, or the merged value, are larger than the function may take or give.
-    #[error("{what} of {bytes} bytes: at most {most} are allowed")]
+    #[error("{what} of {bytes} bytes exceeds the limit of {most}")]
     TooLarge {
         /// Which of the two.
         what: &'static str,
@@ -33,7 +33,7 @@ pub enum MergeFault {
         most: usize,
     },
     /// What came back is no answer, such as a place outside the function's memory.
-    #[error("the function's answer makes no sense: {0}")]
+    #[error("the function returned an invalid result: {0}")]
     BadAnswer(String),
     /// The function failed often of late and is left alone for a while.
     #[error("the function is suspended because it failed too often")]

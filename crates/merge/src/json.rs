@@ -48,7 +48,7 @@ impl Json {
     /// Reads a document. Of a field that is there twice the last one counts.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, MergeFault> {
         let document = serde_json::from_slice::<&RawValue>(bytes).and_then(|raw| of(raw, 0));
-        document.map_err(|why| MergeFault::NotUnderstood(format!("no JSON: {why}")))
+        document.map_err(|why| MergeFault::NotUnderstood(format!("invalid JSON: {why}")))
     }
 
     /// The document without spaces, fields in order.
@@ -92,7 +92,9 @@ fn write_text(text: &str, out: &mut String) {
 /// Goes level by level, because numbers keep their text only as raw values.
 fn of(raw: &RawValue, depth: usize) -> Result<Json, serde_json::Error> {
     if depth > MAX_DEPTH {
-        return Err(serde::de::Error::custom(format_args!("more than {MAX_DEPTH} levels")));
+        return Err(serde::de::Error::custom(format_args!(
+            "nested more than {MAX_DEPTH} levels deep"
+        )));
     }
     let text = raw.get();
     Ok(match text.as_bytes().first() {

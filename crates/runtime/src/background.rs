@@ -108,7 +108,7 @@ impl Inner {
         };
         let joined = self.off_thread(move |inner| inner.join_catalog(&theirs, None)).await;
         if let Ok(Err(error)) = &joined {
-            tracing::error!(peer = self.name_of(peer), %error, "the catalog was not joined");
+            tracing::error!(peer = self.name_of(peer), %error, "cannot merge the peer's catalog");
         }
         matches!(joined, Ok(Ok(_)))
     }
@@ -138,8 +138,8 @@ async fn expire_hints(inner: Arc<Inner>) {
                     tracing::warn!(
                         peer = inner.name_of(target),
                         hints,
-                        "hints are given up: their window has closed, or the node holds nothing any more; \
-                         anti-entropy brings their writes to those who need them"
+                        "dropped hints because the hint window expired or the peer owns no \
+                         vnodes; anti-entropy will repair the affected replicas"
                     );
                 }
             }

@@ -151,7 +151,7 @@ impl BatchKeeper {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeepError {
     /// Somebody was told that it would not be.
-    #[error("a dot of it was given up")]
+    #[error("a dot reserved for the batch was released")]
     GivenUp,
     /// The log does not take it.
     #[error(transparent)]
@@ -292,14 +292,19 @@ impl Inner {
             let message = crate::peer::encode(self.exchanges.next_call(), None, body);
             if let Err(why) = self.send(holder, Class::Background, message) {
                 // It finds out itself when it brings them about.
-                tracing::debug!(peer = self.name_of(holder), ?why, "batches are forgotten later");
+                tracing::debug!(
+                    peer = self.name_of(holder),
+                    ?why,
+                    "cannot ask the peer to remove batchlog records; it will remove them after \
+                     replay"
+                );
             }
         }
     }
 
     pub(crate) fn forget_own_batches(&self, ids: &[BatchId]) {
         if let Err(error) = self.batches.log.forget(ids) {
-            tracing::error!(%error, "batches cannot be forgotten");
+            tracing::error!(%error, "cannot remove batchlog records");
             self.note_failure(error.to_string());
         }
     }
@@ -481,7 +486,7 @@ pub(crate) async fn replay(inner: Arc<Inner>) {
             continue;
         }
         if let Err(error) = replay_all(&inner).await {
-            tracing::error!(%error, "atomic batches cannot be read");
+            tracing::error!(%error, "cannot read the batchlog");
             inner.note_failure(error.to_string());
         }
     }
@@ -506,7 +511,8 @@ async fn replay_all(inner: &Arc<Inner>) -> Result<(), BatchError> {
                 }
                 Err(error @ BatchError::Damaged { id, .. }) => {
                     after = Some(id);
-                    tracing::error!(%error, "others keep it as well");
+                    tracing::error!(%error, "skipping a corrupt batchlog record; replay is left to the other \
+                         batchlog nodes");
                 }
                 Err(error) => return Err(error),
             }

@@ -38,7 +38,11 @@ impl Inner {
             let body = || PeerBody::Published(said.clone());
             let message = message.get_or_insert_with(|| encode(0, None, body()));
             if let Err(why) = self.send(peer.id, Class::Foreground, message.clone()) {
-                tracing::debug!(peer = self.name_of(peer.id), ?why, "a publication was not sent");
+                tracing::debug!(
+                    peer = self.name_of(peer.id),
+                    ?why,
+                    "cannot forward a published message to the peer"
+                );
             }
         }
     }

@@ -120,7 +120,9 @@ impl Inner {
         let catalog = self.store.catalog();
         let founders = match founded(&self.options, &catalog) {
             Ok(founders) => founders,
-            Err(error) => return tracing::error!(%error, "a datacenter cannot have come"),
+            Err(error) => {
+                return tracing::error!(%error, "cannot add a datacenter from the catalog to the topology");
+            }
         };
         if founders != *self.founders() {
             self.cluster.founders.push(founders);
@@ -128,7 +130,9 @@ impl Inner {
         let now = match present(&self.options, self.founders(), &catalog, &self.layouts.load()) {
             Ok(now) if now == *self.topology() => return,
             Ok(now) => now,
-            Err(error) => return tracing::error!(%error, "the cluster cannot be as it is told"),
+            Err(error) => {
+                return tracing::error!(%error, "the catalog and layouts describe an invalid topology; keeping the current one");
+            }
         };
         let known = |node: &&NodeInfo| self.topology().node(node.id).is_none();
         let new: Vec<(NodeId, DcId)> =

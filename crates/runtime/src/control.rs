@@ -83,7 +83,10 @@ impl ControlSender {
     /// most: a link's changes, and an answer to each thing under way.
     pub(crate) fn tell(&self, event: ControlEvent) {
         if let Err(mpsc::error::TrySendError::Full(_)) = self.events.try_send(event) {
-            tracing::error!(limit = MAX_EVENTS, "the control plane stands still");
+            tracing::error!(
+                limit = MAX_EVENTS,
+                "the control plane queue is full; dropped an event"
+            );
         }
     }
 
@@ -98,7 +101,7 @@ impl ControlSender {
     /// Tells what another node gossips. Without room it is lost.
     pub(crate) fn tell_gossip(&self, from: NodeId, message: Message) {
         if self.gossip.try_send((from, message)).is_err() {
-            tracing::debug!(limit = MAX_GOSSIP, "gossip was dropped");
+            tracing::debug!(limit = MAX_GOSSIP, "the gossip queue is full; dropped a message");
         }
     }
 }
@@ -185,7 +188,7 @@ impl Control {
             ControlEvent::CatalogChanged => self.share_keyspaces(),
             ControlEvent::Tell { fact, value } => {
                 if let Err(why) = self.node.set_fact(fact, value) {
-                    tracing::error!(fact, %why, "other nodes cannot be told");
+                    tracing::error!(fact, %why, "cannot publish a gossip value");
                 }
                 self.inner.show_members(&self.node);
             }
@@ -294,7 +297,7 @@ impl Control {
         self.inner.store.void_evidence(node);
         match change {
             LivenessChange::Rose { node, restarted } => {
-                tracing::info!(peer = self.inner.name_of(node), restarted, "can be reached");
+                tracing::info!(peer = self.inner.name_of(node), restarted, "peer is reachable");
                 if restarted {
                     // What was sent to its last life is not answered any more.
                     self.inner.tell_node_down(node);
@@ -302,7 +305,7 @@ impl Control {
             }
             LivenessChange::Fell { node } => {
                 if !self.inner.is_stopping() {
-                    tracing::warn!(peer = self.inner.name_of(node), "cannot be reached");
+                    tracing::warn!(peer = self.inner.name_of(node), "peer is unreachable");
                 }
                 // They are read again, from the start of the log, when it is back.
                 self.loaded.retain(|(target, _), _| *target != node);

@@ -24,13 +24,14 @@ impl Condition {
 
     fn look_at_data(&self, found: &mut Vec<Finding>) {
         if let Some(failure) = &self.failure {
-            let help = "look at the node's disk and log; it starts again by itself where something \
-                        restarts it";
+            let help =
+                "check the node's disk and log, then restart the node unless a supervisor does so";
             found.push(finding(Severity::Failure, Aspect::Data, failure.clone(), help));
         }
         if self.hints_dropped > 0 {
             let what = format!(
-                "{} hints found their queue full; anti-entropy brings their writes",
+                "{} hints were dropped because the hint queue was full; anti-entropy will repair \
+                 their writes",
                 self.hints_dropped
             );
             found.push(finding(Severity::Warning, Aspect::Data, what, ""));
@@ -38,35 +39,39 @@ impl Condition {
         if self.lost.vnodes > 0 {
             let help = match (self.lost.stuck, self.lost.waits_for.is_empty()) {
                 (0, true) => "",
-                (0, false) => "start the nodes that it waits for",
-                _ => "`meridian repair accept-loss` lets them begin with what there is",
+                (0, false) => "start the nodes that the rebuild is waiting for",
+                _ => {
+                    "run `meridian repair accept-loss` to accept possible data loss and serve \
+                     the remaining data"
+                }
             };
             found.push(finding(Severity::Warning, Aspect::Data, rebuilding(&self.lost), help));
         }
         if self.verified.left > 0 {
             let what = format!(
-                "replicas store {} rows differently, and nothing says which is right",
+                "{} rows differ between replicas and cannot be repaired automatically",
                 self.verified.left
             );
-            let help = "`meridian repair verify` shows them; write or delete their keys";
+            let help = "list them with `meridian repair verify`, then rewrite or delete their keys";
             found.push(finding(Severity::Warning, Aspect::Data, what, help));
         }
     }
 
     fn look_at_cluster(&self, found: &mut Vec<Finding>) {
         if self.stopping {
-            let what = "the node is stopping".to_owned();
+            let what = "the node is shutting down".to_owned();
             found.push(finding(Severity::Failure, Aspect::Node, what, ""));
         }
         if !self.unreachable.is_empty() {
             let what = format!(
-                "{} of {} other nodes cannot be reached: {}; {} hints wait",
+                "{} of {} other nodes are unreachable: {}; {} hints pending",
                 self.unreachable.len(),
                 self.others,
                 self.unreachable.join(", "),
                 self.hints
             );
-            let help = "start them, or mend the network; what is written for them is kept";
+            let help = "start them or restore the network; hinted handoff and anti-entropy will deliver \
+                 the writes that they missed";
             found.push(finding(Severity::Warning, Aspect::Cluster, what, help));
         }
     }
@@ -74,24 +79,27 @@ impl Condition {
     fn look_at_load(&self, found: &mut Vec<Finding>) {
         let (waiting, limit) = self.in_flight;
         if waiting * 10 > limit * 9 {
-            let what =
-                format!("{waiting} requests wait for other nodes; more than {limit} are refused");
-            let help = "`meridian hot` shows what is asked";
+            let what = format!(
+                "{waiting} requests are waiting for other nodes; new requests are rejected \
+                     above {limit}"
+            );
+            let help = "run `meridian hot` to find the busiest keys";
             found.push(finding(Severity::Warning, Aspect::Performance, what, help));
         }
         if self.stall_permille > STALLED_PERMILLE {
             let what = format!(
-                "writes are slowed down for {} % of the time: compaction does not keep up",
+                "writes are throttled {} % of the time because compaction is falling behind",
                 self.stall_permille / 10
             );
-            let help = "write less, or give it faster disks";
+            let help = "reduce the write rate or use faster disks";
             found.push(finding(Severity::Warning, Aspect::Performance, what, help));
         }
         if let Some(DiskRoom { free, all }) = self.disk
             && free.saturating_mul(1_000) < all.saturating_mul(LITTLE_ROOM_PERMILLE)
         {
-            let what = format!("the disk has {} of {} MiB left", free >> 20, all >> 20);
-            let help = "make room: a full disk refuses writes, and compaction needs some of it";
+            let what = format!("low disk space: {} of {} MiB free", free >> 20, all >> 20);
+            let help =
+                "free up disk space: compaction needs headroom, and writes fail on a full disk";
             found.push(finding(Severity::Warning, Aspect::Capacity, what, help));
         }
     }
@@ -103,13 +111,14 @@ fn finding(severity: Severity, aspect: Aspect, what: String, help: &str) -> Find
 
 /// What a node says while it makes good what it may have lost.
 fn rebuilding(lost: &Lost) -> String {
-    let mut words = format!("rebuilding {} vnodes, which answer few reads until then", lost.vnodes);
+    let mut words =
+        format!("rebuilding {} vnodes (reads on this node are restricted)", lost.vnodes);
     if !lost.waits_for.is_empty() {
-        words.push_str("; waits for ");
+        words.push_str("; waiting for ");
         words.push_str(&lost.waits_for.join(", "));
     }
     if lost.stuck > 0 {
-        words.push_str(&format!("; of {} no replica is left that lost nothing", lost.stuck));
+        words.push_str(&format!("; {} vnodes have no intact replica", lost.stuck));
     }
     words
 }

@@ -11,10 +11,10 @@ use meridian_types::NodeId;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The node is not in the topology.
-    #[error("node {0} is not in the cluster's shape")]
+    #[error("node id {0} is not in the cluster topology")]
     NoSuchNode(NodeId),
     /// The data directory cannot be made or opened.
-    #[error("the data directory {path} cannot be used: {cause}")]
+    #[error("cannot use the data directory {path}: {cause}")]
     DataDir {
         /// Which.
         path: PathBuf,
@@ -41,13 +41,13 @@ pub enum StartError {
     #[error(transparent)]
     Links(#[from] TransportError),
     /// The machine gives no random numbers, which incarnations must be made of.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the operating system: {0}")]
     Randomness(getrandom::Error),
     /// The node was started outside of a tokio runtime.
-    #[error("a node needs a tokio runtime to start on: {0}")]
+    #[error("a node must be started inside a tokio runtime: {0}")]
     NoRuntime(tokio::runtime::TryCurrentError),
     /// The system gives no threads for what runs behind the requests.
-    #[error("no threads for hints and repair: {0}")]
+    #[error("cannot start the background threads for hints and repair: {0}")]
     Threads(std::io::Error),
 }
 

@@ -123,13 +123,13 @@ pub(crate) struct Ask {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Lost {
     /// Nothing was sent: the link is down or its queue is full.
-    #[error("the link took no message")]
+    #[error("the message could not be sent")]
     NotSent,
     /// The link went down after it was sent.
     #[error("the link went down")]
     Down,
     /// No answer came in time.
-    #[error("no answer came in time")]
+    #[error("the request timed out")]
     Late,
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn load(inner: &Arc<Inner>, target: NodeId, after: Option<HintId>, li
                 ControlEvent::Loaded { target, after, hints, known }
             }
             Ok(Err(error)) => {
-                tracing::error!(%error, "hints cannot be read");
+                tracing::error!(%error, "cannot read hints");
                 inner.note_failure(error.to_string());
                 ControlEvent::Node(NodeEvent::Handoff(HandoffEvent::LoadFailed { target }))
             }
@@ -117,7 +117,7 @@ pub(crate) fn remove(
             .remove(target, &delivered, Fulfilment::Delivered)
             .and_then(|()| log.remove(target, &superseded, Fulfilment::Superseded));
         if let Err(error) = removed {
-            tracing::error!(%error, "delivered hints cannot be removed; they are delivered again");
+            tracing::error!(%error, "cannot remove delivered hints; they will be delivered again");
             inner.note_failure(error.to_string());
         }
     });

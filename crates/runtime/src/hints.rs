@@ -256,6 +256,6 @@ impl Inner {
 }
 
 fn failed(node: &Inner, error: &HintError) {
-    tracing::error!(%error, "a hint could not be kept");
+    tracing::error!(%error, "cannot store a hint");
     node.note_failure(error.to_string());
 }

@@ -157,7 +157,7 @@ pub trait Linker: Send {
 
 /// A work was given up. What it had changed by then it has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it was given up: the node stops, or the work panicked")]
+#[error("the task was aborted by a shutdown or a panic")]
 pub(crate) struct GivenUp;
 
 impl dyn Host {

@@ -126,7 +126,7 @@ pub(crate) async fn deliver(inner: Arc<Inner>) {
         if inner.hints.log().counters().intents > 0
             && let Err(error) = deliver_all(&inner).await
         {
-            tracing::error!(%error, "intents cannot be read or kept");
+            tracing::error!(%error, "cannot read or update pending ANY writes");
             inner.note_failure(error.to_string());
         }
         inner.host.pause(TRY_EVERY_MS).await;

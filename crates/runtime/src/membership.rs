@@ -42,7 +42,7 @@ pub(crate) fn gossip(inner: &Inner, seed: u64) -> Gossip {
     let options = GossipOptions { interval_ms, ..GossipOptions::default() };
     let mut gossip = Gossip::new(identity, options, seed, inner.host.now());
     if let Err(why) = gossip.set_fact(channels::FACT, Bytes::new()) {
-        tracing::error!(%why, "other nodes will not pass on what their clients publish");
+        tracing::error!(%why, "cannot advertise pub/sub support; other nodes will not forward published messages");
     }
     gossip
 }
@@ -52,7 +52,7 @@ impl Inner {
     pub(crate) fn send_gossip(&self, to: NodeId, message: Message) {
         let message = encode(0, None, PeerBody::Gossip(message));
         if let Err(why) = self.send(to, Class::Control, message) {
-            tracing::trace!(peer = self.name_of(to), ?why, "gossip was not sent");
+            tracing::trace!(peer = self.name_of(to), ?why, "cannot send gossip to the peer");
         }
     }
 
@@ -81,18 +81,18 @@ impl Inner {
 
     pub(crate) fn note_judged(&self, node: NodeId, state: NodeState) {
         if !self.is_stopping() {
-            tracing::info!(peer = self.name_of(node), %state, "gossip: how the peer is has changed");
+            tracing::info!(peer = self.name_of(node), %state, "gossip: peer status changed");
         }
     }
 
     pub(crate) fn note_outlived(&self, life: Incarnation, removed: bool) {
         if removed {
-            tracing::error!(%life, "this node was removed from the cluster; it joins anew");
+            tracing::error!(%life, "this node was removed from the cluster; rejoining");
         } else {
             tracing::error!(
                 %life,
-                "others know of a later life of this node: its clock stepped back, or another \
-                 process runs as this node; if so, stop one of them"
+                "peers know a newer incarnation of this node: either its clock went backwards, \
+                 or a second process is using its identity and must be stopped"
             );
         }
     }

@@ -491,14 +491,14 @@ impl Inner {
 
     /// A full disk passes by itself, everything else is there to stay.
     pub(crate) fn note_storage_error(&self, error: &StoreError) {
-        tracing::error!(%error, "storage");
+        tracing::error!(%error, "storage error");
         if error.is_for_want_of_room() {
             *self.full.lock() = Some((self.host.now(), error.to_string()));
             return;
         }
         self.note_failure(error.to_string());
         if let Err(why) = self.store.note_damage(error) {
-            tracing::error!(%why, "the damage cannot be noted for the next start");
+            tracing::error!(%why, "cannot record the corruption for recovery at the next start");
         }
     }
 

@@ -192,5 +192,5 @@ fn check(tokens: &[Bytes], request: &Request) -> Result<(), RequestError> {
     if request.may_be_in_session() {
         return Ok(());
     }
-    Err(refused("only reads and writes of keys, and pages, are part of one".to_owned()))
+    Err(refused("only key reads, writes and scans can be part of a session".to_owned()))
 }

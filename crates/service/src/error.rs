@@ -75,7 +75,8 @@ pub enum RequestError {
     Session(#[from] SessionTokenError),
     /// No replica that can answer has everything that the session has seen.
     #[error(
-        "at {level} no replica within reach has everything yet that the session has seen; nothing was written, try again later or on another node"
+        "no reachable replica has caught up with the session at {level}; retry later or on \
+         another node"
     )]
     SessionBehind {
         /// The level.
@@ -83,8 +84,8 @@ pub enum RequestError {
     },
     /// The key's owners are changing, and the node that was asked did not know yet who they are.
     #[error(
-        "the owners of the key are changing, and {level} was asked of those before; {}, try again",
-        if *write { "the write may still appear" } else { "nothing was written" }
+        "the key's replicas changed during this {level} request{}; retry it",
+        if *write { ", and the write may still be applied" } else { ", and it had no effect" }
     )]
     OwnersChanged {
         /// The level.
@@ -93,7 +94,7 @@ pub enum RequestError {
         write: bool,
     },
     /// There is no such table.
-    #[error("there is no table `{0}`; create it first")]
+    #[error("table `{0}` does not exist; create it first")]
     UnknownTable(TableName),
     /// The catalog refuses a definition.
     #[error(transparent)]
@@ -108,11 +109,7 @@ pub enum RequestError {
     },
     /// Too few replicas can answer: so few are known to be alive that nothing was sent, or, of a
     /// read, the others make good what they may have lost.
-    #[error(
-        "{level} cannot be met: {}{}; nothing was written",
-        shortfalls(missing),
-        makers_good(rebuilding)
-    )]
+    #[error("{level} cannot be met: {}{}", shortfalls(missing), makers_good(rebuilding))]
     Unavailable {
         /// The level.
         level: ConsistencyLevel,
@@ -122,7 +119,7 @@ pub enum RequestError {
         rebuilding: Vec<String>,
     },
     /// Too few replicas answered in time.
-    #[error("{level} was not reached in time: {}{}", if acks.is_empty() { "it was too late to ask anybody".to_owned() } else { tallies(acks) }, if *write { "; the write may still appear" } else { "" })]
+    #[error("{level} timed out: {}{}", if acks.is_empty() { "the deadline passed before any replica was contacted".to_owned() } else { tallies(acks) }, if *write { "; the write may still be applied" } else { "" })]
     Timeout {
         /// The level.
         level: ConsistencyLevel,
@@ -132,7 +129,7 @@ pub enum RequestError {
         write: bool,
     },
     /// Replicas answered with failures, so the level cannot be reached any more.
-    #[error("{level} failed: {}{why}{}", if acks.is_empty() { String::new() } else { tallies(acks) + "; " }, if *write { "; the write may still appear" } else { "" })]
+    #[error("{level} failed: {}{why}{}", if acks.is_empty() { String::new() } else { tallies(acks) + "; " }, if *write { "; the write may still be applied" } else { "" })]
     Failed {
         /// The level.
         level: ConsistencyLevel,
@@ -144,7 +141,9 @@ pub enum RequestError {
         write: bool,
     },
     /// A bound was reached; try again later.
-    #[error("overloaded: {queue}: at most {limit}; nothing was written, try again later")]
+    #[error(
+        "the node is overloaded and rejected the request ({queue}: limit {limit}); retry later"
+    )]
     Overloaded {
         /// The queue, by its name in the table of bounds.
         queue: &'static str,
@@ -154,14 +153,15 @@ pub enum RequestError {
     /// The values before it in the answer to a request of many keys are as many bytes as one answer
     /// has. This key was not read.
     #[error(
-        "the answer is full, it has {limit} bytes at most; this key was not read, ask for it again"
+        "the response reached its limit of {limit} bytes before this key was read; request the \
+         key again"
     )]
     AnswerFull {
         /// Most bytes.
         limit: usize,
     },
     /// The node's storage does not answer: a corrupt file, a full disk, a failed sync.
-    #[error("storage: {why}")]
+    #[error("storage error: {why}")]
     Storage {
         /// What happened, with the file's name.
         why: String,
@@ -170,7 +170,8 @@ pub enum RequestError {
     },
     /// A `siblings` table has several values where a door can show one only.
     #[error(
-        "the key has {count} concurrent values; read it through REST, gRPC or `meridian get`, and write it with the context that comes with them"
+        "the key has {count} concurrent values (siblings); read them with REST, gRPC or \
+         `meridian get`, then write the resolved value with the returned context"
     )]
     Siblings {
         /// How many values there are.
@@ -178,7 +179,8 @@ pub enum RequestError {
     },
     /// The table's merge function failed on the key's concurrent values, and the table wants to know.
     #[error(
-        "`{function}` cannot merge the key's concurrent values: {why}; they are all stored, `meridian replicas` shows them"
+        "`{function}` cannot merge the key's siblings: {why}; all siblings are still stored, and \
+         `meridian replicas` shows them"
     )]
     NotMerged {
         /// The merge function.
@@ -187,10 +189,10 @@ pub enum RequestError {
         why: String,
     },
     /// The key or value of a typed table does not allow it.
-    #[error("{0}; nothing was written")]
+    #[error("{0}")]
     Mistyped(#[from] Mistyped),
     /// The node is stopping.
-    #[error("the node is stopping; nothing was written, ask another one")]
+    #[error("the node is shutting down and rejected the request; retry on another node")]
     Stopping,
 }
 
@@ -323,7 +325,7 @@ impl RequestError {
 fn shortfalls(missing: &[DcShortfall]) -> String {
     join(missing, |f, dc| {
         let DcShortfall { datacenter, required, alive, replicas } = dc;
-        let place = if datacenter == "*" { "all datacenters together" } else { datacenter };
+        let place = if datacenter == "*" { "the cluster" } else { datacenter };
         write!(f, "{place} needs {required} of {replicas} replicas, {alive} alive")
     })
 }
@@ -331,7 +333,7 @@ fn shortfalls(missing: &[DcShortfall]) -> String {
 fn makers_good(nodes: &[String]) -> String {
     match nodes {
         [] => String::new(),
-        some => format!("; {} make good what they may have lost", some.join(", ")),
+        some => format!("; still rebuilding: {}", some.join(", ")),
     }
 }
 

@@ -272,7 +272,7 @@ impl KeyElement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mistyped {
     /// The key is something else than the request is about.
-    #[error("the key holds something else than this operation is for")]
+    #[error("the key holds the wrong data type for this operation")]
     OtherKind,
     /// The value is a text that is no number.
     #[error("the value is not a number")]

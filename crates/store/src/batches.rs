@@ -126,7 +126,7 @@ pub enum BatchError {
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     /// There is no room. Nothing was kept.
-    #[error("{bytes} bytes of atomic batches are kept already, of {limit} allowed")]
+    #[error("the batchlog is full: {bytes} of {limit} bytes used")]
     Full {
         /// Bytes kept.
         bytes: u64,
@@ -134,7 +134,7 @@ pub enum BatchError {
         limit: u64,
     },
     /// The bytes of a batch are damaged. They are still there, and other nodes keep it as well.
-    #[error("batch {id} is damaged: {cause}")]
+    #[error("batchlog record {id} is corrupt: {cause}")]
     Damaged {
         /// Which one.
         id: BatchId,

@@ -12,10 +12,10 @@ use crate::metadata::MetadataError;
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The table is not in this node's catalog. Nothing was changed; the catalog may be on its way.
-    #[error("table {0} is not known here")]
+    #[error("table {0} is unknown to this node")]
     UnknownTable(TableId),
     /// The keyspace is not in this node's catalog. Nothing was changed.
-    #[error("keyspace {0} is not known here")]
+    #[error("keyspace {0} is unknown to this node")]
     UnknownKeyspace(KeyspaceId),
     /// The row names a keyspace that its table is not in. Nothing was changed.
     #[error("table {table} is in keyspace {actual}, not in {given}")]
@@ -29,7 +29,7 @@ pub enum StoreError {
     },
     /// The row names a vnode that its key does not lie in. Nothing was changed; the sender cuts the
     /// ring differently.
-    #[error("the key lies in vnode {actual}, not in {given}")]
+    #[error("the key belongs to vnode {actual}, not {given}")]
     WrongVnode {
         /// The vnode of the request.
         given: VnodeId,
@@ -37,7 +37,7 @@ pub enum StoreError {
         actual: VnodeId,
     },
     /// There is no such vnode. Nothing was changed.
-    #[error("there is no vnode {vnode}; the ring has {count} of them")]
+    #[error("vnode {vnode} does not exist; the ring has {count} vnodes")]
     NoSuchVnode {
         /// The vnode of the request.
         vnode: VnodeId,
@@ -45,7 +45,7 @@ pub enum StoreError {
         count: u32,
     },
     /// The table is typed, and the key is no name of a row. Nothing was changed.
-    #[error("table {0} is typed, and the key names no row of it")]
+    #[error("the key is not a valid row name for typed table {0}")]
     NoRowName(TableId),
     /// A key that cannot be stored. Nothing was changed.
     #[error(transparent)]
@@ -57,8 +57,8 @@ pub enum StoreError {
     /// The context of a write covers the dot that the write would get: this replica has forgotten
     /// writes of its own. Nothing was changed; the node must begin a new incarnation.
     #[error(
-        "the context covers {dot}, which would be minted next in vnode {vnode} of keyspace \
-         {keyspace}: this replica has forgotten writes of its own"
+        "the context already covers {dot}, the next dot in vnode {vnode} of keyspace {keyspace}: \
+         this replica has lost some of its own writes"
     )]
     ForgottenDot {
         /// The keyspace.
@@ -70,7 +70,7 @@ pub enum StoreError {
     },
     /// The actor has no counter left in this vnode: a peer's clock claims that it wrote 2^64 - 1
     /// times. Nothing was changed; the node must begin a new incarnation.
-    #[error("no counter is left in vnode {vnode} of keyspace {keyspace}")]
+    #[error("the dot counter of vnode {vnode} of keyspace {keyspace} is exhausted")]
     CountersExhausted {
         /// The keyspace.
         keyspace: KeyspaceId,
@@ -79,7 +79,10 @@ pub enum StoreError {
     },
     /// A full pull has gone by this row, from a replica that had seen the write when it began: it
     /// may have seen it go. Nothing was changed; it may be tried again when the pull has ended.
-    #[error("a full pull of vnode {vnode} of keyspace {keyspace} has gone by the row of {dot}")]
+    #[error(
+        "a full sync of vnode {vnode} of keyspace {keyspace} has already passed the row of \
+         {dot}; retry when it finishes"
+    )]
     BehindPull {
         /// The keyspace.
         keyspace: KeyspaceId,
@@ -91,7 +94,9 @@ pub enum StoreError {
     /// The write is of a life that its node has ended, which the replicas are closing or have closed,
     /// and it is not among those that were applied (rule 13). Nothing was changed. Once the life is
     /// closed here as well, the write is taken for known.
-    #[error("{actor} is closed or being closed in vnode {vnode} of keyspace {keyspace}")]
+    #[error(
+        "incarnation {actor} is retired or being retired in vnode {vnode} of keyspace {keyspace}"
+    )]
     Fenced {
         /// The keyspace.
         keyspace: KeyspaceId,
@@ -102,7 +107,7 @@ pub enum StoreError {
     },
     /// The write is of a closed life, and no replica had it then: none will ever have it. Nothing was
     /// changed. Whoever keeps the write may store it under another dot.
-    #[error("{dot} was given up by the replicas of vnode {vnode} of keyspace {keyspace}")]
+    #[error("write {dot} was discarded by the replicas of vnode {vnode} of keyspace {keyspace}")]
     Void {
         /// The keyspace.
         keyspace: KeyspaceId,
@@ -112,7 +117,7 @@ pub enum StoreError {
         dot: Dot,
     },
     /// The vnode has other owners, and this replica forgets it. Nothing was changed.
-    #[error("vnode {vnode} of keyspace {keyspace} has left this replica")]
+    #[error("this node no longer replicates vnode {vnode} of keyspace {keyspace}")]
     Left {
         /// The keyspace.
         keyspace: KeyspaceId,
@@ -122,7 +127,8 @@ pub enum StoreError {
     /// The write was planned with a layout that others rely on no more. Nothing was changed: plan it with a
     /// newer one.
     #[error(
-        "vnode {vnode} of keyspace {keyspace} has other owners: planned with layout {asked}, needs {needs}"
+        "the replicas of vnode {vnode} of keyspace {keyspace} have changed: the request uses \
+         layout epoch {asked}, but {needs} is required"
     )]
     StaleEpoch {
         /// The keyspace.
@@ -136,7 +142,7 @@ pub enum StoreError {
     },
     /// Too many dots are given out to writes that are kept elsewhere. Nothing was reserved: ask
     /// another replica, or later.
-    #[error("{limit} dots are reserved already")]
+    #[error("the limit of {limit} reserved dots has been reached")]
     TooManyReserved {
         /// The limit in force.
         limit: usize,
@@ -145,7 +151,7 @@ pub enum StoreError {
     #[error(transparent)]
     Corrupt(Box<CorruptRow>),
     /// A record of the store's own (clock, identity, catalog) cannot be read. Nothing was changed.
-    #[error("the stored {record} is damaged: {cause}")]
+    #[error("the stored {record} is corrupt: {cause}")]
     CorruptRecord {
         /// What it is.
         record: String,
@@ -156,8 +162,8 @@ pub enum StoreError {
     /// Nothing was changed. The replica is rebuilt from the others if it starts with an empty data
     /// directory.
     #[error(
-        "data is lost ({lost}), and so is the catalog that says whose it was: move the data \
-         directory away and start again, the replica is rebuilt from the others"
+        "both data ({lost}) and the catalog that describes it are lost; move the data directory \
+         aside and restart the node to rebuild it from other replicas"
     )]
     LostWithCatalog {
         /// What is lost.
@@ -231,7 +237,7 @@ impl StoreError {
 
 /// A row whose stored bytes are no row.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the row {} of table {table} is damaged{}: {cause}", key.escape_ascii(), in_file(file.as_ref()))]
+#[error("row {} of table {table} is corrupt{}: {cause}", key.escape_ascii(), in_file(file.as_ref()))]
 pub struct CorruptRow {
     /// The table.
     pub table: TableName,
@@ -250,9 +256,8 @@ fn in_file(file: Option<&PathBuf>) -> String {
 /// A data directory that was written by another node, cluster, or with another ring.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "the data directory {} has {what} {recorded}, and this node has {given}; nothing was changed: \
-     configure the node that the directory belongs to, or give this one a directory of its own \
-     (node.data_dir)",
+    "the data directory {} has {what} {recorded}, but this node has {given}; nothing was \
+     changed: correct the configuration, or set node.data_dir to this node's own directory",
     dir.display()
 )]
 pub struct ForeignDirectory {

@@ -161,9 +161,9 @@ impl Life {
         let read = || {
             let mut reader = Reader::new(bytes);
             check_version(&mut reader, "life", LIFE_VERSION)?;
-            let flags = reader.u8("flags of a life")?;
+            let flags = reader.u8("incarnation flags")?;
             if flags & !(LIFE_CLOSED | LIFE_RESERVED | LIFE_SYNCED) != 0 {
-                return Err(reader.invalid("flags of a life"));
+                return Err(reader.invalid("incarnation flags"));
             }
             let incarnation = Incarnation(reader.fixed_u64("incarnation")?);
             let life = reader.fixed_u64("life")?;

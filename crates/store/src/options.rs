@@ -107,7 +107,7 @@ impl StoreOptions {
         if self.log == LogMode::Threads || self.workers == 0 {
             return Ok(());
         }
-        let allowed = format!("use 0 where the log is kept as {:?}", self.log);
+        let allowed = format!("use 0 with WAL mode {:?}", self.log);
         Err(StoreError::InvalidOption { option: "workers", given: self.workers as u64, allowed })
     }
 

@@ -195,7 +195,7 @@ pub(crate) fn read_tenure(
     key: &[u8],
     value: &Bytes,
 ) -> Result<(KeyspaceId, VnodeId, Gate, Bytes), DecodeError> {
-    const WHAT: &str = "tenure of a vnode";
+    const WHAT: &str = "vnode ownership record";
     let (keyspace, vnode) = read_key(TENURE, key)?;
     let (gate, record) =
         value.split_at_checked(17).ok_or(DecodeError::Truncated { at: value.len(), what: WHAT })?;
@@ -278,7 +278,7 @@ pub(crate) fn lives_to_bytes(lives: &[Incarnation]) -> Vec<u8> {
 }
 
 pub(crate) fn lives_from_bytes(bytes: &[u8]) -> Result<Vec<Incarnation>, DecodeError> {
-    const WHAT: &str = "ended lives";
+    const WHAT: &str = "list of ended incarnations";
     let mut reader = Reader::new(bytes);
     let version = reader.u8(WHAT)?;
     if version != NUMBER_VERSION {

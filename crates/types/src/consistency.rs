@@ -88,7 +88,7 @@ impl fmt::Display for ConsistencyLevel {
 /// A word that names no level. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is no consistency level; use one of ANY, ONE, LOCAL_ONE, TWO, THREE, QUORUM, \
+    "unknown consistency level `{0}`; use one of ANY, ONE, LOCAL_ONE, TWO, THREE, QUORUM, \
      LOCAL_QUORUM, EACH_QUORUM, ALL, SERIAL, LOCAL_SERIAL"
 )]
 pub struct ParseConsistencyLevelError(pub String);

@@ -118,7 +118,7 @@ impl HlcClock {
 
 /// A stamp from a clock that runs ahead of this node's. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the stamp is {ahead_ms} ms ahead of this node's clock; at most {limit_ms} ms are allowed")]
+#[error("the timestamp is {ahead_ms} ms ahead of this node's clock; the limit is {limit_ms} ms")]
 pub struct StampTooFarAhead {
     /// Milliseconds ahead of the local wall clock.
     pub ahead_ms: u64,

@@ -59,7 +59,7 @@ impl Default for Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// Keys have at least one byte.
-    #[error("the key is empty; keys have at least one byte")]
+    #[error("the key is empty; a key must have at least one byte")]
     EmptyKey,
     /// The key is over the limit.
     #[error("the key has {bytes} bytes; at most {limit} are allowed")]
@@ -156,11 +156,11 @@ fn check_part(which: &'static str, part: &str) -> Result<(), TableNameError> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableNameError {
     /// There is no dot between keyspace and table.
-    #[error("`{0}` is no table name; write it as keyspace.table, like geo.cities")]
+    #[error("invalid table name `{0}`; use keyspace.table, for example geo.cities")]
     NoKeyspace(String),
     /// A part has the wrong characters or length.
     #[error(
-        "the {which} name `{part}` is not allowed; use 1 to {} of a-z, 0-9, _ and -",
+        "invalid {which} name `{part}`; use 1 to {} characters from a-z, 0-9, _ and -",
         TableName::MAX_PART
     )]
     BadPart {

@@ -96,7 +96,7 @@ impl fmt::Display for Partitioner {
 
 /// A word that names no partitioner.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no partitioner; use one of slot-murmur3, murmur3, md5")]
+#[error("unknown partitioner `{0}`; use one of slot-murmur3, murmur3, md5")]
 pub struct ParsePartitionerError(pub String);
 
 impl FromStr for Partitioner {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The buffer ended within a field.
-    #[error("cut short at byte {at}: {what}")]
+    #[error("truncated at byte {at}: {what}")]
     Truncated {
         /// Offset of the field.
         at: usize,
@@ -18,7 +18,7 @@ pub enum DecodeError {
         what: &'static str,
     },
     /// A field has a value that no encoder writes.
-    #[error("bad {what} at byte {at}")]
+    #[error("invalid {what} at byte {at}")]
     Invalid {
         /// Offset of the field.
         at: usize,
@@ -26,7 +26,7 @@ pub enum DecodeError {
         what: &'static str,
     },
     /// Bytes are left over behind the last field.
-    #[error("{left} bytes too many at byte {at}")]
+    #[error("{left} trailing bytes at byte {at}")]
     Trailing {
         /// Offset of the first byte too many.
         at: usize,
@@ -34,7 +34,7 @@ pub enum DecodeError {
         left: usize,
     },
     /// A version that this build does not read.
-    #[error("{what} has version {version}, which this version of Meridian does not read")]
+    #[error("{what} has format version {version}, which this version of Meridian cannot read")]
     UnknownVersion {
         /// The format.
         what: &'static str,

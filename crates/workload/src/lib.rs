@@ -25,7 +25,7 @@ pub const fn scramble(id: u64) -> u64 {
 
 /// There is no such law. Nothing was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
-#[error("Zipf's law needs an id at least and a skew that is not negative, not {ids} and {theta}")]
+#[error("a Zipf distribution needs at least one id and a non-negative skew; got {ids} and {theta}")]
 pub struct NoSuchLaw {
     /// How many ids.
     pub ids: u64,

@@ -58,7 +58,7 @@ pub struct Layout {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
     /// A node is given twice.
-    #[error("node {0} is given twice")]
+    #[error("node {0} is listed twice")]
     DuplicateNode(NodeId),
     /// The previous layout is another datacenter's.
     #[error("a layout of datacenter {dc} cannot follow one of datacenter {previous}")]

@@ -97,10 +97,10 @@ pub struct Plan {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     /// A node that is not there.
-    #[error("node {0} is not there")]
+    #[error("node {0} does not exist")]
     UnknownNode(NodeId),
     /// A datacenter that is not there.
-    #[error("datacenter {0} is not there")]
+    #[error("datacenter {0} does not exist")]
     UnknownDc(DcId),
     /// The cluster would contradict itself.
     #[error(transparent)]

@@ -68,26 +68,33 @@ impl Risk {
     pub fn named(&self, dc: impl Fn(DcId) -> String, node: impl Fn(NodeId) -> String) -> String {
         match *self {
             Self::Lost { vnodes } => {
-                format!("the data of {vnodes} vnodes is lost: nobody is left who has them")
+                format!("the data of {vnodes} vnodes will be lost: no replica remains")
             }
             Self::Unproven { dc: at, vnodes } => format!(
-                "{vnodes} vnodes of datacenter {} wait until a loss is accepted: too few are left of \
-                 those that hold them",
+                "{vnodes} vnodes in datacenter {} have too few remaining replicas and will wait \
+                 for `meridian repair accept-loss`",
                 dc(at)
             ),
             Self::Room { node: of, comes, free } => {
-                format!("{} gets {comes} bytes and has {free} free", node(of))
+                format!("{} will receive {comes} bytes but has only {free} free", node(of))
             }
             Self::Waits { node: of, vnodes } => {
-                format!("{vnodes} vnodes wait for {}, which cannot be reached", node(of))
+                format!("{vnodes} vnodes will wait for {}, which is unreachable", node(of))
             }
             Self::OneRack { dc: at, vnodes } => {
-                format!("{vnodes} vnodes of datacenter {} have their majority in one rack", dc(at))
+                format!(
+                    "{vnodes} vnodes in datacenter {} will have a majority of their replicas in \
+                     one rack",
+                    dc(at)
+                )
             }
-            Self::OneCopy { dc: at } => format!("datacenter {} has one replica", dc(at)),
+            Self::OneCopy { dc: at } => format!("datacenter {} will have only one replica", dc(at)),
             Self::Steps { dc: at, steps } => {
                 let at = dc(at);
-                format!("datacenter {at} goes there in {steps} steps, one replica at a time")
+                format!(
+                    "datacenter {at} will change its replication factor in {steps} steps, one \
+                     replica at a time"
+                )
             }
         }
     }

@@ -34,7 +34,7 @@ pub struct Shape {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ShapeError {
     /// No shape of this name comes with the program.
-    #[error("there is no shape `{name}`; use one of {known}, or the path of a file")]
+    #[error("unknown topology `{name}`; use one of {known}, or the path of a topology file")]
     Unknown {
         /// The name asked for.
         name: String,
@@ -42,13 +42,13 @@ pub enum ShapeError {
         known: String,
     },
     /// The file is longer than [`Shape::MAX_BYTES`].
-    #[error("the shape has {bytes} bytes; at most {} are allowed", Shape::MAX_BYTES)]
+    #[error("the topology file is {bytes} bytes; the limit is {}", Shape::MAX_BYTES)]
     TooLong {
         /// How many it has.
         bytes: usize,
     },
     /// The file is no TOML, or has a key that shapes do not have, or a value of the wrong type.
-    #[error("the shape cannot be read: {message}")]
+    #[error("cannot parse the topology file: {message}")]
     Syntax {
         /// What and where, with the line.
         message: String,

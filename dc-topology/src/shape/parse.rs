@@ -88,7 +88,7 @@ fn invalid(key: impl Into<String>, value: impl Display, allowed: impl Into<Strin
 fn check_name(key: &str, name: &str) -> Result<(), ShapeError> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.is_empty() || name.len() > Shape::MAX_NAME || !name.chars().all(plain) {
-        let allowed = format!("1 to {} of a-z, 0-9 and -", Shape::MAX_NAME);
+        let allowed = format!("1 to {} characters from a-z, 0-9 and -", Shape::MAX_NAME);
         return Err(invalid(key, format_args!("{name:?}"), allowed));
     }
     Ok(())
@@ -101,7 +101,7 @@ fn places(file: &[FileDc]) -> Result<(Vec<DcInfo>, Vec<NodeInfo>), ShapeError> {
     }
     let total: usize = file.iter().map(|dc| dc.nodes.len()).sum();
     if total > Topology::MAX_NODES {
-        let allowed = format!("at most {} nodes in all", Topology::MAX_NODES);
+        let allowed = format!("at most {} nodes in total", Topology::MAX_NODES);
         return Err(invalid("datacenters.nodes", format_args!("a list of {total}"), allowed));
     }
     let (mut dcs, mut nodes) = (Vec::new(), Vec::new());
@@ -109,7 +109,7 @@ fn places(file: &[FileDc]) -> Result<(Vec<DcInfo>, Vec<NodeInfo>), ShapeError> {
     for (id, dc) in (0..).map(DcId).zip(file) {
         check_name("datacenters.name", &dc.name)?;
         if dcs.iter().any(|other: &DcInfo| other.name == dc.name) {
-            return Err(invalid("datacenters.name", &dc.name, "each datacenter once"));
+            return Err(invalid("datacenters.name", &dc.name, "unique datacenter names"));
         }
         if dc.nodes.is_empty() {
             let key = format!("datacenters.{}.nodes", dc.name);
@@ -119,7 +119,11 @@ fn places(file: &[FileDc]) -> Result<(Vec<DcInfo>, Vec<NodeInfo>), ShapeError> {
             let id_of_node = NodeId(u32::try_from(nodes.len() + 1).unwrap_or(u32::MAX));
             if !node_names.insert(&node.name) {
                 let key = format!("datacenters.{}.nodes.name", dc.name);
-                return Err(invalid(key, &node.name, "each node once, in all datacenters"));
+                return Err(invalid(
+                    key,
+                    &node.name,
+                    "node names that are unique across all datacenters",
+                ));
             }
             nodes.push(place(node, id_of_node, dc, id)?);
         }
@@ -170,7 +174,7 @@ fn vnodes(per_node: i64, nodes: usize) -> Result<VnodeCount, ShapeError> {
     let error = |allowed| invalid("vnodes_per_node", per_node, allowed);
     match u32::try_from(per_node) {
         Ok(per_node) if (1..=most).contains(&per_node) => VnodeCount::for_nodes(nodes, per_node)
-            .map_err(|bad| error(format!("fewer: {bad}, and there are {nodes} nodes"))),
+            .map_err(|bad| error(format!("a smaller value for {nodes} nodes ({bad})"))),
         _ => Err(error(format!("1 to {most}"))),
     }
 }
@@ -184,7 +188,7 @@ fn replication(
         let most = KeyspaceMap::MAX_REPLICAS;
         let replicas = u8::try_from(replicas).ok().filter(|n| (1..=most).contains(n));
         let Some(replicas) = replicas else {
-            let allowed = format!("1 to {most}, and no more than the datacenter's nodes");
+            let allowed = format!("1 to {most}, and at most the number of nodes in the datacenter");
             return Err(invalid(format!("replication.{dc}"), file[dc], allowed));
         };
         named.push((dc.as_str(), replicas));
@@ -195,7 +199,7 @@ fn replication(
         }
         KeyspaceMapError::UnknownDc { dc, known } => invalid("replication", dc, known),
         KeyspaceMapError::Replicas { dc, replicas, most } => {
-            let allowed = format!("1 to {most}, for `{dc}` has {most} nodes");
+            let allowed = format!("1 to {most}, because `{dc}` has {most} nodes");
             invalid(format!("replication.{dc}"), replicas, allowed)
         }
     })

@@ -197,10 +197,10 @@ pub struct BatchDone {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchFailure {
     /// No replica of a write gives a dot for it. Nothing was written, and nothing will be.
-    #[error("no replica of write {0} could take it; nothing was written")]
+    #[error("no replica could accept write {0} of the batch; nothing was written")]
     NotReserved(usize),
     /// Too few nodes can keep it. Nothing was written, and nothing will be.
-    #[error("only {kept} of {needed} nodes could keep the batch; nothing was written")]
+    #[error("only {kept} of {needed} nodes could store the batchlog record; nothing was written")]
     NotLogged {
         /// Who keep it: none, or it would be brought about.
         kept: usize,
@@ -208,10 +208,13 @@ pub enum BatchFailure {
         needed: usize,
     },
     /// The deadline came before anybody could have kept it. Nothing was written.
-    #[error("there was no time to write it down; nothing was written")]
+    #[error("the batch timed out before it reached the batchlog; nothing was written")]
     Late,
     /// It is kept, or may be: then all of it will be written.
-    #[error("{written} of {writes} writes have their level by now; all of them may still appear")]
+    #[error(
+        "{written} of {writes} writes reached the consistency level; the whole batch may still \
+         be applied"
+    )]
     Unknown {
         /// How many writes have their level.
         written: usize,

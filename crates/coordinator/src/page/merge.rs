@@ -8,19 +8,19 @@ use crate::message::{PageReply, PageRequest, PageRow, ReadKind};
 pub(super) fn defect(page: &PageReply, request: &PageRequest) -> Option<&'static str> {
     let positions = || page.rows.iter().map(|row| &row.position);
     if page.rows.len() > request.limit {
-        Some("the page has more rows than were asked for")
+        Some("the page has more rows than requested")
     } else if page.end.as_ref().is_some_and(|end| request.after.as_ref() >= Some(end)) {
-        Some("the page ends where it began and says there are more")
+        Some("the page reports more rows but does not advance the cursor")
     } else if page.end.as_ref().is_some_and(|end| positions().any(|at| at > end)) {
-        Some("the page has rows behind its end")
+        Some("the page has rows after its end position")
     } else if !positions().is_sorted_by(|a, b| a < b) {
-        Some("the page is not in the order of the ring")
+        Some("the page is not in token order")
     } else if request.after.as_ref().is_some_and(|after| positions().any(|at| at <= after))
         || positions().chain(&page.end).any(|at| at.token > request.until)
     {
-        Some("the page goes beyond what was asked for")
+        Some("the page exceeds the requested range")
     } else if request.kind == ReadKind::Data && page.rows.iter().any(|row| row.row.is_none()) {
-        Some("the page has digests only")
+        Some("the page has digests instead of rows")
     } else {
         None
     }

@@ -29,7 +29,7 @@ pub enum Refused {
     #[error("the number would be out of range")]
     Overflow,
     /// The stored bytes are none that this kind of row can have. Nothing was changed.
-    #[error("a stored value cannot be read: {0}")]
+    #[error("cannot decode a stored value: {0}")]
     Corrupt(#[from] DecodeError),
 }
 

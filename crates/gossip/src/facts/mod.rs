@@ -25,13 +25,13 @@ use crate::message::{Change, Entry};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FactRefused {
     /// It does not fit into a message.
-    #[error("a fact of {bytes} bytes is not told; at most {MAX_FACT_BYTES} fit a message")]
+    #[error("a gossip value of {bytes} bytes exceeds the limit of {MAX_FACT_BYTES}")]
     TooLarge {
         /// Bytes of its key and value.
         bytes: usize,
     },
     /// There are as many as a node may have. Delete one first.
-    #[error("a node tells {MAX_FACTS} facts of itself at most")]
+    #[error("a node can gossip at most {MAX_FACTS} values")]
     TooMany,
 }
 

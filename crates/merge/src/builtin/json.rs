@@ -16,7 +16,7 @@ use crate::json::Json;
 pub(super) fn union(siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
     merged(siblings, |document| match document {
         Json::Array(_) => Ok(document),
-        _ => Err(MergeFault::NotUnderstood("no JSON array".into())),
+        _ => Err(MergeFault::NotUnderstood("not a JSON array".into())),
     })
 }
 

@@ -29,35 +29,36 @@ pub const BUILTINS: [Builtin; 6] = [
     Builtin {
         name: "max",
         strength: Strength::Lattice,
-        about: "the greatest value: numbers by value, below all other values, which go by bytes",
+        about: "the largest value: numbers compare numerically and sort before other values, which \
+             compare bytewise",
         samples: &["7", "12", "12.0", "-3.5", "abc", "b", ""],
         function: order::max,
     },
     Builtin {
         name: "min",
         strength: Strength::Lattice,
-        about: "the least value, in the order of `max`",
+        about: "the smallest value, in the same order as `max`",
         samples: &["7", "12", "12.0", "-3.5", "abc", "b", ""],
         function: order::min,
     },
     Builtin {
         name: "longest",
         strength: Strength::Lattice,
-        about: "the longest value; of equally long ones the greatest by bytes",
+        about: "the longest value; ties go to the bytewise largest",
         samples: &["a", "ab", "ba", "", "a longer one"],
         function: order::longest,
     },
     Builtin {
         name: "union-json",
         strength: Strength::Lattice,
-        about: "JSON arrays as sets: every element once, in order",
+        about: "the sorted union of JSON arrays, without duplicates",
         samples: &["[1,2]", "[2,1.0]", r#"["a",{"b":[2,1]}]"#, "[]"],
         function: json::union,
     },
     Builtin {
         name: "deep-merge-json",
         strength: Strength::Lattice,
-        about: "JSON field by field: objects merge, arrays unite as sets, of other values the greatest",
+        about: "a recursive JSON merge: objects by field, arrays by union, other values by maximum",
         samples: &[
             r#"{"a":1,"b":{"c":[2,1]}}"#,
             r#"{"a":"x","b":{"c":[3],"d":null}}"#,

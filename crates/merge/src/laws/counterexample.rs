@@ -66,7 +66,7 @@ pub(super) fn shown(value: &[u8]) -> String {
 pub(super) fn outcome(outcome: &Result<Bytes, MergeFault>) -> String {
     match outcome {
         Ok(value) => shown(value),
-        Err(fault) => format!("a fault: {fault}"),
+        Err(fault) => format!("an error: {fault}"),
     }
 }
 

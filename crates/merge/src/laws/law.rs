@@ -40,23 +40,22 @@ impl Law {
     #[must_use]
     pub fn consequence(self) -> &'static str {
         match self {
-            Self::Determinism => {
-                "Two nodes, or one node asked twice, would answer differently for the same data."
-            }
+            Self::Determinism => "Repeated reads of the same data could return different values.",
             Self::Totality => "Readers would find siblings where they expect one value.",
             Self::Idempotence => {
-                "Replicas exchange what they have again and again. Each time the value would change."
+                "Replicas exchange the same data repeatedly, and each exchange would change the \
+                 value."
             }
             Self::Commutativity => {
-                "Replicas receive writes in different orders. They would keep different values for good."
+                "Replicas receive writes in different orders, so they would never converge."
             }
             Self::Associativity => {
-                "One datacenter merges the first two values, another the last two, before they \
-                 exchange results. They would keep different values for good."
+                "One datacenter may merge the first two values while another merges the last \
+                 two, so they would never converge."
             }
             Self::Absorption => {
-                "A write that arrives once more, by a retry or a repair, would change what it is \
-                 already part of."
+                "A write that is delivered again by a retry or repair would change a result that \
+                 already includes it."
             }
         }
     }

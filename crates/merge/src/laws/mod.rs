@@ -84,11 +84,12 @@ pub struct Passed {
 pub enum Refusal {
     /// There is nothing to check it with.
     #[error(
-        "there are no samples: bring values that the function takes, or let it export some itself"
+        "there are no sample values to test the function with; supply samples or export them \
+         from the module"
     )]
     NoSamples,
     /// It does not take a sample.
-    #[error("the function does not take its own sample {}: {fault}", counterexample::shown(.value))]
+    #[error("the function rejects its own sample {}: {fault}", counterexample::shown(.value))]
     SampleRefused {
         /// The sample.
         value: Bytes,
@@ -97,7 +98,7 @@ pub enum Refusal {
     },
     /// A golden sample came out differently.
     #[error(
-        "golden sample `{name}` became {}, and not {}",
+        "golden sample `{name}` produced {} instead of {}",
         counterexample::outcome(.got),
         counterexample::shown(.expected)
     )]

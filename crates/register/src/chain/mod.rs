@@ -181,24 +181,27 @@ pub struct Decided {
 pub enum ChainError {
     /// Another decree has the version. Nothing was changed, and nothing will be because of this
     /// proposal. Look at the latest, and propose again on top of it if that still makes sense.
-    #[error("version {} is decided by now; nothing was changed", latest.version())]
+    #[error("version {} has already been decided; nothing was changed", latest.version())]
     Superseded {
         /// The latest decree that is known.
         latest: Decree,
     },
     /// No quorum of the acceptors answered in time. Nothing was changed, and nothing will be
     /// because of this proposal.
-    #[error("too few of those who decide the next version answered; nothing was changed")]
+    #[error("too few Paxos acceptors responded; nothing was changed")]
     Unavailable,
     /// The proposal was under vote, and it is not known whether it was decided, or will be when
     /// somebody completes the ballot. Propose it again, with the same id and on top of the same
     /// decree: the answer then says what became of it.
-    #[error("it is not known whether the proposal was decided; propose it again under the same id")]
+    #[error("the outcome of the proposal is unknown; retry it with the same id")]
     Unknown,
     /// Some nodes know another decree of a version that this proposal builds on; see
     /// [`Learned::Contradiction`]. What became of the proposal is not known. An operator must look
     /// at it before anything else is proposed.
-    #[error("nodes know different decrees of one version: founded apart, or taken back in time")]
+    #[error(
+        "nodes hold different decrees for one version: they were bootstrapped separately or \
+         restored from old data"
+    )]
     Contradiction,
     /// More acceptors for the next version than [`Decree::MAX_ACCEPTORS`]. Nothing was changed.
     #[error("a chain has at most {} acceptors; nothing was changed", Decree::MAX_ACCEPTORS)]

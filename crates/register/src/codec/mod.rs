@@ -118,7 +118,7 @@ impl Encoded for Group {
         let mut members = Vec::with_capacity(count.min(Self::MAX));
         for _ in 0..count {
             let node = NodeId(reader.u32("node of a group")?);
-            let life = Incarnation(reader.fixed_u64("life of an acceptor")?);
+            let life = Incarnation(reader.fixed_u64("acceptor incarnation")?);
             if members.last().is_some_and(|(last, _)| *last >= node) {
                 return Err(reader.invalid("order of a group"));
             }
@@ -253,10 +253,10 @@ impl Encoded for Seat {
     }
 
     fn read(_bytes: &Bytes, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match reader.u8("kind of a seat")? {
+        match reader.u8("acceptor state")? {
             0 => Ok(Self::default()),
-            kind @ (1 | 2) => Ok(Self::stored(Epoch(reader.u64("epoch of a seat")?), kind == 2)),
-            _ => Err(reader.invalid("kind of a seat")),
+            kind @ (1 | 2) => Ok(Self::stored(Epoch(reader.u64("acceptor epoch")?), kind == 2)),
+            _ => Err(reader.invalid("acceptor state")),
         }
     }
 }
@@ -270,7 +270,7 @@ impl Encoded for Founding {
     }
 
     fn read(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let epoch = Epoch(reader.u64("epoch of a founding")?);
+        let epoch = Epoch(reader.u64("bootstrap epoch")?);
         Ok(Self { epoch, acceptors: Group::read(bytes, reader)? })
     }
 }

@@ -148,12 +148,16 @@ pub enum FoundingAction {
 pub enum FoundingError {
     /// A replica does not answer. Try again when all do.
     #[error(
-        "the first operation on a part of the ring needs every replica once, and {0} does not answer"
+        "the first serial operation on a vnode needs all its replicas, but node id {0} is not \
+         responding"
     )]
     Silent(NodeId),
     /// A replica agreed to other names: with other replicas, or with one that has lost its disk
     /// since. They begin in a later epoch.
-    #[error("{0} has agreed to begin with other replicas, or with one that lost its disk since")]
+    #[error(
+        "node id {0} already agreed to a Paxos group with other replicas, or with a replica that \
+         has since lost its data"
+    )]
     Disagrees(NodeId),
     /// There are too many replicas, or none.
     #[error(transparent)]

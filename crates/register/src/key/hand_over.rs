@@ -56,11 +56,12 @@ pub enum HandOverError {
     /// The epoch does not name the replica with what it remembers. Whoever lost its votes waits for
     /// an epoch that names it with its new life: in this one it may have voted.
     #[error(
-        "this replica is no acceptor of the epoch: it is not named there, or lost its votes since"
+        "this replica is not an acceptor in the epoch: it is not a member or has lost its Paxos \
+         state"
     )]
     NotNamed,
     /// The epoch is none after the other.
-    #[error("registers pass to a later epoch")]
+    #[error("Paxos state can only be transferred to a later epoch")]
     NotLater,
 }
 

@@ -172,11 +172,11 @@ pub enum Outcome {
 pub enum KeyError {
     /// No quorum answered in time. Nothing was changed, and nothing will be because of this
     /// operation. It may be tried again as it is.
-    #[error("too few of the key's replicas answered; nothing was changed")]
+    #[error("too few of the key's replicas responded; nothing was changed")]
     Unavailable,
     /// The key's replicas are others by now. Nothing was changed, and nothing will be because of
     /// this operation. Plan it anew.
-    #[error("the key's replicas go by layout {needs} or a later one; nothing was changed")]
+    #[error("the key's replicas require layout epoch {needs} or later; nothing was changed")]
     StaleEpoch {
         /// The first epoch that it may be planned with.
         needs: Epoch,
@@ -187,7 +187,7 @@ pub enum KeyError {
     /// To know: try again with the same write id and `tried`, which applies it once whatever became
     /// of it. Or read: a read that begins after this error, and does not show the write, says that
     /// it will never take effect.
-    #[error("it is not known whether the write took effect; try again under the same write id")]
+    #[error("the outcome of the write is unknown; retry it with the same write id")]
     Unknown {
         /// To be handed in with the next try.
         tried: Tried,
@@ -196,7 +196,10 @@ pub enum KeyError {
     },
     /// The write was proposed earlier, and so many others have been decided since that nobody
     /// remembers whether it was among them. Read the value, and decide.
-    #[error("the write was tried too many writes ago to know whether it took effect")]
+    #[error(
+        "the outcome of the write is unknown because too many later writes have replaced its \
+         history"
+    )]
     Forgotten,
 }
 

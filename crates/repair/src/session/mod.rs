@@ -145,19 +145,19 @@ pub enum PullError {
     #[error("the peer refused: {0}")]
     Refused(String),
     /// The own store failed.
-    #[error("joining failed: {0}")]
+    #[error("cannot merge the pulled rows: {0}")]
     Store(String),
     /// The peer has lost something since the first page.
-    #[error("the peer has less at page {page} than it had at the first")]
+    #[error("the peer lost data between the first page and page {page}")]
     HasLess {
         /// The page, from 1.
         page: u32,
     },
     /// The peer has forgotten what is missing here: the vnode must be pulled in full.
-    #[error("what is missing here was forgotten there")]
+    #[error("the peer has garbage-collected writes that this replica lacks; a full sync is needed")]
     MustSweep,
     /// The peer's pages do not come to an end.
-    #[error("page {page} does not go on where the page before it ended")]
+    #[error("page {page} does not continue from the previous page")]
     NoProgress {
         /// The page, from 1.
         page: u32,

@@ -118,7 +118,7 @@ impl Inner {
                     Arc::new(Loaded { module: Guarded::new(module), metrics })
                 });
                 if let Err(why) = &module {
-                    tracing::warn!(function = name, module = %id, why, "not merged here for now");
+                    tracing::warn!(function = name, module = %id, why, "the merge function is currently unavailable on this node");
                 }
                 Compiled { id, module }
             })
@@ -139,7 +139,8 @@ impl Inner {
     /// Compiles a module that is kept here, and has it merge its samples.
     pub(crate) fn prove_module(&self, id: ModuleId) -> Result<MergeModule, String> {
         let package = self.store.module(id).map_err(|error| error.to_string())?;
-        let package = package.ok_or_else(|| "the module is not here yet".to_owned())?;
+        let package =
+            package.ok_or_else(|| "the module has not reached this node yet".to_owned())?;
         let package = Package::from_bytes(&package).map_err(|error| error.to_string())?;
         package.prove(Limits::default()).map_err(|error| error.to_string())
     }
@@ -173,7 +174,8 @@ impl Inner {
             return self.merge_apart(metrics, siblings, merge).await;
         }
         // A newer node may know functions that this one does not.
-        let unknown = || MergeFault::Crashed("this node does not have it".to_owned());
+        let unknown =
+            || MergeFault::Crashed("the function is not available on this node".to_owned());
         let metrics = self.functions.here.get(function).ok_or_else(unknown)?;
         if let Some(own) = self.options.merge_functions.get(function).cloned() {
             let merge = move |them: &[Bytes], _| own.merge(them);

@@ -46,8 +46,8 @@ const LOOK_MS: u64 = 2_000;
 pub enum BeginError {
     /// A node of the datacenter does not answer. Try again when all do.
     #[error(
-        "the first change of a datacenter's layouts needs each of its nodes once, and {0} does not \
-         answer"
+        "the first layout change in a datacenter needs all its nodes, but node id {0} is not \
+         responding"
     )]
     Silent(NodeId),
     /// The founders did not agree.
@@ -78,7 +78,9 @@ impl Inner {
         request: FoundingRequest,
     ) -> Result<RegisterReply, RegisterError> {
         let Some(dc) = dc_of(chain, self.topology()) else {
-            return Ok(RegisterReply::Failed(format!("there is no chain `{chain}` here")));
+            return Ok(RegisterReply::Failed(format!(
+                "layout chain `{chain}` is unknown to this node"
+            )));
         };
         // No decree is learned between the look at what is known and the agreement.
         let _learns_nothing = self.layouts.learning.lock();

@@ -17,7 +17,7 @@ impl Inner {
     pub(super) fn layouts_changed(self: &Arc<Self>, dc: DcId) {
         let version = self.layouts.load().version(dc);
         let name = self.topology().dc_name(dc).unwrap_or("?");
-        tracing::info!(dc = name, version, "there are newer layouts");
+        tracing::info!(dc = name, version, "learned a new layout version");
         self.show_topology();
         self.show_catalog();
         self.sealed.clear();

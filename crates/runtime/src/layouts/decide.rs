@@ -32,7 +32,7 @@ pub enum DecideError<E> {
     #[error("{0}")]
     Refused(E),
     /// The layouts would have more bytes than a message takes. Nothing was changed.
-    #[error("the layouts would have {bytes} bytes, and at most {MAX_BYTES} are possible")]
+    #[error("the layouts would take {bytes} bytes; the limit is {MAX_BYTES}")]
     TooLarge {
         /// How many.
         bytes: usize,
@@ -45,10 +45,10 @@ pub enum DecideError<E> {
     Nobody(#[from] GroupError),
     /// Too few of those who decide answered, or others were first all the time. Nothing was changed,
     /// and nothing will be because of this.
-    #[error("too few of those who decide on the layouts answered; nothing was changed")]
+    #[error("too few layout acceptors responded; nothing was changed")]
     Unavailable,
     /// The change may have been decided, or be decided yet. Ask again with the same id.
-    #[error("it is not known whether the layouts were changed; ask again with the same id")]
+    #[error("the outcome of the layout change is unknown; retry it with the same id")]
     Unknown,
     /// This node could not keep what it heard, or nodes contradict each other. Whether the change was
     /// decided is not known; an operator must look at it first.

@@ -26,10 +26,13 @@ pub enum LearnError {
     #[error(transparent)]
     Register(#[from] RegisterError),
     /// This node knows another decree of the same version, or of one before.
-    #[error("nodes know different layouts of one version: founded apart, or taken back in time")]
+    #[error(
+        "nodes hold different layouts for one version: they were bootstrapped separately or \
+         restored from old data"
+    )]
     Contradiction,
     /// The node stops.
-    #[error("the node stops")]
+    #[error("the node is shutting down")]
     Stopping,
 }
 
@@ -41,7 +44,9 @@ impl Inner {
         request: ChainRequest,
     ) -> Result<RegisterReply, RegisterError> {
         let Some(dc) = dc_of(chain, self.topology()) else {
-            return Ok(RegisterReply::Failed(format!("there is no chain `{chain}` here")));
+            return Ok(RegisterReply::Failed(format!(
+                "layout chain `{chain}` is unknown to this node"
+            )));
         };
         if let ChainRequest::Learn(decree) = request {
             return Ok(match self.learn_layouts(dc, decree) {
@@ -79,7 +84,7 @@ impl Inner {
         let is_later = version > before.version(dc);
         let later = is_later.then(read).transpose().inspect_err(|error| {
             let dc = self.topology().dc_name(dc).unwrap_or("?");
-            tracing::error!(dc, version, %error, "newer layouts cannot be read");
+            tracing::error!(dc, version, %error, "cannot decode the new layout version");
         })?;
         let (me, request) = ((self.id, self.registers.life()), ChainRequest::Learn(decree));
         let learned = self

@@ -37,15 +37,17 @@ const MOST_DECREES: usize = 4;
 pub(crate) enum RecoveryError {
     /// Every node that is not gone must answer once.
     #[error(
-        "most of those who decide on the layouts are lost, and `{0}` does not answer: others can decide once \
-         every node has answered that is not gone for good"
+        "a majority of the layout acceptors is lost, and `{0}` is not responding; recovery needs \
+         a response from every node that is not listed in --gone"
     )]
     Silent(String),
     /// A node that is called gone is there, and could decide.
-    #[error("`{0}` is called gone, and can be reached")]
+    #[error(
+        "node `{0}` is listed in --gone but is still reachable; stop it or remove it from --gone"
+    )]
     NotGone(String),
     /// It is another node's to do, or somebody decides after all. Try again.
-    #[error("most of those who decided on the layouts were lost, and others are being named")]
+    #[error("a majority of the layout acceptors was lost and is being replaced; retry shortly")]
     Busy,
     /// Nobody is left.
     #[error(transparent)]
@@ -95,7 +97,7 @@ impl Inner {
             tracing::warn!(
                 version,
                 ?acceptors,
-                "most who decided on the layouts are lost: others do"
+                "replaced the layout acceptors after a majority of them was lost"
             );
         }
         Err(RecoveryError::Busy)

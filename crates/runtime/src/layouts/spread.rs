@@ -34,7 +34,7 @@ const ANSWER_MS: u64 = 5_000;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
     /// It does not answer, or not to this.
-    #[error("the node does not say which layouts it knows")]
+    #[error("the peer did not report its layout versions")]
     Silent,
     /// What it said could not be kept.
     #[error(transparent)]
@@ -80,7 +80,7 @@ impl Inner {
     pub(crate) fn ask_for_layouts(self: &Arc<Self>, node: NodeId, dc: DcId) {
         self.spawn(move |inner| async move {
             if let Err(error) = inner.learn_layouts_from(node, dc).await {
-                tracing::debug!(peer = inner.name_of(node), %error, "no newer layout came");
+                tracing::debug!(peer = inner.name_of(node), %error, "cannot fetch newer layouts from the peer");
             }
         });
     }
@@ -115,7 +115,7 @@ impl Inner {
         let compared = dcs.into_iter().map(|dc| async move {
             let compared = self.compare_layouts_of(peer, dc).await;
             if let Err(error) = &compared {
-                tracing::debug!(peer = self.name_of(peer), %error, "layouts were not compared");
+                tracing::debug!(peer = self.name_of(peer), %error, "cannot compare layouts with the peer");
             }
             compared.is_ok()
         });

@@ -39,11 +39,12 @@ pub(crate) async fn run(inner: Arc<Inner>) {
             None => inner.begin_early().await,
             Some(_) if look % LOOKS_A_QUESTION == 0 => inner.see_to_deciders().await,
             Some(known) if known.acceptors.contains(me) && !known.acceptors.names(me, life) => {
-                let why = "this node lost what it had voted on its datacenter's layouts, and takes no part in them";
+                let why = "this node lost its Paxos state for the datacenter's layouts and cannot vote \
+                     on them";
                 inner.name_acceptors_again(why).await;
             }
             Some(known) if inner.may_spare_more(&known).await => {
-                let why = "none of the nodes that decide on this datacenter's layouts may be lost any more";
+                let why = "the datacenter's layout acceptors cannot tolerate another failure";
                 inner.name_acceptors_again(why).await;
             }
             Some(_) => {}
@@ -61,7 +62,7 @@ impl Inner {
         }
         let deadline = self.host.now().plus(BEGIN_MS);
         if let Err(error) = self.begin_layouts(deadline).await {
-            tracing::debug!(%error, "the chain of this datacenter's layouts has not begun");
+            tracing::debug!(%error, "cannot bootstrap the datacenter's layout acceptors yet");
         }
     }
 
@@ -72,7 +73,7 @@ impl Inner {
             return;
         }
         if let Err(error) = self.recover_layouts(&nobody).await {
-            tracing::warn!(%error, "nobody can decide on this datacenter's layouts");
+            tracing::warn!(%error, "cannot recover the datacenter's layout acceptors; layout changes are blocked");
         }
     }
 

@@ -27,7 +27,8 @@ pub enum ChangeError {
     SetOff(#[from] SetOffError),
     /// A node is to be forgotten that others still need.
     #[error(
-        "`{node}` still has vnodes of keyspace `{keyspace}`: have it leave or be replaced, and wait for the end"
+        "`{node}` still owns vnodes of keyspace `{keyspace}`; decommission or replace it and \
+         wait for the migration to finish"
     )]
     StillHolds {
         /// Who.
@@ -83,7 +84,7 @@ impl Node {
 /// Nothing is to be decided.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotBegun {
-    #[error("the keyspace begins as the cluster did")]
+    #[error("the keyspace uses the cluster's initial layout")]
     AsItWas,
     #[error(transparent)]
     SetOff(#[from] SetOffError),
@@ -132,7 +133,7 @@ impl Inner {
                 return Ok(());
             }
         }
-        Err(format!("datacenter `{name}` has not decided who holds the keyspace there"))
+        Err(format!("datacenter `{name}` has not assigned replicas for the keyspace"))
     }
 
     /// Has this datacenter give a keyspace its first layout, if it needs one.

@@ -28,7 +28,9 @@ impl Inner {
             // What cannot be read is taken for lost, and its vnode begins anew.
             match Tenure::from_bytes(&record) {
                 Ok(tenure) => drop(promised.insert(vnode, tenure)),
-                Err(error) => tracing::error!(%vnode, %error, "a promise cannot be read"),
+                Err(error) => {
+                    tracing::error!(%vnode, %error, "cannot read the vnode's ownership record")
+                }
             }
         }
         let vnodes = layout.vnode_count().vnodes().filter_map(|vnode| {

@@ -59,7 +59,7 @@ impl Inner {
             MovesRequest::Begin { keyspace, replicas } => self.spawn(move |inner| async move {
                 let begun = inner.begin_keyspace(keyspace, replicas).await;
                 let begun = begun.inspect_err(|error| {
-                    tracing::warn!(%keyspace, %error, "a new keyspace has no layout");
+                    tracing::warn!(%keyspace, %error, "cannot create the layout of a new keyspace");
                 });
                 inner.send_back(asker, PeerBody::MovesReply(MovesReply::Taken(begun.is_ok())));
             }),
@@ -104,7 +104,11 @@ impl Inner {
         let call = self.exchanges.next_call();
         let message = crate::peer::encode(call, None, PeerBody::Moves(request));
         if let Err(why) = self.send(to, Class::Control, message) {
-            tracing::debug!(peer = self.name_of(to), ?why, "a vnode's move waits");
+            tracing::debug!(
+                peer = self.name_of(to),
+                ?why,
+                "cannot send a vnode migration message; will retry"
+            );
         }
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn perform(inner: &Arc<Inner>, action: StewardAction) {
             let id = WriteId(inner.fresh_uuid());
             let moved = |layouts: &DcLayouts| moved(layouts, keyspace, &arrived);
             if let Err(error) = inner.decide_layouts(id, moved).await {
-                tracing::debug!(%keyspace, %error, "what has moved is decided later");
+                tracing::debug!(%keyspace, %error, "cannot commit migrated vnodes to the layout; will retry");
             }
         }),
     }
@@ -58,7 +58,7 @@ pub(crate) async fn report_of(
 /// What has moved cannot be decided on top of these layouts. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 enum NotMoved {
-    #[error("the keyspace has no layout that changes")]
+    #[error("the keyspace has no migration in progress")]
     NothingMoves,
     #[error(transparent)]
     Transition(#[from] TransitionError),

@@ -42,7 +42,7 @@ impl Inner {
 
     fn package_of(&self, id: ModuleId) -> Option<Bytes> {
         self.store.module(id).unwrap_or_else(|error| {
-            tracing::error!(module = %id, %error, "a merge module cannot be read");
+            tracing::error!(module = %id, %error, "cannot read a merge module");
             None
         })
     }

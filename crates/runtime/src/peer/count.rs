@@ -38,8 +38,9 @@ impl Inner {
             return Err(Refusal::Behind);
         }
         let table = self.store.table(head.table).ok_or(Refusal::UnknownTable(head.table))?;
-        let (key, _) = RowName::split(&head.key)
-            .ok_or_else(|| Refusal::Malformed("the row to count of has no name".to_owned()))?;
+        let (key, _) = RowName::split(&head.key).ok_or_else(|| {
+            Refusal::Malformed("the count request has an invalid row name".to_owned())
+        })?;
         let counted = match select {
             Some((kind, selection)) => self.select_here(&table, &key, kind, &selection).await?,
             None => {

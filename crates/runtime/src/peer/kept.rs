@@ -40,7 +40,9 @@ impl Inner {
             }
             ReplicaRequest::Holds(dots) => self.held(dots).await,
             ReplicaRequest::KeepBatch(batch) => self.keep_batch(batch).await,
-            other => Err(Refusal::Malformed(format!("{other:?} is about no kept write"))),
+            other => {
+                Err(Refusal::Malformed(format!("{other:?} is not a request about a pending write")))
+            }
         };
         served.unwrap_or_else(ReplicaReply::Refused)
     }

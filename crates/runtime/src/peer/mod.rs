@@ -103,7 +103,7 @@ impl Inbound for PeerDoor {
                 inner.peer_said(Asker { node: from, class, call, trace, deadline }, body);
             }
             Err(error) => {
-                tracing::warn!(peer = %inner.name_of(from), %error, "dropped a message");
+                tracing::warn!(peer = %inner.name_of(from), %error, "dropped a malformed message");
                 if let Some(call) = error.asked {
                     let refusal = Refusal::Malformed(error.to_string());
                     let asker = Asker { node: from, class, call, trace: None, deadline: None };
@@ -290,13 +290,14 @@ impl Inner {
             false => message.encode(),
         };
         let Err(why) = self.send(node, class, bytes) else { return };
-        tracing::debug!(peer = %self.name_of(node), ?why, "an answer was not sent");
+        tracing::debug!(peer = %self.name_of(node), ?why, "cannot send a reply to the peer");
         // Large values fill the queue of a link; the asker would wait until its time is over.
         let refusal = match why {
             SendRefused::Full => Refusal::Overloaded,
-            SendRefused::TooLarge { bytes, limit } => {
-                Refusal::Storage(format!("the row has {bytes} bytes, a message at most {limit}"))
-            }
+            SendRefused::TooLarge { bytes, limit } => Refusal::Storage(format!(
+                "the row is {bytes} bytes, which exceeds the internode message limit of \
+                     {limit}"
+            )),
             SendRefused::Down | SendRefused::UnknownPeer => return,
         };
         if matches!(message.body, PeerBody::Reply(_)) {

@@ -47,7 +47,7 @@ impl Inner {
             }
             (Exchange::Ask(ask), reply) => self.end_ask(call, ask, Ok(PeerBody::Reply(reply))),
             (Exchange::Put(_) | Exchange::Page(_), _) => {
-                tracing::warn!(peer = %self.name_of(from), "an answer to another question");
+                tracing::warn!(peer = %self.name_of(from), "the replica's reply does not match the request");
             }
         }
     }

@@ -16,7 +16,9 @@ impl Inner {
     pub(super) fn say_evidence(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> RepairReply {
         let vnodes = &vnodes[..vnodes.len().min(FORGETTING_ROUND)];
         let Some(layout) = self.layout_of(keyspace) else {
-            return RepairReply::Refused(format!("keyspace {keyspace} is not known here yet"));
+            return RepairReply::Refused(format!(
+                "keyspace {keyspace} is not yet known to this node"
+            ));
         };
         let view = self.catalog.load();
         let known = view.keyspace(keyspace);

@@ -63,7 +63,7 @@ pub(crate) fn perform(inner: &Arc<Inner>, action: AntiEntropyAction) {
             inner.spawn(move |inner| async move {
                 if let Err(error) = pull_many(&inner, peer, keyspace, &vnodes).await {
                     inner.peers.exchange_failed(peer);
-                    tracing::debug!(peer = inner.name_of(peer), %error, "a pull ended");
+                    tracing::debug!(peer = inner.name_of(peer), %error, "anti-entropy pull failed");
                 }
                 let ended = AntiEntropyEvent::PullEnded { keyspace, vnodes };
                 inner.control.tell(ControlEvent::Node(NodeEvent::AntiEntropy(ended)));

@@ -89,7 +89,7 @@ pub(crate) fn pull_each(
             Ok(pulled) => inner.peers.pulled(peer, pulled.rows),
             Err(error) => {
                 inner.peers.exchange_failed(peer);
-                tracing::debug!(peer = inner.name_of(peer), %vnode, ?kind, %error, "a pull broke off");
+                tracing::debug!(peer = inner.name_of(peer), %vnode, ?kind, %error, "vnode pull failed");
             }
         }
         (vnode, ended.ok())
@@ -171,7 +171,7 @@ fn told(answer: Result<PeerBody, Lost>) -> Result<PulledPages, PullError> {
     match answer {
         Ok(PeerBody::RepairReply(RepairReply::Pages(pages))) => Ok(pages),
         Ok(PeerBody::RepairReply(RepairReply::Refused(why))) => Err(PullError::Refused(why)),
-        Ok(_) => Err(PullError::Refused("answered something else".to_owned())),
+        Ok(_) => Err(PullError::Refused("unexpected reply".to_owned())),
         Err(Lost::Late) => Err(PullError::Timeout { page: 1, timeout_ms: PAGE_TIMEOUT_MS }),
         Err(Lost::Down | Lost::NotSent) => Err(PullError::PeerDown),
     }
@@ -227,7 +227,7 @@ async fn run(inner: &Arc<Inner>, session: Session) -> Result<Pulled, PullError> 
         return ended;
     }
     let peer_name = inner.name_of(peer);
-    tracing::info!(peer = peer_name, %vnode, "older than what was forgotten: it is pulled in full");
+    tracing::info!(peer = peer_name, %vnode, "the vnode is behind the peer's tombstone garbage collection; starting a full sync");
     come_to_end(inner, start(inner, peer, keyspace, vnode, PullKind::Full)).await
 }
 
@@ -284,8 +284,8 @@ async fn ask_page(inner: &Arc<Inner>, peer: NodeId, request: PullRequest) -> Pul
             }
         }
         Ok(PeerBody::RepairReply(RepairReply::Refused(why))) => PullEvent::Refused(why),
-        Ok(_) => PullEvent::Refused("answered something else".to_owned()),
-        Err(Lost::Late) => PullEvent::Refused("no page came in time".to_owned()),
+        Ok(_) => PullEvent::Refused("unexpected reply".to_owned()),
+        Err(Lost::Late) => PullEvent::Refused("timed out waiting for a page".to_owned()),
         Err(Lost::Down | Lost::NotSent) => PullEvent::PeerDown,
     }
 }

@@ -107,7 +107,9 @@ impl Inner {
         (digest, losses): (u128, bool),
     ) -> RepairReply {
         if self.catalog.load().keyspace(keyspace).is_none() {
-            return RepairReply::Refused(format!("keyspace {keyspace} is not known here yet"));
+            return RepairReply::Refused(format!(
+                "keyspace {keyspace} is not yet known to this node"
+            ));
         }
         let known = self.sound_digest(keyspace, peer).filter(|own| !losses && *own == digest);
         let OwnClocks { digest: own, each: digests, unsound } = match known {

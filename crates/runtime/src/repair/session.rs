@@ -104,7 +104,7 @@ impl Session {
         let (_, keyspace, vnode) = self.place();
         while let Some(action) = self.actions.pop() {
             if inner.store.drops(keyspace, vnode) != self.drops {
-                return Err(PullError::Store("the vnode was dropped meanwhile".to_owned()));
+                return Err(PullError::Store("the vnode was dropped during the pull".to_owned()));
             }
             let done = match action {
                 PullAction::Join { rows, coverage, sweep: None } => inner

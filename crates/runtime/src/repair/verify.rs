@@ -13,10 +13,10 @@ use crate::node::Inner;
 impl Inner {
     /// Answers what belongs to verification, and nothing else.
     pub(crate) fn verified_by(&self, request: RepairRequest) -> RepairReply {
-        let unproven = || RepairReply::Refused("it rebuilds what it has lost".to_owned());
+        let unproven = || RepairReply::Refused("the replica is rebuilding".to_owned());
         match request {
             RepairRequest::Digest(part) if self.host.wall() > part.cut => {
-                RepairReply::Refused("its wall clock is too far ahead".to_owned())
+                RepairReply::Refused("the replica's wall clock is too far ahead".to_owned())
             }
             RepairRequest::Digest(part) => match self.store.digest_part(&stored(part)) {
                 Ok(done) => done.map_or_else(unproven, |done| RepairReply::Digested(told(done))),
@@ -39,7 +39,7 @@ impl Inner {
                     Err(error) => self.no_page(&error),
                 }
             }
-            _ => RepairReply::Refused("that is no question of verification".to_owned()),
+            _ => RepairReply::Refused("not a verification request".to_owned()),
         }
     }
 }

@@ -36,7 +36,7 @@ impl Inner {
             tracing::debug!(
                 keyspace = keyspace.def.name,
                 ?nodes,
-                "another replica waits for nodes"
+                "the replication factor change is waiting for nodes"
             );
             return false;
         }
@@ -110,7 +110,7 @@ impl Inner {
             let Some(compared) = compared else { return false };
             for vnodes in compared.differing().chunks(PULL_BATCH) {
                 if let Err(error) = pull_many(self, peer, keyspace, vnodes).await {
-                    tracing::debug!(peer = self.name_of(peer), %error, "replicas did not compare");
+                    tracing::debug!(peer = self.name_of(peer), %error, "cannot sync with a replica before changing the replication factor");
                     return false;
                 }
             }

@@ -30,7 +30,7 @@ const LOOK_EVERY_MS: u64 = 500;
 /// Nothing is to be decided, or not now.
 #[derive(Debug, thiserror::Error)]
 enum NotNow {
-    #[error("it is another one's turn, or another step's")]
+    #[error("another datacenter or step must go first")]
     OtherTurn,
     #[error(transparent)]
     Placement(#[from] PlacementError),
@@ -59,7 +59,9 @@ pub(crate) async fn run(inner: Arc<Inner>) {
             match inner.turn_of(keyspace, &inner.own_layouts().1) {
                 Ok(Turn::Done | Turn::WaitFor(_)) => drop(resting.insert(keyspace.def.id, seen)),
                 Ok(next) => inner.take_turn(keyspace, next).await,
-                Err(error) => tracing::error!(keyspace = keyspace.def.name, %error, "replicas"),
+                Err(error) => {
+                    tracing::error!(keyspace = keyspace.def.name, %error, "replication factor change")
+                }
             }
         }
     }
@@ -117,7 +119,9 @@ impl Inner {
         let name = &keyspace.def.name;
         let asked = match self.layout_by(&self.own_layouts().1, keyspace, self.dc) {
             Ok(layout) => layout.epoch(),
-            Err(error) => return tracing::error!(keyspace = name, %error, "replicas"),
+            Err(error) => {
+                return tracing::error!(keyspace = name, %error, "replication factor change");
+            }
         };
         if let Turn::Step(replicas) = next
             && !(self.may_step(keyspace, replicas) && self.is_agreed(keyspace).await)
@@ -143,8 +147,10 @@ impl Inner {
             }
         };
         match self.decide_layouts(WriteId(self.fresh_uuid()), decide).await {
-            Ok(_) => tracing::info!(keyspace = name, ?next, "replicas"),
-            Err(error) => tracing::debug!(keyspace = name, %error, "replicas stay as they are"),
+            Ok(_) => tracing::info!(keyspace = name, ?next, "replication factor change"),
+            Err(error) => {
+                tracing::debug!(keyspace = name, %error, "postponed the replication factor change")
+            }
         }
     }
 }

@@ -31,7 +31,7 @@ impl Inner {
             });
         }
         let Ok(permit) = Arc::clone(&self.served.blocking).try_acquire_owned() else {
-            let busy = RegisterReply::Failed("the node has too much to do".to_owned());
+            let busy = RegisterReply::Failed("the node is overloaded".to_owned());
             return self.send_back(asker, PeerBody::RegisterReply(busy));
         };
         self.block(move |inner| {
@@ -79,9 +79,9 @@ impl Inner {
                 self.foundings(keyspace, &vnodes).map(RegisterReply::Foundings)
             }
             // It waits for other nodes, so it is answered where that blocks nobody.
-            RegisterRequest::Succeed { .. } => {
-                Ok(RegisterReply::Failed("a seat is not taken in passing".to_owned()))
-            }
+            RegisterRequest::Succeed { .. } => Ok(RegisterReply::Failed(
+                "a Paxos reconfiguration cannot be handled synchronously".to_owned(),
+            )),
             RegisterRequest::Chain { chain, request } => self.answer_for_layouts(&chain, request),
             RegisterRequest::Beginning { chain, request } => {
                 self.answer_about_beginning(&chain, request)

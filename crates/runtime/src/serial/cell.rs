@@ -42,7 +42,7 @@ impl Cell {
         if flags & !EXPIRES != 0 {
             return Err(reader.invalid("flags of a register's value"));
         }
-        let stamp = Hlc(reader.fixed_u64("stamp of a register's value")?);
+        let stamp = Hlc(reader.fixed_u64("timestamp of a register's value")?);
         let expires = match flags & EXPIRES {
             0 => None,
             _ => Some(Millis(reader.u64("expiry of a register's value")?)),

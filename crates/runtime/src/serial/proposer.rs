@@ -292,7 +292,7 @@ impl Inner {
             let deadline = self.host.now().plus(millis(context.timeout));
             self.spawn(move |inner| async move {
                 if let Err(error) = inner.settle_registers(&context, of, epoch, deadline).await {
-                    tracing::debug!(%error, "a replica has no part in a register");
+                    tracing::debug!(%error, "cannot add a replica to its Paxos group");
                 }
             });
         }

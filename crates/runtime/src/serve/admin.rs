@@ -241,7 +241,11 @@ impl Inner {
         let here = BUILTINS.iter().map(|it| it.name).chain(self.options.merge_functions.names());
         let names: Vec<&str> = here.chain(registered).collect();
         if !names.contains(&merge.function.as_str()) {
-            return refused(format!("`{}` is none of {}", merge.function, names.join(", ")));
+            return refused(format!(
+                "unknown function `{}`; use one of {}",
+                merge.function,
+                names.join(", ")
+            ));
         }
         Ok(())
     }

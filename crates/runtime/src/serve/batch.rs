@@ -124,7 +124,7 @@ impl Inner {
         self.check_count(writes.len())?;
         let refuse = |why| Err(RequestError::InvalidArgument { what: "writes", why });
         let Some(first) = writes.first() else {
-            return refuse("an atomic batch has one write at least".to_owned());
+            return refuse("an atomic batch needs at least one write".to_owned());
         };
         let bytes = |write: &TableWrite| {
             write.item.key.len() + write.item.value.as_ref().map_or(0, Bytes::len)
@@ -132,13 +132,13 @@ impl Inner {
         let bytes: usize = writes.iter().map(bytes).sum();
         if bytes > MAX_ATOMIC_BYTES {
             return refuse(format!(
-                "{bytes} bytes; an atomic batch has at most {MAX_ATOMIC_BYTES}"
+                "the atomic batch is {bytes} bytes; the limit is {MAX_ATOMIC_BYTES}"
             ));
         }
         let keyspace = first.table.keyspace();
         match writes.iter().find(|write| write.table.keyspace() != keyspace) {
             Some(other) => refuse(format!(
-                "{} is not in {keyspace}; an atomic batch is in one keyspace",
+                "{} is not in {keyspace}; an atomic batch must stay within one keyspace",
                 other.table
             )),
             None => Ok(()),
@@ -154,12 +154,16 @@ impl Inner {
     ) -> Result<(Arc<TableRef>, BatchWrite), RequestError> {
         let table = self.check_write(table, &item)?;
         if table.is_typed() {
-            let why =
-                format!("{} is typed; an atomic batch writes keys with one value", table.def.name);
+            let why = format!(
+                "{} is a typed table; atomic batches do not support typed tables",
+                table.def.name
+            );
             return Err(RequestError::InvalidArgument { what: "table", why });
         }
         if item.expiry == Expiry::Keep {
-            let why = "an atomic batch reads nothing, so it keeps no expiry".to_owned();
+            let why =
+                "an atomic batch cannot keep an existing expiry, because it does not read the key"
+                    .to_owned();
             return Err(RequestError::InvalidArgument { what: "expiry", why });
         }
         let ResolvedWrite { key, write } = self.resolve(&table, item, None)?;
@@ -193,7 +197,7 @@ impl Inner {
         if keys <= limit {
             return Ok(());
         }
-        let why = format!("{keys} keys are too many; at most {limit} are allowed in one request");
+        let why = format!("{keys} keys exceed the limit of {limit} per request");
         Err(RequestError::InvalidArgument { what: "keys", why })
     }
 }

@@ -82,15 +82,15 @@ impl Inner {
     fn diagnosis_of(&self, node: NodeId, answer: Result<Outcome, RequestError>) -> Diagnosis {
         let why = match answer {
             Ok(Outcome::Diagnosis(diagnosis)) => return diagnosis,
-            Ok(_) => "it answered something else".to_owned(),
+            Ok(_) => "unexpected reply".to_owned(),
             Err(why) => super::silence(why),
         };
         let mut silent = Diagnosis::default();
         let finding = Finding {
             severity: Severity::Failure,
             aspect: Aspect::Cluster,
-            what: format!("{} does not answer: {why}", self.name_of(node)),
-            help: "see whether it runs, and what its log says".to_owned(),
+            what: format!("{} is not responding: {why}", self.name_of(node)),
+            help: "check that the node is running, and read its log".to_owned(),
         };
         silent.find(self.name_of(self.id), finding);
         silent
@@ -105,27 +105,30 @@ fn held_up(datacenter: &str, change: LayoutProgress) -> Vec<Finding> {
         aspect: Aspect::Data,
         what: format!("{datacenter}: {vnodes} vnodes of {keyspace} cannot move without {node}"),
         help: format!(
-            "bring {node} back; or, if it never comes back, `meridian layout replace {node} --by \
-             NODE --gone {node} --commit`"
+            "restart {node}, or if it is permanently lost, run `meridian layout replace {node} \
+             --by NODE --gone {node} --commit`"
         ),
     });
     let lost = (lost > 0).then(|| Finding {
         severity: Severity::Failure,
         aspect: Aspect::Data,
-        what: format!("{datacenter}: of {lost} vnodes of {keyspace} too few are left who have them"),
+        what: format!(
+            "{datacenter}: {lost} vnodes of {keyspace} have too few remaining replicas to migrate"
+        ),
         help: format!(
-            "bring one back, or `meridian repair accept-loss --keyspace {keyspace}` at the nodes that \
-             take them"
+            "restore one of the replicas, or run `meridian repair accept-loss --keyspace \
+             {keyspace}` on the nodes that receive the vnodes"
         ),
     });
     let waits = (!waits_for.is_empty()).then(|| Finding {
         severity: Severity::Notice,
         aspect: Aspect::Data,
         what: format!(
-            "{datacenter}: {keyspace} gets another number of replicas once {} know of it",
+            "{datacenter}: the replication factor change of {keyspace} is waiting for {}",
             waits_for.join(", ")
         ),
-        help: "see that they run and reach the others; `meridian layout status` says how far it is"
+        help: "check that all nodes are running and connected; `meridian layout status` shows the \
+             progress"
             .to_owned(),
     });
     missing.chain(lost).chain(waits).collect()
@@ -138,8 +141,8 @@ fn clock_off(name: &str, theirs: Millis, asked: Millis, answered: Millis) -> Opt
     (off > CLOCK_OFF_MS).then(|| Finding {
         severity: Severity::Warning,
         aspect: Aspect::Node,
-        what: format!("the clock of {name} is {off} ms {way} the asking node's"),
-        help: "synchronise the clocks (NTP): on `lww` tables the later stamp wins".to_owned(),
+        what: format!("the clock of {name} is {off} ms {way} the coordinator's clock"),
+        help: "synchronise the clocks (NTP): on `lww` tables the later timestamp wins".to_owned(),
     })
 }
 
@@ -153,7 +156,7 @@ fn mixed_versions(nodes: &BTreeMap<String, NodeFacts>) -> Option<Finding> {
             versions.len(),
             Vec::from_iter(versions).join(", ")
         ),
-        help: "end the upgrade before anything else is changed".to_owned(),
+        help: "finish the rolling upgrade before making other changes".to_owned(),
     })
 }
 

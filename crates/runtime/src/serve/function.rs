@@ -48,7 +48,7 @@ impl Inner {
             MergeFunctions::Rollback(name) => {
                 let function = self.function(&name)?;
                 let before = function.active.before.clone().ok_or_else(|| {
-                    refused("function", format!("`{name}` had no other module before"))
+                    refused("function", format!("`{name}` has no previous module to roll back to"))
                 })?;
                 self.promote(context, &function, before).await?;
             }
@@ -57,9 +57,11 @@ impl Inner {
     }
 
     fn function(&self, name: &str) -> Result<FunctionDef, RequestError> {
-        self.store.catalog().function(name).cloned().ok_or_else(|| {
-            refused("function", format!("nobody has registered a function `{name}`"))
-        })
+        self.store
+            .catalog()
+            .function(name)
+            .cloned()
+            .ok_or_else(|| refused("function", format!("no function named `{name}` is registered")))
     }
 
     /// Nothing is in the catalog before every node that can be reached has shown that it merges as this one
@@ -72,7 +74,7 @@ impl Inner {
         let name = register.name.clone();
         let own = &self.options.merge_functions;
         if builtin(&name).is_some() || own.names().any(|own| own == name) {
-            return Err(refused("name", format!("`{name}` is part of every node")));
+            return Err(refused("name", format!("`{name}` is the name of a built-in function")));
         }
         let (bytes, strength) = (register.module.len(), register.strength);
         // Before the work, and before anything is sent.
@@ -83,7 +85,9 @@ impl Inner {
         self.ask_all(message, timeout, |reply| match reply {
             CatalogReply::Proven => None,
             CatalogReply::Refused(why) => Some(why),
-            _ => Some("it does not know modules: is it of an earlier version?".to_owned()),
+            _ => Some(
+                "unexpected reply; the node may run a version without merge modules".to_owned(),
+            ),
         })
         .await?;
         let kept = self.off_thread(move |inner| inner.keep_package(&package)).await;
@@ -113,7 +117,9 @@ impl Inner {
         let message = CatalogMessage::Check(vec![id]);
         self.ask_all(message, millis(context.timeout), |reply| match reply {
             CatalogReply::Unusable(why) => why.into_iter().next().map(|(_, why)| why),
-            _ => Some("it does not know modules: is it of an earlier version?".to_owned()),
+            _ => Some(
+                "unexpected reply; the node may run a version without merge modules".to_owned(),
+            ),
         })
         .await?;
         // One change at a time: nobody would know what answers between two that overlap.
@@ -150,7 +156,7 @@ impl Inner {
         for (node, answer) in join_all(asked).await {
             let objection = match answer {
                 Ok(PeerBody::CatalogReply(reply)) => objection(reply),
-                _ => Some("it did not answer".to_owned()),
+                _ => Some("the node did not respond".to_owned()),
             };
             if let Some(why) = objection {
                 let why = format!("{}: {why}; nothing was changed", self.name_of(node));
@@ -192,13 +198,13 @@ impl Inner {
         }
         let all = |why: &str| modules.iter().map(|&id| (id, why.to_owned())).collect();
         if !self.is_alive(node) {
-            return all("it cannot be reached");
+            return all("the node is unreachable");
         }
         let body = PeerBody::Catalog(CatalogMessage::Check(modules.clone()));
         match self.ask(node, Class::Control, None, body, LISTED_WITHIN_MS).await {
             Ok(PeerBody::CatalogReply(CatalogReply::Unusable(unusable))) => unusable,
-            Ok(_) => all("it does not know modules: is it of an earlier version?"),
-            Err(_lost) => all("it did not answer"),
+            Ok(_) => all("unexpected reply; the node may run a version without merge modules"),
+            Err(_lost) => all("the node did not respond"),
         }
     }
 
@@ -233,10 +239,10 @@ fn chosen(function: &FunctionDef, digits: &str) -> Result<ModuleDef, RequestErro
         (Some(newest), _, _) => Ok(newest.clone()),
         (None, Some(only), None) => Ok(only.clone()),
         (None, Some(_), Some(_)) => {
-            Err(refused("module", format!("several modules of `{name}` begin with {digits}")))
+            Err(refused("module", format!("several module ids of `{name}` start with {digits}")))
         }
         (None, None, _) => {
-            Err(refused("module", format!("no module of `{name}` begins with {digits}")))
+            Err(refused("module", format!("no module id of `{name}` starts with {digits}")))
         }
     }
 }
@@ -257,11 +263,13 @@ fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError>
     let effort = Effort { cases: CASES, edits: !only_samples, ..Effort::default() };
     let passed = check(&metered, strength, &samples, effort);
     if metered.left.load(Ordering::Relaxed) == 0 {
-        let why = "checking its laws took too long: let it export smaller samples";
+        let why = "checking the merge laws timed out; use smaller samples";
         return Err(no_function(format!("{why}; nothing was registered")));
     }
     passed.map_err(|why| {
-        no_function(format!("it is no {strength}: {why}; nothing was registered"))
+        no_function(format!(
+            "the function is not a valid {strength}: {why}; nothing was registered"
+        ))
     })?;
     let Metered { module, .. } = metered;
     let golden = to_reproduce(&module, samples);

@@ -66,7 +66,7 @@ impl Inner {
     fn heat_of(&self, node: NodeId, answer: Result<Outcome, RequestError>) -> Heat {
         let why = match answer {
             Ok(Outcome::Heat(heat)) => return heat,
-            Ok(_) => "it answered something else".to_owned(),
+            Ok(_) => "unexpected reply".to_owned(),
             Err(why) => super::silence(why),
         };
         Heat { absent: BTreeMap::from([(self.name_of(node).to_owned(), why)]), ..Heat::default() }

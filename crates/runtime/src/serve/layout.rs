@@ -39,7 +39,7 @@ impl Inner {
             let there = self.topology().nodes_in(dc).map(|node| node.id);
             let Some(node) = there.into_iter().find(|node| self.is_alive(*node)) else {
                 let name = self.topology().dc_name(dc).unwrap_or("?");
-                return Err(refused("datacenter", format!("no node of `{name}` can be reached")));
+                return Err(refused("datacenter", format!("no node of `{name}` is reachable")));
             };
             let request = Request::ChangeLayout(change);
             return self.hand_to(context, node, ConsistencyLevel::One, request).await;
@@ -106,7 +106,7 @@ impl Inner {
                 let help = match silent.is_empty() {
                     true => String::new(),
                     false => format!(
-                        "; {} cannot be reached: those that never come back must be named as gone",
+                        "; unreachable: {}; list permanently lost nodes in --gone",
                         silent.join(", ")
                     ),
                 };
@@ -147,7 +147,7 @@ impl Inner {
     fn dc_meant(&self, change: &ChangeLayout) -> Result<DcId, RequestError> {
         if let Some(name) = &change.datacenter {
             let dc = self.topology().dc_id(name);
-            return dc.ok_or_else(|| refused("datacenter", format!("there is no `{name}`")));
+            return dc.ok_or_else(|| refused("datacenter", format!("`{name}` does not exist")));
         }
         let named = change.edits.iter().find_map(|edit| match edit {
             LayoutEdit::Join { new: Some(_), .. } => None,
@@ -171,7 +171,7 @@ impl Inner {
         self.topology().node_named(name).or_else(founder).ok_or_else(|| {
             let names: Vec<&str> =
                 self.topology().nodes().iter().map(|node| node.name.as_str()).collect();
-            refused("node", format!("there is no `{name}`; there are {}", names.join(", ")))
+            refused("node", format!("`{name}` does not exist; known nodes: {}", names.join(", ")))
         })
     }
 
@@ -193,7 +193,8 @@ impl Inner {
             LayoutEdit::Weigh { node, thousandths } => {
                 let capacity = Capacity::from_thousandths(*thousandths);
                 let capacity = capacity.ok_or_else(|| {
-                    refused("capacity", format!("{thousandths} thousandths are not possible"))
+                    refused("capacity", format!("{thousandths} thousandths is out of range; use a capacity from 0.001 to \
+                         1000"))
                 })?;
                 Edit::Weigh { node: self.node_named(node)?.id, capacity }
             }
@@ -202,7 +203,11 @@ impl Inner {
             }
             LayoutEdit::Rebalance => Edit::Rebalance,
             LayoutEdit::Replicas { .. } | LayoutEdit::Found { .. } | LayoutEdit::Remove => {
-                return Err(refused("edits", "one concerns a whole datacenter".to_owned()));
+                return Err(refused(
+                    "edits",
+                    "an edit that affects a whole datacenter cannot be combined with other edits"
+                        .to_owned(),
+                ));
             }
         })
     }
@@ -212,7 +217,7 @@ impl Inner {
         let (id, name, rack) = (NodeId(new.number), name.to_owned(), new.rack.clone());
         // Its number is in every dot that it writes.
         if let Some(other) = self.topology().node(id).filter(|other| other.name != name) {
-            let why = format!("{id} is the number of `{}`", other.name);
+            let why = format!("id {id} is already used by `{}`", other.name);
             return Err(refused("number", why));
         }
         Ok(NodeInfo { id, name, dc: self.dc, rack, capacity: Capacity::ONE })

@@ -31,7 +31,7 @@ impl Inner {
         match judged.and_then(|judged| judged.map_err(|error| error.to_string())) {
             Ok(()) => {
                 let AcceptLoss { keyspace: name, .. } = accept;
-                tracing::warn!(keyspace = name, vnodes = unsound, "what is missing was accepted");
+                tracing::warn!(keyspace = name, vnodes = unsound, "accepted possible data loss");
                 Ok(Outcome::LossAccepted { vnodes: unsound })
             }
             Err(why) => Err(RequestError::Storage { why, effect: Effect::Unknown }),
@@ -60,16 +60,22 @@ impl Inner {
         let AcceptLoss { node, keyspace, vnodes } = accept;
         let me = self.name_of(self.id);
         if node != me {
-            return invalid("node", format!("this is {me}; ask {node} itself"));
+            return invalid(
+                "node",
+                format!("this node is {me}; send the request directly to {node}"),
+            );
         }
         let view = self.catalog.load();
         let Some(known) = view.keyspaces().find(|known| known.def.name == *keyspace) else {
-            return invalid("keyspace", format!("there is no keyspace `{keyspace}`"));
+            return invalid("keyspace", format!("keyspace `{keyspace}` does not exist"));
         };
         let id = known.def.id;
         let mut own: Vec<VnodeId> = known.vnodes_of_owner(self.id).collect();
         if let Some(foreign) = vnodes.iter().find(|vnode| !own.contains(vnode)) {
-            return invalid("vnodes", format!("{me} does not hold vnode {foreign} of {keyspace}"));
+            return invalid(
+                "vnodes",
+                format!("{me} is not a replica of vnode {foreign} of {keyspace}"),
+            );
         }
         own.retain(|vnode| vnodes.is_empty() || vnodes.contains(vnode));
         Ok((id, own))

@@ -46,12 +46,7 @@ impl Inner {
         let fault = match self.merge(&merge.function, values).instrument(span).await {
             Ok(value) => {
                 let (function, count) = (&merge.function, siblings.len());
-                tracing::debug!(
-                    function,
-                    siblings = count,
-                    bytes = value.len(),
-                    "siblings were merged"
-                );
+                tracing::debug!(function, siblings = count, bytes = value.len(), "merged siblings");
                 // As new as the newest of them, and gone when the first of them goes: then another value
                 // is what the rest becomes.
                 let stamp = siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default();
@@ -60,7 +55,7 @@ impl Inner {
             }
             Err(fault) => fault,
         };
-        tracing::debug!(function = merge.function, %fault, "siblings were not merged");
+        tracing::debug!(function = merge.function, %fault, "cannot merge siblings");
         match merge.on_fault {
             OnMergeFault::Siblings => Ok(siblings),
             // By dot, so of equal stamps the later one is the last writer's, as in an LWW table.

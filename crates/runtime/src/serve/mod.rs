@@ -159,7 +159,7 @@ impl Inner {
 
     /// What a node's answer to another question is for a client.
     fn other_answer(&self, node: NodeId) -> RequestError {
-        let why = format!("{} answered something else", self.name_of(node));
+        let why = format!("{} sent an unexpected reply", self.name_of(node));
         RequestError::Storage { why, effect: Effect::Unknown }
     }
 
@@ -187,15 +187,18 @@ impl Inner {
                 Err(RequestError::Overloaded { queue, limit: crate::peer::MAX_HANDED })
             }
             Ok(other) => {
-                tracing::warn!(peer = %self.name_of(node), ?other, "an unexpected answer");
+                tracing::warn!(peer = %self.name_of(node), ?other, "unexpected reply to a forwarded request");
                 Err(self.other_answer(node))
             }
             Err(Lost::NotSent) => {
-                let why = format!("{} takes no messages; nothing was written", self.name_of(node));
+                let why = format!(
+                    "cannot forward the request to {}; it had no effect",
+                    self.name_of(node)
+                );
                 Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
             }
             Err(why @ (Lost::Down | Lost::Late)) => {
-                let why = format!("{}, which was handed the request: {why}", self.name_of(node));
+                let why = format!("forwarded to {}: {why}", self.name_of(node));
                 Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
             }
         }

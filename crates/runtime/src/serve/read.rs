@@ -110,7 +110,8 @@ impl Inner {
         self.options.limits.check_key(&get.key)?;
         let table = self.table(&get.table)?;
         if table.is_typed() {
-            let why = "it is typed; read the key at ONE from each node instead".to_owned();
+            let why = "typed tables are not supported; read the key at ONE from each node instead"
+                .to_owned();
             return Err(RequestError::InvalidArgument { what: "table", why });
         }
         let row = self.store.row_key(&table.def, get.key);
@@ -163,7 +164,7 @@ impl Inner {
         match self.ask(node, Class::Control, Some(context.id), body, timeout).await {
             Ok(PeerBody::Reply(ReplicaReply::Row(version))) => Ok(version),
             Ok(PeerBody::Reply(ReplicaReply::Refused(refusal))) => Err(refusal.to_string()),
-            Ok(_) => Err("answered something else".to_owned()),
+            Ok(_) => Err("unexpected reply".to_owned()),
             Err(lost) => Err(lost.to_string()),
         }
     }

@@ -52,7 +52,8 @@ impl Inner {
         };
         let edit = change.edits.iter().find(|edit| is_whole(edit))?;
         if change.edits.len() > 1 {
-            let why = "one that concerns a whole datacenter must be the only one".to_owned();
+            let why = "an edit that affects a whole datacenter cannot be combined with other edits"
+                .to_owned();
             return Some(Err(refused("edits", why)));
         }
         let commits = change.step == LayoutStep::Commit;
@@ -83,7 +84,7 @@ impl Inner {
         let view = self.catalog.load_full();
         let keyspace = view.keyspaces().find(|keyspace| keyspace.def.name == name);
         let keyspace =
-            keyspace.ok_or_else(|| refused("keyspace", format!("there is no `{name}`")))?;
+            keyspace.ok_or_else(|| refused("keyspace", format!("`{name}` does not exist")))?;
         let plan = self.plan_replicas(keyspace, replicas).map_err(unfit)?;
         if commits {
             let dc = self.topology().dc_name(self.dc).unwrap_or_default();
@@ -146,7 +147,8 @@ impl Inner {
         (node, new): (&str, &NewNode),
         commits: bool,
     ) -> Result<LayoutView, RequestError> {
-        let name = name.ok_or_else(|| refused("datacenter", "a new one needs a name".into()))?;
+        let name =
+            name.ok_or_else(|| refused("datacenter", "a new datacenter needs a name".into()))?;
         let (rack, address) = (new.rack.clone(), new.address.clone());
         let first = FirstNode { id: NodeId(new.number), name: node.to_owned(), rack, address };
         let catalog = self.store.catalog();
@@ -168,7 +170,7 @@ impl Inner {
         let knows = self.tell_first_node(context, first.id).await;
         let mut view = self.layout_view(&[]).await;
         if !knows {
-            view.risks.push(format!("{node} cannot be reached at {} yet", new.address));
+            view.risks.push(format!("{node} is not yet reachable at {}", new.address));
         }
         Ok(view)
     }
@@ -176,11 +178,17 @@ impl Inner {
     /// What does not fit must not come into the catalog, where it would stay.
     fn check_new_datacenter(&self, name: &str, first: &FirstNode) -> Result<(), RequestError> {
         if self.founders().dc_id(name).is_some() || !(1..=Shape::MAX_NAME).contains(&name.len()) {
-            return Err(refused("datacenter", format!("`{name}` is taken, or was, or is no name")));
+            return Err(refused(
+                "datacenter",
+                format!(
+                    "the name `{name}` is in use, belonged to a removed datacenter, or is empty or \
+                 too long"
+                ),
+            ));
         }
         let known = self.topology();
         if let Some(other) = known.node(first.id).or_else(|| known.node_named(&first.name)) {
-            let why = format!("there is `{}` with the number {}", other.name, other.id);
+            let why = format!("node `{}` with id {} already exists", other.name, other.id);
             return Err(refused("node", why));
         }
         let mut tried = (*self.store.catalog()).clone();
@@ -214,9 +222,9 @@ impl Inner {
     ) -> Result<LayoutView, RequestError> {
         let name = name.unwrap_or_default();
         let dc = self.topology().dc_id(name);
-        let dc = dc.ok_or_else(|| refused("datacenter", format!("there is no `{name}`")))?;
+        let dc = dc.ok_or_else(|| refused("datacenter", format!("`{name}` does not exist")))?;
         if dc == self.dc {
-            let why = format!("ask a node of another one to remove `{name}`");
+            let why = format!("to remove `{name}`, connect to a node in another datacenter");
             return Err(refused("datacenter", why));
         }
         let risks = match is_lost {
@@ -251,16 +259,16 @@ impl Inner {
             wants || keyspace.placement.dcs().any(|it| it == dc)
         };
         if let Some(keyspace) = view.keyspaces().find(holds) {
-            let why = format!("`{name}` has replicas of keyspace `{}`", keyspace.def.name);
+            let why = format!("`{name}` still has replicas of keyspace `{}`", keyspace.def.name);
             return Err(refused("datacenter", why));
         }
         match self.stands_there(context, dc).await {
             Some(there) if !there.moving.is_empty() => {
-                Err(refused("datacenter", format!("`{name}` still hands over what it had")))
+                Err(refused("datacenter", format!("`{name}` is still handing off its data")))
             }
             Some(_) => Ok(Vec::new()),
             None => Ok(vec![format!(
-                "no node of {name} can be reached: what was written there last may be nowhere else"
+                "no node of {name} is reachable: its latest writes may not have been replicated"
             )]),
         }
     }
@@ -268,12 +276,16 @@ impl Inner {
     /// What there is to mind of a datacenter that never comes back; refused while any of it does answer.
     fn lose(&self, dc: DcId, name: &str) -> Result<Vec<String>, RequestError> {
         if let Some(node) = self.topology().nodes_in(dc).find(|node| self.is_alive(node.id)) {
-            let why = format!("`{name}` is not lost: {} can be reached", node.name);
+            let why = format!("`{name}` is not lost: {} is reachable", node.name);
             return Err(refused("datacenter", why));
         }
         Ok(vec![
-            format!("what only {name} had is lost; should any of its nodes run, it must never serve again"),
-            "for some seconds, until the other replicas have compared, reads at QUORUM may miss the last writes"
+            format!(
+                "data stored only in {name} will be lost; its nodes must never serve requests \
+                 again"
+            ),
+            "QUORUM reads may miss the latest writes for a few seconds, until the remaining \
+             replicas have synced"
                 .to_owned(),
         ])
     }
@@ -302,7 +314,7 @@ impl Inner {
             Turn::WaitFor(dc) if dc == self.dc => Vec::new(),
             Turn::WaitFor(dc) => vec![self.topology().dc_name(dc).unwrap_or("?").to_owned()],
             Turn::Step(replicas) if !self.may_step(keyspace, replicas) => {
-                vec!["what moves now, or more nodes".to_owned()]
+                vec!["the current migration or additional nodes".to_owned()]
             }
             Turn::Step(_) => {
                 let lacking = self.who_lacks(keyspace).await.into_iter();

@@ -64,7 +64,7 @@ impl Inner {
     ) -> Result<Outcome, RequestError> {
         let most = self.options.limits.page_rows;
         if scan.limit == 0 || scan.limit > most {
-            let why = format!("{} rows a page are not possible; 1 to {most} are", scan.limit);
+            let why = format!("invalid page size {}; use 1 to {most} rows", scan.limit);
             return Err(RequestError::InvalidArgument { what: "limit", why });
         }
         let table = self.table(&scan.table)?;
@@ -253,7 +253,8 @@ fn position_of(cursor: &Bytes) -> Result<RingPosition, RequestError> {
         }
         None => Err(RequestError::InvalidArgument {
             what: "cursor",
-            why: "it is no cursor of this table's pages; use the one that the last page gave"
+            why: "not a valid cursor for this table; use the cursor returned with the previous \
+                 page"
                 .to_owned(),
         }),
     }

@@ -170,12 +170,12 @@ impl Inner {
             }
         };
         if acceptors.is_empty() {
-            let why = "needs replicas in the coordinator's datacenter, and this keyspace has none \
-                       there; use SERIAL, or ask a node of another datacenter";
+            let why = "needs replicas in the coordinator's datacenter, but this keyspace has none \
+                 there; use SERIAL or connect to another datacenter";
             return Err(RequestError::Level { level, why });
         }
         if acceptors.len() > Group::MAX {
-            let why = "is for keys with at most 64 replicas; use LOCAL_SERIAL";
+            let why = "supports at most 64 replicas per key; use LOCAL_SERIAL";
             return Err(RequestError::Level { level, why });
         }
         Ok(Asked { table, key: SerialKey { row, scope, epoch, acceptors }, level })
@@ -184,7 +184,7 @@ impl Inner {
     fn visible_cell(&self, value: Option<&Bytes>) -> Result<Option<Cell>, RequestError> {
         let cell = value.map(Cell::from_bytes).transpose();
         let cell = cell.map_err(|damage| {
-            let (why, effect) = (format!("a register: {damage}"), Effect::NotApplied);
+            let (why, effect) = (format!("corrupt Paxos value: {damage}"), Effect::NotApplied);
             RequestError::Storage { why, effect }
         })?;
         let now = self.host.wall();

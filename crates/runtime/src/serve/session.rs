@@ -96,8 +96,8 @@ impl Inner {
             Route::Here => self.id,
             Route::HandTo(node) => node,
             Route::StoreIntent => {
-                let why = "cannot be promised to a session while no replica is alive: the write \
-                           would have no place in its order; nothing was written";
+                let why = "needs a live replica when used in a session, to order the write; nothing \
+                     was written";
                 return Err(RequestError::Level { level, why });
             }
         };

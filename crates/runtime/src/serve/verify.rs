@@ -67,7 +67,7 @@ impl Inner {
         let scope = self.scope_of(&verify)?;
         let malformed = || RequestError::InvalidArgument {
             what: "cursor",
-            why: "it is none of a verification".to_owned(),
+            why: "not a valid verification cursor".to_owned(),
         };
         let cursor = verify.cursor.map(|cursor| Cursor::from_bytes(cursor).ok_or_else(malformed));
         let mut cursor = cursor.transpose()?.unwrap_or_default();
@@ -96,8 +96,8 @@ impl Inner {
         let view = self.catalog.load();
         let name = &verify.keyspace;
         let known = view.keyspaces().find(|known| known.def.name == *name);
-        let known =
-            known.ok_or_else(|| invalid("keyspace", format!("there is no keyspace `{name}`")))?;
+        let known = known
+            .ok_or_else(|| invalid("keyspace", format!("keyspace `{name}` does not exist")))?;
         let table = verify.table.as_ref().map(|table| {
             let name: TableName = format!("{name}.{table}")
                 .parse()
@@ -106,7 +106,7 @@ impl Inner {
         });
         let count = self.topology().vnode_count();
         if let Some(vnode) = verify.vnodes.iter().find(|vnode| !count.contains(**vnode)) {
-            let why = format!("there is no vnode {vnode}; the ring has {}", count.get());
+            let why = format!("vnode {vnode} does not exist; the ring has {} vnodes", count.get());
             return Err(invalid("vnodes", why));
         }
         let vnodes = match verify.vnodes.is_empty() {

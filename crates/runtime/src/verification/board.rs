@@ -102,13 +102,13 @@ impl Inner {
         if row.mended {
             tracing::warn!(
                 table, key, %vnode, held,
-                "a replica had lost a row that its clock has; it has it again. Look at its disk"
+                "restored a row that a replica had lost; check that replica's disk"
             );
         } else {
             tracing::error!(
                 table, key, %vnode, held,
-                "replicas store a row differently, and nothing says which is right: see `meridian \
-                 repair verify`, then write the row or delete it"
+                "a row differs between replicas and cannot be repaired automatically; inspect it \
+                 with `meridian repair verify`, then rewrite or delete it"
             );
         }
     }

@@ -115,11 +115,11 @@ impl Inner {
             let body = PeerBody::Repair(request);
             match self.ask(node, Class::Background, None, body, TIMEOUT_MS).await {
                 Ok(PeerBody::RepairReply(reply)) => Ok(reply),
-                Ok(_) => Err("answered something else".to_owned()),
+                Ok(_) => Err("unexpected reply".to_owned()),
                 Err(lost) => Err(lost.to_string()),
             }
         } else {
-            Err("cannot be reached".to_owned())
+            Err("the node is unreachable".to_owned())
         };
         match answer? {
             RepairReply::Refused(why) => Err(why),
@@ -153,7 +153,7 @@ impl Asking<'_> {
         }
         for node in behind {
             self.answers.remove(&node);
-            self.absent.push((node, "has very different numbers of rows".to_owned()));
+            self.absent.push((node, "the row count differs too much to compare".to_owned()));
         }
         end
     }
@@ -181,7 +181,7 @@ impl Asking<'_> {
                 }
                 Ok(_) => {
                     self.answers.remove(&node);
-                    self.absent.push((node, "answered something else".to_owned()));
+                    self.absent.push((node, "unexpected reply".to_owned()));
                 }
                 Err(why) => {
                     self.answers.remove(&node);

@@ -139,7 +139,7 @@ impl Inner {
                     let version = |row| RowVersion { row, clock: clock.clone() };
                     versions.extend(rows.into_iter().map(version));
                 }
-                _ => return Err("answered something else".to_owned()),
+                _ => return Err("unexpected reply".to_owned()),
             }
         }
         Ok(versions)

@@ -113,7 +113,7 @@ impl Intent {
         let row = read_row(bytes, &mut reader)?;
         let created = Millis(reader.u64("creation of an intent")?);
         let write_id = read_write_id(&mut reader)?;
-        let stamp = Hlc(reader.fixed_u64("stamp of an intent")?);
+        let stamp = Hlc(reader.fixed_u64("timestamp of an intent")?);
         let expires = match flags & INTENT_EXPIRES {
             0 => None,
             _ => Some(Millis(reader.u64("expiry of an intent")?)),

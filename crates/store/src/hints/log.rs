@@ -226,7 +226,7 @@ impl Book {
         id: HintId,
         cause: &DecodeError,
     ) -> Result<(), HintError> {
-        tracing::error!(target_node = target.0, hint = id.0, %cause, "a damaged hint is dropped");
+        tracing::error!(target_node = target.0, hint = id.0, %cause, "dropped a corrupt hint");
         if self.give_up(target, id, None)? {
             self.counters.damaged += 1;
         }

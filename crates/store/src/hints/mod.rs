@@ -154,7 +154,7 @@ pub enum HintError {
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     /// There is no room for an intent. Nothing was kept: the write is refused.
-    #[error("{bytes} bytes of writes wait for their replicas already, of {limit} allowed")]
+    #[error("the queue of pending ANY writes is full: {bytes} of {limit} bytes used")]
     IntentsFull {
         /// Bytes kept.
         bytes: u64,
@@ -162,7 +162,7 @@ pub enum HintError {
         limit: u64,
     },
     /// The bytes of an intent are damaged. It is still there.
-    #[error("intent {} is damaged: {cause}", id.0)]
+    #[error("pending ANY write {} is corrupt: {cause}", id.0)]
     DamagedIntent {
         /// Which one.
         id: HintId,

@@ -53,7 +53,7 @@ pub trait Metadata: Send + Sync + Debug {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MetadataError {
     /// An operation failed.
-    #[error("metadata in {}: cannot {op}: {cause}", dir.display())]
+    #[error("metadata store in {}: cannot {op}: {cause}", dir.display())]
     Failed {
         /// The directory.
         dir: PathBuf,
@@ -64,7 +64,7 @@ pub enum MetadataError {
     },
     /// An operation failed before, and what is on the disk since is unknown: nothing is done until
     /// the node was started again.
-    #[error("metadata in {} is stopped since an earlier failure: {cause}", dir.display())]
+    #[error("metadata store in {} is unavailable after an earlier failure: {cause}", dir.display())]
     Stopped {
         /// The directory.
         dir: PathBuf,

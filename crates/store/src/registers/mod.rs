@@ -60,7 +60,7 @@ pub enum RegisterError {
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     /// What was stored is damaged. It is still there, and nothing was answered.
-    #[error("what this node remembers of registers is damaged: {0}")]
+    #[error("the Paxos state on this node is corrupt: {0}")]
     Damaged(#[from] DecodeError),
 }
 
@@ -338,13 +338,13 @@ impl VnodeRegisters {
 
 fn read_life(bytes: &[u8]) -> Result<Incarnation, DecodeError> {
     let mut reader = Reader::new(bytes);
-    match reader.u8("life of an acceptor")? {
+    match reader.u8("acceptor incarnation")? {
         LIFE_VERSION => {}
         version => {
-            return Err(DecodeError::UnknownVersion { what: "life of an acceptor", version });
+            return Err(DecodeError::UnknownVersion { what: "acceptor incarnation", version });
         }
     }
-    let life = Incarnation(reader.fixed_u64("life of an acceptor")?);
+    let life = Incarnation(reader.fixed_u64("acceptor incarnation")?);
     reader.finish()?;
     Ok(life)
 }

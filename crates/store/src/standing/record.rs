@@ -64,15 +64,16 @@ impl VnodeState {
         state.accepted = flags & ACCEPTED != 0;
         state.everybody = flags & EVERYBODY != 0;
         state.resetting = flags & RESETTING != 0;
-        for _ in 0..r.count(2, "nodes swept")? {
-            let (node, was_fresh) = (NodeId(r.u32("node swept")?), r.u8("node swept")?);
+        for _ in 0..r.count(2, "fully synced nodes")? {
+            let (node, was_fresh) =
+                (NodeId(r.u32("fully synced node")?), r.u8("fully synced node")?);
             let rises = state.swept.last_key_value().is_none_or(|(last, _)| *last < node);
             if was_fresh > 1 || !rises {
-                return Err(r.invalid("node swept"));
+                return Err(r.invalid("fully synced node"));
             }
             state.swept.insert(node, was_fresh == 1);
         }
-        for _ in 0..r.count(9, "losses heard of")? {
+        for _ in 0..r.count(9, "known data losses")? {
             let heard = (NodeId(r.u32("loss")?), Incarnation(r.fixed_u64("loss")?));
             if state.heard.last().is_some_and(|last| *last >= heard) {
                 return Err(r.invalid("loss"));

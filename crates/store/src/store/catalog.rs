@@ -73,8 +73,8 @@ pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Catalog, StoreError> {
                 Err((name, cause)) => Err(damaged(format!("the definition of `{name}`: {cause}"))),
             }
         }
-        Some((version, _)) => Err(damaged(format!("version {version} is not known"))),
-        None => Err(damaged("it is empty".to_owned())),
+        Some((version, _)) => Err(damaged(format!("unknown format version {version}"))),
+        None => Err(damaged("the record is empty".to_owned())),
     }
 }
 

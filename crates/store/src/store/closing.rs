@@ -264,7 +264,12 @@ impl Inner {
     ) -> Result<Option<Closing>, StoreError> {
         let stored = self.clocks.get_latest(&records::closing_key(keyspace, vnode, node))?;
         let closing = stored.map(|bytes| Closing::from_bytes(node, &bytes)).transpose();
-        closing.map_err(|cause| StoreError::record(format!("closing of {node} in {vnode}"), &cause))
+        closing.map_err(|cause| {
+            StoreError::record(
+                format!("retirement record of node id {node} in vnode {vnode}"),
+                &cause,
+            )
+        })
     }
 
     /// Whether a write was applied: of closed lives the clock has also what never will be.
@@ -426,7 +431,7 @@ impl Inner {
         self.db.sync()?;
         self.life_ends.store(true, Ordering::SeqCst);
         let why =
-            "the cluster has closed this life of the node: it begins another with the next start";
+            "the cluster has retired this node's incarnation; restart the node to start a new one";
         self.damage.lock().get_or_insert_with(|| why.to_owned());
         Ok(())
     }
@@ -443,8 +448,8 @@ impl Inner {
         self.write(batch, Carried::default())?;
         self.db.sync()?;
         let why = format!(
-            "vnode {id} of keyspace {keyspace} has writes that all other replicas gave up: it begins \
-             anew with the next start"
+            "vnode {id} of keyspace {keyspace} has writes that all other replicas discarded; \
+             restart the node to rebuild it"
         );
         self.damage.lock().get_or_insert(why);
         Ok(())

@@ -51,7 +51,7 @@ pub(super) fn remove(db: &Db, catalog: &Catalog) -> Result<(), StoreError> {
         let tree = records::tree_name(table);
         if db.tree(&tree).is_some() {
             db.drop_tree(&tree)?;
-            tracing::info!(%table, "removed the rows of a table that was dropped");
+            tracing::info!(%table, "removed the rows of a dropped table");
         }
     }
     Ok(())

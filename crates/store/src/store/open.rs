@@ -162,7 +162,7 @@ impl Start<'_> {
         let found_catalog = FoundCatalog::load(&*self.metadata, &*self.fs, self.dir)?;
         let clocks = db.tree(CLOCKS_TREE).ok_or_else(|| StoreError::CorruptRecord {
             record: "list of trees".to_owned(),
-            cause: "the tree of the clocks is missing".to_owned(),
+            cause: "the vnode clock tree is missing".to_owned(),
         })?;
         db.set_time(self.now.0);
         let mut found = Found::load(&clocks, &self.record, self.dir)?;
@@ -289,13 +289,14 @@ impl Found {
             number.map_err(|cause| StoreError::record(what, &cause))
         };
         let life = number(&LIFE_KEY, "life")?;
-        let life_before = number(&LIFE_BEFORE_KEY, "life before")?;
-        let mark = Hlc(number(&MARK_KEY, "mark of stamps")?.unwrap_or(0));
-        let ahead = Hlc(number(&AHEAD_KEY, "mark of stamps ahead")?.unwrap_or(0));
-        let promised = Hlc(number(&PROMISED_KEY, "mark of promises")?.unwrap_or(0));
+        let life_before = number(&LIFE_BEFORE_KEY, "previous incarnation")?;
+        let mark = Hlc(number(&MARK_KEY, "timestamp high-water mark")?.unwrap_or(0));
+        let ahead = Hlc(number(&AHEAD_KEY, "future timestamp high-water mark")?.unwrap_or(0));
+        let promised = Hlc(number(&PROMISED_KEY, "closed timestamp")?.unwrap_or(0));
         let ended = clocks.get_latest(&ENDED_KEY)?;
         let ended = ended.map(|bytes| records::lives_from_bytes(&bytes)).transpose();
-        let ended = ended.map_err(|cause| StoreError::record("ended lives", &cause))?;
+        let ended =
+            ended.map_err(|cause| StoreError::record("list of ended incarnations", &cause))?;
         let ended = ended.unwrap_or_default();
         Ok(Self { life, life_before, mark, ahead, promised, ended })
     }

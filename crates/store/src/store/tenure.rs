@@ -55,7 +55,8 @@ impl Store {
         let read = |stored: Result<(Bytes, Bytes), meridian_lsm::Error>| {
             let (key, value) = stored?;
             let read = records::read_tenure(&key, &value);
-            let read = read.map_err(|why| StoreError::record(format!("tenure {key:02x?}"), &why));
+            let read = read
+                .map_err(|why| StoreError::record(format!("ownership record {key:02x?}"), &why));
             read.map(|(_, vnode, _, record)| (vnode, record))
         };
         stored.map(read).collect()

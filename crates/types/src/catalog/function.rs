@@ -58,7 +58,7 @@ impl FromStr for ModuleId {
 
 /// A text that names no module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a module is named by the 64 hexadecimal digits of its BLAKE3")]
+#[error("a module id must be a BLAKE3 hash of 64 hexadecimal digits")]
 pub struct NoModuleId;
 
 /// What a merge function claims to be, and so what it may be used for.
@@ -99,7 +99,7 @@ impl FromStr for Strength {
         [Self::Resolver, Self::Lattice]
             .into_iter()
             .find(|strength| strength.name() == text)
-            .ok_or_else(|| format!("`{text}` is no strength; use one of lattice, resolver"))
+            .ok_or_else(|| format!("unknown strength `{text}`; use one of lattice, resolver"))
     }
 }
 

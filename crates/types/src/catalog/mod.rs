@@ -336,22 +336,22 @@ fn id_of(name: &str) -> u32 {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
     /// The name is taken.
-    #[error("`{0}` exists already")]
+    #[error("`{0}` already exists")]
     Exists(String),
     /// The keyspace of a table is not there.
-    #[error("there is no keyspace `{0}`; create it first")]
+    #[error("keyspace `{0}` does not exist; create it first")]
     NoKeyspace(String),
     /// A replication map without replicas.
     #[error("keyspace `{0}` needs at least one replica in every datacenter that it names")]
     NoReplicas(String),
     /// The catalog is full.
     #[error(
-        "`{0}` cannot be created: the catalog holds its maximum of {max} definitions",
+        "cannot create `{0}`: the catalog has reached its limit of {max} definitions",
         max = Catalog::MAX_TABLES
     )]
     NoRoom(String),
     /// The name's id, a hash of 32 bits, is another name's.
-    #[error("`{name}` cannot be used: its id is that of `{holder}`; choose another name")]
+    #[error("the id of `{name}` collides with that of `{holder}`; choose another name")]
     SameId {
         /// The name.
         name: String,
@@ -359,13 +359,13 @@ pub enum CatalogError {
         holder: String,
     },
     /// An id or a name that is not the one that belongs to the definition.
-    #[error("the definition of `{0}` contradicts itself")]
+    #[error("the definition of `{0}` is inconsistent")]
     Inconsistent(String),
     /// The name is not allowed.
     #[error(transparent)]
     Name(#[from] crate::TableNameError),
     /// A word that is no value of this option.
-    #[error("`{given}` is no {option}; use one of {allowed}")]
+    #[error("unknown {option} `{given}`; use one of {allowed}")]
     UnknownOption {
         /// The option.
         option: &'static str,

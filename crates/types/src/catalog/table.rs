@@ -81,7 +81,7 @@ impl Catalog {
             return Err(CatalogError::same_id(name.as_str(), holder.name.as_str()));
         }
         if self.dropped_tables().any(|gone| gone == id) {
-            return Err(CatalogError::same_id(name.as_str(), "a table that was dropped"));
+            return Err(CatalogError::same_id(name.as_str(), "a dropped table"));
         }
         let keyspace = self.keyspace(name.keyspace()).map(|keyspace| keyspace.id);
         let keyspace =

@@ -16,7 +16,12 @@ use crate::v1::table_edit::Edit;
 impl IntoRequest for v1::CreateKeyspaceRequest {
     fn into_request(self, _: &Defaults) -> Result<Request, RequestError> {
         let replicas = |(dc, n): (String, u32)| {
-            let why = |_| invalid("replication", format!("{n} replicas in {dc}; at most 255"));
+            let why = |_| {
+                invalid(
+                    "replication",
+                    format!("replication factor {n} in {dc} exceeds the limit of 255"),
+                )
+            };
             u8::try_from(n).map(|n| (dc.clone(), n)).map_err(why)
         };
         Ok(Request::CreateKeyspace(CreateKeyspace {
@@ -157,7 +162,7 @@ impl IntoRequest for v1::ChangeTableRequest {
             }
             Some(Change::Truncate(_)) => TableChange::Truncate,
             Some(Change::Drop(_)) => TableChange::Drop,
-            None => return Err(invalid("change", "it is missing".to_owned())),
+            None => return Err(invalid("change", "the field is required".to_owned())),
         };
         let (name, if_exists) = (table(&self.name)?, self.if_exists);
         Ok(Request::ChangeTable(ChangeTable { name, change, if_exists }))

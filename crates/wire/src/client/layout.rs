@@ -36,7 +36,7 @@ impl IntoRequest for v1::ChangeLayoutRequest {
                 Ok(LayoutEdit::Join { node, new: new.map(Into::into) })
             }
             Some(Edit::Replicas(Replicas { keyspace, replicas })) => {
-                let why = format!("{replicas} are too many");
+                let why = format!("replication factor {replicas} is too large");
                 let replicas = u8::try_from(replicas);
                 let replicas = replicas
                     .map_err(|_range| RequestError::InvalidArgument { what: "replicas", why })?;
@@ -59,7 +59,7 @@ impl IntoRequest for v1::ChangeLayoutRequest {
             Some(Edit::Forget(node)) => Ok(LayoutEdit::Forget(node)),
             None => Err(RequestError::InvalidArgument {
                 what: "edits",
-                why: "one is empty, or of a later version".to_owned(),
+                why: "an edit is empty or is not supported by this version".to_owned(),
             }),
         };
         let edits = self.edits.into_iter().map(edit).collect::<Result<_, _>>()?;

@@ -37,7 +37,7 @@ pub const SESSION: &str = "meridian-session-bin";
 /// An answer that is not as the protocol has it: from a newer or a broken node. Whether a write
 /// was applied is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the answer's {what} is not as the protocol has it")]
+#[error("malformed response: invalid or missing {what}")]
 pub struct Malformed {
     /// The part.
     pub what: &'static str,

@@ -39,7 +39,7 @@ impl Defaults {
         if number == 0 {
             return Ok(self.consistency);
         }
-        let why = || format!("{number} is no level's number; see enum Consistency");
+        let why = || format!("unknown consistency level {number}; see enum Consistency");
         level_of(number).ok_or_else(|| invalid("consistency", why()))
     }
 
@@ -75,7 +75,7 @@ pub(super) fn table(name: &str) -> Result<TableName, RequestError> {
 
 pub(super) fn write_id(bytes: Option<&[u8]>) -> Result<Option<WriteId>, RequestError> {
     let parse = |bytes: &[u8]| {
-        let why = |_| invalid("write_id", format!("it has {} bytes; 16 are needed", bytes.len()));
+        let why = |_| invalid("write_id", format!("got {} bytes, expected 16", bytes.len()));
         bytes.try_into().map(WriteId::from_bytes).map_err(why)
     };
     bytes.map(parse).transpose()
@@ -142,7 +142,7 @@ impl From<Get> for v1::GetRequest {
 
 impl IntoRequest for v1::PutRequest {
     fn into_request(self, defaults: &Defaults) -> Result<Request, RequestError> {
-        let item = self.item.ok_or_else(|| invalid("item", "it is missing"))?;
+        let item = self.item.ok_or_else(|| invalid("item", "the field is required"))?;
         Ok(Request::Put(Put {
             table: table(&self.table)?,
             item: defaults.item(item)?,
@@ -288,7 +288,7 @@ impl From<Batch> for v1::BatchRequest {
 impl IntoRequest for v1::AtomicBatchRequest {
     fn into_request(self, defaults: &Defaults) -> Result<Request, RequestError> {
         let one = |write: v1::TableWrite| {
-            let item = write.item.ok_or_else(|| invalid("item", "it is missing"))?;
+            let item = write.item.ok_or_else(|| invalid("item", "the field is required"))?;
             Ok(TableWrite { table: table(&write.table)?, item: defaults.item(item)? })
         };
         Ok(Request::AtomicBatch(AtomicBatch {

@@ -66,7 +66,7 @@ impl From<Operation> for v1::Operation {
 }
 
 fn operation(operation: Option<v1::Operation>) -> Result<Operation, RequestError> {
-    let missing = || invalid("steps.operation", "it is missing");
+    let missing = || invalid("steps.operation", "the field is required");
     Ok(match operation.and_then(|it| it.operation).ok_or_else(missing)? {
         Does::Clear(_) => Operation::Clear,
         Does::ExpireAtMs(at) => Operation::Expire(Some(Millis(at))),
@@ -85,9 +85,8 @@ fn operation(operation: Option<v1::Operation>) -> Result<Operation, RequestError
         Does::Unscore(member) => Operation::Unscore(member),
         Does::Observe(item) => Operation::Observe(item),
         Does::Absorb(v1::SketchRow { row, registers }) => {
-            let (row, registers) = sketch_row(row, &registers).ok_or_else(|| {
-                invalid("steps.operation.absorb", "no row of a HyperLogLog has these bytes")
-            })?;
+            let (row, registers) = sketch_row(row, &registers)
+                .ok_or_else(|| invalid("steps.operation.absorb", "invalid HyperLogLog data"))?;
             Operation::Absorb(row, registers)
         }
     })
@@ -196,7 +195,7 @@ impl IntoRequest for v1::ReadKeyRequest {
             None => KeyPart::Kind,
             Some(Part::Count(_)) => KeyPart::Count,
             Some(Part::Members(Members { kind: number, names })) => {
-                let missing = || invalid("members.kind", "it is missing");
+                let missing = || invalid("members.kind", "the field is required");
                 KeyPart::Members(kind(number)?.ok_or_else(missing)?, names)
             }
             Some(Part::Selected(selection)) => {

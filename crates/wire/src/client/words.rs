@@ -12,7 +12,7 @@ const MAX_WORDS: usize = 512;
 /// Longest word, in bytes: a sentence about a level fits.
 const MAX_WORD_BYTES: usize = 512;
 /// Stands for words beyond the bounds.
-const SOME_WORD: &str = "(a word that this version does not know)";
+const SOME_WORD: &str = "(text omitted)";
 
 static WORDS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 

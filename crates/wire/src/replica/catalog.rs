@@ -154,8 +154,9 @@ impl TryFrom<v1::FunctionDef> for FunctionDef {
 }
 
 fn id_of(bytes: &[u8]) -> Result<ModuleId, WireFault> {
-    module_id(bytes)
-        .ok_or_else(|| refused("module", format!("{} bytes are no BLAKE3", bytes.len())))
+    module_id(bytes).ok_or_else(|| {
+        refused("module", format!("{} bytes is not the length of a BLAKE3 hash", bytes.len()))
+    })
 }
 
 fn ids_of(ids: &[Bytes]) -> Result<Vec<ModuleId>, WireFault> {

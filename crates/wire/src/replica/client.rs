@@ -90,7 +90,7 @@ fn in_session(inside: v1::SessionRequest) -> Result<Request, WireFault> {
     let v1::SessionRequest { tokens, request } = inside;
     let request = *request.ok_or(WireFault::Missing("request of a session"))?;
     if matches!(request.request, Some(Asked::InSession(_))) {
-        let why = "a session in a session".to_owned();
+        let why = "session requests cannot be nested".to_owned();
         return Err(WireFault::Invalid { field: "client's request", why });
     }
     let request = Box::new(request.try_into()?);

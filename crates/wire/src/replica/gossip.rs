@@ -77,7 +77,7 @@ impl TryFrom<v1::GossipSummary> for Summary {
         } else {
             let dc = u16::try_from(dc).map_err(|_large| WireFault::Invalid {
                 field: "datacenter of a node",
-                why: format!("there is no number {dc}"),
+                why: format!("id {dc} is out of range"),
             })?;
             Life::Lived { dc: DcId(dc), heartbeat, version }
         };

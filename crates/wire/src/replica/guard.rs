@@ -130,7 +130,10 @@ fn next_field<'a>(bytes: &mut &'a [u8]) -> Result<Option<(u32, &'a [u8])>, WireF
         }
         // The decoder would skip a group, and this count would end at it: no version sends any.
         WireType::StartGroup | WireType::EndGroup => {
-            return Err(WireFault::Invalid { field: "group", why: "no message has one".into() });
+            return Err(WireFault::Invalid {
+                field: "group",
+                why: "protobuf groups are not supported".into(),
+            });
         }
     };
     let split = length.and_then(|length| bytes.split_at_checked(length));

@@ -50,7 +50,7 @@ pub(super) fn kept_as(kept: Option<v1::KeptAs>) -> Result<KeptAs, WireFault> {
     match kept.and_then(|kept| kept.kept) {
         Some(Kept::Intent(number)) => Ok(KeptAs::Intent(number)),
         Some(Kept::Batch(id)) => Ok(KeptAs::Batch(id.into())),
-        None => Err(WireFault::Missing("how a write is kept")),
+        None => Err(WireFault::Missing("kind of pending write")),
     }
 }
 

@@ -86,7 +86,8 @@ impl TryFrom<v1::ToldLives> for Vec<(VnodeId, Lives)> {
         let (each, rest) = told.lives.as_chunks::<LIVES_BYTES>();
         if each.len() != told.vnodes.len() || !rest.is_empty() {
             let (vnodes, bytes) = (told.vnodes.len(), told.lives.len());
-            let why = format!("{bytes} bytes for {vnodes} vnodes; {LIVES_BYTES} each are needed");
+            let why =
+                format!("{bytes} bytes for {vnodes} vnodes; expected {LIVES_BYTES} per vnode");
             return Err(WireFault::Invalid { field: "lives", why });
         }
         let fenced: BTreeSet<u32> = told.fenced.into_iter().collect();

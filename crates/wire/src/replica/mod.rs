@@ -149,7 +149,7 @@ const PUBLISHED: u32 = 40;
 
 /// A message that cannot be read. Nothing was done with it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a message from another node cannot be read: {fault}")]
+#[error("cannot decode an internode message: {fault}")]
 pub struct WireError {
     /// The call of the peer that waits for an answer, where that much could be read: it can be
     /// told with [`meridian_coordinator::message::Refusal::Malformed`] or its like. `None` for
@@ -293,8 +293,8 @@ impl TryFrom<Body> for PeerBody {
             Body::MovesReply(reply) => Self::MovesReply(reply.try_into()?),
             Body::Published(said) => Self::Published(said.into()),
             Body::Squeezed(_) => {
-                let why = "it is squeezed twice".to_owned();
-                return Err(WireFault::Invalid { field: "squeezed message", why });
+                let why = "nested compression is not allowed".to_owned();
+                return Err(WireFault::Invalid { field: "compressed message", why });
             }
         })
     }

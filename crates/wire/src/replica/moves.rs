@@ -59,7 +59,7 @@ impl TryFrom<v1::MovesRequest> for MovesRequest {
 
     fn try_from(request: v1::MovesRequest) -> Result<Self, WireFault> {
         let keyspace = KeyspaceId(request.keyspace);
-        Ok(match required(request.request, "question about moving vnodes")? {
+        Ok(match required(request.request, "migration request")? {
             Request::Seal(vnodes) => Self::Seal { keyspace, vnodes: vnodes.try_into()? },
             Request::Sealed(vnodes) => Self::Sealed { keyspace, vnodes: vnodes.try_into()? },
             Request::Report(_) => Self::Report { keyspace },
@@ -119,7 +119,7 @@ impl TryFrom<v1::MovesReply> for MovesReply {
     type Error = WireFault;
 
     fn try_from(reply: v1::MovesReply) -> Result<Self, WireFault> {
-        Ok(match required(reply.reply, "answer about moving vnodes")? {
+        Ok(match required(reply.reply, "migration reply")? {
             Reply::Report(report) => Self::Reported(Report {
                 ready: report.ready.unwrap_or_default().try_into()?,
                 copying: size(report.copying),

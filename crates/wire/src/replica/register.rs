@@ -137,7 +137,7 @@ impl TryFrom<v1::RegisterRequest> for RegisterRequest {
                     keyspace: KeyspaceId(of.keyspace),
                     vnodes: of.vnodes.into_iter().map(VnodeId).collect(),
                 },
-                _ => return Err(WireFault::Missing("question about many vnodes")),
+                _ => return Err(WireFault::Missing("multi-vnode request")),
             },
             Register::Vnode(of) => {
                 let (keyspace, vnode) = (KeyspaceId(of.keyspace), VnodeId(of.vnode));
@@ -148,7 +148,7 @@ impl TryFrom<v1::RegisterRequest> for RegisterRequest {
                         Self::Succeed { keyspace, vnode, scope, from, to }
                     }
                     Kind::Pull(v1::PullRegisters { succession, after }) => {
-                        let missing = WireFault::Missing("succession of registers");
+                        let missing = WireFault::Missing("Paxos reconfiguration");
                         let (from, to) = founding_pair(succession.as_ref().ok_or(missing)?)?;
                         let after = after.as_ref().map(|it| (TableId(it.table), it.key.clone()));
                         Self::Pull { keyspace, vnode, scope, from, to, after }
@@ -171,7 +171,7 @@ fn founding_request(request: &Kind) -> Result<FoundingRequest, WireFault> {
         Kind::Look(v1::Nothing {}) => FoundingRequest::Look,
         Kind::Agree(founding) => FoundingRequest::Agree(read(founding)?),
         Kind::Begin(founding) => FoundingRequest::Begin(read(founding)?),
-        _ => return Err(WireFault::Missing("request about the beginning of registers")),
+        _ => return Err(WireFault::Missing("Paxos bootstrap request")),
     })
 }
 
@@ -243,7 +243,8 @@ fn foundings(known: v1::ManyFoundings) -> Result<Vec<(VnodeId, Scope, Founding)>
     let v1::ManyFoundings { vnodes, scopes, foundings } = known;
     if scopes.len() != vnodes.len() || foundings.len() != vnodes.len() {
         let (scopes, foundings) = (scopes.len(), foundings.len());
-        let why = format!("{scopes} scopes and {foundings} of them for {} vnodes", vnodes.len());
+        let why =
+            format!("{scopes} scopes and {foundings} Paxos groups for {} vnodes", vnodes.len());
         return Err(WireFault::Invalid { field: "foundings", why });
     }
     let each = vnodes.into_iter().zip(scopes).zip(&foundings);

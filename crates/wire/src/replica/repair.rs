@@ -128,7 +128,7 @@ impl TryFrom<v1::RepairRequest> for RepairRequest {
             Request::PutBack(back) => back.try_into()?,
             Request::Lives(ask) => lives(None, ask),
             Request::LivesOf(asked) => {
-                let ask = asked.ask.ok_or(WireFault::Missing("question about lives"))?;
+                let ask = asked.ask.ok_or(WireFault::Missing("incarnation request"))?;
                 lives(Some(NodeId(asked.node)), ask)
             }
             Request::EndRound(end) => end_round(None, end)?,
@@ -275,7 +275,7 @@ fn standings_of(unsound: Option<v1::Unsound>) -> Result<Vec<(VnodeId, PeerStandi
     let (each, rest) = standings.as_chunks::<STANDING_BYTES>();
     if each.len() != vnodes.len() || !rest.is_empty() {
         let (vnodes, bytes) = (vnodes.len(), standings.len());
-        let why = format!("{bytes} bytes for {vnodes} vnodes; {STANDING_BYTES} each are needed");
+        let why = format!("{bytes} bytes for {vnodes} vnodes; expected {STANDING_BYTES} per vnode");
         return Err(WireFault::Invalid { field: "standings", why });
     }
     let one = |(vnode, bytes): (u32, &[u8; STANDING_BYTES])| {
@@ -287,7 +287,7 @@ fn standings_of(unsound: Option<v1::Unsound>) -> Result<Vec<(VnodeId, PeerStandi
 
 fn standing(kind: u8, goods: u8, loss: u64) -> Result<PeerStanding, WireFault> {
     let kind = VnodeKind::from_number(kind).ok_or(WireFault::Missing("kind of a vnode"))?;
-    let goods = Goods::from_bits(goods).ok_or(WireFault::Missing("reads of a vnode"))?;
+    let goods = Goods::from_bits(goods).ok_or(WireFault::Missing("read eligibility of a vnode"))?;
     Ok(PeerStanding { kind, goods, loss: Incarnation(loss) })
 }
 
@@ -311,7 +311,7 @@ fn vnodes_of(digests: &v1::ClockDigests) -> Result<Vec<(VnodeId, u128)>, WireFau
     let (each, rest) = digests.digests.as_chunks::<DIGEST_BYTES>();
     if each.len() != digests.vnodes.len() || !rest.is_empty() {
         let (vnodes, bytes) = (digests.vnodes.len(), digests.digests.len());
-        let why = format!("{bytes} bytes for {vnodes} vnodes; {DIGEST_BYTES} each are needed");
+        let why = format!("{bytes} bytes for {vnodes} vnodes; expected {DIGEST_BYTES} per vnode");
         return Err(WireFault::Invalid { field: "digests of clocks", why });
     }
     let vnodes = digests.vnodes.iter().copied().map(VnodeId);
@@ -373,7 +373,10 @@ impl TryFrom<v1::PulledPage> for PullPage {
             page.closings.into_iter().map(TryInto::try_into).collect();
         Ok(Self {
             clock: clock(&page.clock)?,
-            standing: page.standing.ok_or(WireFault::Missing("standing of a peer"))?.try_into()?,
+            standing: page
+                .standing
+                .ok_or(WireFault::Missing("replica state of a peer"))?
+                .try_into()?,
             fence: Epoch(page.fence),
             rows: rows?,
             closings: closings?,

@@ -31,16 +31,18 @@ pub(super) fn squeeze(plain: Bytes) -> Bytes {
 
 /// The message that was squeezed.
 pub(super) fn unsqueeze(squeezed: &v1::Squeezed) -> Result<Bytes, WireFault> {
-    let fault = |why: String| WireFault::Invalid { field: "squeezed message", why };
+    let fault = |why: String| WireFault::Invalid { field: "compressed message", why };
     let bytes = usize::try_from(squeezed.bytes).unwrap_or(usize::MAX);
     if bytes > MOST_BYTES {
-        return Err(fault(format!("it claims {bytes} bytes; at most {MOST_BYTES} are read")));
+        return Err(fault(format!(
+            "the declared size of {bytes} bytes exceeds the limit of {MOST_BYTES}"
+        )));
     }
     let plain = zstd::bulk::decompress(&squeezed.zstd, bytes);
     let plain = plain.map_err(|error| fault(error.to_string()))?;
     if plain.len() == bytes {
         Ok(plain.into())
     } else {
-        Err(fault(format!("it has {} bytes and claims {bytes}", plain.len())))
+        Err(fault(format!("decompressed to {} bytes, expected {bytes}", plain.len())))
     }
 }

@@ -53,7 +53,7 @@ pub struct DcLayouts {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DcLayoutsError {
     /// More nodes than a cluster may have.
-    #[error("a datacenter has at most {} nodes", Topology::MAX_NODES)]
+    #[error("a datacenter can have at most {} nodes", Topology::MAX_NODES)]
     TooManyNodes,
     /// A name, rack or address that is empty or too long.
     #[error("the {what} of node {node} must have 1 to {most} bytes")]
@@ -66,13 +66,13 @@ pub enum DcLayoutsError {
         most: usize,
     },
     /// Two nodes of one name.
-    #[error("there is a node `{0}` already")]
+    #[error("a node named `{0}` already exists")]
     DuplicateName(String),
     /// There is no such node.
-    #[error("node {0} is not one of the datacenter")]
+    #[error("node {0} is not in this datacenter")]
     NoSuchNode(NodeId),
     /// A layout names the node: it holds vnodes, or is about to. Move them first.
-    #[error("node {node} has vnodes of keyspace {keyspace}")]
+    #[error("node {node} still owns vnodes of keyspace {keyspace}")]
     StillNamed {
         /// The node.
         node: NodeId,
@@ -80,7 +80,7 @@ pub enum DcLayoutsError {
         keyspace: KeyspaceId,
     },
     /// The layout is another datacenter's, or cuts the ring differently than the others do.
-    #[error("the layout is another datacenter's, or cuts the ring differently")]
+    #[error("the layout belongs to another datacenter or has a different vnode count")]
     OtherRing,
     /// The layout is not newer than the one there is: somebody else was first. Decide again on top
     /// of that.

@@ -39,9 +39,7 @@ pub enum SetOffError {
     #[error(transparent)]
     Transition(#[from] TransitionError),
     /// Each datacenter decides about its own nodes.
-    #[error(
-        "node {node} is of datacenter {dc}, which decides about it itself: ask one of its nodes"
-    )]
+    #[error("node {node} is in datacenter {dc}; send the change to a node of that datacenter")]
     Elsewhere {
         /// The node.
         node: NodeId,
@@ -49,7 +47,10 @@ pub enum SetOffError {
         dc: DcId,
     },
     /// The datacenter has fewer nodes than a keyspace is to have replicas.
-    #[error("{replicas} replicas of keyspace {keyspace} need as many nodes, and there are {nodes}")]
+    #[error(
+        "keyspace {keyspace} has replication factor {replicas}, but the datacenter would have \
+         only {nodes} nodes"
+    )]
     TooFewNodes {
         /// The keyspace.
         keyspace: KeyspaceId,
@@ -59,7 +60,7 @@ pub enum SetOffError {
         nodes: usize,
     },
     /// A change of the number of replicas was stopped half way.
-    #[error("vnodes of keyspace {0} have different numbers of replicas: set these first")]
+    #[error("keyspace {0} has an unfinished replication factor change; complete it first")]
     Uneven(KeyspaceId),
 }
 

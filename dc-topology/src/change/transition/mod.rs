@@ -39,7 +39,7 @@ pub struct Transition {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransitionError {
     /// The layout is another datacenter's, or cuts the ring differently.
-    #[error("a layout of datacenter {dc} with {vnodes} vnodes cannot follow this one")]
+    #[error("a layout of datacenter {dc} with {vnodes} vnodes does not match the current layout")]
     OtherRing {
         /// Whose layout it is.
         dc: DcId,
@@ -48,11 +48,11 @@ pub enum TransitionError {
     },
     /// The layout has no nodes, so there is nobody to move to. A datacenter is left by way of the
     /// keyspaces' replication maps.
-    #[error("a layout without nodes cannot follow")]
+    #[error("the new layout has no nodes")]
     NoNodes,
     /// Majorities of lists that differ by two nodes and more need not have a node in common with those
     /// of other datacenters counted in. Go there one replica at a time.
-    #[error("vnode {vnode} has {held} replicas and cannot go to {wanted} at once")]
+    #[error("vnode {vnode} cannot go from {held} to {wanted} replicas in one step")]
     Replicas {
         /// The first such vnode.
         vnode: VnodeId,

@@ -152,11 +152,11 @@ fn check_steps(change: &mut Change, most: usize) -> Result<(), RequestError> {
     }
     for step in steps {
         if step.field.is_some() && matches!(step.operation, Operation::Expire(_)) {
-            return refused("a field of a map ends with the map".to_owned());
+            return refused("a map field cannot have its own expiry; set it on the map".to_owned());
         }
         let Some(kind) = step.operation.subkey(step.field.clone()).kind() else { continue };
         if *change.kind.get_or_insert(kind) != kind {
-            return refused("they are about different kinds of keys".to_owned());
+            return refused("the steps apply to different data types".to_owned());
         }
     }
     Ok(())

@@ -134,7 +134,7 @@ impl Inner {
             Err(error) => Err(RequestError::Failed {
                 level: change.consistency,
                 acks: Vec::new(),
-                why: format!("the steps before one that failed were done: {error}"),
+                why: format!("a step failed after earlier steps were applied: {error}"),
                 write: true,
             }),
         }
@@ -397,7 +397,7 @@ impl Leading<'_> {
 }
 
 fn unreadable(cause: &impl std::fmt::Display) -> RequestError {
-    let why = format!("a stored value cannot be read: {cause}");
+    let why = format!("cannot decode a stored value: {cause}");
     RequestError::Storage { why, effect: Effect::NotApplied }
 }
 

@@ -86,11 +86,13 @@ impl Inner {
         let table = self.table(name)?;
         if !table.is_typed() {
             let policy = table.def.options.policy_name();
-            let why = format!("{name} has the policy {policy}; collections need one with `typed`");
+            let why = format!(
+                "{name} has the policy {policy}; collections need a table with the policy `typed`"
+            );
             return Err(RequestError::InvalidArgument { what: "table", why });
         }
         if scope_of(level).is_some() {
-            let why = "is for keys with one value, and not for those of typed tables";
+            let why = "is not supported on typed tables";
             return Err(RequestError::Level { level, why });
         }
         Ok(table)

@@ -116,15 +116,16 @@ impl Inner {
 pub(super) fn check_pop(change: &Change, pop: Pop) -> Result<(), RequestError> {
     let refused = |why: String| Err(RequestError::InvalidArgument { what: "pop", why });
     match (change.kind, pop.end) {
-        _ if !change.steps.is_empty() => refused("there are steps, too".to_owned()),
+        _ if !change.steps.is_empty() => refused("cannot be combined with steps".to_owned()),
         _ if pop.count > Pop::MAX_COUNT => {
             refused(format!("{} members; at most {} are allowed", pop.count, Pop::MAX_COUNT))
         }
         (Some(Kind::SortedSet), End::Lowest | End::Highest) | (Some(Kind::Set), End::Random) => {
             Ok(())
         }
-        (kind, end) => {
-            refused(format!("{end:?} of {kind:?}; a set gives any, a sorted set its ends"))
-        }
+        (kind, end) => refused(format!(
+            "cannot pop {end:?} from {kind:?}; a set pops any member, a sorted set its \
+                 lowest or highest"
+        )),
     }
 }

@@ -77,7 +77,7 @@ impl KeyReader<'_> {
         match part {
             KeyPart::Kind => self.kind().await,
             KeyPart::Members(Kind::Map, _) if self.field.is_some() => {
-                let why = "a field holds anything but another map".to_owned();
+                let why = "a map field cannot hold another map".to_owned();
                 Err(RequestError::InvalidArgument { what: "members", why })
             }
             KeyPart::Members(kind, names) => {
@@ -92,7 +92,7 @@ impl KeyReader<'_> {
             KeyPart::Page { after, limit } => {
                 let most = limits.page_rows;
                 if limit == 0 || limit > most {
-                    let why = format!("{limit} elements a page are not possible; 1 to {most} are");
+                    let why = format!("invalid page size {limit}; use 1 to {most} elements");
                     return Err(RequestError::InvalidArgument { what: "limit", why });
                 }
                 self.page(after, limit).await
@@ -104,10 +104,12 @@ impl KeyReader<'_> {
 fn check_selection(kind: Kind, selection: &Selection, in_field: bool) -> Result<(), RequestError> {
     let refused = |why| Err(RequestError::InvalidArgument { what: "selected", why });
     if in_field {
-        return refused("members of a field are read in pages, or by their names".to_owned());
+        return refused("members of a map field can only be read by page or by name".to_owned());
     }
     if !matches!(kind, Kind::Set | Kind::SortedSet) {
-        return refused(format!("{kind:?}; members of a set or a sorted set are"));
+        return refused(format!(
+            "cannot select from {kind:?}; only sets and sorted sets support selection"
+        ));
     }
     let (count, most) = (selection.count, Selection::MAX_COUNT);
     if count > most {
@@ -413,14 +415,15 @@ impl KeyReader<'_> {
             Some((number, subkey)) if kind(*number).is_some() => Ok((kind(*number), subkey)),
             _ => Err(RequestError::InvalidArgument {
                 what: "after",
-                why: "it is no end of a page; use the one that the last page gave".to_owned(),
+                why: "not a valid cursor; use the cursor returned with the previous page"
+                    .to_owned(),
             }),
         }
     }
 
     fn unreadable(&self, cause: &DecodeError) -> RequestError {
         let (table, key) = (&self.table.def.name, &self.key);
-        let why = format!("a row of {key:?} in {table} cannot be read: {cause}");
+        let why = format!("cannot decode a row of {key:?} in {table}: {cause}");
         RequestError::Storage { why, effect: Effect::NotApplied }
     }
 }
