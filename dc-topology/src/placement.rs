@@ -337,15 +337,18 @@ mod tests {
         assert_eq!(check(&[(MAIN, 5)]), Ok(()));
         assert!(check(&[]).unwrap_err().contains("at least one datacenter of main, spare"));
         assert!(check(&[(MAIN, 0)]).unwrap_err().contains("empty"));
-        assert!(
-            check(&[(MAIN, 6)]).unwrap_err().contains("`main` are not possible; allowed is 1 to 5")
-        );
-        assert!(check(&[(DcId(7), 1)]).unwrap_err().contains("`7`, which is not there"));
+        assert!(check(&[(MAIN, 6)]).unwrap_err().contains("for datacenter `main`; use 1 to 5"));
+        assert!(check(&[(DcId(7), 1)]).unwrap_err().contains("unknown datacenter `7`"));
         let named =
             |entries: &[(&str, u8)]| KeyspaceMap::from_names(topology, entries.iter().copied());
         assert_eq!(named(&[("spare", 2)]), Ok(KeyspaceMap::new([(SPARE, 2)])));
-        assert!(named(&[("spare", 0)]).unwrap_err().to_string().contains("allowed is 1 to 2"));
-        assert!(named(&[("mars", 1)]).unwrap_err().to_string().contains("known are main, spare"));
+        assert!(named(&[("spare", 0)]).unwrap_err().to_string().contains("use 1 to 2"));
+        assert!(
+            named(&[("mars", 1)])
+                .unwrap_err()
+                .to_string()
+                .contains("known datacenters: main, spare")
+        );
         let map = KeyspaceMap::new([(MAIN, 2), (SPARE, 1)]);
         assert_eq!((map.replicas_in(MAIN), map.replicas_in(DcId(9)), map.total()), (2, 0, 3));
     }

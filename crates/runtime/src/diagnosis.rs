@@ -165,7 +165,7 @@ mod tests {
         let stuck = Lost { vnodes: 3, stuck: 2, waits_for: vec!["eu-1".to_owned()] };
         let (severity, aspect, text) = of(|condition| condition.lost = stuck);
         assert_eq!((severity, aspect), (Severity::Warning, Aspect::Data));
-        assert!(text.contains("waits for eu-1") && text.contains("accept-loss"), "{text}");
+        assert!(text.contains("waiting for eu-1") && text.contains("accept-loss"), "{text}");
 
         let away = Lost { vnodes: 3, stuck: 0, waits_for: vec!["eu-1".to_owned()] };
         let (_, _, text) = of(|condition| condition.lost = away);
@@ -183,6 +183,6 @@ mod tests {
         assert_eq!(severity, Severity::Failure);
         let (_, aspect, text) = of(|condition| condition.unreachable = vec!["eu-2".to_owned()]);
         assert_eq!(aspect, Aspect::Cluster);
-        assert!(text.contains("1 of 2 other nodes cannot be reached: eu-2"), "{text}");
+        assert!(text.contains("1 of 2 other nodes are unreachable: eu-2"), "{text}");
     }
 }

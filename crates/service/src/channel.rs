@@ -1,20 +1,20 @@
-//! What clients tell each other through channels: passed on once, and kept by nobody.
+//! Pub/sub messages, which are delivered at most once and never stored.
 
 use bytes::Bytes;
 
-/// What a client published.
+/// A published message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publication {
     /// The channel.
     pub channel: Bytes,
     /// The message.
     pub message: Bytes,
-    /// Whether it is one of Redis's sharded channels, whose names are their own.
+    /// Whether the channel is a Redis sharded channel. Sharded channels have a separate namespace.
     pub sharded: bool,
 }
 
-/// Those who listen at a node's doors.
+/// The subscribers connected to a node.
 pub trait Audience: Send + Sync + 'static {
-    /// Tells those who listen to the channel. Waits for none of them.
+    /// Delivers a message to the channel's subscribers without blocking.
     fn hear(&self, said: &Publication);
 }

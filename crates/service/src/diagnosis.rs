@@ -1,24 +1,24 @@
-//! What is wrong, and what helps.
+//! Problems and remedies, as reported by `meridian doctor`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::Millis;
 
-/// Asks nodes what is wrong.
+/// Asks nodes to report their problems.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diagnose {
-    /// Only the answering node, instead of all nodes.
+    /// Query only the responding node instead of all nodes.
     pub here: bool,
 }
 
-/// What a finding is about.
+/// The category of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Aspect {
     /// The process.
     Node,
-    /// The other nodes, as it sees them.
+    /// Connectivity to other nodes.
     Cluster,
-    /// What is stored: readable, synced, repaired.
+    /// The integrity, durability and repair of stored data.
     Data,
     /// Latencies, stalls, queues.
     Performance,
@@ -26,19 +26,19 @@ pub enum Aspect {
     Capacity,
 }
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// It passes by itself.
+    /// A temporary condition that should resolve itself.
     Notice,
-    /// Everything works still, and somebody should look.
+    /// The cluster still works but needs attention.
     Warning,
-    /// Something does not work.
+    /// A node or one of its functions has failed.
     Failure,
 }
 
 impl Severity {
-    /// As it is written.
+    /// The name used in API responses.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -49,34 +49,34 @@ impl Severity {
     }
 }
 
-/// One thing that is not as it should be.
+/// One problem.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
-    /// How bad it is.
+    /// The severity of a finding.
     pub severity: Severity,
-    /// What it is about.
+    /// The category of a finding.
     pub aspect: Aspect,
-    /// What is wrong, as a sentence for people.
+    /// A human-readable description.
     pub what: String,
-    /// What helps: a command, or what to look at. Empty where it passes by itself.
+    /// The suggested remedy; empty if no action is needed.
     pub help: String,
 }
 
-/// What a node says of itself.
+/// Information that a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeFacts {
-    /// The version of its program.
+    /// The node's Meridian version.
     pub version: String,
-    /// Its wall clock at its answer.
+    /// The node's wall clock when it responded.
     pub wall: Millis,
 }
 
-/// What was found.
+/// The result of [`Diagnose`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
     /// The nodes that answered, by name.
     pub nodes: BTreeMap<String, NodeFacts>,
-    /// What is wrong, each with the names of the nodes that say so.
+    /// The findings, each with the names of the nodes that report it.
     pub findings: BTreeMap<Finding, BTreeSet<String>>,
 }
 
@@ -86,7 +86,7 @@ impl Diagnosis {
         self.findings.entry(finding).or_default().insert(node.to_owned());
     }
 
-    /// Adds what another node said.
+    /// Merges another node's diagnosis into this one.
     pub fn add(&mut self, other: Self) {
         self.nodes.extend(other.nodes);
         for (finding, nodes) in other.findings {
@@ -94,7 +94,7 @@ impl Diagnosis {
         }
     }
 
-    /// The findings, the worst first.
+    /// The findings, most severe first.
     pub fn worst_first(&self) -> impl Iterator<Item = (&Finding, &BTreeSet<String>)> {
         self.findings.iter().rev()
     }

@@ -1,4 +1,5 @@
-//! What goes wrong, once for all doors: each error says whether anything may have changed.
+//! Request errors, shared by all client protocols. [`RequestError::effect`] tells whether data may
+//! have changed.
 
 use std::fmt;
 
@@ -12,12 +13,12 @@ use crate::Mistyped;
 pub enum Effect {
     /// Nothing was written, and nothing will be.
     NotApplied,
-    /// It may have been written on some replicas, and may still appear on others.
+    /// The write may have been applied on some replicas and may still reach the others.
     Unknown,
 }
 
 impl Effect {
-    /// The word that every door uses.
+    /// The name used in API responses.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -27,140 +28,138 @@ impl Effect {
     }
 }
 
-/// A datacenter that cannot fulfil a level: fewer replicas are known to be alive than it needs.
+/// A datacenter with fewer live replicas than the consistency level requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DcShortfall {
-    /// The datacenter; `*` where the level counts over all of them.
+    /// The datacenter, or `*` if the level counts replicas across all datacenters.
     pub datacenter: String,
-    /// How many replicas the level needs there.
+    /// The number of replicas required.
     pub required: usize,
-    /// How many are known to be alive.
+    /// The number of replicas known to be alive.
     pub alive: usize,
-    /// How many there are.
+    /// The total number of replicas.
     pub replicas: usize,
 }
 
-/// How far a request came in one datacenter.
+/// The replica responses from one datacenter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DcTally {
     /// The datacenter.
     pub datacenter: String,
     /// How many replicas answered.
     pub acked: usize,
-    /// How many the level needs there; 0 where it only counts over all of them.
+    /// The number of responses required; 0 if the level only counts across all datacenters.
     pub required: usize,
-    /// How many there are.
+    /// The total number of replicas.
     pub replicas: usize,
 }
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// A part of the request is not allowed.
+    /// An argument is invalid.
     #[error("{what}: {why}")]
     InvalidArgument {
-        /// The part.
+        /// The argument's name.
         what: &'static str,
         /// What is wrong with it, and what is allowed.
         why: String,
     },
-    /// The key or value is not allowed.
+    /// The key is empty, or the key or value is too large.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The causal context is not accepted.
+    /// The causal context is invalid.
     #[error(transparent)]
     Context(#[from] TokenError),
-    /// The session's token is not accepted.
+    /// The session token is invalid.
     #[error(transparent)]
     Session(#[from] SessionTokenError),
-    /// No replica that can answer has everything that the session has seen.
+    /// No reachable replica has caught up with the session.
     #[error(
         "no reachable replica has caught up with the session at {level}; retry later or on \
          another node"
     )]
     SessionBehind {
-        /// The level.
+        /// The requested consistency level.
         level: ConsistencyLevel,
     },
-    /// The key's owners are changing, and the node that was asked did not know yet who they are.
+    /// The key's replicas changed, and the coordinator used an outdated layout.
     #[error(
         "the key's replicas changed during this {level} request{}; retry it",
         if *write { ", and the write may still be applied" } else { ", and it had no effect" }
     )]
     OwnersChanged {
-        /// The level.
+        /// The requested consistency level.
         level: ConsistencyLevel,
-        /// Whether it was a write that some of them may have.
+        /// Whether the request was a write that may still be applied.
         write: bool,
     },
-    /// There is no such table.
+    /// The table does not exist.
     #[error("table `{0}` does not exist; create it first")]
     UnknownTable(TableName),
     /// The catalog refuses a definition.
     #[error(transparent)]
     Catalog(#[from] CatalogError),
-    /// The level does not fit the request, or is not there yet.
+    /// The request does not support the consistency level.
     #[error("{level} {why}")]
     Level {
-        /// The level.
+        /// The requested consistency level.
         level: ConsistencyLevel,
-        /// Why it does not fit.
+        /// The reason.
         why: &'static str,
     },
-    /// Too few replicas can answer: so few are known to be alive that nothing was sent, or, of a
-    /// read, the others make good what they may have lost.
+    /// Too few replicas are available: they are down or, for a read, still rebuilding.
     #[error("{level} cannot be met: {}{}", shortfalls(missing), makers_good(rebuilding))]
     Unavailable {
-        /// The level.
+        /// The requested consistency level.
         level: ConsistencyLevel,
-        /// Where replicas are missing, and how many.
+        /// The datacenters that lack replicas.
         missing: Vec<DcShortfall>,
-        /// Replicas that are alive and answer no such reads yet, by name.
+        /// The names of replicas that are up but still rebuilding.
         rebuilding: Vec<String>,
     },
     /// Too few replicas answered in time.
     #[error("{level} timed out: {}{}", if acks.is_empty() { "the deadline passed before any replica was contacted".to_owned() } else { tallies(acks) }, if *write { "; the write may still be applied" } else { "" })]
     Timeout {
-        /// The level.
+        /// The requested consistency level.
         level: ConsistencyLevel,
-        /// Who answered, by datacenter.
+        /// The responses per datacenter.
         acks: Vec<DcTally>,
-        /// Whether it was a write.
+        /// Whether the request was a write that may still be applied.
         write: bool,
     },
-    /// Replicas answered with failures, so the level cannot be reached any more.
+    /// Too many replicas returned errors to reach the consistency level.
     #[error("{level} failed: {}{why}{}", if acks.is_empty() { String::new() } else { tallies(acks) + "; " }, if *write { "; the write may still be applied" } else { "" })]
     Failed {
-        /// The level.
+        /// The requested consistency level.
         level: ConsistencyLevel,
-        /// Who answered, by datacenter.
+        /// The responses per datacenter.
         acks: Vec<DcTally>,
         /// The first failure.
         why: String,
-        /// Whether it was a write.
+        /// Whether the request was a write that may still be applied.
         write: bool,
     },
-    /// A bound was reached; try again later.
+    /// The node is overloaded. Retry later.
     #[error(
         "the node is overloaded and rejected the request ({queue}: limit {limit}); retry later"
     )]
     Overloaded {
-        /// The queue, by its name in the table of bounds.
+        /// The stable name of the limit that was reached.
         queue: &'static str,
-        /// Its bound.
+        /// The value of the limit.
         limit: usize,
     },
-    /// The values before it in the answer to a request of many keys are as many bytes as one answer
-    /// has. This key was not read.
+    /// This key of a multi-get was not read because earlier values filled the response.
     #[error(
         "the response reached its limit of {limit} bytes before this key was read; request the \
          key again"
     )]
     AnswerFull {
-        /// Most bytes.
+        /// The maximum response size in bytes.
         limit: usize,
     },
-    /// The node's storage does not answer: a corrupt file, a full disk, a failed sync.
+    /// Storage failed, for example because of a corrupt file, a full disk or a failed sync.
     #[error("storage error: {why}")]
     Storage {
         /// What happened, with the file's name.
@@ -168,16 +167,16 @@ pub enum RequestError {
         /// Whether the request may have written something.
         effect: Effect,
     },
-    /// A `siblings` table has several values where a door can show one only.
+    /// The key has siblings, but the protocol can return only one value.
     #[error(
         "the key has {count} concurrent values (siblings); read them with REST, gRPC or \
          `meridian get`, then write the resolved value with the returned context"
     )]
     Siblings {
-        /// How many values there are.
+        /// The number of siblings.
         count: usize,
     },
-    /// The table's merge function failed on the key's concurrent values, and the table wants to know.
+    /// The merge function failed, and the table is configured to return an error in that case.
     #[error(
         "`{function}` cannot merge the key's siblings: {why}; all siblings are still stored, and \
          `meridian replicas` shows them"
@@ -188,20 +187,20 @@ pub enum RequestError {
         /// Why it failed.
         why: String,
     },
-    /// The key or value of a typed table does not allow it.
+    /// The operation does not apply to the key's data type or value.
     #[error("{0}")]
     Mistyped(#[from] Mistyped),
-    /// The node is stopping.
+    /// The node is shutting down.
     #[error("the node is shutting down and rejected the request; retry on another node")]
     Stopping,
 }
 
-/// The stable name of an error and its numbers at each door.
+/// An error's stable identifiers in each client protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ErrorCode {
-    /// `MER-nnnn`, described in `docs/errors.md`.
+    /// `MER-nnnn`, described in `docs/reference/errors.md`.
     pub id: &'static str,
-    /// A word for programs.
+    /// The machine-readable name.
     pub name: &'static str,
     /// HTTP status.
     pub http: u16,
@@ -375,7 +374,7 @@ mod tests {
         };
         assert_eq!(
             error.to_string(),
-            "EACH_QUORUM cannot be met: eu needs 2 of 3 replicas, 0 alive; nothing was written"
+            "EACH_QUORUM cannot be met: eu needs 2 of 3 replicas, 0 alive"
         );
         assert_eq!((error.effect(), error.code().id), (Effect::NotApplied, "MER-2001"));
     }
@@ -390,8 +389,8 @@ mod tests {
         };
         assert_eq!(
             error.to_string(),
-            "LOCAL_QUORUM cannot be met: eu needs 2 of 3 replicas, 1 alive; eu-1, eu-3 make good \
-             what they may have lost; nothing was written"
+            "LOCAL_QUORUM cannot be met: eu needs 2 of 3 replicas, 1 alive; still rebuilding: \
+             eu-1, eu-3"
         );
     }
 
@@ -405,8 +404,8 @@ mod tests {
         let error = RequestError::Timeout { level, acks, write: true };
         assert_eq!(
             error.to_string(),
-            "EACH_QUORUM was not reached in time: us 3 of 3 answered (2 needed), \
-             eu 0 of 3 answered (2 needed); the write may still appear"
+            "EACH_QUORUM timed out: us 3 of 3 answered (2 needed), eu 0 of 3 answered (2 \
+             needed); the write may still be applied"
         );
         assert_eq!(error.effect(), Effect::Unknown);
     }

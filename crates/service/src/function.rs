@@ -1,51 +1,51 @@
-//! Merge functions that users bring.
+//! User-defined merge functions.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_types::{Millis, ModuleId, Strength};
 
-/// Lists the merge functions that users brought, or changes one. The answer lists them as they are then.
+/// Lists or changes user-defined merge functions. The response lists their resulting state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum MergeFunctions {
-    /// Lists them.
+    /// Lists the functions.
     #[default]
     List,
-    /// Checks a module and gives it to all nodes.
+    /// Validates a module and distributes it to all nodes.
     Register(RegisterModule),
-    /// Has another module answer readers.
+    /// Activates a registered module.
     Promote {
         /// The function's name.
         name: String,
-        /// The beginning of the module's identity; empty: the last one that was registered.
+        /// A prefix of the module id. Empty selects the newest module.
         module: String,
     },
-    /// Has the module that answered readers before do so again.
+    /// Reactivates the previous module of the named function.
     Rollback(String),
 }
 
-/// A module that becomes a merge function, or its next version. The first one of a name answers readers at
-/// once, each later one when it is promoted.
+/// Registers a merge module. A function's first module becomes active immediately; later modules
+/// must be promoted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RegisterModule {
     /// The function's name.
     pub name: String,
-    /// WebAssembly.
+    /// The WebAssembly module.
     pub module: Bytes,
-    /// What it must be.
+    /// The set of merge laws that the module must satisfy.
     pub strength: Strength,
-    /// Values that it must take, besides those that it exports.
+    /// Sample values that the module must accept, in addition to those that it exports.
     pub values: Vec<Bytes>,
-    /// Siblings and what must become of them.
+    /// Test cases with expected results.
     pub golden: Vec<GoldenMerge>,
-    /// Whether the laws are tried with these values alone, and not with edits of them.
+    /// Check the merge laws with the samples only, without mutating them.
     pub only_samples: bool,
 }
 
-/// Siblings and what must become of them, to the byte.
+/// A test case: siblings and the exact result of merging them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GoldenMerge {
-    /// What it is called in reports.
+    /// The name used in error reports.
     pub name: String,
     /// The siblings.
     pub siblings: Vec<Bytes>,
@@ -53,46 +53,46 @@ pub struct GoldenMerge {
     pub merged: Bytes,
 }
 
-/// A merge function that users brought.
+/// A user-defined merge function.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FunctionView {
     /// Its name.
     pub name: String,
-    /// Its modules, the last one that was registered first.
+    /// The modules, newest first.
     pub modules: Vec<ModuleView>,
 }
 
 /// A module of a merge function.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModuleView {
-    /// Which.
+    /// The module's BLAKE3 hash.
     pub id: ModuleId,
-    /// Its size.
+    /// The module's size in bytes.
     pub bytes: u32,
-    /// What it was checked as.
+    /// The set of merge laws that the module passed.
     pub strength: Strength,
     /// When it was registered.
     pub registered: Millis,
-    /// What it does now.
+    /// The module's deployment state.
     pub state: ModuleState,
-    /// Nodes that cannot use it now, and why.
+    /// Nodes that currently cannot run the module, with the reason.
     pub missing: BTreeMap<String, String>,
 }
 
-/// What a module does.
+/// The module's deployment state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ModuleState {
-    /// Nothing yet.
+    /// Registered but not active.
     #[default]
     Registered,
-    /// Answers readers.
+    /// The module that reads use.
     Active,
-    /// Answered them before.
+    /// The previously active module.
     Before,
 }
 
 impl ModuleState {
-    /// Its name at every door.
+    /// The name used in API responses.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

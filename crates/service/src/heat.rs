@@ -1,4 +1,4 @@
-//! Where the load is: what is asked for most.
+//! Hot vnodes and keys.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -6,26 +6,26 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_types::VnodeId;
 
-/// Asks what is asked for most.
+/// Requests the busiest vnodes and keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hot {
-    /// At most so many vnodes, and so many keys.
+    /// The maximum number of vnodes and of keys.
     pub limit: u32,
-    /// Only of the answering node, instead of all nodes.
+    /// Query only the responding node instead of all nodes.
     pub here: bool,
 }
 
-/// What a node's disk and memory are asked for in a second, on average over its last full window of ten
-/// seconds. A write counts at each replica.
+/// Storage load per second, averaged over the last complete ten-second window. A write counts on
+/// every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     /// Rows that were read.
     pub reads: u64,
     /// Writes that were stored.
     pub writes: u64,
-    /// Bytes of their values; those of reads are estimated from a sample.
+    /// Value bytes. Bytes read are estimated by sampling.
     pub bytes: u64,
-    /// Microseconds that the store took for them, with its waits for the disk, estimated from a sample.
+    /// Microseconds spent in storage, including disk waits, estimated by sampling.
     pub micros: u64,
 }
 
@@ -37,7 +37,7 @@ impl Rates {
     }
 }
 
-/// A vnode, at the replica where most is asked of it.
+/// A vnode's load on its busiest replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HotVnode {
     /// Its keyspace.
@@ -46,11 +46,11 @@ pub struct HotVnode {
     pub vnode: VnodeId,
     /// The replica.
     pub node: String,
-    /// What is asked of it there.
+    /// The load on that replica.
     pub rates: Rates,
 }
 
-/// A key, at the replica where it is asked for most.
+/// A key's load on its busiest replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HotKey {
     /// Its table.
@@ -59,26 +59,26 @@ pub struct HotKey {
     pub key: Bytes,
     /// The replica.
     pub node: String,
-    /// About how many operations a second it has there.
+    /// Estimated operations per second on that replica.
     pub operations: u64,
 }
 
-/// What is asked for most.
+/// The result of [`Hot`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heat {
-    /// All that is asked of each node, by its name.
+    /// The total load of each node, by name.
     pub nodes: BTreeMap<String, Rates>,
-    /// The hottest vnodes, those first.
+    /// The busiest vnodes, in descending order.
     pub vnodes: Vec<HotVnode>,
-    /// The hottest keys, those first. A key that has less than one of some hundred operations of its
-    /// node may be missing.
+    /// The busiest keys, in descending order. A key may be missing if it receives less than one in
+    /// a few hundred of its node's operations.
     pub keys: Vec<HotKey>,
     /// Nodes that did not answer, by name, and why.
     pub absent: BTreeMap<String, String>,
 }
 
 impl Heat {
-    /// Adds what another node said, and keeps the hottest `limit` of each kind.
+    /// Merges another node's report, keeping the `limit` busiest vnodes and keys.
     pub fn add(&mut self, other: Self, limit: usize) {
         self.nodes.extend(other.nodes);
         self.absent.extend(other.absent);

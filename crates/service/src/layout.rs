@@ -1,178 +1,178 @@
-//! Who holds what in a datacenter, and changing it.
+//! Datacenter layouts and topology changes.
 
 use std::collections::BTreeMap;
 
 use meridian_types::Millis;
 
-/// Asks how the layout of a datacenter stands, what a change would move, or has it made. Nodes are named
-/// by their names.
+/// Shows a datacenter's layout, or plans, starts or stops a topology change. Nodes are identified
+/// by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeLayout {
-    /// Whose. `None`: that of the nodes that are named, or of the node that answers.
+    /// Defaults to the datacenter of the nodes in `edits`, or else to the coordinator's.
     pub datacenter: Option<String>,
-    /// What is to be otherwise. With nothing the answer says how things stand.
+    /// The edits. If empty, the response reports the current status.
     pub edits: Vec<LayoutEdit>,
-    /// Nodes that never come back: nobody waits for them. With [`LayoutEdit::Remove`] the datacenter itself, if that
-    /// is lost with all its nodes.
+    /// Permanently lost nodes, which the change does not wait for. With [`LayoutEdit::Remove`],
+    /// name the datacenter here if all its nodes are lost.
     pub gone: Vec<String>,
-    /// What is done about it.
+    /// Whether to plan, start or stop the change.
     pub step: LayoutStep,
 }
 
-/// One thing that is to be otherwise.
+/// One topology edit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LayoutEdit {
-    /// A node gives away what it has.
+    /// Decommissions a node, moving its vnodes to other nodes.
     Leave(String),
-    /// A node takes its share: one that has left, or a new one.
+    /// Adds a new or previously decommissioned node and moves a share of the vnodes to it.
     Join {
-        /// Which.
+        /// The node's name.
         node: String,
-        /// What the cluster must know of a new one.
+        /// Required if the node is new to the cluster.
         new: Option<NewNode>,
     },
-    /// A node takes the vnodes of another one, which leaves.
+    /// Moves all vnodes of one node to a replacement.
     Replace {
-        /// Who leaves.
+        /// The node to replace.
         node: String,
-        /// Who takes its place.
+        /// The replacement.
         by: String,
-        /// What the cluster must know of that one, if it is new.
+        /// Required if the replacement is new to the cluster.
         new: Option<NewNode>,
     },
-    /// A node takes more or less than others.
+    /// Sets a node's capacity, which determines its share of the vnodes.
     Weigh {
-        /// Which.
+        /// The node's name.
         node: String,
-        /// How much, in thousandths of what others take.
+        /// The relative capacity; 1000 is the default.
         thousandths: u32,
     },
-    /// A node stands in another rack.
+    /// Moves a node to another rack.
     MoveRack {
-        /// Which.
+        /// The node's name.
         node: String,
-        /// Where.
+        /// The new rack.
         rack: String,
     },
-    /// Loads are made fair, with the nodes that are there.
+    /// Rebalances vnodes across the current nodes.
     Rebalance,
-    /// A node that has left and was switched off is not waited for, or spoken of, any more.
+    /// Removes a node that has been decommissioned and shut down.
     Forget(String),
-    /// The datacenter has another number of replicas of a keyspace; 0: none. The only edit of its change.
+    /// Sets a keyspace's replication factor in the datacenter. Cannot be combined with other edits.
     Replicas {
         /// The keyspace.
         keyspace: String,
-        /// How many.
+        /// The replication factor; 0 removes all replicas from the datacenter.
         replicas: u8,
     },
-    /// The datacenter that is named is new, and begins with a node. The only edit of its change.
+    /// Adds the datacenter with its first node. Cannot be combined with other edits.
     Found {
         /// The node's name.
         node: String,
-        /// The rest of it.
+        /// The node's id, rack and address.
         new: NewNode,
     },
-    /// The datacenter that is named is no part of the cluster any more. It has no replicas by then, unless it is lost
-    /// ([`ChangeLayout::gone`]). The only edit of its change.
+    /// Removes the datacenter, which must have no replicas unless it is listed in
+    /// [`ChangeLayout::gone`]. Cannot be combined with other edits.
     Remove,
 }
 
-/// A node that the cluster does not know yet. It says the same of itself (`node.joins`).
+/// A node that is new to the cluster. The values must match its `node.join_as` setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewNode {
-    /// Its number. No other node may ever have had it.
+    /// The node id. Ids must never be reused.
     pub number: u32,
     /// Its rack.
     pub rack: String,
-    /// Where other nodes reach it: `host:port`.
+    /// The internode address, as `host:port`.
     pub address: String,
 }
 
-/// What is done about a change.
+/// Whether to plan, start or stop the change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LayoutStep {
-    /// It is thought through. Nothing is changed.
+    /// A dry run that changes nothing.
     #[default]
     Plan,
-    /// It is begun; data move by themselves from then on.
+    /// Starts the change. Data then migrates in the background.
     Commit,
-    /// Whatever is under way is stopped: what has moved stays there.
+    /// Stops the change in progress. Vnodes that have already moved stay on their new nodes.
     Stop,
 }
 
-/// How the layout of a datacenter stands, and what the change moves.
+/// A datacenter's layout and the data movement that a change causes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LayoutView {
     /// The datacenter.
     pub datacenter: String,
-    /// How often it has decided about its layouts.
+    /// The layout version, which grows with every committed update.
     pub version: u64,
     /// Its nodes, by name.
     pub nodes: BTreeMap<String, NodeShare>,
-    /// What the change copies.
+    /// The data transfers that the change requires.
     pub flows: Vec<LayoutFlow>,
-    /// How long that takes, while nothing else holds it up.
+    /// The estimated duration of the transfers.
     pub takes: Millis,
-    /// What there is to know before it is committed, the worst first.
+    /// Warnings to review before committing, most severe first.
     pub risks: Vec<String>,
-    /// The keyspaces that are being moved.
+    /// The keyspaces with a migration in progress.
     pub moving: Vec<LayoutProgress>,
 }
 
-/// A node's part.
+/// A node's share of the layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeShare {
-    /// How many vnodes it holds, of all keyspaces.
+    /// The number of vnodes that the node owns, across all keyspaces.
     pub vnodes: u64,
-    /// Whether it gives them away.
+    /// Whether the node is being decommissioned.
     pub leaves: bool,
-    /// Of one that leaves: copies that are not dropped yet, and writes that it keeps until others have them. It
-    /// can be switched off when there are none.
+    /// For a decommissioned node: vnode copies not yet dropped, plus writes not yet delivered. The
+    /// node can be shut down when this is 0.
     pub keeps: u64,
 }
 
-/// What one node copies from another one.
+/// A data transfer between two nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LayoutFlow {
-    /// Who has it.
+    /// The source node.
     pub from: String,
-    /// Who gets it.
+    /// The destination node.
     pub to: String,
-    /// How many vnodes.
+    /// The number of vnodes.
     pub vnodes: u64,
-    /// About how many bytes they are.
+    /// The estimated size in bytes.
     pub bytes: u64,
 }
 
-/// How far a keyspace is.
+/// The migration progress of a keyspace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LayoutProgress {
     /// The keyspace.
     pub keyspace: String,
-    /// How many vnodes were to move.
+    /// The number of vnodes to move.
     pub planned: u64,
-    /// How many of them have.
+    /// The number of vnodes moved so far.
     pub moved: u64,
-    /// How many copies are still to be made.
+    /// The number of replicas still to be copied.
     pub copying: u64,
-    /// How many lack the last writes only.
+    /// The number of new replicas that lack only recent writes.
     pub catching_up: u64,
-    /// How many old copies wait to be dropped.
+    /// The number of old replicas waiting to be dropped.
     pub leaving: u64,
-    /// How many wait until an operator accepts a loss.
+    /// The number of replicas waiting for an operator to accept data loss.
     pub lost: u64,
-    /// Nodes that are waited for because they cannot be reached, with how many vnodes.
+    /// The number of vnodes waiting for each unreachable node.
     pub missing: BTreeMap<String, u64>,
-    /// How many replicas each vnode has here, and is to have.
+    /// The current and target replication factors in this datacenter.
     pub replicas: (u64, u64),
-    /// Who is waited for before there is one more, or one fewer: every node must know how many there are.
+    /// The nodes or datacenters that the next replication factor step is waiting for.
     pub waits_for: Vec<String>,
-    /// Vnodes that move a minute; `None` before that can be said.
+    /// Vnodes migrated per minute, once known.
     pub a_minute: Option<u64>,
 }
 
 impl LayoutProgress {
-    /// How long it takes at the pace of now.
+    /// The estimated remaining time at the current rate.
     #[must_use]
     pub fn left(&self) -> Option<Millis> {
         let left = self.planned.saturating_sub(self.moved);

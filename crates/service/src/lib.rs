@@ -1,7 +1,7 @@
-//! The one door: what may be asked of a node, and what it answers.
+//! The protocol-independent requests, responses and errors of a node.
 //!
-//! Three front ends (RESP, REST, gRPC) translate into [`Request`]; whoever serves them implements
-//! [`Service`]; a node that is no replica hands the same request on to one that is.
+//! The RESP, REST and gRPC listeners translate their input into a [`Request`] and pass it to a
+//! [`Service`]. A node that is not a replica forwards the same request to one that is.
 //!
 //! Knows: `Request`, `Outcome`, `RequestError`, `Publication`.
 //! Must not know: who knocked, how it is served.
@@ -56,8 +56,8 @@ pub type Serving<'a> = Pin<Box<dyn Future<Output = Result<Outcome, RequestError>
 /// Serves requests. Implemented by the node's runtime, by clients of other nodes, and by fakes in
 /// tests.
 ///
-/// The doors know it as `dyn Service`: they are compiled once, whoever is behind them. That takes a box for each
-/// request.
+/// Listeners use `dyn Service` so that they are compiled only once, at the cost of one allocation
+/// per request.
 pub trait Service: Send + Sync + 'static {
     /// Serves one request.
     ///
@@ -65,18 +65,18 @@ pub trait Service: Send + Sync + 'static {
     /// See [`RequestError`]; each says whether anything may have changed.
     fn call(&self, context: CallContext, request: Request) -> Serving<'_>;
 
-    /// Tells the other nodes of the datacenter what a client published, in the order of the calls. Who
-    /// cannot be reached does not hear of it. A service without other nodes has nobody to tell.
+    /// Forwards a published message to the other nodes of the datacenter, in call order.
+    /// Unreachable nodes miss the message. The default does nothing.
     fn publish(&self, _said: &Publication) {}
 
-    /// From now on this audience hears what is published at the other nodes.
+    /// Registers the subscribers that receive messages published on other nodes.
     fn attend(&self, _audience: Arc<dyn Audience>) {}
 
-    /// Tells other nodes where clients reach this one that go straight to a key's node.
+    /// Advertises this node's Redis Cluster address to the other nodes.
     fn announce(&self, _address: String) {}
 
-    /// Where such clients go for the keys of a table: the nodes of this datacenter that run and have
-    /// announced an address. Together they have every slot, if there are any.
+    /// Maps a table's hash slots to the live nodes of this datacenter that advertise an address.
+    /// Unless it is empty, the result covers every slot.
     fn shards(&self, _table: &TableName) -> Vec<Shard> {
         Vec::new()
     }

@@ -1,4 +1,4 @@
-//! What is answered.
+//! Responses.
 
 use std::collections::BTreeMap;
 
@@ -9,116 +9,115 @@ use meridian_types::{
 
 use crate::{ChangeOutcome, Diagnosis, FunctionView, Heat, KeyOutcome, LayoutView, RequestError};
 
-/// One answer; its kind is that of the request.
+/// The response to a request. The variant corresponds to the request's variant.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// To [`crate::Request::Get`].
+    /// The response to [`crate::Request::Get`].
     Got(GetOutcome),
-    /// To [`crate::Request::Put`] and [`crate::Request::Delete`].
+    /// The response to [`crate::Request::Put`] and [`crate::Request::Delete`].
     Put(PutOutcome),
-    /// To [`crate::Request::Touch`].
+    /// The response to [`crate::Request::Touch`].
     Touched(TouchOutcome),
-    /// To [`crate::Request::MultiGet`], in the order of the keys.
+    /// The response to [`crate::Request::MultiGet`], in request order.
     MultiGot(Vec<Result<GetOutcome, RequestError>>),
-    /// To [`crate::Request::Batch`] and [`crate::Request::AtomicBatch`]; to the latter every result is
-    /// a success.
+    /// The response to [`crate::Request::Batch`] and [`crate::Request::AtomicBatch`]. For an atomic
+    /// batch, every result is a success.
     Batch(BatchOutcome),
-    /// To [`crate::Request::Change`].
+    /// The response to [`crate::Request::Change`].
     Changed(ChangeOutcome),
-    /// To [`crate::Request::ReadKey`].
+    /// The response to [`crate::Request::ReadKey`].
     Key(KeyOutcome),
-    /// To [`crate::Request::Scan`].
+    /// The response to [`crate::Request::Scan`].
     Page(ScanOutcome),
-    /// To [`crate::Request::Replicas`].
+    /// The response to [`crate::Request::Replicas`].
     Replicas(Vec<ReplicaRow>),
-    /// To [`crate::Request::CreateKeyspace`] and [`crate::Request::CreateTable`]: whether it is new. To
-    /// [`crate::Request::ChangeTable`]: whether anything is otherwise by it.
+    /// The response to [`crate::Request::CreateKeyspace`], [`crate::Request::CreateTable`] and
+    /// [`crate::Request::ChangeTable`].
     Created {
-        /// False when it was there already and that was said to be fine.
+        /// False if nothing changed, for example because of `if_not_exists`.
         new: bool,
     },
-    /// To [`crate::Request::DescribeTable`].
+    /// The response to [`crate::Request::DescribeTable`].
     Table(TableView),
-    /// To [`crate::Request::ListTables`].
+    /// The response to [`crate::Request::ListTables`].
     Tables {
         /// The keyspaces, by name.
         keyspaces: Vec<KeyspaceDef>,
         /// The tables, by name.
         tables: Vec<TableDef>,
     },
-    /// To [`crate::Request::Cluster`].
+    /// The response to [`crate::Request::Cluster`].
     Cluster(ClusterView),
-    /// To [`crate::Request::AcceptLoss`].
+    /// The response to [`crate::Request::AcceptLoss`].
     LossAccepted {
-        /// How many vnodes something may be missing of.
+        /// The number of vnodes that may have lost data.
         vnodes: u64,
     },
-    /// To [`crate::Request::Verify`].
+    /// The response to [`crate::Request::Verify`].
     Verified(Verified),
-    /// To [`crate::Request::Hot`].
+    /// The response to [`crate::Request::Hot`].
     Heat(Heat),
-    /// To [`crate::Request::Diagnose`].
+    /// The response to [`crate::Request::Diagnose`].
     Diagnosis(Diagnosis),
-    /// To [`crate::Request::ChangeLayout`].
+    /// The response to [`crate::Request::ChangeLayout`].
     Layout(LayoutView),
-    /// To [`crate::Request::MergeFunctions`], by name.
+    /// The response to [`crate::Request::MergeFunctions`], sorted by name.
     Functions(Vec<FunctionView>),
-    /// To [`crate::Request::InSession`].
+    /// The response to [`crate::Request::InSession`].
     InSession(SessionOutcome),
 }
 
-/// The answer to a request of a session.
+/// The response to a request within a session.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SessionOutcome {
-    /// What the session has seen now, sealed: for its next request, instead of the tokens that came
-    /// with this one.
+    /// The updated session token. It replaces the tokens sent with the request.
     pub token: Bytes,
     /// The request's own outcome.
     pub outcome: Box<Outcome>,
 }
 
-/// A value as a reader sees it.
+/// A value with its timestamp and expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadValue {
     /// The value.
     pub value: Bytes,
-    /// When it was written.
+    /// The HLC timestamp of the write.
     pub stamp: Hlc,
-    /// When it stops being visible.
+    /// When the value expires.
     pub expires: Option<Millis>,
 }
 
 /// The values of a key: none, one, or several siblings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GetOutcome {
-    /// The values, by dot, so that every reader of the same state sees the same order.
+    /// The values, sorted by dot so that all readers of the same state see the same order.
     pub values: Vec<ReadValue>,
-    /// The sealed causal context, where it was asked for: also of a key without a value.
+    /// The opaque causal context, if requested. It is returned even if the key has no value.
     pub context: Option<Bytes>,
 }
 
 impl GetOutcome {
-    /// How much of memory and of an answer the values take, in bytes.
+    /// The size of the values in bytes, as counted against memory and response limits.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.values.iter().map(|read| read.value.len()).sum()
     }
 }
 
-/// A write that the level's replicas have.
+/// The result of a write that reached its consistency level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PutOutcome {
     /// Whether the condition held; a write without one always applies.
     pub applied: bool,
-    /// Whether there was a value before; `None` where nobody looked.
+    /// Whether the key had a value; `None` if the key was not read.
     pub existed: Option<bool>,
-    /// The sealed context after the write, where it was asked for.
+    /// The causal context after the write, if requested.
     pub context: Option<Bytes>,
-    /// The write's stamp.
+    /// The HLC timestamp of the write.
     pub stamp: Hlc,
 }
 
-/// A change of expiry.
+/// The result of changing a key's expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TouchOutcome {
     /// Whether there was a value to change.
@@ -127,10 +126,10 @@ pub struct TouchOutcome {
     pub changed: bool,
 }
 
-/// The writes of a batch.
+/// The results of a batch.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BatchOutcome {
-    /// One result a write, in the order of the request.
+    /// One result per write, in request order.
     pub results: Vec<Result<PutOutcome, RequestError>>,
 }
 
@@ -139,12 +138,12 @@ pub struct BatchOutcome {
 pub struct ScanRow {
     /// The key.
     pub key: Bytes,
-    /// The values; empty where only keys were asked for.
+    /// The values; empty if only keys were requested.
     pub values: Vec<ReadValue>,
 }
 
 impl ScanRow {
-    /// How much of memory and of an answer the row takes, in bytes.
+    /// The size of the row in bytes, as counted against memory and response limits.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.key.len() + self.values.iter().map(|read| read.value.len()).sum::<usize>()
@@ -154,9 +153,9 @@ impl ScanRow {
 /// A page of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanOutcome {
-    /// The rows, in the order of the ring.
+    /// The rows, in token order.
     pub rows: Vec<ScanRow>,
-    /// Where the next page starts; `None` after the last.
+    /// The cursor for the next page; `None` on the last page.
     pub next: Option<Bytes>,
 }
 
@@ -167,75 +166,74 @@ pub struct ReplicaRow {
     pub node: String,
     /// Its datacenter.
     pub datacenter: String,
-    /// The values that it would show, or why it did not answer.
+    /// The replica's live values, or the reason why it did not respond.
     pub values: Result<Vec<ReadValue>, String>,
     /// Digest of the vnode clock: equal digests mean equal histories.
     pub clock_digest: Option<u128>,
 }
 
-/// What a comparison of replicas has shown so far.
+/// The result of one verification call.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Verified {
-    /// Rows that were compared for this answer.
+    /// The number of rows compared in this call.
     pub rows: u64,
-    /// Vnodes that were compared to their end, of all that were asked for, those of earlier answers
-    /// included.
+    /// The number of vnodes completed, including earlier calls.
     pub done: u64,
-    /// How many vnodes that are.
+    /// The total number of vnodes to verify.
     pub vnodes: u64,
-    /// Rows that replicas store differently although their clocks do not say why.
+    /// Rows that differ between replicas in a way that their clocks do not explain.
     pub differing: Vec<DifferingRow>,
-    /// Rows of which it is not known whether they should differ: too much is written to them.
+    /// The number of rows that changed too often to be compared.
     pub open: u64,
-    /// Replicas that took no part in some of it, by name, and why.
+    /// Replicas that missed part of the comparison, by name, with the reason.
     pub absent: BTreeMap<String, String>,
-    /// Where to go on; `None` when everything was compared.
+    /// The cursor for the next call; `None` when verification is complete.
     pub next: Option<Bytes>,
 }
 
-/// A row that replicas store differently.
+/// A row that differs between replicas.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DifferingRow {
     /// Its table.
     pub table: String,
     /// Its key.
     pub key: Bytes,
-    /// Whether all replicas have the same again.
+    /// Whether the row was repaired.
     pub mended: bool,
-    /// What each replica had.
+    /// The row as each replica stored it.
     pub replicas: Vec<ReplicaRow>,
 }
 
-/// A table and how large it is on the answering node.
+/// A table's definition and its size on the responding node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableView {
     /// Its definition.
     pub def: TableDef,
-    /// Replicas by datacenter.
+    /// The replication factor per datacenter.
     pub replication: BTreeMap<String, u8>,
-    /// An estimate of the rows on the answering node.
+    /// The estimated number of rows on the responding node.
     pub estimated_rows: u64,
-    /// Bytes on the answering node's disk.
+    /// The size on the responding node's disk.
     pub disk_bytes: u64,
 }
 
-/// The cluster as the answering node sees it.
+/// The cluster as the coordinator sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterView {
     /// The cluster's name.
     pub name: String,
-    /// The answering node.
+    /// The coordinator.
     pub answered_by: NodeId,
-    /// Level of requests that name none.
+    /// The consistency level of requests that do not specify one.
     pub default_consistency: ConsistencyLevel,
     /// The datacenters.
     pub datacenters: Vec<DcView>,
     /// The nodes.
     pub nodes: Vec<NodeView>,
-    /// When the answering node had compared everything that it leads what replicas store of; `None`:
-    /// not since its start.
+    /// When the coordinator last finished verifying the vnodes that it leads; `None` if it has not
+    /// done so since startup.
     pub verified: Option<Millis>,
-    /// Rows among that which replicas store differently, and that somebody must write or delete.
+    /// Rows in those vnodes that still differ between replicas and must be rewritten or deleted.
     pub differing_rows: u64,
 }
 
@@ -248,7 +246,7 @@ pub struct DcView {
     pub name: String,
 }
 
-/// A node as another one sees it.
+/// A node as the coordinator sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeView {
     /// Its id.
@@ -259,26 +257,26 @@ pub struct NodeView {
     pub datacenter: String,
     /// Its rack.
     pub rack: String,
-    /// Whether the answering node asks it: its link is up, and it is not down.
+    /// Whether the coordinator sends it requests: the link is up and the node is not marked down.
     pub alive: bool,
-    /// Whether it runs, as far as anybody hears of it.
+    /// The node's status according to gossip.
     pub state: NodeState,
-    /// For how long, in milliseconds.
+    /// Milliseconds since the status last changed.
     pub state_ms: u64,
-    /// How sure it is that it is gone: one silence in 10^phi of a node that runs is as long.
+    /// The suspicion level of the phi accrual failure detector.
     pub phi: f64,
-    /// Its incarnation, where it was heard of.
+    /// The node's incarnation, if known.
     pub incarnation: Option<Incarnation>,
-    /// Hints that the answering node keeps for it.
+    /// Hints that the coordinator stores for the node.
     pub hints: u64,
-    /// Vnodes whose clock differs from the answering node's at the last exchange.
+    /// Vnodes whose clock differed from the coordinator's at the last exchange.
     pub differing_vnodes: u64,
-    /// Vnodes that it may have lost something of, and does not answer every read of.
+    /// Vnodes that the node is rebuilding, on which reads are restricted.
     pub unsound_vnodes: u64,
-    /// Writes that it has and the answering node lacked at the last exchange.
+    /// Writes that the node had and the coordinator lacked at the last exchange.
     pub behind_dots: u64,
-    /// How old the oldest of these was written, in milliseconds.
+    /// The age of the oldest of those writes, in milliseconds.
     pub behind_ms: u64,
-    /// Where Redis Cluster clients reach it, if it has a door for them.
+    /// The address of the node's Redis Cluster listener, if it has one.
     pub resp_cluster: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! What may be asked.
+//! Requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,13 +10,12 @@ use meridian_types::{
 
 use crate::{Change, ChangeLayout, Diagnose, Hot, MergeFunctions, ReadKey};
 
-/// What comes with every request, whatever it asks.
+/// Metadata that accompanies every request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallContext {
-    /// The request's name in logs and traces, on every node that it touches.
+    /// Identifies the request in the logs and traces of all nodes.
     pub id: RequestId,
-    /// How long the caller waits. What is not decided by then is answered with
-    /// [`crate::RequestError::Timeout`].
+    /// How long the caller waits before the request fails with [`crate::RequestError::Timeout`].
     pub timeout: Duration,
 }
 
@@ -31,26 +30,26 @@ pub enum Request {
     Delete(Delete),
     /// Changes when a key expires.
     Touch(Touch),
-    /// Reads many keys, each on its own.
+    /// Reads several keys. Each read succeeds or fails independently.
     MultiGet(MultiGet),
-    /// Writes or deletes many keys of one table, each on its own: not atomic.
+    /// Writes or deletes several keys of one table. The batch is not atomic.
     Batch(Batch),
-    /// Writes or deletes many keys, all of them or none, however the node dies that is asked. Not
-    /// isolated: others may see some of the writes before the rest.
+    /// Writes or deletes several keys atomically, even if the coordinator fails. The batch is not
+    /// isolated: readers may see some writes before others.
     AtomicBatch(AtomicBatch),
     /// Changes a key of a typed table.
     Change(Change),
     /// Reads a key of a typed table.
     ReadKey(ReadKey),
-    /// Reads a page of a table, in the order of the ring.
+    /// Reads a page of a table in token order.
     Scan(Scan),
-    /// Shows what every replica of a key stores: for operators, tests and proofs.
+    /// Returns a key as each of its replicas stores it, for diagnostics.
     Replicas(Get),
     /// Creates a keyspace.
     CreateKeyspace(CreateKeyspace),
     /// Creates a table.
     CreateTable(CreateTable),
-    /// Changes, empties or drops a table.
+    /// Alters, truncates or drops a table.
     ChangeTable(ChangeTable),
     /// Describes one table.
     DescribeTable(TableName),
@@ -58,62 +57,60 @@ pub enum Request {
     ListTables,
     /// Shows datacenters, nodes and their liveness.
     Cluster,
-    /// Has a node accept that what it cannot make good is lost (rule 10).
+    /// Accepts possible data loss on a node that cannot finish rebuilding.
     AcceptLoss(AcceptLoss),
-    /// Compares what replicas store, and mends what can be mended.
+    /// Compares the replicas' data and optionally repairs it.
     Verify(Verify),
-    /// Shows what is asked for most.
+    /// Returns the busiest vnodes and keys.
     Hot(Hot),
-    /// Shows what is wrong, and what helps.
+    /// Returns current problems and their remedies.
     Diagnose(Diagnose),
-    /// Shows or changes who holds what in a datacenter.
+    /// Shows or changes a datacenter's layout.
     ChangeLayout(ChangeLayout),
-    /// Lists or changes the merge functions that users brought.
+    /// Lists or changes user-defined merge functions.
     MergeFunctions(MergeFunctions),
     /// Another request, as part of a session.
     InSession(InSession),
 }
 
-/// A request of a session: it is shown what the session wrote and what it was shown before, and
-/// what it writes comes after that, on whichever node it asks and at every level.
+/// A request with session guarantees. On any node and at any consistency level, reads reflect the
+/// session's earlier reads and writes, and writes are ordered after them.
 ///
-/// Reads and writes of keys can be part of a session, and pages of a table.
+/// Key reads, writes and scans can be part of a session.
 #[derive(Clone, Debug, PartialEq)]
 pub struct InSession {
-    /// What the session was given with its answers: the last token, or those of the last requests
-    /// that ran beside each other. None at the beginning.
+    /// The latest session token, or several after concurrent requests. Empty for a new session.
     pub tokens: Vec<Bytes>,
     /// The request.
     pub request: Box<Request>,
 }
 
 impl InSession {
-    /// Most tokens of one request.
+    /// The maximum number of tokens per request.
     pub const MAX_TOKENS: usize = 8;
 }
 
-/// What a session was given with its answers, for its next request, where several of its requests
-/// may run beside each other.
+/// Tracks the tokens of a session whose requests may run concurrently.
 ///
-/// INVARIANT: at most as many as requests ran at once. A request that began after a token came takes
-/// that token away with its end, and of the others only so many are left.
+/// There are never more tokens than the peak number of concurrent requests, because each response
+/// replaces the tokens that its request carried.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionTokens(Vec<Bytes>);
 
 impl SessionTokens {
-    /// A session that goes on with what it was given elsewhere; none begins a new one.
+    /// Resumes a session from its tokens. An empty list starts a new session.
     #[must_use]
     pub fn new(tokens: Vec<Bytes>) -> Self {
         Self(tokens)
     }
 
-    /// What the next request is sent with.
+    /// The tokens to send with the next request.
     #[must_use]
     pub fn to_send(&self) -> Vec<Bytes> {
         self.0.clone()
     }
 
-    /// Keeps the token of an answer instead of those that its request was sent with.
+    /// Replaces the tokens that a request carried with the token of its response.
     pub fn answered(&mut self, sent: &[Bytes], token: Bytes) {
         self.0.retain(|known| !sent.contains(known));
         self.0.push(token);
@@ -121,7 +118,7 @@ impl SessionTokens {
 }
 
 impl Request {
-    /// How much of memory and links the request's keys and values take, in bytes.
+    /// The size of the request's keys and values in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -142,7 +139,7 @@ impl Request {
         }
     }
 
-    /// How many keys it reads or writes; 1 where it is about none.
+    /// The number of keys read or written; 1 for requests without keys.
     #[must_use]
     pub fn keys(&self) -> usize {
         match self {
@@ -155,7 +152,7 @@ impl Request {
         }
     }
 
-    /// Whether it may be part of a session: whether it reads or writes keys, or reads a page.
+    /// Whether the request can be part of a session: a key read, a write or a scan.
     #[must_use]
     pub fn may_be_in_session(&self) -> bool {
         matches!(
@@ -173,7 +170,7 @@ impl Request {
         )
     }
 
-    /// Whether it reads or writes data. The others are about the cluster, and are few.
+    /// Whether this is a data request rather than an administrative one.
     #[must_use]
     pub fn is_of_data(&self) -> bool {
         match self {
@@ -204,26 +201,27 @@ pub struct Get {
     pub key: Bytes,
     /// How many replicas must answer.
     pub consistency: ConsistencyLevel,
-    /// Whether the causal context is wanted with the values. It costs a little to seal one.
+    /// Whether to return the causal context, which adds a small signing cost.
     pub with_context: bool,
 }
 
-/// When a value stops being visible.
+/// When the value expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
-    /// As the table says.
+    /// Use the table's default TTL.
     #[default]
     TableDefault,
-    /// Never.
+    /// The value never expires.
     Never,
-    /// From this time on.
+    /// The value expires at this time.
     At(Millis),
-    /// As the value that is there now (`KEEPTTL`): read first, at the same level.
+    /// Keep the current expiry, like `KEEPTTL`. The key is read first, at the same consistency
+    /// level.
     Keep,
 }
 
-/// What must hold for a write to happen. Checked against a read at the same level, so two such
-/// writes that run at the same time may both succeed; compare-and-set needs SERIAL.
+/// A precondition for a write. It is checked by a read at the same consistency level, so concurrent
+/// writes may both pass it. Use SERIAL for compare-and-set.
 pub type WriteCondition = Option<Condition>;
 
 /// See [`WriteCondition`].
@@ -240,13 +238,13 @@ pub enum Condition {
 pub struct Put {
     /// The table.
     pub table: TableName,
-    /// The key and what is written to it.
+    /// The key and value to write.
     pub item: PutItem,
-    /// What must hold for it.
+    /// The precondition.
     pub condition: WriteCondition,
-    /// How many replicas must have it.
+    /// How many replicas must acknowledge the write.
     pub consistency: ConsistencyLevel,
-    /// Whether the context after the write is wanted.
+    /// Whether to return the causal context after the write.
     pub with_context: bool,
 }
 
@@ -257,13 +255,13 @@ pub struct PutItem {
     pub key: Bytes,
     /// The value; `None` deletes.
     pub value: Option<Bytes>,
-    /// When the value stops being visible.
+    /// When the value expires.
     pub expiry: Expiry,
-    /// What the writer has read of this key (a sealed token): the write replaces that and nothing
-    /// else. Without one, a `siblings` table keeps the new value beside what is there.
+    /// The causal context from a read of this key. The write replaces only the values that it
+    /// covers. Without a context, a `siblings` table adds the value as a sibling.
     pub context: Option<Bytes>,
-    /// The write's name, the same in every retry, so that it is stored once. One is made where
-    /// none is given.
+    /// An idempotency key, generated if absent. Reuse it in retries so that the write is applied
+    /// once.
     pub write_id: Option<WriteId>,
 }
 
@@ -281,14 +279,14 @@ pub struct Delete {
     pub table: TableName,
     /// The key.
     pub key: Bytes,
-    /// What the writer has read of this key. Without one, what the leading replica has at that
-    /// moment is deleted, and values written concurrently elsewhere stay.
+    /// The causal context from a read of this key. Without it, the delete removes the values that
+    /// the leading replica currently has, and concurrent writes survive.
     pub context: Option<Bytes>,
-    /// The write's name, the same in every retry.
+    /// An idempotency key. Reuse it in retries.
     pub write_id: Option<WriteId>,
-    /// How many replicas must have it.
+    /// How many replicas must acknowledge the write.
     pub consistency: ConsistencyLevel,
-    /// Whether to read first and tell if there was a value.
+    /// Whether to read the key first and report whether it had a value.
     pub report_existed: bool,
 }
 
@@ -301,7 +299,7 @@ pub struct Touch {
     pub key: Bytes,
     /// The new expiry: [`Expiry::Never`] or [`Expiry::At`].
     pub expiry: Expiry,
-    /// Level of the read and of the write.
+    /// The consistency level of both the read and the write.
     pub consistency: ConsistencyLevel,
 }
 
@@ -314,7 +312,7 @@ pub struct MultiGet {
     pub keys: Vec<Bytes>,
     /// How many replicas must answer, for each key.
     pub consistency: ConsistencyLevel,
-    /// Whether the causal contexts are wanted.
+    /// Whether to return the causal contexts.
     pub with_context: bool,
 }
 
@@ -325,17 +323,16 @@ pub struct Batch {
     pub table: TableName,
     /// The writes.
     pub items: Vec<PutItem>,
-    /// How many replicas must have each.
+    /// How many replicas must acknowledge each write.
     pub consistency: ConsistencyLevel,
 }
 
-/// Writes many keys of one keyspace, all or none of them. It costs two round trips more than
-/// [`Batch`].
+/// Writes several keys of one keyspace atomically. It takes two more round trips than [`Batch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AtomicBatch {
-    /// The writes; no key twice. [`Expiry::Keep`] is refused.
+    /// The writes. Duplicate keys and [`Expiry::Keep`] are rejected.
     pub writes: Vec<TableWrite>,
-    /// How many replicas must have each before the answer.
+    /// How many replicas must acknowledge each write.
     pub consistency: ConsistencyLevel,
 }
 
@@ -344,7 +341,7 @@ pub struct AtomicBatch {
 pub struct TableWrite {
     /// The table.
     pub table: TableName,
-    /// The key and what is written to it.
+    /// The key and value to write.
     pub item: PutItem,
 }
 
@@ -353,43 +350,42 @@ pub struct TableWrite {
 pub struct Scan {
     /// The table.
     pub table: TableName,
-    /// Where the page before ended: [`crate::ScanOutcome::next`]. `None` starts at the beginning.
+    /// [`crate::ScanOutcome::next`] from the previous page; `None` for the first page.
     pub cursor: Option<Bytes>,
-    /// Most rows of the page.
+    /// The maximum number of rows.
     pub limit: usize,
-    /// Only keys that start with this.
+    /// Returns only keys with this prefix.
     pub prefix: Bytes,
-    /// Whether values are wanted, or keys alone.
+    /// Whether to return values as well as keys.
     pub with_values: bool,
     /// How many replicas must answer, for each row.
     pub consistency: ConsistencyLevel,
 }
 
-/// Has a node answer reads of vnodes as they are, although something may be missing in them that no
-/// replica is left to prove: an operator's word, durable, and taken back by nothing.
+/// Accepts possible data loss: the node serves reads of these vnodes from its current data,
+/// although no intact replica is available. This is durable and cannot be undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AcceptLoss {
-    /// The node that accepts. Another one refuses.
+    /// The name of the node that accepts the loss. The request must be sent to that node.
     pub node: String,
     /// The keyspace.
     pub keyspace: String,
-    /// The vnodes; none names all that the node holds.
+    /// The vnodes. Empty means all vnodes of the node.
     pub vnodes: Vec<VnodeId>,
 }
 
-/// Compares what the replicas of a keyspace store, as far as it gets in a second or in half of the
-/// time that the request has.
+/// Compares the replicas of a keyspace. One call runs for up to one second or half its timeout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verify {
     /// The keyspace.
     pub keyspace: String,
-    /// One table of it alone, by its name in the keyspace.
+    /// Restricts verification to one table, named without its keyspace.
     pub table: Option<String>,
-    /// The vnodes, in their order; none names all.
+    /// The vnodes, in order. Empty means all vnodes.
     pub vnodes: Vec<VnodeId>,
-    /// Where the answer before ended: [`crate::Verified::next`]. `None` starts at the beginning.
+    /// [`crate::Verified::next`] from the previous call; `None` for the first call.
     pub cursor: Option<Bytes>,
-    /// Whether rows get back what they have lost. Otherwise nothing is changed.
+    /// Whether to repair rows that a replica has lost. If false, nothing is changed.
     pub mend: bool,
 }
 
@@ -398,9 +394,9 @@ pub struct Verify {
 pub struct CreateKeyspace {
     /// Its name.
     pub name: String,
-    /// Replicas by datacenter; empty takes the cluster's default map.
+    /// The replication factor per datacenter. If empty, the cluster's default applies.
     pub replication: BTreeMap<String, u8>,
-    /// Whether a keyspace of that name is fine.
+    /// Succeed if the keyspace already exists.
     pub if_not_exists: bool,
 }
 
@@ -409,31 +405,32 @@ pub struct CreateKeyspace {
 pub struct CreateTable {
     /// Its name.
     pub name: TableName,
-    /// What is chosen for it.
+    /// The table's options.
     pub options: TableOptions,
-    /// Whether a table of that name is fine, whatever its options.
+    /// Succeed if the table already exists, even with different options.
     pub if_not_exists: bool,
 }
 
-/// Changes, empties or drops a table. As the creation of one it needs a majority of the nodes in every datacenter; the
-/// others hear of it within seconds, and go on with the table as they know it until then.
+/// Alters, truncates or drops a table. Like table creation, this needs a majority of the nodes in
+/// every datacenter. The other nodes use the old definition until they learn of the change,
+/// normally within seconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeTable {
     /// Its name.
     pub name: TableName,
-    /// What becomes of it.
+    /// The change to apply to a table.
     pub change: TableChange,
-    /// Whether it is fine if there is no such table.
+    /// Succeed if the table does not exist.
     pub if_exists: bool,
 }
 
-/// What becomes of a table.
+/// The change to apply to a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TableChange {
-    /// Some of its options are others.
+    /// Changes table options.
     Alter(Vec<TableEdit>),
-    /// It has no rows any more. Whatever is written at the same time is gone as well, or is not.
+    /// Removes all rows. A concurrent write may or may not survive.
     Truncate,
-    /// It is gone. A table that is created with the name later has none of its rows.
+    /// Drops the table. A later table with the same name starts empty.
     Drop,
 }

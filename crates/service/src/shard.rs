@@ -1,18 +1,18 @@
-//! Which node leads which keys, for clients that go straight to it.
+//! Slot routing for Redis Cluster clients.
 
 use std::ops::RangeInclusive;
 
 use meridian_types::NodeId;
 
-/// A node, as Redis Cluster clients see it: a share of the 16,384 slots that keys fall into.
+/// A node as Redis Cluster clients see it, with its share of the 16,384 hash slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shard {
     /// The node.
     pub node: NodeId,
-    /// Whether it is the one that answers.
+    /// Whether this is the responding node.
     pub is_own: bool,
-    /// Where these clients reach it: `host:port`.
+    /// The address of its Redis Cluster listener, as `host:port`.
     pub address: String,
-    /// The slots whose keys it is best asked for, in their order.
+    /// The slots that clients should route to the node, in order.
     pub slots: Vec<RangeInclusive<u16>>,
 }

@@ -6,34 +6,34 @@ use meridian_types::{ConsistencyLevel, Hlc, Millis, TableName, WriteId};
 
 use crate::WriteCondition;
 
-/// Changes one key of a typed table, step by step. Whoever leads writes to the key in a datacenter
-/// does them one after the other, with nothing in between that it leads.
+/// Updates one key of a typed table. The leading replica applies the steps in order, without
+/// interleaving its other updates of that key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
     /// The table.
     pub table: TableName,
     /// The key.
     pub key: Bytes,
-    /// What the key must be, if it is anything: otherwise nothing is changed. `None`: whatever it is.
+    /// The data type that the key must have if it exists. `None` matches any type.
     pub kind: Option<Kind>,
-    /// Whether the key becomes [`Self::kind`] even where it is something else, as `SET` has it.
+    /// Whether to overwrite a key of another type with [`Self::kind`], as `SET` does.
     pub replaces: bool,
-    /// What must hold of the key as a whole, or nothing is changed.
+    /// A precondition on the whole key. If it fails, nothing is changed.
     pub condition: WriteCondition,
-    /// What is done, in this order.
+    /// The steps, in order.
     pub steps: Vec<Step>,
-    /// Members that are taken away instead. [`Self::kind`] says of what.
+    /// An alternative to `steps`. [`Self::kind`] must be a set or a sorted set.
     pub pop: Option<Pop>,
-    /// Which elements the answer has.
+    /// Which elements the response includes.
     pub shows: Shows,
-    /// How many replicas must have each step.
+    /// How many replicas must acknowledge each step.
     pub consistency: ConsistencyLevel,
-    /// The change's name, the same in every retry, so that each step is stored once.
+    /// An idempotency key. Reuse it in retries so that each step is applied once.
     pub write_id: Option<WriteId>,
 }
 
 impl Change {
-    /// Most steps of one change.
+    /// The maximum number of steps per change.
     pub const MAX_STEPS: usize = 10_000;
 
     /// How much of memory and links it takes, in bytes.
@@ -42,62 +42,61 @@ impl Change {
     }
 }
 
-/// Takes members away from a set or a sorted set, and answers with a step for each that shows it. Whoever
-/// leads the change chooses them, so nobody else in the datacenter is given the same.
+/// Removes members from a set or sorted set and returns one step result for each. The leading
+/// replica chooses them, so two clients in one datacenter get different members.
 ///
-/// What is done has no name: where the answer does not come, they may be gone.
+/// A pop is not idempotent. If the response is lost, the members may still have been removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pop {
-    /// From where. A set has no ends.
+    /// Which members to remove. A plain set supports only [`End::Random`].
     pub end: End,
-    /// How many; fewer where there are no more.
+    /// The maximum number of members to remove.
     pub count: usize,
 }
 
 impl Pop {
-    /// Most members of one change: they travel in one answer.
+    /// The limit for `count`, so that the members fit in one response.
     pub const MAX_COUNT: usize = 1_000;
 }
 
 /// Which members of a set or a sorted set are taken first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum End {
-    /// Any: all are equally likely.
+    /// Uniformly random members.
     #[default]
     Random,
-    /// Those with the lowest scores, and of equal ones the first by their bytes.
+    /// The lowest scores first, with ties in byte order.
     Lowest,
-    /// The other way round.
+    /// The highest scores first, with ties in reverse byte order.
     Highest,
 }
 
 /// One step of a [`Change`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
-    /// The field of a map that it is about. It holds anything that a key holds, but for another map. An
-    /// [`Operation::Set`] replaces what is there, and [`Operation::Clear`] deletes it; other operations are
-    /// refused where it is something else.
+    /// The map field to change. A field can hold any data type except a map. [`Operation::Set`] and
+    /// [`Operation::Clear`] work on any type; other operations fail if the type does not match.
     pub field: Option<Bytes>,
-    /// What is done. [`Operation::Clear`] deletes the key or the field, whatever it is.
+    /// The operation. [`Operation::Clear`] deletes the key or field, whatever its type.
     pub operation: Operation,
-    /// What must hold of the element that it changes, or it does nothing.
+    /// A precondition on the element. If it fails, the step is skipped.
     pub only: Only,
 }
 
 impl Step {
-    /// A step that is always done, to the key itself.
+    /// An unconditional step on the key itself.
     #[must_use]
     pub const fn new(operation: Operation) -> Self {
         Self { field: None, operation, only: Only::Always }
     }
 
-    /// The same, to a field of a map.
+    /// An unconditional step on a map field.
     #[must_use]
     pub const fn of_field(field: Bytes, operation: Operation) -> Self {
         Self { field: Some(field), operation, only: Only::Always }
     }
 
-    /// How many bytes it brings.
+    /// The size of the step's payload in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let only = match &self.only {
@@ -121,61 +120,61 @@ impl Step {
     }
 }
 
-/// What must hold for a [`Step`]. It is checked where the key is led, in one step with the write.
+/// A precondition for a [`Step`]. The leading replica checks it atomically with the write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Only {
-    /// Nothing.
+    /// No precondition.
     #[default]
     Always,
-    /// The element is not there; of an [`Operation::Expire`]: the key has no end.
+    /// The element does not exist. For [`Operation::Expire`], the key has no expiry.
     Absent,
-    /// The element is there; of an [`Operation::Expire`]: the key has an end.
+    /// The element exists. For [`Operation::Expire`], the key has an expiry.
     Present,
-    /// The value is this.
+    /// The current value equals this one.
     Value(Bytes),
-    /// The score or the end becomes higher; what is not there is. No end is the highest.
+    /// The new score or expiry is higher, or the member is missing. No expiry counts as infinite.
     Higher,
-    /// The score or the end becomes lower; what is not there is.
+    /// The new score or expiry is lower, or the member is missing.
     Lower,
-    /// The element is there, and its score or end becomes higher.
+    /// The element exists, and the new score or expiry is higher.
     PresentAndHigher,
-    /// The element is there, and its score or end becomes lower.
+    /// The element exists, and the new score or expiry is lower.
     PresentAndLower,
 }
 
-/// Which elements an answer to a [`Change`] has: they may be large.
+/// Which elements the response to a [`Change`] includes. Elements can be large.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Shows {
-    /// None.
+    /// No elements.
     #[default]
     Nothing,
-    /// What each step found.
+    /// The element before each step.
     Before,
-    /// What each step left.
+    /// The element after each step.
     After,
 }
 
-/// What a [`Change`] did.
+/// The result of a [`Change`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChangeOutcome {
     /// Whether [`Change::condition`] held.
     pub applied: bool,
-    /// What the key was before.
+    /// The key's data type before the change.
     pub kind: Option<Kind>,
-    /// What each step did; none where the condition did not hold.
+    /// The result of each step; empty if the condition failed.
     pub steps: Vec<StepOutcome>,
-    /// The stamp of the last write; zero where nothing was written.
+    /// The timestamp of the last write; zero if nothing was written.
     pub stamp: Hlc,
 }
 
-/// What a [`Step`] did.
+/// The result of a [`Step`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StepOutcome {
     /// Whether [`Step::only`] held.
     pub applied: bool,
-    /// Whether the element was there before.
+    /// Whether the element existed before the step.
     pub existed: bool,
-    /// Whether it shows something else than before.
+    /// Whether the element's visible value changed.
     pub changed: bool,
     /// The element that [`Change::shows`] asks for, if there is one.
     pub element: Option<Element>,
@@ -190,54 +189,54 @@ pub struct ReadKey {
     pub key: Bytes,
     /// The field of a map that is read as if it were the key.
     pub field: Option<Bytes>,
-    /// How much of it.
+    /// The part of the key to read.
     pub part: KeyPart,
     /// How many replicas must answer.
     pub consistency: ConsistencyLevel,
 }
 
-/// How much of a key is read.
+/// The part of the key to read.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyPart {
-    /// What it is, and when it ends.
+    /// Only the data type and expiry.
     Kind,
-    /// These members, or all that the fields with these names hold. Those that are not there are left out.
+    /// The named members or map fields. Missing ones are omitted.
     Members(Kind, Vec<Bytes>),
-    /// How many elements there are: of a map, how many fields.
+    /// The number of elements, or of fields for a map.
     Count,
-    /// Some members of a set or a sorted set, by where they lie in its order, and how many the span has. Not
-    /// of those in fields: these are small, or better keys of their own.
+    /// Members of a set or sorted set selected by position, and the size of the span. Not supported
+    /// inside map fields.
     Selected(Kind, Selection),
-    /// All elements in the order of their bytes, in pages.
+    /// One page of elements in byte order.
     Page {
-        /// Where the page before ended; `None` starts at the beginning.
+        /// The cursor from the previous page; `None` for the first page.
         after: Option<Bytes>,
-        /// Most elements.
+        /// The maximum number of elements.
         limit: usize,
     },
 }
 
 impl KeyPart {
-    /// Where a page begins behind a row of a key that is of this kind, whether or not there is such a row:
-    /// by the bytes of its `Subkey`, or by some that lie between those of others.
+    /// Builds a cursor that starts after the encoded `subkey` in a key of this type. The subkey
+    /// does not have to exist.
     #[must_use]
     pub fn behind(kind: Option<Kind>, subkey: &[u8]) -> Bytes {
         [&[kind.map_or(0, |kind| kind as u8)], subkey].concat().into()
     }
 }
 
-/// A key, as far as it was read.
+/// The result of a [`ReadKey`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct KeyOutcome {
-    /// What it is; `None` where there is nothing.
+    /// The data type; `None` if the key does not exist.
     pub kind: Option<Kind>,
-    /// When it ends.
+    /// When the key expires.
     pub expires: Option<Millis>,
-    /// The elements that were asked for.
+    /// The requested elements.
     pub elements: Vec<KeyElement>,
-    /// How many elements there are, or in a span, where that was asked for.
+    /// The number of elements in the key or span, if requested.
     pub count: u64,
-    /// Where the next page starts; `None` after the last.
+    /// The cursor for the next page; `None` on the last page.
     pub next: Option<Bytes>,
 }
 
@@ -246,14 +245,14 @@ pub struct KeyOutcome {
 pub struct KeyElement {
     /// The field of a map.
     pub field: Option<Bytes>,
-    /// What is shown.
+    /// The element's value.
     pub element: Element,
-    /// When it was written last; zero where it was selected by its place.
+    /// The timestamp of the last write; zero if the element was selected by position.
     pub stamp: Hlc,
 }
 
 impl KeyElement {
-    /// How many bytes it takes in an answer.
+    /// The element's size in a response, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let element = match &self.element {
@@ -271,13 +270,13 @@ impl KeyElement {
 /// Why an operation on a typed table changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mistyped {
-    /// The key is something else than the request is about.
+    /// The key holds a different data type than the request expects.
     #[error("the key holds the wrong data type for this operation")]
     OtherKind,
-    /// The value is a text that is no number.
+    /// The value is not a number.
     #[error("the value is not a number")]
     NotANumber,
-    /// The number would be beyond its range.
+    /// The result would overflow.
     #[error("the number would be out of range")]
     Overflow,
 }

@@ -183,7 +183,7 @@ fn risks_are_named() {
         .iter()
         .map(|risk| risk.named(|dc| dc.to_string(), |node| format!("node {node}")))
         .collect();
-    assert_eq!(names[1], format!("{vnodes} vnodes wait for node 4, which cannot be reached"));
+    assert_eq!(names[1], format!("{vnodes} vnodes will wait for node 4, which is unreachable"));
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn errors_name_the_key_and_what_is_allowed() {
         (
             "name = \"small\"",
             "name = \"Big One\"",
-            "`name` is \"Big One\"; allowed: 1 to 48 of a-z",
+            "`name` is \"Big One\"; allowed: 1 to 48 characters from a-z",
         ),
         ("here = 2\n", "here = 3\n", "`replication.here` is 3; allowed: 1 to 2"),
         ("here = 2\n", "here = 0\n", "`replication.here` is 0; allowed: 1 to 16"),
@@ -110,12 +110,12 @@ fn errors_name_the_key_and_what_is_allowed() {
         (
             "\"there-1\"",
             "\"here-1\"",
-            "`datacenters.there.nodes.name` is here-1; allowed: each node once",
+            "`datacenters.there.nodes.name` is here-1; allowed: node names that are unique",
         ),
         (
             "name = \"there\"",
             "name = \"here\"",
-            "`datacenters.name` is here; allowed: each datacenter once",
+            "`datacenters.name` is here; allowed: unique datacenter names",
         ),
         (
             "[{ name = \"there-1\", rack = \"a\" }]",

@@ -260,7 +260,7 @@ fn errors_name_the_list_that_is_short() {
     let moving = Moving::new(&[(&[1, 2, 3], &[4, 5, 6])]);
     let alive = |node: NodeId| node.0 < 5;
     let (replicas, topology) = (moving.replicas(), &moving.topology);
-    for (level, name) in [(L::LocalQuorum, "dc0 (next layout)"), (L::Quorum, "all datacenters")] {
+    for (level, name) in [(L::LocalQuorum, "dc0 (next layout)"), (L::Quorum, "the cluster")] {
         let error = WritePlan::named(level, HOME, OUTSIDER, replicas, alive, topology);
         let error = error.unwrap_err().to_string();
         assert!(error.contains(name), "{error}");

@@ -46,11 +46,7 @@ fn a_datacenter_that_is_missing_is_named_with_its_numbers() {
     );
     assert_eq!(error.effect(), Effect::NotApplied);
     let error = write(&cluster, L::All, &[11]).unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "ALL cannot be met: all datacenters together needs 6 of 6 replicas, 5 alive; \
-         nothing was written"
-    );
+    assert_eq!(error.to_string(), "ALL cannot be met: the cluster needs 6 of 6 replicas, 5 alive");
     let error = write(&Cluster::new(&[1]), L::Two, &[]).unwrap_err();
     assert!(error.to_string().contains("needs 2 of 1 replicas, 1 alive"), "{error}");
 }
@@ -221,11 +217,11 @@ fn failures_say_what_happened_to_the_data() {
     let refusal = Refusal::Overloaded;
     let cases = [
         (error(Cause::Silence, true), Effect::Unknown, "dc0 0 of 3 answered"),
-        (error(Cause::Silence, false), Effect::NotApplied, "was not reached in time"),
+        (error(Cause::Silence, false), Effect::NotApplied, "timed out"),
         (
             error(Cause::Refused { node, refusal: refusal.clone() }, true),
             Effect::Unknown,
-            "dc0-2: overloaded; the write may still appear",
+            "dc0-2: overloaded; the write may still be applied",
         ),
         (
             error(Cause::NotMinted { node, refusal }, true),

@@ -38,12 +38,12 @@ pub(crate) enum RecoveryError {
     /// Every node that is not gone must answer once.
     #[error(
         "a majority of the layout acceptors is lost, and `{0}` is not responding; recovery needs \
-         a response from every node that is not listed in --gone"
+         a response from every node that is not listed in --dead"
     )]
     Silent(String),
     /// A node that is called gone is there, and could decide.
     #[error(
-        "node `{0}` is listed in --gone but is still reachable; stop it or remove it from --gone"
+        "node `{0}` is listed in --dead but is still reachable; stop it or remove it from --dead"
     )]
     NotGone(String),
     /// It is another node's to do, or somebody decides after all. Try again.

@@ -106,7 +106,7 @@ fn held_up(datacenter: &str, change: LayoutProgress) -> Vec<Finding> {
         what: format!("{datacenter}: {vnodes} vnodes of {keyspace} cannot move without {node}"),
         help: format!(
             "restart {node}, or if it is permanently lost, run `meridian layout replace {node} \
-             --by NODE --gone {node} --commit`"
+             --by NODE --dead {node} --commit`"
         ),
     });
     let lost = (lost > 0).then(|| Finding {
@@ -185,7 +185,7 @@ mod tests {
         };
         assert!(held_up("eu", LayoutProgress::default()).is_empty());
         let [away] = &held_up("eu", change.clone())[..] else { panic!("one finding") };
-        assert!(away.what.contains("12 vnodes of geo") && away.help.contains("--gone eu-3"));
+        assert!(away.what.contains("12 vnodes of geo") && away.help.contains("--dead eu-3"));
         let found = held_up("eu", LayoutProgress { lost: 3, ..change });
         assert!(
             found.iter().any(|it| it.severity == Severity::Failure && it.help.contains("loss"))

@@ -106,7 +106,7 @@ impl Inner {
                 let help = match silent.is_empty() {
                     true => String::new(),
                     false => format!(
-                        "; unreachable: {}; list permanently lost nodes in --gone",
+                        "; unreachable: {}; list permanently lost nodes in --dead",
                         silent.join(", ")
                     ),
                 };

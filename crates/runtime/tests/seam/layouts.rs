@@ -268,9 +268,9 @@ fn where_most_are_gone_others_decide_once_an_operator_says_so() {
         cluster.world.run(cluster.call(7, Request::ChangeLayout(change)))
     };
     let too_few = leave(&[3, 5]).unwrap_err();
-    assert!(too_few.to_string().contains("`n-4` does not answer"), "{too_few}");
+    assert!(too_few.to_string().contains("`n-4` is not responding"), "{too_few}");
     let lie = leave(&[1, 3, 4, 5]).unwrap_err();
-    assert!(lie.to_string().contains("`n-1` is called gone"), "{lie}");
+    assert!(lie.to_string().contains("`n-1` is listed in --dead"), "{lie}");
     leave(&[3, 4, 5]).unwrap();
     assert!(cluster.add(2, 100).is_ok(), "as from then on");
 }

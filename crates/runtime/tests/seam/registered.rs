@@ -139,11 +139,11 @@ fn what_is_no_merge_function_is_registered_nowhere() {
         1,
     );
     for (name, text, why) in [
-        ("ledger", "(module)", "exports no"),
-        ("ledger", BY_CHANCE, "it is no lattice"),
+        ("ledger", "(module)", "does not export"),
+        ("ledger", BY_CHANCE, "not a valid lattice"),
         ("ledger", &loops, "fuel"),
-        ("max", LEDGER, "part of every node"),
-        ("No Name", LEDGER, "not allowed"),
+        ("max", LEDGER, "built-in function"),
+        ("No Name", LEDGER, "invalid function name"),
     ] {
         let refused = cluster.register(name, text).unwrap_err();
         assert!(refused.to_string().contains(why), "{refused}");

@@ -119,7 +119,7 @@ fn the_first_operation_needs_every_replica_and_the_next_a_majority() {
     cluster.world.pass(100);
     let early = cluster.ask(1, write("a", "1", None, None)).unwrap_err();
     assert_eq!(early.effect(), Effect::NotApplied, "{early}");
-    assert!(early.to_string().contains("needs every replica once"), "{early}");
+    assert!(early.to_string().contains("needs all its replicas"), "{early}");
     cluster.start(NodeId(3), 1);
     cluster.world.pass(1_000);
     assert!(done(cluster.ask(1, write("a", "1", None, None)).unwrap()).applied);

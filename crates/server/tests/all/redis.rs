@@ -126,7 +126,7 @@ async fn numbered_databases_appear_when_they_are_used() {
     assert_eq!(redis.tell("GET a").await, bulk("1"));
     assert_eq!(redis.tell("SELECT redis.db9").await, ok());
     let error = redis.error("GET a").await;
-    assert!(error.starts_with("NOTABLE MER-1004 not_applied: there is no table `redis.db9`"));
+    assert!(error.starts_with("NOTABLE MER-1004 not_applied: table `redis.db9` does not exist"));
 
     // Who drops one leaves it to be created again.
     assert_eq!(redis.tell("SELECT 7").await, ok());
@@ -154,8 +154,9 @@ async fn siblings_are_an_error_that_names_the_other_doors() {
     assert_eq!(redis.tell("SET k milk").await, ok());
     assert_eq!(redis.tell("GET k").await, bulk("milk"));
     assert_eq!(redis.tell("SET k eggs").await, ok());
-    let text = "SIBLINGS MER-1007 not_applied: the key has 2 concurrent values; read it through \
-                REST, gRPC or `meridian get`, and write it with the context that comes with them";
+    let text = "SIBLINGS MER-1007 not_applied: the key has 2 concurrent values (siblings); read them \
+         with REST, gRPC or `meridian get`, then write the resolved value with the returned \
+         context";
     assert_eq!(redis.error("GET k").await, text);
     assert_eq!(redis.error("TTL k").await, text);
     assert_eq!(redis.error("MGET k").await, text);

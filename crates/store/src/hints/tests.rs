@@ -282,7 +282,12 @@ fn a_damaged_hint_is_dropped_and_counted_and_a_damaged_intent_is_an_error() {
     assert_eq!((log.counters().damaged, log.counts()[&US]), (1, 1));
     assert_eq!(log.take_undelivered(), BTreeMap::from([(US, BTreeSet::from([None]))]));
     let error = log.intents(None, 9, usize::MAX).unwrap_err();
-    assert!(error.to_string().starts_with("intent 6 is damaged: intent has version 9"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .starts_with("pending ANY write 6 is corrupt: intent has format version 9"),
+        "{error}"
+    );
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -104,7 +104,7 @@ fn every_compaction_is_called_the_same_at_every_door() {
         assert_eq!(compaction.name().parse(), Ok(compaction));
     }
     let told = "sideways".parse::<Compaction>().unwrap_err().to_string();
-    assert!(told.contains("`sideways` is no compaction; use one of leveled"), "{told}");
+    assert!(told.contains("unknown compaction `sideways`; use one of leveled"), "{told}");
 }
 
 #[test]

@@ -167,7 +167,7 @@ mod tests {
                 "2: no JSON: expected ident at line 1 column 2",
                 "3: there is no field `id`",
                 "4: `id` is neither a text nor a number",
-                "5: the key is empty; keys have at least one byte",
+                "5: the key is empty; a key must have at least one byte",
             ]
         );
         assert_eq!(pieces[0].rows.len(), 2);

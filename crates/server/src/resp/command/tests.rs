@@ -238,14 +238,14 @@ fn a_connection_chooses() {
     assert_eq!(bench.reply("CONSISTENCY"), Reply::word("LOCAL_QUORUM"));
     assert_eq!(bench.reply("CONSISTENCY each-quorum"), Reply::OK);
     assert_eq!(bench.session.level, ConsistencyLevel::EachQuorum);
-    assert!(bench.error("CONSISTENCY SOME").starts_with("ERR `SOME` is no consistency level"));
+    assert!(bench.error("CONSISTENCY SOME").starts_with("ERR unknown consistency level `SOME`"));
     assert_eq!(bench.reply("SELECT 3"), Reply::OK);
     assert_eq!((bench.session.table.as_str(), bench.session.database), ("redis.db3", Some(3)));
     assert_eq!(bench.error("SELECT 16"), "ERR DB index is out of range");
     assert_eq!(bench.error("SELECT -1"), "ERR DB index is out of range");
     assert_eq!(bench.reply("SELECT geo.cities"), Reply::OK);
     assert_eq!((bench.session.table.as_str(), bench.session.database), ("geo.cities", None));
-    assert!(bench.error("SELECT geo.C").starts_with("ERR the table name `C`"));
+    assert!(bench.error("SELECT geo.C").starts_with("ERR invalid table name `C`"));
     assert_eq!(bench.reply("CLIENT SETNAME me"), Reply::OK);
     assert_eq!(bench.reply("CLIENT GETNAME"), Reply::Text("me".into()));
     assert_eq!(bench.reply("CLIENT REPLY OFF"), Reply::Silence);

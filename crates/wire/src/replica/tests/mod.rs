@@ -198,7 +198,7 @@ fn what_is_squeezed_wrongly_is_refused() {
         (twice.len() as u64, frame(&twice)),
     ] {
         let fault = PeerMessage::decode(squeezed(bytes, frame).into()).unwrap_err().fault;
-        let field = "squeezed message";
+        let field = "compressed message";
         assert!(matches!(&fault, WireFault::Invalid { field: f, .. } if *f == field), "{fault}");
     }
     let rows = message_of_empty_rows(MAX_PARTS);
