@@ -22,7 +22,7 @@ use crate::retry::{Next, after};
 use crate::session::{Kept, Session};
 use crate::{ClientError, ClientOptions, Table};
 
-/// A client of a cluster. Cheap to clone; clones share their connections.
+/// A cluster client. Clones are cheap and share their connections.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -52,11 +52,10 @@ macro_rules! calls {
 }
 
 impl Client {
-    /// Connects to the first endpoint that answers. The others are connected to when they are
-    /// needed.
+    /// Connects to the first reachable endpoint. Other endpoints are connected on demand.
     ///
     /// # Errors
-    /// No endpoint answers, or one is malformed.
+    /// Fails if no endpoint is reachable or an endpoint is malformed.
     pub async fn connect(options: ClientOptions) -> Result<Self, ClientError> {
         let client = Self::without_connection(options)?;
         let endpoints = &client.inner.endpoints;
@@ -71,7 +70,7 @@ impl Client {
         Err(ClientError::NotReached { why: reasons.join("; ") })
     }
 
-    /// A client that connects with its first call.
+    /// Creates a client that connects on its first call.
     ///
     /// # Errors
     /// An endpoint or the password is malformed.
@@ -81,7 +80,8 @@ impl Client {
             format!("Bearer {}", password.reveal()).parse().map_err(|_invalid| {
                 RequestError::InvalidArgument {
                     what: "password",
-                    why: "it has characters that no header may have".to_owned(),
+                    why: "the password contains characters that are not allowed in an HTTP header"
+                        .to_owned(),
                 }
             })
         };
@@ -95,12 +95,12 @@ impl Client {
         Ok(Self { inner, session: None })
     }
 
-    /// Sends a request, as often as it takes and may: see the module's *Failures*.
+    /// Sends a request with retries and failover, as described under [Failures](crate#failures).
     ///
-    /// A write without a write id gets one, so that its attempts are one write.
+    /// A write without a write id is given one, so that retries do not apply it twice.
     ///
     /// # Errors
-    /// The last attempt's error; an earlier one's where that alone may have written something.
+    /// Returns the last attempt's error, unless only an earlier attempt may have changed data.
     pub async fn call(&self, request: Request) -> Result<Outcome, ClientError> {
         let Some(session) = self.session.as_ref().filter(|_| request.may_be_in_session()) else {
             return self.call_once(request).await;
@@ -118,13 +118,13 @@ impl Client {
         Ok(*outcome)
     }
 
-    /// A new session. See [`Session`].
+    /// Starts a new [`Session`].
     #[must_use]
     pub fn session(&self) -> Session {
         self.session_from(Vec::new())
     }
 
-    /// A session that goes on where another had come: with its [`Session::tokens`].
+    /// Resumes a session from its [`Session::tokens`].
     #[must_use]
     pub fn session_from(&self, tokens: Vec<Bytes>) -> Session {
         let session = Some(Kept::new(tokens));
@@ -184,7 +184,7 @@ impl Client {
         let left = || deadline.saturating_duration_since(Instant::now());
         let connected = timeout(left(), endpoints.channel(at)).await;
         let channel = connected.unwrap_or_else(|_elapsed| {
-            let why = format!("{}: no connection in time", endpoints.name(at));
+            let why = format!("{}: connection timed out", endpoints.name(at));
             Err(ClientError::NotReached { why })
         })?;
         let time: Duration = left();
@@ -200,7 +200,7 @@ impl Client {
             Ok(Ok(outcome)) => return Ok(outcome),
             Ok(Err(failure)) => error_from(failure, request, endpoints.name(at)),
             Err(_elapsed) => {
-                let status = tonic::Status::deadline_exceeded("no answer in time");
+                let status = tonic::Status::deadline_exceeded("the request timed out");
                 error_from(status.into(), request, endpoints.name(at))
             }
         };
@@ -214,15 +214,15 @@ impl Client {
         Err(failed)
     }
 
-    /// A table, by its full name: short forms of the calls below, at the client's own level.
+    /// Returns a handle for `keyspace.table` that uses the client's default consistency level.
     ///
     /// # Errors
-    /// A name that no table has.
+    /// Fails if the name is malformed. It does not check that the table exists.
     pub fn table(&self, name: &str) -> Result<Table, ClientError> {
         Ok(Table::new(self.clone(), name.parse::<TableName>()?, self.consistency()))
     }
 
-    /// The level of the client's tables.
+    /// The default consistency level of [`Table`] handles.
     #[must_use]
     pub fn consistency(&self) -> ConsistencyLevel {
         self.inner.options.consistency
@@ -237,41 +237,40 @@ impl Client {
         delete(Delete as Delete) -> PutOutcome = Outcome::Put(put) => put;
         /// Changes when a key expires.
         touch(Touch as Touch) -> TouchOutcome = Outcome::Touched(touched) => touched;
-        /// Reads many keys of a table, each on its own.
+        /// Reads several keys of a table. Each read succeeds or fails independently.
         multi_get(MultiGet as MultiGet) -> Vec<Result<GetOutcome, RequestError>> =
             Outcome::MultiGot(results) => results;
-        /// Writes many keys of a table, each on its own: not atomic.
+        /// Writes several keys of a table. The batch is not atomic.
         batch(Batch as Batch) -> BatchOutcome = Outcome::Batch(batch) => batch;
-        /// Writes many keys of a keyspace, all or none of them; not isolated. Every result is a
-        /// success.
+        /// Writes several keys of a keyspace atomically, but without isolation. If the call
+        /// succeeds, every result is a success.
         atomic_batch(AtomicBatch as AtomicBatch) -> BatchOutcome = Outcome::Batch(batch) => batch;
-        /// Changes a key of a typed table: a set, a map, a counter.
+        /// Updates a key of a typed table, such as a set, map or counter.
         change(Change as Change) -> ChangeOutcome = Outcome::Changed(done) => done;
         /// Reads a key of a typed table.
         read_key(ReadKey as ReadKey) -> KeyOutcome = Outcome::Key(key) => key;
-        /// Reads a page of a table. [`Table::scan`] goes from page to page.
+        /// Reads one page of a table. Use [`Table::scan`] to iterate over all pages.
         scan(Scan as Scan) -> ScanOutcome = Outcome::Page(page) => page;
         /// Shows what every replica of a key stores.
         replicas(Get as Replicas) -> Vec<ReplicaRow> = Outcome::Replicas(rows) => rows;
-        /// Creates a keyspace; whether it is new.
+        /// Creates a keyspace. Returns false if it already existed.
         create_keyspace(CreateKeyspace as CreateKeyspace) -> bool = Outcome::Created { new } => new;
-        /// Creates a table; whether it is new.
+        /// Creates a table. Returns false if it already existed.
         create_table(CreateTable as CreateTable) -> bool = Outcome::Created { new } => new;
-        /// Changes, empties or drops a table; whether anything is otherwise by it.
+        /// Alters, truncates or drops a table. Returns whether anything changed.
         change_table(ChangeTable as ChangeTable) -> bool = Outcome::Created { new } => new;
-        /// Has a node accept that what no replica is left to prove is lost; of how many vnodes
-        /// something may be missing.
+        /// Accepts possible data loss on a node. Returns the number of affected vnodes.
         accept_loss(AcceptLoss as AcceptLoss) -> u64 = Outcome::LossAccepted { vnodes } => vnodes;
-        /// Compares what replicas store, for about a second: ask again with its `next` as `cursor`
-        /// until there is none.
+        /// Compares the replicas' data for about one second. To continue, pass the returned `next`
+        /// as `cursor` until it is `None`.
         verify(Verify as Verify) -> Verified = Outcome::Verified(verified) => verified;
-        /// Shows which vnodes and keys are asked for most.
+        /// Returns the busiest vnodes and keys.
         hot(Hot as Hot) -> Heat = Outcome::Heat(heat) => heat;
-        /// Shows what is wrong, and what helps.
+        /// Returns current problems and their remedies, as `meridian doctor` shows them.
         diagnose(Diagnose as Diagnose) -> Diagnosis = Outcome::Diagnosis(diagnosis) => diagnosis;
-        /// Shows or changes who holds what in a datacenter.
+        /// Shows or changes a datacenter's layout.
         change_layout(ChangeLayout as ChangeLayout) -> LayoutView = Outcome::Layout(view) => view;
-        /// Lists the merge functions that users brought, and adds and exchanges their modules.
+        /// Lists, registers, promotes or rolls back user-defined merge functions.
         merge_functions(MergeFunctions as MergeFunctions) -> Vec<FunctionView> =
             Outcome::Functions(functions) => functions;
         /// Describes a table.
@@ -289,7 +288,7 @@ impl Client {
         }
     }
 
-    /// Shows the cluster as the node that answers sees it.
+    /// Returns the cluster status as the coordinator sees it.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -304,7 +303,7 @@ impl Client {
     pub(crate) fn other_kind(&self) -> ClientError {
         ClientError::Malformed {
             endpoint: self.inner.options.endpoints.join(", "),
-            what: "an answer of another kind".to_owned(),
+            what: "unexpected response type".to_owned(),
             effect: Effect::Unknown,
         }
     }

@@ -37,14 +37,14 @@ struct State {
 impl Endpoints {
     pub(crate) fn new(options: &ClientOptions) -> Result<Self, ClientError> {
         if options.endpoints.is_empty() {
-            let (endpoint, why) = (String::new(), "there must be at least one".to_owned());
+            let (endpoint, why) = (String::new(), "at least one endpoint is required".to_owned());
             return Err(ClientError::Endpoint { endpoint, why });
         }
         let each = options.endpoints.iter().map(|name| {
             let bad = |why: String| ClientError::Endpoint { endpoint: name.clone(), why };
             let port = name.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none() {
-                return Err(bad("there is no port from 1 to 65535".to_owned()));
+                return Err(bad("the port must be from 1 to 65535".to_owned()));
             }
             let endpoint = Endpoint::from_shared(format!("http://{name}"));
             let endpoint = endpoint

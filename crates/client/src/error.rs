@@ -3,56 +3,56 @@
 use meridian_service::{Effect, RequestError};
 use meridian_types::TableNameError;
 
-/// Why a call failed. [`Self::effect`] says what it did to the data.
+/// Why a call failed. [`Self::effect`] tells whether data may have changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// A node answered with an error.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// No endpoint could be reached. Nothing was changed; a retry may find one.
-    #[error("no node could be reached: {why}; nothing was written")]
+    /// No endpoint was reachable. The request was not sent and is safe to retry.
+    #[error("cannot connect to any node: {why}; the request was not sent")]
     NotReached {
-        /// Each endpoint and what came of it.
+        /// The connection error of each endpoint.
         why: String,
     },
-    /// The request was sent, and no answer came. A retry of a write needs the same write id.
+    /// The request was sent, but no response arrived. Retry a write only with the same write id.
     #[error("{endpoint} did not answer: {why}{}", consequence(*.effect))]
     NoAnswer {
-        /// Who was asked.
+        /// The endpoint that received the request.
         endpoint: String,
-        /// What came instead.
+        /// The transport error.
         why: String,
         /// Whether something may have been written.
         effect: Effect,
     },
-    /// The node refused the call without an error of Meridian's: a wrong password, a request over
-    /// the door's own limits, or no Meridian node at all. A retry will not help.
+    /// The call was rejected before it ran, for example because of a wrong password, a listener
+    /// limit, or an endpoint that is not a Meridian node. Retrying will not help.
     #[error("{endpoint} refused the call: {why}")]
     Refused {
-        /// Who was asked.
+        /// The endpoint that received the request.
         endpoint: String,
-        /// What it said.
+        /// The server's message.
         why: String,
     },
-    /// The answer is not as the protocol has it: from a newer or a broken node.
+    /// The response could not be decoded. The node may be faulty or run a newer version.
     #[error("{endpoint}: {what}{}", consequence(*.effect))]
     Malformed {
-        /// Who was asked.
+        /// The endpoint that received the request.
         endpoint: String,
         /// What is wrong with it.
         what: String,
         /// Whether something may have been written.
         effect: Effect,
     },
-    /// An endpoint is no `host:port`, or there is none. Nothing was asked.
-    #[error("`{endpoint}` is no endpoint: {why}; write it as host:port")]
+    /// The endpoint list is empty, or an endpoint is not `host:port`. No request was sent.
+    #[error("invalid endpoint `{endpoint}`: {why}; use host:port")]
     Endpoint {
-        /// What was given.
+        /// The invalid endpoint.
         endpoint: String,
         /// What is wrong with it.
         why: String,
     },
-    /// A table's name is not allowed. Nothing was asked.
+    /// The table name is invalid. No request was sent.
     #[error(transparent)]
     TableName(#[from] TableNameError),
 }
@@ -60,7 +60,7 @@ pub enum ClientError {
 fn consequence(effect: Effect) -> &'static str {
     match effect {
         Effect::NotApplied => "",
-        Effect::Unknown => "; the write may have been done",
+        Effect::Unknown => "; the write may have been applied",
     }
 }
 
@@ -78,7 +78,7 @@ impl ClientError {
         }
     }
 
-    /// The node's error, where one answered.
+    /// The error that the node returned, if any.
     #[must_use]
     pub fn as_request_error(&self) -> Option<&RequestError> {
         match self {

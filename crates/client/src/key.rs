@@ -12,10 +12,10 @@ use crate::{Client, ClientError};
 /// Elements of a page.
 const PAGE_ELEMENTS: usize = 1_000;
 
-/// A key of a typed table, or a field of the map under it. It becomes what its first write makes of it; what
-/// is for something else than it holds is refused. Cheap to clone.
+/// A handle for a key of a typed table, or for one of its map fields. The first write sets the data
+/// type, and operations for another type fail. Cloning is cheap.
 ///
-/// What two datacenters do to it at the same time is kept of both: `docs/data-types.md` says how.
+/// Concurrent updates from different datacenters are merged as described in `docs/data-types.md`.
 #[derive(Clone)]
 pub struct Key {
     client: Client,
@@ -35,14 +35,14 @@ impl Key {
         Self { client, table, key, field: None, consistency }
     }
 
-    /// A field of the map under this key. It holds a text, a number, a set or a sorted set, but no other map: a
-    /// field of a field is another field of the key.
+    /// Returns a handle for a map field, which can hold a string, counter, set or sorted set. Maps
+    /// do not nest: calling this on a field selects another field of the same key.
     #[must_use]
     pub fn field(&self, name: impl Into<Bytes>) -> Self {
         Self { field: Some(name.into()), ..self.clone() }
     }
 
-    /// Writes a text or a number, whatever was there.
+    /// Writes a string or number, replacing a value of any type.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -53,7 +53,7 @@ impl Key {
         self.client.change(Change { kind, replaces: true, ..change }).await.map(drop)
     }
 
-    /// Reads a text or a number.
+    /// Reads a string or number.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -65,8 +65,8 @@ impl Key {
         }))
     }
 
-    /// Adds to a number, which begins at 0, and tells what it is then. Two datacenters that count at the same time
-    /// may both be told less than what there is once they have met.
+    /// Increments a counter, which starts at 0, and returns the new value. The result may not yet
+    /// include concurrent increments from other datacenters.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -83,7 +83,7 @@ impl Key {
         number.ok_or_else(|| self.client.other_kind())
     }
 
-    /// Adds members to a set; how many were not there. At most [`Change::MAX_STEPS`] at once.
+    /// Adds up to [`Change::MAX_STEPS`] members to a set. Returns how many were new.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -95,7 +95,7 @@ impl Key {
         self.change_and_count(operations, |step| !step.existed).await
     }
 
-    /// Removes members from a set; how many were there. At most [`Change::MAX_STEPS`] at once.
+    /// Removes up to [`Change::MAX_STEPS`] members from a set. Returns how many existed.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -107,7 +107,7 @@ impl Key {
         self.change_and_count(operations, |step| step.existed).await
     }
 
-    /// Whether a set has a member.
+    /// Returns whether a set contains the member.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -116,7 +116,7 @@ impl Key {
         Ok(!found.elements.is_empty())
     }
 
-    /// All members of a set, in the order of their bytes.
+    /// Returns all members of a set in byte order.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -128,7 +128,7 @@ impl Key {
         Ok(self.elements().await?.into_iter().filter_map(member).collect())
     }
 
-    /// Gives members of a sorted set their scores; how many were not there.
+    /// Sets the scores of sorted set members. Returns how many members were new.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -140,7 +140,7 @@ impl Key {
         self.change_and_count(members.into_iter().map(score), |step| !step.existed).await
     }
 
-    /// How many elements there are: members, or fields of a map.
+    /// Returns the number of members, or of fields for a map.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -148,7 +148,7 @@ impl Key {
         Ok(self.read(KeyPart::Count).await?.count)
     }
 
-    /// Everything that there is, page by page: of a map each field with what it holds.
+    /// Returns all elements, fetching them page by page. Map elements include their field name.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -164,8 +164,8 @@ impl Key {
         }
     }
 
-    /// Deletes all that the datacenter knows of it; whether there was anything. What another one adds at the same
-    /// time stays.
+    /// Deletes the key or field and returns whether it existed. Concurrent additions from other
+    /// datacenters survive.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -173,7 +173,7 @@ impl Key {
         Ok(self.change_and_count([Operation::Clear], |step| step.existed).await? > 0)
     }
 
-    /// Sets when the key ends, with all its fields, or that it does not; whether there is one.
+    /// Sets the expiry of the whole key, or removes it with `None`. Returns whether the key exists.
     ///
     /// # Errors
     /// See [`ClientError`].

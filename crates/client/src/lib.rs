@@ -1,10 +1,10 @@
-//! The Rust SDK: a client of any node, over gRPC.
+//! The Rust SDK for Meridian. It connects to any node over gRPC.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use meridian_client::{Client, ClientOptions};
 //!
-//! // Nodes of the own datacenter first: they are asked first.
+//! // Endpoints are tried in order, so list the local datacenter first.
 //! let client = Client::connect(ClientOptions::new(["127.0.0.1:7400", "127.0.0.1:7410"])).await?;
 //! let cities = client.table("geo.cities")?;
 //! cities.put("zurich", "400000").await?;
@@ -15,8 +15,8 @@
 //!
 //! # Siblings
 //!
-//! A `siblings` table keeps values that were written at the same time. A reader gets all of them
-//! with a context; a put with that context replaces them, and nothing else:
+//! A `siblings` table keeps concurrently written values. A read returns all of them with a causal
+//! context, and a put with that context replaces exactly those values:
 //!
 //! ```no_run
 //! # async fn example(client: meridian_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -33,7 +33,7 @@
 //!
 //! # Sets, maps, counters
 //!
-//! A key of a `typed` table is changed from every datacenter at the same time, and all of it counts:
+//! The keys of a `typed` table are CRDTs, so concurrent updates from all datacenters are merged:
 //!
 //! ```no_run
 //! # async fn example(client: meridian_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -44,7 +44,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # Pages
+//! # Scans
 //!
 //! ```no_run
 //! # async fn example(client: meridian_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -57,7 +57,7 @@
 //!
 //! # Sessions
 //!
-//! What one user does is seen by that user, whichever node serves it, at every level:
+//! A session reads its own writes on any node and at any consistency level:
 //!
 //! ```no_run
 //! # async fn example(client: meridian_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -66,20 +66,19 @@
 //! let ann = client.session();
 //! let profiles = ann.table("shop.profiles")?.at(ConsistencyLevel::One);
 //! profiles.put("ann", "likes tea").await?;
-//! // On another node, in another datacenter: what was written, or what came after it.
+//! // Returns this write or a later one, even after a failover to another datacenter.
 //! let profile = profiles.get("ann").await?;
 //! # Ok(()) }
 //! ```
 //!
 //! # Failures
 //!
-//! A node that does not answer is left for another one; what a node refuses for now is tried again,
-//! a bounded number of times, within the caller's time. A write is tried again only if that cannot
-//! do it twice: every write has an id, the same in each attempt. Each error says what it did to the
-//! data: [`ClientError::effect`].
+//! The client fails over to another endpoint when a node does not respond, and retries transient
+//! errors within [`ClientOptions::attempts`] and [`ClientOptions::timeout`]. It retries a write
+//! only if that cannot apply it twice; all attempts carry the same write id.
+//! [`ClientError::effect`] tells whether a failed call may have changed data.
 //!
-//! Knows: endpoints, deadlines, what may be retried.
-//! Must not know: the ring, replicas, anything of the server's inside.
+//! The client is not token-aware: the node that receives a request routes it to the replicas.
 #![deny(missing_docs)]
 
 mod call;

@@ -5,37 +5,36 @@ use std::time::Duration;
 
 use meridian_types::ConsistencyLevel;
 
-/// How a client reaches a cluster, and how long it tries.
+/// Connection, timeout and retry settings.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// gRPC doors as `host:port`, in the order in which they are asked: those of the own datacenter
-    /// first. Only one is used at a time.
+    /// gRPC endpoints as `host:port`, in order of preference. List the local datacenter first. The
+    /// client uses one endpoint at a time.
     pub endpoints: Vec<String>,
-    /// How long a call may take, with all attempts. It travels with the request, so that no node
-    /// works for a caller who has gone. Default 5 s.
+    /// The time limit for a call, including retries. It is sent with the request so that nodes can
+    /// drop expired work. Default 5 s.
     pub timeout: Duration,
-    /// How long a connection may take to come about. Default 1 s: several fit a call.
+    /// The time limit for one connection attempt. Default 1 s.
     pub connect_timeout: Duration,
-    /// Level of [`crate::Table`]'s calls. Default `LOCAL_QUORUM`.
+    /// The default consistency level of [`crate::Table`] handles. Default `LOCAL_QUORUM`.
     pub consistency: ConsistencyLevel,
-    /// Most attempts of one call. Default 3. Endpoints that cannot be reached do not count until all
-    /// were tried.
+    /// The maximum number of attempts per call. Default 3. Connection failures count only after
+    /// every endpoint has been tried.
     pub attempts: u32,
-    /// Pause before a node that refused is asked again; doubled with each further attempt. Default
+    /// The initial backoff before retrying on the same node. It doubles with each attempt. Default
     /// 20 ms.
     pub pause: Duration,
-    /// How long an endpoint that could not be reached is asked after all others. Default 10 s: each
-    /// look at it may cost a call [`Self::connect_timeout`].
+    /// How long an unreachable endpoint is tried last, since each try can take
+    /// [`Self::connect_timeout`]. Default 10 s.
     pub avoid: Duration,
-    /// Largest answer that is read, in bytes. Default 64 MiB: a page or multi-get of many large
-    /// values.
+    /// The maximum response size in bytes. Default 64 MiB.
     pub answer_bytes: usize,
-    /// The cluster's password, where it has one.
+    /// The cluster's password, if it requires one.
     pub password: Option<Password>,
 }
 
 impl ClientOptions {
-    /// The defaults.
+    /// Creates the default options for these endpoints.
     #[must_use]
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self {
@@ -52,7 +51,7 @@ impl ClientOptions {
     }
 }
 
-/// A password. It does not show itself.
+/// A password, which is redacted in `Debug` output.
 #[derive(Clone)]
 pub struct Password(String);
 

@@ -8,12 +8,12 @@ use tokio::sync::Semaphore;
 
 use crate::{Client, ClientError, Table};
 
-/// A session. Its requests are shown what it wrote and what it was shown before, and what it writes
-/// comes after that, at every level and on whichever node serves them.
+/// A session. On any node and at any consistency level, its reads reflect its earlier reads and
+/// writes, and its writes are ordered after them.
 ///
-/// It keeps its tokens by itself. Clones are the same session. Requests that run beside each other
-/// are shown what was there when they began; at most [`InSession::MAX_TOKENS`] do so at once,
-/// further ones wait.
+/// The session manages its tokens, and clones share them. A request reflects the requests that
+/// completed before it started. Up to [`InSession::MAX_TOKENS`] requests run concurrently; further
+/// ones wait.
 #[derive(Clone)]
 pub struct Session {
     client: Client,
@@ -24,22 +24,22 @@ impl Session {
         Self { client }
     }
 
-    /// A client whose reads and writes of keys, and pages, are all part of the session.
+    /// Returns a client whose reads, writes and scans are part of the session.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// A table, read and written in the session.
+    /// Returns a table handle that is bound to the session.
     ///
     /// # Errors
-    /// A name that no table has.
+    /// Fails if the name is malformed.
     pub fn table(&self, name: &str) -> Result<Table, ClientError> {
         self.client.table(name)
     }
 
-    /// The session's tokens, to go on with it elsewhere: [`Client::session_from`]. None as long as
-    /// nothing was asked.
+    /// Returns the tokens for resuming the session with [`Client::session_from`]. The list is empty
+    /// before the first request.
     #[must_use]
     pub fn tokens(&self) -> Vec<Bytes> {
         self.client.session_tokens()

@@ -12,7 +12,7 @@ use crate::{Client, ClientError, Key};
 /// Rows of a page where nothing else is said.
 const PAGE_ROWS: usize = 1_000;
 
-/// A table and the level at which it is read and written. Cheap to clone.
+/// A handle for a table, with a consistency level. Cloning is cheap.
 #[derive(Clone)]
 pub struct Table {
     client: Client,
@@ -20,16 +20,16 @@ pub struct Table {
     consistency: ConsistencyLevel,
 }
 
-/// A key as one value, and what stands for all that was seen of it.
+/// A key's resolved value and the causal context of the read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolved {
     /// The key.
     pub key: Bytes,
-    /// The one value, or what the resolver made of several; `None` where there is none.
+    /// The only value, or the resolver's result for siblings; `None` if the key has no value.
     pub value: Option<Bytes>,
-    /// How many values there were.
+    /// The number of values before resolution.
     pub siblings: usize,
-    /// Stands for them: a write with it replaces them and nothing else.
+    /// The causal context. A write with it replaces exactly the values that were read.
     pub context: Option<Bytes>,
 }
 
@@ -38,7 +38,7 @@ impl Table {
         Self { client, name, consistency }
     }
 
-    /// The same table at another level.
+    /// Sets the consistency level of this handle.
     #[must_use]
     pub fn at(mut self, consistency: ConsistencyLevel) -> Self {
         self.consistency = consistency;
@@ -51,13 +51,13 @@ impl Table {
         &self.name
     }
 
-    /// A key of a typed table: a number, a set, a map.
+    /// Returns a handle for a key of a typed table.
     #[must_use]
     pub fn key(&self, key: impl Into<Bytes>) -> Key {
         Key::new(self.client.clone(), self.name.clone(), key.into(), self.consistency)
     }
 
-    /// Reads a key: its values, and the context for a write that replaces them.
+    /// Reads a key's values and the causal context needed to replace them.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -65,9 +65,8 @@ impl Table {
         self.client.get(self.get_of(key.into())).await
     }
 
-    /// Reads a key as one value. `resolve` makes it of two or more siblings, which it gets in the
-    /// same order as every other reader. It changes nothing that is stored:
-    /// [`Self::put_after`] does.
+    /// Reads a key and calls `resolve` if it has two or more siblings. All readers see siblings in
+    /// the same order. The result is not stored; write it back with [`Self::put_after`].
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -86,7 +85,8 @@ impl Table {
         Ok(Resolved { key, value, siblings: got.values.len(), context: got.context })
     }
 
-    /// Writes a key. A `siblings` table keeps what others wrote beside it.
+    /// Writes a key without a causal context. In a `siblings` table, existing values remain as
+    /// siblings.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -98,7 +98,7 @@ impl Table {
         self.put_item(item(key.into(), Some(value.into()), None)).await
     }
 
-    /// Writes a key in place of what was read of it.
+    /// Writes a key, replacing the values of an earlier read.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -110,7 +110,7 @@ impl Table {
         self.put_item(item(read.key.clone(), Some(value.into()), read.context.clone())).await
     }
 
-    /// Writes a key as the item says: with an expiry, a context, a write id.
+    /// Writes a key with an explicit expiry, causal context or write id.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -125,7 +125,7 @@ impl Table {
         self.client.put(put).await
     }
 
-    /// Deletes a key: what the leading replica has of it at that moment.
+    /// Deletes the values that the key's leading replica currently has.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -133,7 +133,7 @@ impl Table {
         self.delete_of(key.into(), None).await
     }
 
-    /// Deletes what was read of a key.
+    /// Deletes the values of an earlier read.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -170,10 +170,10 @@ impl Table {
         self.client.touch(Touch { table, key: key.into(), expiry, consistency }).await
     }
 
-    /// Reads many keys, each on its own.
+    /// Reads several keys. Each read succeeds or fails independently.
     ///
     /// # Errors
-    /// See [`ClientError`]; what happened to a single key is in its result.
+    /// See [`ClientError`]. Errors of individual keys are returned in their results.
     pub async fn multi_get(
         &self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
@@ -187,10 +187,10 @@ impl Table {
         self.client.multi_get(get).await
     }
 
-    /// Writes many keys, each on its own: not atomic.
+    /// Writes several keys. The batch is not atomic.
     ///
     /// # Errors
-    /// See [`ClientError`]; what happened to a single write is in its result.
+    /// See [`ClientError`]. Errors of individual keys are returned in their results.
     pub async fn batch(&self, items: Vec<PutItem>) -> Result<BatchOutcome, ClientError> {
         let (table, consistency) = (self.name.clone(), self.consistency);
         self.client.batch(Batch { table, items, consistency }).await
@@ -204,7 +204,7 @@ impl Table {
         self.client.replicas(self.get_of(key.into())).await
     }
 
-    /// Reads the table page by page, in the order of the ring.
+    /// Starts building a scan of the table in token order.
     #[must_use]
     pub fn scan(&self) -> Scanning {
         Scanning {
@@ -229,7 +229,7 @@ fn item(key: Bytes, value: Option<Bytes>, context: Option<Bytes>) -> PutItem {
     PutItem { key, value, expiry: Expiry::TableDefault, context, write_id: None }
 }
 
-/// What is read of a table.
+/// A scan builder.
 #[derive(Clone)]
 pub struct Scanning {
     client: Client,
@@ -237,42 +237,42 @@ pub struct Scanning {
 }
 
 impl Scanning {
-    /// Only keys that start with this.
+    /// Returns only keys with this prefix.
     #[must_use]
     pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
         self.scan.prefix = prefix.into();
         self
     }
 
-    /// Most rows of a page. Default 1,000.
+    /// Sets the maximum number of rows per page. Default 1,000.
     #[must_use]
     pub fn limit(mut self, rows: usize) -> Self {
         self.scan.limit = rows;
         self
     }
 
-    /// Keys without their values.
+    /// Returns keys without their values.
     #[must_use]
     pub fn keys_only(mut self) -> Self {
         self.scan.with_values = false;
         self
     }
 
-    /// Starts after a page that was read before: [`ScanOutcome::next`].
+    /// Resumes from the cursor of an earlier page, [`ScanOutcome::next`].
     #[must_use]
     pub fn after(mut self, cursor: Bytes) -> Self {
         self.scan.cursor = Some(cursor);
         self
     }
 
-    /// The pages.
+    /// Starts the scan.
     #[must_use]
     pub fn pages(self) -> Pages {
         Pages { client: self.client, next: Some(self.scan) }
     }
 }
 
-/// Pages of a table, one after the other.
+/// A scan in progress.
 pub struct Pages {
     client: Client,
     /// What to ask next; `None` after the last page.
@@ -280,7 +280,7 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// The next page; `None` after the last. After an error the same page can be asked for again.
+    /// Fetches the next page, or returns `None` at the end. After an error, call it again to retry.
     ///
     /// # Errors
     /// See [`ClientError`].

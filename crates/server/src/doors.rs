@@ -19,7 +19,7 @@ use crate::{DoorAddresses, DoorsOptions, HealthSource, grpc, resp, rest};
 #[derive(Debug, thiserror::Error)]
 pub enum DoorError {
     /// The address cannot be listened on.
-    #[error("the {door} door cannot listen on {address}")]
+    #[error("cannot bind the {door} listener to {address}")]
     Bind {
         /// Which door.
         door: &'static str,
@@ -31,8 +31,8 @@ pub enum DoorError {
     },
     /// The address is reachable from elsewhere and there is no password.
     #[error(
-        "the {door} door would let everybody in who reaches {address}: set a password, or say that \
-         a public door without one is meant"
+        "the {door} listener on {address} would accept remote clients without authentication; \
+         set a password, or enable `allow_public_without_password`"
     )]
     Public {
         /// Which door.
@@ -41,10 +41,10 @@ pub enum DoorError {
         address: SocketAddr,
     },
     /// The keyspace of RESP's databases has a name that is not allowed.
-    #[error("the keyspace of RESP's databases")]
+    #[error("invalid keyspace name for Redis databases")]
     Keyspace(#[from] meridian_types::TableNameError),
     /// The contracts that gRPC's reflection shows cannot be read: a bug in the build.
-    #[error("gRPC reflection")]
+    #[error("cannot start gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
@@ -168,7 +168,10 @@ impl Doors {
         futures::future::join_all(self.halls.iter().map(|hall| hall.close(drain))).await;
         self.tasks.close();
         if tokio::time::timeout(drain, self.tasks.wait()).await.is_err() {
-            tracing::warn!(left = self.tasks.len(), "requests did not end in time");
+            tracing::warn!(
+                left = self.tasks.len(),
+                "requests were still running at the shutdown deadline"
+            );
         }
     }
 }

@@ -101,7 +101,7 @@ impl Front {
                 Ok(panic) => std::panic::resume_unwind(panic),
                 // The tokio runtime is shutting down around us.
                 Err(_cancelled) => Err(RequestError::Storage {
-                    why: "the process is ending".to_owned(),
+                    why: "the process is shutting down".to_owned(),
                     effect: Effect::Unknown,
                 }),
             },
@@ -264,7 +264,7 @@ fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError> {
         Request::Scan(scan) => {
             if scan.limit == 0 || scan.limit > data.page_rows {
                 let why =
-                    format!("{} rows a page; 1 to {} are allowed", scan.limit, data.page_rows);
+                    format!("invalid page size {}; use 1 to {} rows", scan.limit, data.page_rows);
                 return Err(invalid("limit", why));
             }
             if scan.prefix.len() > data.key_bytes {
@@ -275,7 +275,7 @@ fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError> {
         }
         Request::InSession(InSession { tokens, request }) => {
             if tokens.iter().any(|token| token.len() > MAX_SESSION_BYTES) {
-                let why = format!("a token longer than {MAX_SESSION_BYTES} bytes");
+                let why = format!("a token exceeds the limit of {MAX_SESSION_BYTES} bytes");
                 return Err(invalid("session", why));
             }
             // One in another is refused by the service.
@@ -310,7 +310,7 @@ fn check_shown(limit: u32) -> Result<(), RequestError> {
     if (1..=MAX_SHOWN).contains(&limit) {
         return Ok(());
     }
-    Err(invalid("limit", format!("{limit} of each kind; 1 to {MAX_SHOWN} are allowed")))
+    Err(invalid("limit", format!("{limit} is out of range; use 1 to {MAX_SHOWN}")))
 }
 
 fn check_count(limit: usize, count: usize) -> Result<(), RequestError> {

@@ -17,9 +17,9 @@ const MAX_HEAD_BYTES: usize = 128 << 10;
 
 /// What a connection is told for which there is no place.
 pub(crate) const DOOR_FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
-    content-type: application/problem+json\r\ncontent-length: 146\r\nconnection: close\r\n\r\n\
+    content-type: application/problem+json\r\ncontent-length: 148\r\nconnection: close\r\n\r\n\
     {\"type\":\"urn:meridian:error:MER-0005\",\"title\":\"door_full\",\"status\":503,\
-    \"detail\":\"this node has its maximum of connections\",\"effect\":\"not_applied\"}";
+    \"detail\":\"this node has reached its connection limit\",\"effect\":\"not_applied\"}";
 
 /// Answers a request, or gives up on a client that does not send it to its end. Twice the longest
 /// timeout: a request that came in time may still take as long as it may.
@@ -65,7 +65,7 @@ pub(crate) async fn serve(stream: TcpStream, router: Router, hall: Hall, limits:
     if let Err(error) = ended {
         // Mostly clients that leave without a goodbye.
         hall.metrics.malformed.inc();
-        tracing::debug!("an HTTP connection broke off: {error}");
+        tracing::debug!("HTTP connection failed: {error}");
     }
 }
 

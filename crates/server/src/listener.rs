@@ -99,13 +99,13 @@ impl Hall {
             self.metrics.refused.inc();
             // The socket's buffer is empty, so the refusal fits or the peer is gone already.
             if let Err(error) = stream.try_write(refuse) {
-                tracing::debug!(%peer, "could not say that the door is full: {error}");
+                tracing::debug!(%peer, "cannot send the connection limit error to the client: {error}");
             }
             return;
         };
         // Answers are flushed whole, so waiting to fill a packet would only delay them.
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%peer, "gone before it was served: {error}");
+            tracing::debug!(%peer, "the client disconnected during connection setup: {error}");
             return;
         }
         let serve = welcome(stream, peer);
@@ -120,7 +120,7 @@ impl Hall {
     }
 
     async fn accept_failed(&self, error: &io::Error) {
-        tracing::warn!("a connection could not be accepted: {error}");
+        tracing::warn!("cannot accept a connection: {error}");
         tokio::select! {
             () = tokio::time::sleep(ACCEPT_PAUSE) => {}
             () = self.stopping.cancelled() => {}
@@ -132,7 +132,10 @@ impl Hall {
         self.stopping.cancel();
         self.tasks.close();
         if tokio::time::timeout(patience, self.tasks.wait()).await.is_err() {
-            tracing::warn!(left = self.tasks.len(), "connections did not finish in time");
+            tracing::warn!(
+                left = self.tasks.len(),
+                "connections were still open at the shutdown deadline"
+            );
             self.evicted.cancel();
             self.tasks.wait().await;
         }

@@ -26,9 +26,10 @@ pub(crate) fn token(bytes: &[u8]) -> String {
 /// The bytes of a token.
 pub(crate) fn parse_token(what: &'static str, text: &[u8]) -> Result<Bytes, RequestError> {
     let decoded = TOKENS.decode(text);
-    decoded
-        .map(Into::into)
-        .map_err(|why| RequestError::InvalidArgument { what, why: format!("base64url: {why}") })
+    decoded.map(Into::into).map_err(|why| RequestError::InvalidArgument {
+        what,
+        why: format!("invalid base64url: {why}"),
+    })
 }
 
 /// A session's tokens as text, the same at every door: several have commas between them.

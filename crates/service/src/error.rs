@@ -83,10 +83,17 @@ pub enum RequestError {
         /// The requested consistency level.
         level: ConsistencyLevel,
     },
-    /// The key's replicas changed, and the coordinator used an outdated layout.
+    /// The coordinator's layout is outdated, or it has not joined the cluster yet.
     #[error(
-        "the key's replicas changed during this {level} request{}; retry it",
-        if *write { ", and the write may still be applied" } else { ", and it had no effect" }
+        "{}",
+        if *write {
+            "the key's replicas changed during the write, which may still be applied; retry with \
+             the same write id"
+        } else {
+            "the coordinator does not have the current layout: either it has not joined the \
+             cluster yet (see `meridian doctor`), or the key's replicas have just changed; retry, \
+             or use another node"
+        }
     )]
     OwnersChanged {
         /// The requested consistency level.
@@ -142,7 +149,8 @@ pub enum RequestError {
     },
     /// The node is overloaded. Retry later.
     #[error(
-        "the node is overloaded and rejected the request ({queue}: limit {limit}); retry later"
+        "the node is overloaded and rejected the request (limit: {limit} {}); retry later",
+        limit_unit(queue)
     )]
     Overloaded {
         /// The stable name of the limit that was reached.
@@ -321,6 +329,20 @@ impl RequestError {
     }
 }
 
+/// Describes what a limit counts. The names themselves are part of the gRPC error detail, so they
+/// cannot be reworded.
+fn limit_unit(name: &str) -> &str {
+    match name {
+        "atomic batches" => "bytes in the batchlog",
+        "intents" => "bytes of pending ANY writes",
+        "requests handed on" => "forwarded requests",
+        "bytes of requests that wait" => "bytes of queued requests",
+        "milliseconds that it may wait" => "ms of queueing delay",
+        "sets whose members are taken at the same time" => "attempts to index the set for a pop",
+        other => other,
+    }
+}
+
 fn shortfalls(missing: &[DcShortfall]) -> String {
     join(missing, |f, dc| {
         let DcShortfall { datacenter, required, alive, replicas } = dc;
@@ -408,6 +430,22 @@ mod tests {
              needed); the write may still be applied"
         );
         assert_eq!(error.effect(), Effect::Unknown);
+    }
+
+    #[test]
+    fn errors_that_reads_return_do_not_mention_a_write() {
+        let level = ConsistencyLevel::Quorum;
+        for error in [
+            RequestError::Unavailable { level, missing: Vec::new(), rebuilding: Vec::new() },
+            RequestError::Timeout { level, acks: Vec::new(), write: false },
+            RequestError::OwnersChanged { level, write: false },
+            RequestError::SessionBehind { level },
+            RequestError::Overloaded { queue: "requests in flight", limit: 1 },
+            RequestError::Mistyped(Mistyped::OtherKind),
+            RequestError::Stopping,
+        ] {
+            assert!(!error.to_string().contains("writ"), "{error}");
+        }
     }
 
     #[test]

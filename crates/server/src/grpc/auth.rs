@@ -29,7 +29,7 @@ async fn check(
     };
     if welcome {
         let text =
-            format!("{} unknown: the request did not come to its end in time", codes::TOO_SLOW.id);
+            format!("{} unknown: timed out receiving or serving the request", codes::TOO_SLOW.id);
         let too_slow = || refuse(tonic::Status::deadline_exceeded(text));
         return http::in_time(&limits, request, next, too_slow).await;
     }

@@ -62,7 +62,7 @@ fn request_id(metadata: &MetadataMap) -> Result<Option<RequestId>, tonic::Status
     let Some(text) = metadata.get(REQUEST_ID) else { return Ok(None) };
     let parsed = text.to_str().ok().and_then(|text| text.parse().ok());
     parsed.map(Some).ok_or_else(|| {
-        tonic::Status::invalid_argument(format!("{REQUEST_ID}: a UUID is needed; not_applied"))
+        tonic::Status::invalid_argument(format!("{REQUEST_ID}: not a valid UUID; not_applied"))
     })
 }
 
@@ -71,7 +71,7 @@ fn session(metadata: &MetadataMap) -> Result<Option<Vec<Bytes>>, tonic::Status> 
     let mut tokens = None;
     for value in metadata.get_all_bin(SESSION) {
         let token = value.to_bytes().map_err(|_not_base64| {
-            tonic::Status::invalid_argument(format!("{SESSION}: not base64; not_applied"))
+            tonic::Status::invalid_argument(format!("{SESSION}: invalid base64; not_applied"))
         })?;
         let tokens = tokens.get_or_insert_with(Vec::new);
         if !token.is_empty() {
@@ -86,7 +86,7 @@ fn timeout(metadata: &MetadataMap) -> Result<Option<Duration>, tonic::Status> {
     let Some(text) = metadata.get(TIMEOUT) else { return Ok(None) };
     let parsed = text.to_str().ok().and_then(parse_timeout);
     let timeout = parsed.ok_or_else(|| {
-        tonic::Status::invalid_argument(format!("{TIMEOUT}: not as gRPC has it; not_applied"))
+        tonic::Status::invalid_argument(format!("{TIMEOUT}: not a valid gRPC timeout; not_applied"))
     })?;
     Ok(Some(timeout - (timeout / WAY_BACK_SHARE).min(WAY_BACK_MOST)))
 }

@@ -114,12 +114,13 @@ impl Channels {
         let is_new = |name: &&Name| name.0 == Kind::Pattern && !table.listeners.contains_key(name);
         let new = names.iter().filter(is_new).count();
         if new > 0 && table.of(Kind::Pattern).count() + new > MAX_PATTERNS {
-            let why = format!("a node's clients listen to at most {MAX_PATTERNS} patterns");
+            let why =
+                format!("this node has reached its limit of {MAX_PATTERNS} pattern subscriptions");
             return Err(CommandError::Refused(why));
         }
         let bytes = table.name_bytes + weight(names);
         if bytes > MAX_NAME_BYTES {
-            let why = "this node's clients listen to as many channels as it has room for";
+            let why = "this node has reached its limit for channel subscriptions";
             return Err(CommandError::Refused(why.to_owned()));
         }
         table.name_bytes = bytes;

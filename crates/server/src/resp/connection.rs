@@ -82,7 +82,7 @@ pub(super) async fn serve(
         Ok(session) => {
             let mut connection = Connection::new(&executor, session);
             if let Err(error) = connection.talk(&mut stream, &hall, &leaves).await {
-                tracing::debug!(%peer, "a client left: {error}");
+                tracing::debug!(%peer, "client disconnected: {error}");
             }
             connection.finish().await;
             if connection.broken {
@@ -90,7 +90,9 @@ pub(super) async fn serve(
                 linger(&mut stream).await;
             }
         }
-        Err(error) => tracing::error!("the databases of the RESP door: {error}"),
+        Err(error) => {
+            tracing::error!("cannot set up the Redis databases for the connection: {error}")
+        }
     }
     executor.clients.leave(id);
 }
@@ -225,7 +227,7 @@ impl<'a> Connection<'a> {
             self.make_room();
             if self.listener.as_ref().is_some_and(Listener::is_too_slow) {
                 hall.metrics.slow.inc();
-                return Err(io::Error::other("it reads too slowly what it listens to"));
+                return Err(io::Error::other("the subscriber reads messages too slowly"));
             }
             if self.pipeline.is_idle() {
                 flush_at = None;

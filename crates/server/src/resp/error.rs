@@ -100,8 +100,8 @@ pub(super) enum CommandError {
     },
     /// A command reads a whole collection, and this one has more than it may.
     #[error(
-        "{}: the collection has more than {MAX_COLLECTION_BYTES} bytes, and a command that reads all of \
-         it takes no more; read it in pages, with SSCAN, HSCAN or ZSCAN",
+        "{}: the collection exceeds the limit of {MAX_COLLECTION_BYTES} bytes for a single read; \
+         page through it with SSCAN, HSCAN or ZSCAN",
         too_large()
     )]
     TooLarge,
@@ -112,7 +112,7 @@ pub(super) enum CommandError {
     #[error("EXECABORT Transaction discarded: {0}")]
     Discarded(String),
     /// The service gave another kind of answer.
-    #[error("ERR {} unknown: the node answered with another kind of outcome", codes::BUG.id)]
+    #[error("ERR {} unknown: internal error: unexpected response type", codes::BUG.id)]
     OtherOutcome,
 }
 

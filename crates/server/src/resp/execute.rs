@@ -357,9 +357,7 @@ impl Executor {
             scan.limit = scan.limit.saturating_mul(4).min(largest);
         }
         Err(CommandError::Refused(
-            "too many keys lie on one position of the ring for a numeric cursor; scan through \
-             REST or gRPC"
-                .to_owned(),
+            "too many keys share one token for a numeric cursor; scan with REST or gRPC".to_owned(),
         ))
     }
 

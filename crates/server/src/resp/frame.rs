@@ -42,7 +42,7 @@ pub(super) enum FrameError {
     #[error("Protocol error: too big bulk count string")]
     LengthLine,
     /// An argument that is not followed by `\r\n`.
-    #[error("Protocol error: no line break behind an argument")]
+    #[error("Protocol error: expected CRLF after an argument")]
     NoBreak,
     /// An argument over the limit of values.
     #[error("MER-1002 not_applied: an argument has {bytes} bytes; at most {limit} are allowed")]
@@ -53,7 +53,7 @@ pub(super) enum FrameError {
         limit: usize,
     },
     /// A command over the limit of requests.
-    #[error("MER-0003 not_applied: a command of more than {limit} bytes")]
+    #[error("MER-0003 not_applied: the command exceeds the limit of {limit} bytes")]
     CommandTooLarge {
         /// The limit in force.
         limit: usize,

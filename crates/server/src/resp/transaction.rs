@@ -90,10 +90,11 @@ impl Transaction {
         if !is_one_step && !self.may_be_pipelined {
             self.is_broken = true;
             return Err(CommandError::Refused(
-                "this and the commands before it are no single step. Changes of one key are, in a typed \
-                 table, if none only reads; and SET, MSET and DEL of different keys, in one that is not. A \
-                 pipeline without MULTI takes all (in redis-py: `pipeline(transaction=False)`), and so does \
-                 MULTI where the node has `doors.resp_transactions = \"pipelined\"`"
+                "these commands cannot run atomically. A transaction may contain writes to one \
+                 key of a typed table, or SET, MSET and DEL of distinct keys in other tables. \
+                 Use a pipeline without MULTI (in redis-py: `pipeline(transaction=False)`), or \
+                 set `listen.resp_transactions = \"pipelined\"` to run such transactions without \
+                 atomicity"
                     .to_owned(),
             ));
         }
@@ -115,7 +116,7 @@ impl Transaction {
         }
         self.is_broken = true;
         Err(CommandError::Refused(format!(
-            "a transaction has at most {most} commands and {most_bytes} bytes"
+            "a transaction is limited to {most} commands and {most_bytes} bytes"
         )))
     }
 

@@ -41,8 +41,8 @@ impl Watched {
     pub(super) fn new(place: Place, key: Bytes) -> Result<Arc<Self>, CommandError> {
         if !matches!(place.level, ConsistencyLevel::Serial | ConsistencyLevel::LocalSerial) {
             return refused(
-                "WATCH needs one answer to who was first: set `CONSISTENCY LOCAL_SERIAL` before it (one \
-                 answer in this datacenter) or `CONSISTENCY SERIAL` (in all)",
+                "WATCH requires a serial consistency level: first send `CONSISTENCY \
+                 LOCAL_SERIAL` (this datacenter) or `CONSISTENCY SERIAL` (all datacenters)",
             );
         }
         Ok(Arc::new(Self { place, key, seen: Mutex::new(None) }))
@@ -80,8 +80,8 @@ impl Watched {
     }
 }
 
-const ONE_WRITE: &str = "behind a WATCH a transaction is one SET (without NX and XX) or DEL of the key that is \
-                         watched; nothing was done";
+const ONE_WRITE: &str = "after WATCH, a transaction must be a single SET (without NX or XX) or DEL of the watched \
+     key; nothing was written";
 
 impl Asking<'_> {
     /// Looks at the key: from here on nobody else may write it.

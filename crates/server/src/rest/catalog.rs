@@ -209,7 +209,7 @@ pub(super) async fn truncate(State(desk): State<Desk>, call: Call) -> Response {
     let (name, verb) = call.last_part().split_once(':').unwrap_or((call.last_part(), ""));
     let asked = match verb {
         "truncate" => table(name).map(|name| (name, TableChange::Truncate)),
-        _ => Err(invalid("path", "write {keyspace}.{table}:truncate".to_owned()).into()),
+        _ => Err(invalid("path", "expected {keyspace}.{table}:truncate".to_owned()).into()),
     };
     change(&desk, &call, asked).await
 }

@@ -149,8 +149,10 @@ impl Call {
     pub(super) fn write_id(&self) -> Result<Option<meridian_types::WriteId>, RequestError> {
         let what = "Idempotency-Key";
         let text = header_text(&self.headers, &IDEMPOTENCY_KEY, what)?;
-        text.map(|text| text.parse().map_err(|why| invalid(what, format!("a UUID: {why}"))))
-            .transpose()
+        text.map(|text| {
+            text.parse().map_err(|why| invalid(what, format!("not a valid UUID: {why}")))
+        })
+        .transpose()
     }
 
     /// When a value that is written expires.
@@ -161,7 +163,7 @@ impl Call {
             (Some("never"), None) => Ok(Expiry::Never),
             (Some("keep"), None) => Ok(Expiry::Keep),
             (Some(text), None) => Ok(Expiry::At(after(duration("ttl", text)?))),
-            (Some(_), Some(_)) => Err(invalid("ttl", "it contradicts expires".to_owned())),
+            (Some(_), Some(_)) => Err(invalid("ttl", "cannot be combined with expires".to_owned())),
         }
     }
 
@@ -200,7 +202,12 @@ fn header_text<'h>(
 pub(super) fn duration(what: &'static str, text: &str) -> Result<Duration, RequestError> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(digits);
-    let bad = || invalid(what, format!("`{text}`; write it like 500ms, 2s, 10m, 1h or 7d"));
+    let bad = || {
+        invalid(
+            what,
+            format!("invalid duration `{text}`; use a form such as 500ms, 2s, 10m, 1h or 7d"),
+        )
+    };
     let n: u64 = digits.parse().ok().ok_or_else(bad)?;
     let millis: u64 = match unit {
         "ms" => 1,
@@ -217,7 +224,7 @@ pub(super) fn duration(what: &'static str, text: &str) -> Result<Duration, Reque
 /// A JSON body. Fields that are not known are refused by the types themselves.
 pub(super) fn json<T: DeserializeOwned>(body: &Body) -> Result<T, Refusal> {
     let refused = |why: serde_json::Error| {
-        Refusal::Door(codes::MALFORMED, format!("the body is not as expected: {why}"))
+        Refusal::Door(codes::MALFORMED, format!("invalid request body: {why}"))
     };
     serde_json::from_slice(body).map_err(refused)
 }

@@ -43,7 +43,7 @@ pub(super) async fn answer(
         Ok(outcome) => {
             let (outcome, token) = apart(outcome);
             let mut response = respond(outcome).unwrap_or_else(|| {
-                let why = "the node answered with another kind of outcome".to_owned();
+                let why = "internal error: unexpected response type".to_owned();
                 Problem::door(codes::BUG, why).with_unknown_effect().into_response()
             });
             if let Some(token) = token.as_deref().and_then(token_header) {
@@ -174,8 +174,8 @@ fn condition(headers: &HeaderMap) -> Result<Option<Condition>, RequestError> {
         None => Ok(false),
         Some(star) if star.as_bytes() == b"*" => Ok(true),
         Some(_) => {
-            let why = "only * is understood for a write; send the Meridian-Context of a read to \
-                       replace what was read"
+            let why = "only * is supported on writes; to replace the values of a read, send its \
+                 Meridian-Context"
                 .to_owned();
             Err(invalid(what, why))
         }
@@ -186,7 +186,9 @@ fn condition(headers: &HeaderMap) -> Result<Option<Condition>, RequestError> {
         (false, false) => Ok(None),
         (true, false) => Ok(Some(Condition::Absent)),
         (false, true) => Ok(Some(Condition::Present)),
-        (true, true) => Err(invalid("If-Match", "it contradicts If-None-Match".to_owned())),
+        (true, true) => {
+            Err(invalid("If-Match", "cannot be combined with If-None-Match".to_owned()))
+        }
     }
 }
 
@@ -227,7 +229,8 @@ fn written(outcome: Outcome) -> Option<Response> {
         }
         response
     } else {
-        let why = "the key is not as the condition or the context says".to_owned();
+        let why = "precondition failed: the key does not match the condition or causal context"
+            .to_owned();
         Problem::door(codes::CONDITION, why).into_response()
     };
     context_header(&mut response, context.as_deref());

@@ -82,7 +82,7 @@ fn expiry(ttl_ms: Option<u64>, expires: Option<u64>, or: Expiry) -> Result<Expir
         (None, None) => Ok(or),
         (Some(ttl), None) => Ok(Expiry::At(after(Duration::from_millis(ttl)))),
         (None, Some(at)) => Ok(Expiry::At(Millis(at))),
-        (Some(_), Some(_)) => Err(invalid("ttl_ms", "it contradicts expires".to_owned())),
+        (Some(_), Some(_)) => Err(invalid("ttl_ms", "cannot be combined with expires".to_owned())),
     }
 }
 
@@ -98,7 +98,7 @@ impl Item {
 
     fn into_item(self) -> Result<PutItem, RequestError> {
         let parse = |text: String| {
-            text.parse().map_err(|why| invalid("write_id", format!("a UUID: {why}")))
+            text.parse().map_err(|why| invalid("write_id", format!("not a valid UUID: {why}")))
         };
         let context = self.context.map(|text| parse_token("context", text.as_bytes()));
         Ok(PutItem {
@@ -128,7 +128,7 @@ fn understand(call: &Call, table: TableName, verb: &str, body: &Body) -> Result<
                 return Ok(Request::AtomicBatch(AtomicBatch { writes, consistency }));
             }
             let items = items.into_iter().map(|item| match &item.table {
-                Some(_) => Err(invalid("table", "only an atomic batch has it".to_owned())),
+                Some(_) => Err(invalid("table", "only allowed in an atomic batch".to_owned())),
                 None => item.into_item(),
             });
             let items = items.collect::<Result<_, _>>()?;
@@ -141,7 +141,7 @@ fn understand(call: &Call, table: TableName, verb: &str, body: &Body) -> Result<
             Ok(Request::Touch(Touch { table, key, expiry, consistency }))
         }
         other => {
-            let why = format!("`{other}`; use :mget, :batch or :touch");
+            let why = format!("unknown action `{other}`; use :mget, :batch or :touch");
             Err(Refusal::Door(codes::UNKNOWN_ROUTE, why))
         }
     }

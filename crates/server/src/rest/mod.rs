@@ -78,12 +78,12 @@ fn router(desk: Desk) -> Router {
 }
 
 async fn unknown(uri: Uri) -> Response {
-    let why = format!("there is no such path here: {}", uri.path());
+    let why = format!("unknown path: {}", uri.path());
     Problem::door(codes::UNKNOWN_ROUTE, why).into_response()
 }
 
 async fn wrong_method(uri: Uri) -> Response {
-    let why = format!("{} does not take this method", uri.path());
+    let why = format!("method not allowed for {}", uri.path());
     let mut response = Problem::door(codes::UNKNOWN_ROUTE, why).into_response();
     *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
     response
@@ -93,7 +93,7 @@ async fn wrong_method(uri: Uri) -> Response {
 async fn check(State(desk): State<Desk>, request: Request, next: Next) -> Response {
     let limits = *desk.front.limits();
     let too_slow = || {
-        let why = "the request did not come to its end in time".to_owned();
+        let why = "timed out receiving or serving the request".to_owned();
         Problem::door(codes::TOO_SLOW, why).with_unknown_effect().into_response()
     };
     let Some(password) = &desk.front.options.password else {

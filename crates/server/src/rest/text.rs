@@ -43,7 +43,9 @@ impl JsonBytes {
             Self::Text(text) => Ok(text.into()),
             Self::Binary(Base64 { base64 }) => {
                 let decoded = STANDARD.decode(base64);
-                decoded.map(Into::into).map_err(|why| invalid(what, format!("base64: {why}")))
+                decoded
+                    .map(Into::into)
+                    .map_err(|why| invalid(what, format!("invalid base64: {why}")))
             }
         }
     }

@@ -27,22 +27,21 @@ const ABSENT: [(&[&str], &str); 8] = [
             "rpush",
             "rpushx",
         ],
-        "there are no lists: two datacenters that push at the same time have no order between them. A \
-         sorted set with times as scores keeps one, and ZPOPMIN takes from it as from a queue",
+        "lists need one order for concurrent pushes from different datacenters. For a queue, use \
+         a sorted set with timestamps as scores and ZPOPMIN",
     ),
     (
         &["bzmpop", "bzpopmax", "bzpopmin"],
-        "nobody is woken when a key changes elsewhere: ask again with ZPOPMIN, ZPOPMAX or ZMPOP",
+        "blocking commands are unavailable; poll with ZPOPMIN, ZPOPMAX or ZMPOP",
     ),
     (
         &["msetnx"],
-        "its keys belong to different replicas, and none of them sees that all are absent: use SETNX for \
-         each, or one key",
+        "keys on different replicas cannot be checked atomically; use SETNX for each key",
     ),
     (
         &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function", "script"],
-        "there are no scripts: one would read here and now, and its writes meet others that it has not \
-         seen. A merge function of the table sees both",
+        "scripts cannot see concurrent writes in other datacenters; use a merge function on the \
+         table to combine them",
     ),
     (
         &[
@@ -62,20 +61,22 @@ const ABSENT: [(&[&str], &str); 8] = [
             "xsetid",
             "xtrim",
         ],
-        "there are no streams: their ids are one order, which several datacenters do not have",
+        "stream ids need one order across all datacenters",
     ),
     (
         &["dump", "migrate", "restore"],
-        "values are not moved in Redis' own format: read them and write them",
+        "the Redis serialization format is unavailable; copy values with ordinary reads and \
+         writes",
     ),
     (
         &["bgrewriteaof", "bgsave", "lastsave", "save"],
-        "there are no dumps: what is acknowledged is in the node's log, as `storage.sync` says",
+        "there are no RDB or AOF files; writes go to the write-ahead log, which is synced \
+         according to `storage.sync`",
     ),
     (
         &["failover", "psync", "replconf", "replicaof", "shutdown", "slaveof", "sync"],
-        "nodes are not told here whom to follow, or to stop: each takes writes, and `meridian layout` says \
-         who holds what",
+        "every node accepts writes; manage replicas with `meridian layout`, and stop a node with \
+         SIGTERM",
     ),
 ];
 

@@ -82,7 +82,7 @@ pub(super) fn field(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         return Err(CommandError::Arity(command.name.to_owned()));
     }
     let refused = || {
-        let why = format!("{} has no meaning for a field of a hash", command.name);
+        let why = format!("{} cannot be applied to a hash field", command.name);
         Err(CommandError::Refused(why))
     };
     if !matches!(command.group, "set" | "sorted-set" | "hyperloglog" | "string") {

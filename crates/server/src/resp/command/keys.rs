@@ -107,9 +107,9 @@ fn process_memory(args: Args<'_>) -> Option<Reply> {
             let figures = [("peak.allocated", most), ("total.allocated", now)];
             Some(Reply::Map(figures.map(|(name, n)| (Reply::word(name), figure(n))).into()))
         }
-        "DOCTOR" => {
-            Some(Reply::word("Nothing is evicted; `meridian doctor` says how the node is."))
-        }
+        "DOCTOR" => Some(Reply::word(
+            "Meridian does not evict keys. Run `meridian doctor` to check the node's health.",
+        )),
         "MALLOC-STATS" => Some(Reply::word("The allocator keeps no statistics.")),
         "PURGE" => Some(Reply::OK),
         _ => None,
@@ -127,8 +127,8 @@ pub(super) fn object(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     } else if args.is(1, "REFCOUNT") && args.len() == 3 {
         describe(desk, args, Aspect::References)
     } else if args.is(1, "IDLETIME") || args.is(1, "FREQ") {
-        let why = "nobody notes when a key is read: nothing is evicted here; `meridian hot` shows \
-                   the keys that are asked for most";
+        let why = "access times and frequencies are not tracked because keys are never evicted; \
+             `meridian hot` shows the busiest keys";
         Err(CommandError::Refused(why.to_owned()))
     } else {
         Err(unknown_part("OBJECT", args))

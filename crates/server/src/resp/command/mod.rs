@@ -90,7 +90,7 @@ fn cut(bytes: &[u8]) -> String {
 fn unknown(args: Args<'_>) -> CommandError {
     if let Some(why) = absent::why(args.get(0)) {
         let name = cut(args.get(0)).to_uppercase();
-        return CommandError::Refused(format!("{name} is not here: {why}"));
+        return CommandError::Refused(format!("{name} is not supported: {why}"));
     }
     let mut quoted = String::new();
     for n in 1..args.len() {

@@ -33,8 +33,7 @@ pub(super) fn flush_database(desk: &mut Desk<'_>, args: Args<'_>) -> Understood 
 
 pub(super) fn flush_all(_: &mut Desk<'_>, _: Args<'_>) -> Understood {
     Err(CommandError::Refused(
-        "the databases are tables among others here: `FLUSHDB` empties the one that is selected"
-            .to_owned(),
+        "FLUSHALL is not supported; use `FLUSHDB` to truncate the selected database".to_owned(),
     ))
 }
 
@@ -49,7 +48,8 @@ pub(super) fn wait(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
 
 pub(super) fn wait_for_disks(_: &mut Desk<'_>, _: Args<'_>) -> Understood {
     Err(CommandError::Refused(
-        "when a write is on disk is the same for all of a node's writes: `storage.sync` in its file says it"
+        "WAITAOF is not supported; `storage.sync` in the configuration file controls when writes \
+         are synced to disk"
             .to_owned(),
     ))
 }
@@ -68,7 +68,7 @@ pub(super) fn info(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
 pub(super) fn config(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     if args.is(1, "SET") || args.is(1, "REWRITE") || args.is(1, "RESETSTAT") {
         return Err(CommandError::Refused(
-            "settings are not changed through this door; they are in the node's file".to_owned(),
+            "settings cannot be changed with CONFIG; edit the node's configuration file".to_owned(),
         ));
     }
     if !args.is(1, "GET") {

@@ -288,13 +288,13 @@ fn unknown_words_are_repeated_but_not_at_length() {
     let text = "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' ";
     assert_eq!(bench.error("NOSUCH a b"), text);
     assert!(bench.error(&format!("NOSUCH {}", "x".repeat(5_000))).len() < 300);
-    assert!(bench.error("LPUSH a b").starts_with("ERR LPUSH is not here: there are no lists"));
-    assert!(bench.error("eval a 0").starts_with("ERR EVAL is not here: there are no scripts"));
+    assert!(bench.error("LPUSH a b").starts_with("ERR LPUSH is not supported: lists"));
+    assert!(bench.error("eval a 0").starts_with("ERR EVAL is not supported: scripts"));
     assert_eq!(bench.error("GET"), "ERR wrong number of arguments for 'get' command");
     assert_eq!(bench.error("CLIENT NOPE"), "ERR unknown subcommand 'NOPE'. Try CLIENT HELP.");
     assert!(bench.error("FLUSHALL").starts_with("ERR the databases are tables"));
     assert_eq!(bench.error("FLUSHDB NOW"), "ERR syntax error");
-    assert!(bench.error("CONFIG SET a b").starts_with("ERR settings are not changed"));
+    assert!(bench.error("CONFIG SET a b").starts_with("ERR settings cannot be changed"));
 }
 
 /// Where a command has its keys, as `COMMAND INFO` says it.

@@ -55,7 +55,7 @@ pub(super) fn watch(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
             desk.session.watched = Some(watched.clone());
             Ok(Action::Run(Work::Watch(watched)))
         }
-        _ => Err(refused("one key can be watched at a time: each has a register of its own")),
+        _ => Err(refused("only one key can be watched at a time")),
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) fn queue(desk: &mut Desk<'_>, command: &Command, args: Args<'_>) -> U
     let understood = match is_about_keys || command.name == "info" || only_tells(command) {
         true => (command.understand)(desk, args),
         false => {
-            Err(CommandError::Refused(format!("{} is no part of a transaction", command.name)))
+            Err(CommandError::Refused(format!("{} is not allowed in a transaction", command.name)))
         }
     };
     let DoorsOptions { resp_transactions, limits, .. } = desk.options;
@@ -101,7 +101,7 @@ pub(super) fn queue(desk: &mut Desk<'_>, command: &Command, args: Args<'_>) -> U
         }
         other => {
             open.fail();
-            return other.and(Err(refused("this is no part of a transaction")));
+            return other.and(Err(refused("this command is not allowed in a transaction")));
         }
     }
     Ok(Action::Reply(Reply::Simple("QUEUED")))
@@ -193,7 +193,7 @@ mod tests {
         let value = "x".repeat(20 << 20);
         assert_eq!(bench.reply(&format!("SET a {value}")), Reply::Simple("QUEUED"));
         let error = bench.error(&format!("SET b {value}"));
-        assert!(error.starts_with("ERR a transaction has at most"), "{error}");
+        assert!(error.starts_with("ERR a transaction is limited to"), "{error}");
         assert!(bench.error("EXEC").starts_with("EXECABORT"));
     }
 
@@ -215,11 +215,14 @@ mod tests {
         }
         for other in ["SET j v", "INCR k", "SET k v NX", "DEL k j"] {
             let error = queued_at(serial(), &[other]).error("EXEC");
-            assert!(error.starts_with("ERR behind a WATCH a transaction is one SET"), "{error}");
+            assert!(
+                error.starts_with("ERR after WATCH, a transaction must be a single SET"),
+                "{error}"
+            );
         }
         let mut bench = serial();
         assert_eq!(bench.reply("WATCH k"), Reply::OK, "it is watched");
-        assert!(bench.error("WATCH j").starts_with("ERR one key can be watched at a time"));
+        assert!(bench.error("WATCH j").starts_with("ERR only one key can be watched at a time"));
         assert_eq!(bench.reply("UNWATCH"), Reply::OK);
         let free = queued_at(bench, &["SET j v"]).work("EXEC");
         assert!(matches!(free, Work::Together(Together::Alone(_))), "{free:?}");
@@ -238,11 +241,11 @@ mod tests {
         for [first, second] in half {
             let mut bench = queued(&[first]);
             let error = bench.error(second);
-            assert!(error.starts_with("ERR this and the commands before it are no"), "{error}");
+            assert!(error.starts_with("ERR these commands cannot run atomically"), "{error}");
             assert!(bench.error("EXEC").starts_with("EXECABORT Transaction discarded because"));
         }
         let mut bench = queued(&["INCR a"]);
-        assert!(bench.error("SELECT 1").starts_with("ERR select is no part"));
+        assert!(bench.error("SELECT 1").starts_with("ERR select is not allowed"));
         let error = "EXECABORT Transaction discarded because of previous errors.";
         assert_eq!(bench.error("EXEC"), error);
         assert_eq!(bench.error("EXEC"), "ERR EXEC without MULTI");

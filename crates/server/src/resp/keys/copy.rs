@@ -105,7 +105,7 @@ fn step(kind: Kind, element: KeyElement) -> Result<Step, CommandError> {
         (_, Element::Registers(row, registers)) => Operation::Absorb(row, registers),
         (_, Element::On) => Operation::Switch(true),
         _ => {
-            let why = "the key holds what Redis has no commands for, and is not copied here";
+            let why = "the key's data type has no Redis equivalent and cannot be copied";
             return Err(CommandError::Refused(why.to_owned()));
         }
     }))
