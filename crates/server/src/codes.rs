@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn every_code_is_documented() {
-        let page = include_str!("../../../docs/errors.md");
+        let page = include_str!("../../../docs/reference/errors.md");
         let own = [
             UNAUTHENTICATED,
             MALFORMED,
@@ -48,7 +48,7 @@ mod tests {
         ];
         for code in own.iter().chain(&ErrorCode::EVERY) {
             let row = format!("| {} | `{}` | {} | {} |", code.id, code.name, code.http, code.grpc);
-            assert!(page.contains(&row), "docs/errors.md has no row `{row}`");
+            assert!(page.contains(&row), "docs/reference/errors.md has no row `{row}`");
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A door translates: bytes into a `Request`, an `Outcome` or a `RequestError` back into bytes.
 //! What one door can do the others can, with the same limits, the same errors and the same words
-//! for what happened to the data. `docs/reference/api.md` says it for users, `docs/errors.md` lists
+//! for what happened to the data. `docs/reference/api.md` says it for users, `docs/reference/errors.md` lists
 //! the errors, `docs/redis.md` the differences from Redis.
 //!
 //! Knows: protocols, sessions, limits, who may come in.

@@ -96,7 +96,7 @@ fn commands_are_one_step_or_none(redis: &mut Connection) -> Result<()> {
     let mut two = redis::pipe();
     two.atomic().incr("visits", 1).incr("others", 1);
     let error = two.query::<(i64, i64)>(redis).expect_err("two keys").to_string();
-    assert!(error.contains("no single step"), "{error}");
+    assert!(error.contains("cannot run atomically"), "{error}");
     assert_eq!(redis.get("visits")?, Some("2".to_owned()));
     let mut session = redis::pipe();
     session.atomic().set("session", "Ada").expire("session", 60);

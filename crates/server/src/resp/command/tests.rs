@@ -292,7 +292,7 @@ fn unknown_words_are_repeated_but_not_at_length() {
     assert!(bench.error("eval a 0").starts_with("ERR EVAL is not supported: scripts"));
     assert_eq!(bench.error("GET"), "ERR wrong number of arguments for 'get' command");
     assert_eq!(bench.error("CLIENT NOPE"), "ERR unknown subcommand 'NOPE'. Try CLIENT HELP.");
-    assert!(bench.error("FLUSHALL").starts_with("ERR the databases are tables"));
+    assert!(bench.error("FLUSHALL").starts_with("ERR FLUSHALL is not supported"));
     assert_eq!(bench.error("FLUSHDB NOW"), "ERR syntax error");
     assert!(bench.error("CONFIG SET a b").starts_with("ERR settings cannot be changed"));
 }
@@ -356,7 +356,11 @@ fn tools_are_told_what_they_ask() {
     assert_eq!(bench.error("COMMAND GETKEYS GET"), "ERR Invalid command specified");
     assert!(bench.error("CLIENT LIST ID").starts_with("ERR wrong number of arguments"));
     assert_eq!(bench.reply("CLIENT LIST ID 5 7"), Reply::Verbatim(String::new()));
-    assert!(bench.error("OBJECT FREQ k").starts_with("ERR nobody notes when"));
+    assert!(
+        bench
+            .error("OBJECT FREQ k")
+            .starts_with("ERR access times and frequencies are not tracked")
+    );
 }
 
 fn change(work: Work) -> (Change, Changed) {
