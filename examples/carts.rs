@@ -54,10 +54,10 @@ async fn main() -> Result<()> {
     carts.put("ann", "tea").await?;
     carts.put("ann", "milk").await?;
     let both = carts.get("ann").await?;
-    println!("two visits at once left {} carts", both.values.len());
+    println!("two concurrent updates left {} siblings", both.values.len());
     add(&carts, "ann", "honey").await?;
     let one = carts.get("ann").await?;
-    println!("joined and written back, {} is left:", one.values.len());
+    println!("after merging and writing back, {} value remains:", one.values.len());
     for value in &one.values {
         println!("{}", String::from_utf8_lossy(&value.value));
     }

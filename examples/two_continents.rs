@@ -31,10 +31,10 @@ async fn main() -> Result<()> {
     let (us, eu, ap) = (us.table(&table)?, eu.table(&table)?, ap.table(&table)?);
 
     us.clone().at(ConsistencyLevel::EachQuorum).put(KEY, "hello").await?;
-    println!("everywhere:             {}", values(&ap.get(KEY).await?));
+    println!("initial value:          {}", values(&ap.get(KEY).await?));
 
     dev(&["cut", "us", "eu"])?;
-    println!("-- the link between us and eu is cut --");
+    println!("-- us and eu are partitioned --");
     replace(&us, "howdy").await?;
     replace(&eu, "good day").await?;
     println!("written in us, read in us: {}", values(&us.get(KEY).await?));
@@ -42,16 +42,16 @@ async fn main() -> Result<()> {
     // Until the nodes have noticed, such a write would go out, and its outcome would be unknown.
     dev(&["cut", "us", "eu", "--wait"])?;
     match us.clone().at(ConsistencyLevel::EachQuorum).put(KEY, "nobody").await {
-        Ok(_) => println!("the cut was not noticed?"),
+        Ok(_) => println!("unexpected: EACH_QUORUM succeeded during the partition"),
         Err(error) => println!("at EACH_QUORUM: {error}"),
     }
 
     dev(&["heal"])?;
-    println!("-- healed --");
+    println!("-- the partition is healed --");
     let both = until_all_agree(&ap).await?;
     println!("every replica has:      {}", values(&both));
     ap.put_item(item("hello, all", &both)).await?;
-    println!("one write with the context of both, and it is one again:");
+    println!("a write with the causal context of both siblings resolves them:");
     println!("every replica has:      {}", values(&until_all_agree(&ap).await?));
     Ok(())
 }
@@ -117,7 +117,7 @@ fn dev(arguments: &[&str]) -> Result<()> {
         .arg("dev")
         .args(arguments)
         .status()
-        .with_context(|| format!("{} is not there", beside.display()))?;
+        .with_context(|| format!("{} does not exist", beside.display()))?;
     ensure!(status.success(), "meridian dev {arguments:?}");
     Ok(())
 }

@@ -138,7 +138,7 @@ fn reopen(
     let engine = job.engine.open(&job.dir, Settings { cache_bytes: CACHE_BYTES, sync: false })?;
     let first = engine.get(&random_key(size.keys - 1), &mut |_value| {})?;
     scalar(outcome, "open after close, ms", begin.elapsed().as_secs_f64() * 1000.0);
-    ensure!(first, "a key is gone after a clean close");
+    ensure!(first, "a key is missing after a clean close");
     drop(engine);
     if !wants(COLD_LINE) {
         return Ok(());

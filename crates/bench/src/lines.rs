@@ -58,7 +58,7 @@ fn read(engine: &dyn Engine, key: &Key, size: Size) -> Result<()> {
     let found = engine.get(key, &mut |value| {
         right = value.starts_with(key) && value.len() == size.value.max(KEY_BYTES);
     })?;
-    ensure!(found && right, "a wrong answer for {}", String::from_utf8_lossy(key));
+    ensure!(found && right, "wrong result for {}", String::from_utf8_lossy(key));
     Ok(())
 }
 
@@ -71,7 +71,7 @@ fn scan(engine: &dyn Engine, from: &Key, limit: usize) -> Result<()> {
         last.copy_from_slice(key);
         seen += 1;
     })?;
-    ensure!(right && count == seen && count <= limit, "a scan in the wrong order");
+    ensure!(right && count == seen && count <= limit, "a scan returned keys out of order");
     Ok(())
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn data(engine: &Arc<dyn Engine>, line: &str, size: Size) -> Result<F
             one(move |engine, _| {
                 let key = missing_key(random.random_range(0..keys));
                 let found = engine.get(&key, &mut |_value| {})?;
-                ensure!(!found, "a key that was never written");
+                ensure!(!found, "a read found a key that was never written");
                 Ok(())
             }),
         ),
@@ -193,7 +193,7 @@ fn mix(line: &str) -> Result<(u64, Mix, Mix)> {
         "ycsb-d" => (95, Mix::Read, Mix::Insert),
         "ycsb-e" => (95, Mix::Scan, Mix::Insert),
         "ycsb-f" => (50, Mix::Read, Mix::ReadModifyWrite),
-        other => bail!("there is no line {other}"),
+        other => bail!("unknown workload {other}"),
     })
 }
 

@@ -27,7 +27,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
-#[command(about = "Measures the storage engine beside its peers")]
+#[command(about = "Compare the storage engine with other embedded stores")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -35,9 +35,9 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// The storage engine against embedded stores.
+    /// Benchmark the storage engine against other embedded stores.
     Lsm(report::Plan),
-    /// One engine, one repetition, one group of lines: what `lsm` starts for each.
+    /// Run one workload group once on one engine; `lsm` starts this as a child process.
     #[command(hide = true)]
     Child(child::Job),
 }

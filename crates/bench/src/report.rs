@@ -20,31 +20,31 @@ const PEERS: &str = if cfg!(feature = "peers") { "fjall,sled,redb" } else { "sle
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Plan {
-    /// The peers to measure beside `lsm`: those that this program was built with.
+    /// Engines to compare with `lsm`; the default depends on the build features.
     #[arg(long, value_delimiter = ',', value_enum, default_value = PEERS)]
     against: Vec<Kind>,
-    /// Only `lsm`.
+    /// Measure only `lsm`.
     #[arg(long, conflicts_with = "against")]
     alone: bool,
-    /// Keys.
+    /// Number of keys.
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     value: usize,
-    /// Repetitions; the table shows their medians.
+    /// Number of runs; the report shows their medians.
     #[arg(long, default_value_t = 5)]
     runs: usize,
-    /// 100,000 keys, once.
+    /// Run once with 100,000 keys.
     #[arg(long)]
     quick: bool,
-    /// Only these lines.
+    /// Run only these workloads.
     #[arg(long, value_delimiter = ',')]
     lines: Vec<String>,
-    /// Print the figures of all repetitions as JSON.
+    /// Print the results of every run as JSON.
     #[arg(long)]
     json: bool,
-    /// Where the stores go; the disk that is measured.
+    /// Directory for the databases, on the disk to be measured.
     #[arg(long)]
     dir: Option<PathBuf>,
 }
@@ -66,8 +66,8 @@ pub(crate) fn run(plan: &Plan) -> Result<()> {
         return Ok(());
     }
     println!(
-        "{} keys of {} bytes with values of {} bytes, medians of {} runs; ratio: lsm to the best \
-         peer, above 1 is better than it\n",
+        "{} keys of {} bytes, {}-byte values, median of {} runs; a ratio above 1 means that \
+         lsm beats the best other engine\n",
         plan.keys,
         crate::work::KEY_BYTES,
         plan.value,
@@ -84,9 +84,12 @@ impl Plan {
         if self.quick {
             (self.keys, self.runs) = (100_000, 1);
         }
-        ensure!(self.keys >= 100 && self.runs >= 1, "at least 100 keys and one run");
+        ensure!(
+            self.keys >= 100 && self.runs >= 1,
+            "--keys must be at least 100 and --runs at least 1"
+        );
         for line in &self.lines {
-            ensure!(lines::all().any(|known| known == line), "there is no line {line}");
+            ensure!(lines::all().any(|known| known == line), "unknown workload {line}");
         }
         if self.lines.is_empty() {
             self.lines = lines::all().map(str::to_owned).collect();
@@ -145,7 +148,7 @@ impl Plan {
             .stderr(Stdio::inherit())
             .output()?;
         ensure!(output.status.success(), "{} failed in {}", engine.name(), group.name());
-        serde_json::from_slice(&output.stdout).context("what the child printed")
+        serde_json::from_slice(&output.stdout).context("cannot parse the child process's output")
     }
 
     fn header(&self, first: &str) -> Vec<String> {
@@ -185,7 +188,7 @@ impl Plan {
     }
 
     fn scalars(&self, results: &Results) -> Table {
-        let mut table = markdown(self.header("the rest"));
+        let mut table = markdown(self.header("other measurements"));
         let names: std::collections::BTreeSet<&String> =
             results.values().flat_map(|taken| taken.scalars.keys()).collect();
         for name in names {

@@ -28,7 +28,7 @@ const CACHE_BYTES: u64 = 10 << 20;
 
 /// What is compared: its name, the limit, and whether anybody writes.
 const CASES: [(&str, RateLimit, bool); 3] = [
-    ("nobody writes", RateLimit::None, false),
+    ("no writes", RateLimit::None, false),
     ("no limit", RateLimit::None, true),
     ("auto", RateLimit::Auto, true),
 ];
@@ -43,7 +43,7 @@ const FIGURES: [&str; 10] = [
     "comp MB/s",
     "slowed",
     "stops",
-    "most L0",
+    "max L0",
 ];
 
 struct Random(u64);

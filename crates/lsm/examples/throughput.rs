@@ -40,7 +40,7 @@ fn rate(what: &str, count: u64, work: impl FnOnce()) {
     print!("{what:<34}{:>10.0} k/s {seconds:>8.2} s", thousands / seconds);
     match (processor, on_processor()) {
         (Some(before), Some(after)) => {
-            println!("{:>10.0} k/s of this thread's processor time", thousands / (after - before));
+            println!("{:>10.0} k/s of thread CPU time", thousands / (after - before));
         }
         _ => println!(),
     }
@@ -79,7 +79,7 @@ fn main() {
             assert!(tree.get_latest(&key(KEYS / 2 - 1 - number % 1000)).unwrap().is_some());
         }
     });
-    rate("get, random, as it lies", KEYS, || {
+    rate("get, random, before compaction", KEYS, || {
         for number in 0..KEYS {
             assert!(tree.get_latest(&key(number * 7919 % KEYS)).unwrap().is_some());
         }

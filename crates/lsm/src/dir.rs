@@ -10,7 +10,10 @@ use crate::error::Error;
 pub(crate) fn make_empty(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
     fs.create_dir_all(dir)?;
     match fs.list(dir)?.first() {
-        Some(name) => Err(Error::invalid(format!("{} is in the way", dir.join(name).display()))),
+        Some(name) => Err(Error::invalid(format!(
+            "the target directory is not empty: it contains {}",
+            dir.join(name).display()
+        ))),
         None => Ok(()),
     }
 }

@@ -27,7 +27,7 @@ pub enum Error {
     Io(#[from] IoError),
     /// A write or sync of the WAL or manifest failed before, and nothing is known about what
     /// reached the disk. Every write is refused until the database is opened again; reads go on.
-    #[error("writes are refused since {} failed: {cause}", file.display())]
+    #[error("writes are refused after a failure in {}; reopen the database: {cause}", file.display())]
     Poisoned {
         /// The file whose write or sync failed.
         file: PathBuf,
@@ -37,7 +37,7 @@ pub enum Error {
     /// The disk is full. A write that gets this was not written; of a wait or a sync it says that
     /// what was written before is in memory, and goes to the disk by itself as soon as there is
     /// room. Reads go on. Writes are taken again when there is room.
-    #[error("the disk is full, writes are refused until there is room: {}: {cause}", file.display())]
+    #[error("the disk is full; writes are refused until space is freed: {}: {cause}", file.display())]
     Full {
         /// The file that could not grow.
         file: PathBuf,
@@ -49,14 +49,14 @@ pub enum Error {
     Closed,
     /// Flushes or compactions keep failing and memory is full. Nothing was written; try again
     /// when the cause is removed.
-    #[error("writes wait for a flush or compaction that fails: {cause}")]
+    #[error("writes are stalled because a flush or compaction is failing: {cause}")]
     Stalled {
         /// The last failure.
         cause: String,
     },
     /// The log has a driver ([`crate::LogDriver`]), and the call would have to wait for it. Nothing
     /// was written; what was to be waited for goes on. Let the driver write or sync first.
-    #[error("the call would have to wait for the driver of the log")]
+    #[error("the call would block until the WAL is written")]
     WouldWait,
     /// The caller asked for something that can never work. Nothing was changed.
     #[error("invalid argument: {what}")]

@@ -66,7 +66,7 @@ impl std::fmt::Display for Op {
             Self::Create => "create",
             Self::Open => "open",
             Self::Append => "append to",
-            Self::Reserve => "reserve room in",
+            Self::Reserve => "reserve space in",
             Self::Read => "read",
             Self::Sync => "sync",
             Self::Length => "measure",
@@ -76,7 +76,7 @@ impl std::fmt::Display for Op {
             Self::CreateDir => "create the directory",
             Self::SyncDir => "sync the directory",
             Self::Link => "link",
-            Self::Exists => "look for",
+            Self::Exists => "check the existence of",
             Self::Lock => "lock",
         })
     }

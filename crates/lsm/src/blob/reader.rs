@@ -72,7 +72,8 @@ impl BlobFile {
         let file = fs.open(&path)?;
         let len = file.len()?;
         if len != record.bytes {
-            let what = format!("the file has {len} bytes, the manifest says {}", record.bytes);
+            let what =
+                format!("the file has {len} bytes, but the manifest records {}", record.bytes);
             return Err(Error::corruption(path, len, what));
         }
         check_header(&*file, &path)?;
@@ -132,11 +133,11 @@ impl BlobFile {
         let corrupt = |what: &str| Error::corruption(&self.path, at.offset, what);
         let end = at.offset.checked_add(u64::from(at.len));
         if at.offset < HEADER as u64 || end.is_none_or(|end| end > self.record.bytes) {
-            return Err(corrupt("a reference points out of the file"));
+            return Err(corrupt("a blob reference points outside the file"));
         }
         let (found, value) = read_record(&*self.file, &self.path, at.offset, at.len as usize)?;
         if *found != *key || value.len() != at.value_len as usize {
-            return Err(corrupt("a reference points to the value of another key"));
+            return Err(corrupt("a blob reference points to another key's value"));
         }
         Ok(value)
     }
@@ -148,7 +149,7 @@ impl BlobFile {
         }
         // Find the damaged record, to name it.
         self.each(&mut |_offset, _header, _key| {})?;
-        Err(Error::corruption(&self.path, 0, "the file's digest is not the manifest's"))
+        Err(Error::corruption(&self.path, 0, "the file's digest does not match the manifest"))
     }
 }
 
@@ -164,7 +165,7 @@ fn check_header(file: &dyn File, path: &Path) -> Result<(), Error> {
     match read_exact_at(file, path, 0, &mut head) {
         Ok(()) if head == header() => Ok(()),
         Err(cause) if cause.kind() != std::io::ErrorKind::UnexpectedEof => Err(cause.into()),
-        _ => Err(Error::corruption(path, 0, "the header is damaged or of another version")),
+        _ => Err(Error::corruption(path, 0, "the header is damaged or has an unsupported version")),
     }
 }
 
@@ -172,7 +173,7 @@ fn check_header(file: &dyn File, path: &Path) -> Result<(), Error> {
 pub(crate) fn describe(fs: &dyn Fs, file: &Path) -> Result<BlobRecord, Error> {
     let id = file.file_name().and_then(|name| id_of(Path::new(name)));
     let Some(id) = id else {
-        return Err(Error::invalid(format!("{} is not named as a blob file is", file.display())));
+        return Err(Error::invalid(format!("{} is not a blob file name", file.display())));
     };
     let opened = fs.open(file)?;
     check_header(&*opened, file)?;

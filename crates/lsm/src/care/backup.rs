@@ -56,7 +56,7 @@ pub fn backup(
     }
     let _lock = fs.lock(&repository.join("LOCK"))?;
     if fs.exists(&list)? {
-        return Err(Error::invalid(format!("there is a backup {name} already")));
+        return Err(Error::invalid(format!("backup {name} already exists")));
     }
     let manifest = inspect::manifest(fs, checkpoint)?;
     let tables = manifest.trees.iter().flat_map(|tree| &tree.tables);
@@ -90,24 +90,24 @@ pub fn backup(
 pub fn restore(fs: &dyn Fs, repository: &Path, name: &str, dir: &Path) -> Result<Copied, Error> {
     let list = list_path(repository, name)?;
     if !fs.exists(&list)? {
-        return Err(Error::invalid(format!("there is no backup {name}")));
+        return Err(Error::invalid(format!("backup {name} does not exist")));
     }
     make_empty(fs, dir)?;
     let mut listed = decode(&read_all(fs, &list)?)
-        .ok_or_else(|| Error::corruption(&list, 0, "the list of a backup is damaged"))?;
+        .ok_or_else(|| Error::corruption(&list, 0, "the backup's file list is damaged"))?;
     // The manifest makes it a database: last.
     listed.sort_by_key(|file| file.name == "MANIFEST");
     let mut copied = Copied::default();
     for file in &listed {
         let from = repository.join("files").join(&file.digest);
         if !fs.exists(&from)? {
-            return Err(Error::corruption(from, 0, "a file of the backup is missing"));
+            return Err(Error::corruption(from, 0, "a backup file is missing"));
         }
         let to = dir.join(&file.name);
         let new = dir.join("restoring");
         let (digest, bytes) = copy(fs, &from, &new)?;
         if (&digest, bytes) != (&file.digest, file.bytes) {
-            return Err(Error::corruption(from, 0, "a file of the backup is damaged"));
+            return Err(Error::corruption(from, 0, "a backup file is damaged"));
         }
         if file.name == "MANIFEST" {
             fs.sync_dir(dir)?;
@@ -125,7 +125,9 @@ pub fn restore(fs: &dyn Fs, repository: &Path, name: &str, dir: &Path) -> Result
 fn list_path(repository: &Path, name: &str) -> Result<PathBuf, Error> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if name.is_empty() || name.starts_with('.') || !name.bytes().all(plain) {
-        return Err(Error::invalid("a backup's name has letters, digits, '-', '_' and '.' only"));
+        return Err(Error::invalid(
+            "a backup name may contain only letters, digits, '-', '_' and '.'",
+        ));
     }
     Ok(repository.join("backups").join(name))
 }
@@ -147,12 +149,16 @@ fn keep(
     let (digest, bytes) = copy(fs, from, &new)?;
     match expected {
         Some(expected) if *expected != (digest.clone(), bytes) => {
-            return Err(Error::corruption(from, 0, "the table is not what the manifest says"));
+            return Err(Error::corruption(from, 0, "the SSTable does not match the manifest"));
         }
         // Nobody knows what the log and the manifest should be: a disk that lied once is caught by
         // asking twice.
         None if read(fs, from, &mut |_piece| Ok(()))?.0 != digest => {
-            return Err(Error::corruption(from, 0, "read twice, it was not the same"));
+            return Err(Error::corruption(
+                from,
+                0,
+                "two reads of the file returned different data",
+            ));
         }
         _ => {}
     }

@@ -53,7 +53,7 @@ impl Db {
     ) -> Result<Ingested, Error> {
         let core: &Core = &self.core;
         if !tree.belongs_to(&core.shared) {
-            return Err(Error::invalid(format!("{} is of another database", tree.name())));
+            return Err(Error::invalid(format!("{} belongs to another database", tree.name())));
         }
         core.exclusively(tree, false, || {
             let config = tree.config();
@@ -87,7 +87,7 @@ fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     for (key, value) in sorted {
         let (key, value) = (key.as_ref(), value.as_ref());
         if last.as_deref().is_some_and(|last| last >= key) {
-            return Err(Error::invalid(format!("key {key:02x?} does not ascend")));
+            return Err(Error::invalid(format!("key {key:02x?} is not in ascending order")));
         }
         if key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
             return Err(Error::invalid(format!("key {key:02x?} or its value is too long")));

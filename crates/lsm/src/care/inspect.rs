@@ -331,7 +331,7 @@ pub fn table(fs: &dyn Fs, file: &Path, each: &mut dyn FnMut(Entry)) -> Result<Ta
 fn told_by_itself(fs: &dyn Fs, dir: &Path, file: &Path) -> Result<(String, TableRecord), Error> {
     let unknown = || {
         let manifest = manifest::path(dir);
-        let what = format!("{} knows no table {}", manifest.display(), file.display());
+        let what = format!("{} does not list SSTable {}", manifest.display(), file.display());
         Error::invalid(what)
     };
     if !fs.exists(file)? {
@@ -369,7 +369,7 @@ pub fn wal(
 ) -> Result<WalInfo, Error> {
     let id = file.file_name().and_then(|name| segment::id_of(Path::new(name)));
     let Some(id) = id else {
-        return Err(Error::invalid(format!("{} is not named as a segment is", file.display())));
+        return Err(Error::invalid(format!("{} is not a WAL segment name", file.display())));
     };
     let reader = SegmentReader::open(fs, parent(file), id)?;
     let previous_len = match reader.head() {

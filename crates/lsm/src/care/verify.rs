@@ -79,7 +79,11 @@ fn verify_manifest(core: &Core) -> Result<(u64, u64), Error> {
     let loaded = Manifest::load(&*core.fs, &core.dir)?
         .ok_or_else(|| Error::corruption(&path, 0, "the manifest is missing"))?;
     if loaded.state != *manifest.state() {
-        return Err(Error::corruption(&path, 0, "the manifest is not what was written last"));
+        return Err(Error::corruption(
+            &path,
+            0,
+            "the manifest differs from the last written state",
+        ));
     }
     Ok((manifest.state().wal_floor, core.log.segment()))
 }
@@ -114,7 +118,7 @@ pub(super) fn verify_log(
     for (expected, (at, id)) in (state.wal_floor.max(1)..).zip(ids.iter().enumerate()) {
         if *id != expected {
             let path = segment::path(dir, expected);
-            return Err(Error::corruption(path, 0, "the segment is missing and the log needs it"));
+            return Err(Error::corruption(path, 0, "a required WAL segment is missing"));
         }
         let reader = SegmentReader::open(fs, dir, *id)?;
         let next = ids.get(at + 1).map(|next| SegmentReader::open(fs, dir, *next)).transpose()?;

@@ -228,7 +228,7 @@ impl Drop for Ending<'_> {
             Some(Ok(tables)) => parts.outputs[self.part] = tables,
             Some(Err(cause)) => parts.failure = Some(cause),
             None => {
-                let cause = "a part of a compaction panicked".to_owned();
+                let cause = "a subcompaction panicked".to_owned();
                 parts.failure = Some(Error::Stalled { cause });
             }
         }

@@ -57,8 +57,8 @@ impl std::fmt::Display for LostTable {
         let Self { tree, file, smallest, largest, max_seqno, what } = self;
         write!(
             f,
-            "{} is lost ({what}): of tree {tree}, keys {smallest:02x?} to {largest:02x?}, writes up \
-             to {max_seqno}",
+            "lost {} ({what}): part of tree {tree}, keys {smallest:02x?} to {largest:02x?}, \
+             sequence numbers up to {max_seqno}",
             file.display()
         )
     }
@@ -113,7 +113,7 @@ impl Losses {
         }
         let bytes = read_all(fs, &file)?;
         Ok(Self::decode(dir, &bytes).unwrap_or_else(|_malformed| {
-            let what = "the list of what is lost is damaged itself".to_owned();
+            let what = "the list of lost files is damaged".to_owned();
             let range = LostRange { file, from: 0, to: 0, after: 0, before: None, what };
             Self { ranges: vec![range], tables: Vec::new() }
         }))

@@ -105,7 +105,7 @@ impl Table {
         if let Some(filter) = part.kept_filter.get() {
             return Ok(filter.may_contain(hash));
         }
-        let what = "a partition of the filter cannot be decoded";
+        let what = "a filter partition cannot be decoded";
         let filter = self.partition(part.filter, &part.kept_filter, true, what, Filter::parse)?;
         Ok(filter.may_contain(hash))
     }
@@ -176,7 +176,7 @@ impl Table {
                 let index = Index::parse(raw)?;
                 if parts.is_of(at, &index) { Ok(Arc::new(index)) } else { Err(Malformed) }
             };
-            let what = "a partition of the index is not what the index says";
+            let what = "an index partition does not match the top-level index";
             let slot = &part.kept_index;
             leaf.index = Some(self.partition(part.index, slot, leaf.keep, what, parse)?);
             leaf.at = at;

@@ -72,7 +72,7 @@ impl Table {
     ) -> Result<Self, Error> {
         let path = path(dir, record.id);
         if !fs.exists(&path)? {
-            return Err(Error::corruption(path, 0, "the table is missing"));
+            return Err(Error::corruption(path, 0, "the SSTable is missing"));
         }
         let file = fs.open(&path)?;
         let (version, footer) = read_footer(&*file, &path, Some(record.bytes))?;
@@ -84,7 +84,7 @@ impl Table {
         let meta = Metadata::decode(version, &load(footer.meta)?)
             .map_err(corrupt(footer.meta, "the metadata cannot be decoded"))?;
         if !meta.is_of(&record) {
-            let what = "the metadata is not what the manifest says";
+            let what = "the metadata does not match the manifest";
             return Err(Error::corruption(path, footer.meta.offset, what));
         }
         let whole = load(footer.index)?;
@@ -92,7 +92,7 @@ impl Table {
             let parts = Parts::parse(whole, footer.file_len);
             // The last separator is the last key: whatever the table covers is in a partition.
             let sound = parts.ok().filter(|parts| parts.is_for(&meta));
-            let what = "the top of the index is not what the metadata says";
+            let what = "the top-level index does not match the metadata";
             let damage = || Error::corruption(&path, footer.index.offset, what);
             Lookup::Parts(sound.ok_or_else(damage)?)
         } else {
@@ -139,7 +139,7 @@ impl Table {
     ) -> Result<Self, Error> {
         for share in &self.record.blobs {
             let Some(file) = files.get(&share.file) else {
-                let what = format!("the manifest knows no blob file {:016x}", share.file);
+                let what = format!("the manifest does not list blob file {:016x}", share.file);
                 return Err(Error::corruption(&self.path, 0, what));
             };
             self.blobs.push(file.clone());
@@ -159,7 +159,7 @@ impl Table {
             self.blobs.get(at.ok()?).map(|file| (file, reference))
         });
         let Some((file, reference)) = file else {
-            let what = "a reference is to no blob file that the table knows";
+            let what = "a reference points to a blob file that the SSTable does not list";
             return Err(Error::corruption(&self.path, 0, what));
         };
         file.value(reference, key, Keep::Yes)
@@ -336,7 +336,7 @@ impl Table {
             return Ok(());
         }
         self.read_through()?;
-        Err(Error::corruption(&self.path, 0, "the file's digest is not the manifest's"))
+        Err(Error::corruption(&self.path, 0, "the file's digest does not match the manifest"))
     }
 }
 
@@ -355,15 +355,21 @@ fn read_footer(file: &dyn File, path: &Path, expected: Option<u64>) -> Result<(u
     let len = file.len()?;
     if expected.is_some_and(|expected| len != expected) || len < (HEADER + FOOTER) as u64 {
         let what = match expected {
-            Some(expected) => format!("the file has {len} bytes, the manifest says {expected}"),
-            None => format!("the file has {len} bytes: too few for a table"),
+            Some(expected) => {
+                format!("the file has {len} bytes, but the manifest records {expected}")
+            }
+            None => format!("the file is too short for an SSTable: {len} bytes"),
         };
         return Err(Error::corruption(path, len, what));
     }
     let mut head = [0; HEADER];
     read_exact_at(file, path, 0, &mut head)?;
     let Some(version) = version_of(&head) else {
-        return Err(Error::corruption(path, 0, "the header is damaged or of another version"));
+        return Err(Error::corruption(
+            path,
+            0,
+            "the header is damaged or has an unsupported version",
+        ));
     };
     let at = len - FOOTER as u64;
     let mut bytes = [0; FOOTER];

@@ -318,7 +318,7 @@ fn a_table_that_is_not_the_manifests_is_refused() {
     let mut other = table.record.clone();
     other.id += 1;
     let told = open(other).unwrap_err();
-    assert!(told.to_string().contains("000a.sst is corrupt at offset 0: the table is missing"));
+    assert!(told.to_string().contains("000a.sst is corrupt at offset 0: the SSTable is missing"));
 }
 
 /// Rows as people store them: much of each is in all others.

@@ -152,7 +152,7 @@ impl TableWriter {
         }
         if is_apart(tag) {
             let reference = Reference::decode(value).map_err(|_cause| {
-                Error::corruption(&self.path, self.offset, "a reference cannot be decoded")
+                Error::corruption(&self.path, self.offset, "a blob reference cannot be decoded")
             })?;
             count(&mut self.origin.blobs, reference.file, u64::from(reference.len));
         }

@@ -94,7 +94,11 @@ impl Version {
         let found = reference.and_then(|at| self.blobs.get(&at.file).map(|used| (used, at)));
         let Some((used, at)) = found else {
             let file = path(Path::new(""), reference.map_or(0, |at| at.file));
-            return Err(Error::corruption(file, 0, "a reference is to no blob file of the tree"));
+            return Err(Error::corruption(
+                file,
+                0,
+                "a reference points to a blob file outside the tree",
+            ));
         };
         used.file.value(at, key, keep)
     }

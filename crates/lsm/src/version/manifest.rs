@@ -156,7 +156,7 @@ impl Manifest {
                 self.spoilt = true;
                 Error::Full { file: self.path(), cause: cause.to_string() }
             }
-            Ok(None) => Error::corruption(self.path(), 0, "the manifest is gone"),
+            Ok(None) => Error::corruption(self.path(), 0, "the manifest is missing"),
             Err(unreadable) => unreadable,
         }
     }
@@ -215,9 +215,9 @@ pub(crate) fn decode_file(path: &Path, bytes: &[u8]) -> Result<Loaded, Error> {
         Some(header)
             if header[..7] == *FILE_MAGIC && (OLDEST_VERSION..=VERSION).contains(&header[7]) => {}
         Some(header) if header[..7] == *FILE_MAGIC => {
-            return Err(corrupt(0, format!("version {} is not known", header[7])));
+            return Err(corrupt(0, format!("unsupported manifest version {}", header[7])));
         }
-        _ => return Err(corrupt(0, "this is no manifest".to_owned())),
+        _ => return Err(corrupt(0, "the file is not a manifest".to_owned())),
     }
     let mut state = State::default();
     let mut at = FILE_HEADER;
@@ -233,7 +233,8 @@ pub(crate) fn decode_file(path: &Path, bytes: &[u8]) -> Result<Loaded, Error> {
                 continue;
             }
             if let Some(later) = record_after(bytes, at) {
-                let what = format!("a record is damaged; the one at {later} came after it");
+                let what =
+                    format!("a record is damaged, and a valid record follows at offset {later}");
                 return Err(corrupt(at, what));
             }
             break;

@@ -25,7 +25,8 @@ impl TreeState {
         }
         let (name, flushed) = (&self.record.name, self.flushed);
         Err(format!(
-            "tree {name} is flushed up to {flushed} here and up to {said} by its table {table:016x}"
+            "the manifest has tree {name} flushed up to {flushed}, but {said} is recorded \
+             in SSTable {table:016x}"
         ))
     }
 }
@@ -61,19 +62,19 @@ impl State {
             Change::ConfigureTree(record) => {
                 let state = self.tree(record.id)?;
                 if state.record.name != record.name {
-                    return Err(format!("tree {} has another name", record.id));
+                    return Err(format!("tree {} has a different name", record.id));
                 }
                 state.record = record.clone();
             }
             Change::DropTree { tree } => {
-                self.trees.remove(tree).ok_or_else(|| format!("tree {tree} is not there"))?;
+                self.trees.remove(tree).ok_or_else(|| format!("tree {tree} does not exist"))?;
             }
             Change::AddTable { tree, table } => {
                 self.next_table = self.next_table.max(table.id.saturating_add(1));
                 let state = self.tree(*tree)?;
                 let stray = table.blobs.iter().find(|share| !state.blobs.contains_key(&share.file));
                 if let Some(stray) = stray {
-                    return Err(format!("blob file {} is not there", stray.file));
+                    return Err(format!("blob file {} does not exist", stray.file));
                 }
                 if state.tables.insert(table.id, table.clone()).is_some() {
                     return Err(format!("table {} is added twice", table.id));
@@ -87,15 +88,15 @@ impl State {
             }
             Change::RemoveBlob { tree, blob } => {
                 let removed = self.tree(*tree)?.blobs.remove(blob);
-                removed.ok_or_else(|| format!("blob file {blob} is not there"))?;
+                removed.ok_or_else(|| format!("blob file {blob} does not exist"))?;
             }
             Change::RemoveTable { tree, table } => {
                 let removed = self.tree(*tree)?.tables.remove(table);
-                removed.ok_or_else(|| format!("table {table} is not there"))?;
+                removed.ok_or_else(|| format!("table {table} does not exist"))?;
             }
             Change::MoveTable { tree, table, level } => {
                 let moved = self.tree(*tree)?.tables.get_mut(table);
-                moved.ok_or_else(|| format!("table {table} is not there"))?.level = *level;
+                moved.ok_or_else(|| format!("table {table} does not exist"))?.level = *level;
             }
             Change::Flushed { tree, seqno } => {
                 let state = self.tree(*tree)?;
@@ -115,7 +116,7 @@ impl State {
     }
 
     fn tree(&mut self, id: u32) -> Result<&mut TreeState, String> {
-        self.trees.get_mut(&id).ok_or_else(|| format!("tree {id} is not there"))
+        self.trees.get_mut(&id).ok_or_else(|| format!("tree {id} does not exist"))
     }
 
     /// The changes that make this state from nothing.

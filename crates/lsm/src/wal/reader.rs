@@ -105,10 +105,10 @@ impl SegmentReader {
             match SegmentHeader::decode(&bytes) {
                 Ok(Some(header)) if header.id == self.id => return Ok(Head::Sound(header)),
                 Ok(Some(_other)) => {
-                    return Ok(Head::Damaged("it is another segment by its header"));
+                    return Ok(Head::Damaged("the header belongs to a different WAL segment"));
                 }
                 Ok(None) => {
-                    let what = "a version of the log that this program does not know";
+                    let what = "unsupported WAL format version";
                     return Err(Error::corruption(&self.path, 0, what));
                 }
                 Err(_malformed) => {}
@@ -142,7 +142,7 @@ impl SegmentReader {
                 // A damaged header was told as a whole.
                 if at > SEGMENT_HEADER as u64 || matches!(self.head, Head::Sound(_)) {
                     let what =
-                        "the next segment says that this one ended here, which no chunk does";
+                        "the end offset recorded in the next segment is not a chunk boundary";
                     sink.damaged(Damage { path: &self.path, from: end, to: at, what })?;
                 }
                 return Ok(SegmentEnd { valid: at, torn: 0, closed });
@@ -171,9 +171,11 @@ impl SegmentReader {
         sink: &mut dyn Sink,
     ) -> Result<Option<u64>, Error> {
         let what = if let Some(claimed) = claimed {
-            format!("a chunk is damaged; the segment was durable up to {claimed}")
+            format!("a chunk is damaged although the segment was synced up to offset {claimed}")
         } else if let Some(witness) = self.durable_claim_after(at)? {
-            format!("a chunk is damaged; the chunk at {witness} says it was durable")
+            format!(
+                "a chunk is damaged although the chunk at offset {witness} records it as synced"
+            )
         } else {
             return Ok(None);
         };

@@ -92,5 +92,5 @@ fn bytes_of(inode: &InodeRef) -> u64 {
 }
 
 fn full(op: Op, path: &Path) -> IoError {
-    IoError::new(op, path, io::Error::new(io::ErrorKind::StorageFull, "no room within the quota"))
+    IoError::new(op, path, io::Error::new(io::ErrorKind::StorageFull, "disk quota exceeded"))
 }

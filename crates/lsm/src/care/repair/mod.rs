@@ -136,7 +136,7 @@ pub fn repair(
             }
         },
         Ok(None) => {
-            report.manifest = Some("it is missing".to_owned());
+            report.manifest = Some("the file is missing".to_owned());
             rebuild(fs, dir, trees, &mut report)?
         }
         Err(damage @ Error::Corruption { .. }) => {
@@ -148,7 +148,7 @@ pub fn repair(
     let needed = report.manifest.is_some() || !report.missing.is_empty();
     if apply && (needed || !report.set_aside.is_empty()) {
         if let Some(name) = report.unknown_operators.first() {
-            let what = format!("the settings of tree {name} are lost and must be given");
+            let what = format!("the settings of tree {name} are lost and must be supplied");
             return Err(Error::invalid(what));
         }
         repair.apply(&report)?;
@@ -260,7 +260,7 @@ fn rebuild<'a>(
                 continue;
             }
             Some(Verdict::Unfinished) => {
-                let why = "it is part of an ingest that did not end".to_owned();
+                let why = "the SSTable belongs to an unfinished ingest".to_owned();
                 report.set_aside.push(SetAside { file, why });
             }
             _ => report.replaced.push(file),

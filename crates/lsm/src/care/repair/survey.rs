@@ -68,14 +68,14 @@ pub(super) fn tables(fs: &dyn Fs, dir: &Path) -> Result<Tables, Error> {
                 let shares = &mut found.record.blobs.iter();
                 if let Some(share) = shares.find(|share| !tables.blobs.contains_key(&share.file)) {
                     let blob = blob::format::path(dir, share.file);
-                    let why = format!("{}, which it refers to, is missing", blob.display());
+                    let why = format!("the referenced file {} is missing", blob.display());
                     tables.bereft.insert(id, SetAside { file: dir.join(name), why });
                 } else {
                     tables.found.insert(id, found);
                 }
                 continue;
             }
-            Ok(None) => "a table of version 1 does not say whose it is".to_owned(),
+            Ok(None) => "a version 1 SSTable does not record its tree".to_owned(),
             Err(damage @ Error::Corruption { .. }) => damage.to_string(),
             Err(cause) => return Err(cause),
         };
@@ -127,11 +127,16 @@ pub(super) fn contradiction(
         };
         let mut gone = origin.inputs.iter().chain(&origin.replaced);
         if let Some(gone) = gone.find(|input| missing.contains(input)) {
-            let what = format!("it needs table {gone:016x}, which table {id:016x} has replaced");
+            let what = format!(
+                "the manifest lists SSTable {gone:016x}, which SSTable {id:016x} has replaced"
+            );
             return Ok(Some(what));
         }
         if log_is_missing && origin.flushed > state.trees[&origin.tree].flushed {
-            let what = format!("it needs segment {floor:016x} of the log, and not table {id:016x}");
+            let what = format!(
+                "the manifest needs the missing WAL segment {floor:016x} and does not list \
+             SSTable {id:016x}"
+            );
             return Ok(Some(what));
         }
     }
@@ -148,12 +153,12 @@ fn table(fs: &dyn Fs, dir: &Path, id: u64) -> Result<Option<Found>, Error> {
         return Err(Error::corruption(
             path,
             0,
-            format!("by its metadata it is table {}", record.id),
+            format!("the metadata identifies the file as SSTable {}", record.id),
         ));
     }
     read_through(Arc::new(open_table(fs, dir, &record)?))
         .map_err(|cause| match cause {
-            None => Error::corruption(path, 0, "what is in it is not what its metadata says"),
+            None => Error::corruption(path, 0, "the SSTable's contents do not match its metadata"),
             Some(cause) => cause,
         })
         .map(|()| Some(Found { record, origin }))
