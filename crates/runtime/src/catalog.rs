@@ -165,7 +165,10 @@ impl CatalogView {
                     keyspaces.insert(def.id, Arc::new(view));
                 }
                 Err(error) => {
-                    tracing::error!(keyspace = def.name, %error, "cannot compute the replica placement of the keyspace");
+                    tracing::error!(
+                        keyspace = def.name, %error,
+                        "cannot compute the replica placement of the keyspace"
+                    );
                 }
             }
         }

@@ -121,7 +121,10 @@ impl Inner {
         let founders = match founded(&self.options, &catalog) {
             Ok(founders) => founders,
             Err(error) => {
-                return tracing::error!(%error, "cannot add a datacenter from the catalog to the topology");
+                return tracing::error!(
+                    %error,
+                    "cannot add a datacenter from the catalog to the topology"
+                );
             }
         };
         if founders != *self.founders() {
@@ -131,7 +134,10 @@ impl Inner {
             Ok(now) if now == *self.topology() => return,
             Ok(now) => now,
             Err(error) => {
-                return tracing::error!(%error, "the catalog and layouts describe an invalid topology; keeping the current one");
+                return tracing::error!(
+                    %error,
+                    "the catalog and layouts describe an invalid topology; keeping the current one"
+                );
             }
         };
         let known = |node: &&NodeInfo| self.topology().node(node.id).is_none();

@@ -42,7 +42,10 @@ pub(crate) fn gossip(inner: &Inner, seed: u64) -> Gossip {
     let options = GossipOptions { interval_ms, ..GossipOptions::default() };
     let mut gossip = Gossip::new(identity, options, seed, inner.host.now());
     if let Err(why) = gossip.set_fact(channels::FACT, Bytes::new()) {
-        tracing::error!(%why, "cannot advertise pub/sub support; other nodes will not forward published messages");
+        tracing::error!(
+            %why,
+            "cannot advertise pub/sub support; other nodes will not forward published messages"
+        );
     }
     gossip
 }

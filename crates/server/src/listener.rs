@@ -99,7 +99,10 @@ impl Hall {
             self.metrics.refused.inc();
             // The socket's buffer is empty, so the refusal fits or the peer is gone already.
             if let Err(error) = stream.try_write(refuse) {
-                tracing::debug!(%peer, "cannot send the connection limit error to the client: {error}");
+                tracing::debug!(
+                    %peer,
+                    "cannot send the connection limit error to the client: {error}"
+                );
             }
             return;
         };

@@ -32,9 +32,9 @@ pub enum ConsistencyLevel {
     EachQuorum = 8,
     /// Every replica.
     All = 9,
-    /// Compare-and-set through the register, over all datacenters.
+    /// Compare-and-set through Paxos across all datacenters.
     Serial = 10,
-    /// Compare-and-set through the register of the local datacenter.
+    /// Compare-and-set through Paxos within the local datacenter.
     LocalSerial = 11,
 }
 

@@ -152,7 +152,7 @@ fn check_part(which: &'static str, part: &str) -> Result<(), TableNameError> {
     Ok(())
 }
 
-/// A name that is no table's.
+/// An invalid table name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableNameError {
     /// There is no dot between keyspace and table.

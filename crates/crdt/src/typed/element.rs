@@ -7,12 +7,12 @@ use meridian_types::varint::DecodeError;
 use crate::Row;
 use crate::typed::{Cell, Kind, Part, Registers, Subkey};
 
-/// What a row of a key, or of a field, shows: all its siblings as one thing.
+/// One element of a typed key or map field, with its siblings merged.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Element {
-    /// Of a value: its bytes; of a counter: its number, as text.
+    /// A value's bytes, or a counter's number as text.
     Value(Bytes),
-    /// What was written at the same time, in the order of the dots.
+    /// The concurrent values of a multi-value register, sorted by dot.
     Versions(Vec<Bytes>),
     /// The flag is on.
     On,

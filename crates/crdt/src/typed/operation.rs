@@ -15,28 +15,28 @@ use crate::{Delta, Dot, DotSet, Entry, Row, VnodeClock};
 /// write begins with a `Clear` as well.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Operation {
-    /// Deletes all that its leading replica has of the key or field, whatever it is: `DEL`.
+    /// Deletes everything that the leading replica has of the key or field: `DEL`.
     Clear,
-    /// Sets when the key ends, or that it does not: `EXPIRE`, `PERSIST`. `None` for a field without a head row
-    /// writes one.
+    /// Sets or removes the key's expiry: `EXPIRE`, `PERSIST`. On a field without a head row, `None`
+    /// creates that row.
     Expire(Option<Millis>),
     /// Writes a value: `SET`, `HSET`.
     Set(Bytes),
     /// Adds to a value that is a number: `INCRBY`, `HINCRBY`.
     Add(i64),
-    /// Deletes a value exactly: what is counted at the same time begins at nothing.
+    /// Deletes the observed value. Concurrent increments survive and count from zero.
     Delete,
-    /// Writes a register that keeps what was written at the same time.
+    /// Writes a multi-value register.
     Assign(Bytes),
-    /// Switches a flag.
+    /// Enables or disables a flag.
     Switch(bool),
-    /// Adds to a number that only grows.
+    /// Increments a grow-only counter.
     Grow(u32),
     /// Adds a member to a set: `SADD`.
     Insert(Bytes),
     /// Removes a member from a set: `SREM`.
     Remove(Bytes),
-    /// Adds a member to a set that only grows.
+    /// Adds a member to a grow-only set.
     InsertForGood(Bytes),
     /// Gives a member of a sorted set its score: `ZADD`.
     Score(Bytes, f64),
@@ -46,7 +46,7 @@ pub enum Operation {
     Unscore(Bytes),
     /// Counts an item in a HyperLogLog: `PFADD`.
     Observe(Bytes),
-    /// Counts what a row of another HyperLogLog has counted, by the row's number: `PFMERGE`.
+    /// Merges one row of another HyperLogLog, identified by its index: `PFMERGE`.
     Absorb(u8, Box<Registers>),
 }
 

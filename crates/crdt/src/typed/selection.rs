@@ -6,31 +6,31 @@ use bytes::Bytes;
 
 use super::Element;
 
-/// Some members. Replicas that have the same ones select the same.
+/// Selects members by position. Replicas with the same members return the same selection.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Selection {
-    /// Among which.
+    /// The range to select from.
     pub span: Span,
-    /// From its highest on.
+    /// Whether to use descending order.
     pub reversed: bool,
-    /// How many of the span are passed over before.
+    /// The number of members to skip.
     pub skip: u64,
-    /// How many are wanted: at most [`Self::MAX_COUNT`].
+    /// The maximum number of members to return, up to [`Self::MAX_COUNT`].
     pub count: u64,
 }
 
 /// A part of a set or a sorted set.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Span {
-    /// Everything.
+    /// All members.
     All,
-    /// The scores between these.
+    /// Members with a score in this range.
     Scores(Bound<f64>, Bound<f64>),
-    /// This member alone. What is counted are those before it.
+    /// One member. The returned count is its rank.
     Member(Bytes),
-    /// Any, as this number decides.
+    /// Random members.
     Random {
-        /// The number.
+        /// The seed that determines the choice.
         seed: u64,
         /// Whether one may be selected more than once.
         repeats: bool,

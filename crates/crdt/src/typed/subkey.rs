@@ -5,29 +5,29 @@ use meridian_types::varint::{DecodeError, Reader, put_bytes};
 
 use super::sketch;
 
-/// What a key holds, or a field of a map.
+/// The data type of a key or map field.
 ///
 /// Do not renumber: the numbers are stored, and they are the order of the rows. Where a key became
 /// two things at the same time, the one with the lower number is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// One value, the last written; a number can be counted on from everywhere. Redis' string.
+    /// A last-write-wins value, like a Redis string. A numeric value also works as a counter.
     Value = 1,
-    /// One value, or all that were written at the same time.
+    /// A multi-value register, which keeps all concurrently written values.
     MvRegister = 2,
-    /// On or off; on wins.
+    /// An enable-wins flag.
     Flag = 3,
-    /// A number that only grows.
+    /// A grow-only counter.
     GCounter = 4,
-    /// Members that come and go; an addition wins.
+    /// An add-wins set.
     Set = 5,
-    /// Members that only come.
+    /// A grow-only set.
     GSet = 6,
-    /// Fields, each with a kind of its own.
+    /// A map whose fields each have their own data type.
     Map = 7,
     /// Members with scores.
     SortedSet = 8,
-    /// About how many different items there were.
+    /// An estimate of the number of distinct items.
     HyperLogLog = 9,
 }
 

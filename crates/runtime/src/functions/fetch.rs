@@ -57,7 +57,10 @@ async fn fetch(inner: &Arc<Inner>, id: ModuleId) -> bool {
             Ok(Ok(kept)) if kept == id => return true,
             Ok(Ok(other)) => {
                 let peer = inner.name_of(node);
-                tracing::error!(peer, module = %id, %other, "the peer sent a different merge module than requested");
+                tracing::error!(
+                    peer, module = %id, %other,
+                    "the peer sent a different merge module than requested"
+                );
             }
             Ok(Err(why)) => tracing::error!(module = %id, why, "cannot store the merge module"),
             Err(_given_up) => return false,

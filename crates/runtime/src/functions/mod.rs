@@ -118,7 +118,10 @@ impl Inner {
                     Arc::new(Loaded { module: Guarded::new(module), metrics })
                 });
                 if let Err(why) = &module {
-                    tracing::warn!(function = name, module = %id, why, "the merge function is currently unavailable on this node");
+                    tracing::warn!(
+                        function = name, module = %id, why,
+                        "the merge function is currently unavailable on this node"
+                    );
                 }
                 Compiled { id, module }
             })

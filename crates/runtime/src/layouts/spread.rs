@@ -80,7 +80,10 @@ impl Inner {
     pub(crate) fn ask_for_layouts(self: &Arc<Self>, node: NodeId, dc: DcId) {
         self.spawn(move |inner| async move {
             if let Err(error) = inner.learn_layouts_from(node, dc).await {
-                tracing::debug!(peer = inner.name_of(node), %error, "cannot fetch newer layouts from the peer");
+                tracing::debug!(
+                    peer = inner.name_of(node), %error,
+                    "cannot fetch newer layouts from the peer"
+                );
             }
         });
     }
@@ -115,7 +118,10 @@ impl Inner {
         let compared = dcs.into_iter().map(|dc| async move {
             let compared = self.compare_layouts_of(peer, dc).await;
             if let Err(error) = &compared {
-                tracing::debug!(peer = self.name_of(peer), %error, "cannot compare layouts with the peer");
+                tracing::debug!(
+                    peer = self.name_of(peer), %error,
+                    "cannot compare layouts with the peer"
+                );
             }
             compared.is_ok()
         });

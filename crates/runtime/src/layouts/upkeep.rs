@@ -73,7 +73,10 @@ impl Inner {
             return;
         }
         if let Err(error) = self.recover_layouts(&nobody).await {
-            tracing::warn!(%error, "cannot recover the datacenter's layout acceptors; layout changes are blocked");
+            tracing::warn!(
+                %error,
+                "cannot recover the datacenter's layout acceptors; layout changes are blocked"
+            );
         }
     }
 

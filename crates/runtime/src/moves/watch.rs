@@ -36,7 +36,10 @@ pub(crate) fn perform(inner: &Arc<Inner>, action: StewardAction) {
             let id = WriteId(inner.fresh_uuid());
             let moved = |layouts: &DcLayouts| moved(layouts, keyspace, &arrived);
             if let Err(error) = inner.decide_layouts(id, moved).await {
-                tracing::debug!(%keyspace, %error, "cannot commit migrated vnodes to the layout; will retry");
+                tracing::debug!(
+                    %keyspace, %error,
+                    "cannot commit migrated vnodes to the layout; will retry"
+                );
             }
         }),
     }

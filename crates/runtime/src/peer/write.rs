@@ -49,7 +49,10 @@ impl Inner {
                 // A copy that cannot be passed on is missed by whoever collects the acks, and
                 // becomes a hint there.
                 if let Err(why) = self.send(node, asker.class, copy.clone()) {
-                    tracing::debug!(peer = %self.name_of(node), ?why, "cannot forward a replica write");
+                    tracing::debug!(
+                        peer = %self.name_of(node), ?why,
+                        "cannot forward a replica write"
+                    );
                 }
             }
         }

@@ -110,7 +110,10 @@ impl Inner {
             let Some(compared) = compared else { return false };
             for vnodes in compared.differing().chunks(PULL_BATCH) {
                 if let Err(error) = pull_many(self, peer, keyspace, vnodes).await {
-                    tracing::debug!(peer = self.name_of(peer), %error, "cannot sync with a replica before changing the replication factor");
+                    tracing::debug!(
+                        peer = self.name_of(peer), %error,
+                        "cannot sync with a replica before changing the replication factor"
+                    );
                     return false;
                 }
             }

@@ -60,7 +60,10 @@ pub(crate) async fn run(inner: Arc<Inner>) {
                 Ok(Turn::Done | Turn::WaitFor(_)) => drop(resting.insert(keyspace.def.id, seen)),
                 Ok(next) => inner.take_turn(keyspace, next).await,
                 Err(error) => {
-                    tracing::error!(keyspace = keyspace.def.name, %error, "replication factor change")
+                    tracing::error!(
+                        keyspace = keyspace.def.name, %error,
+                        "replication factor change"
+                    )
                 }
             }
         }

@@ -191,7 +191,10 @@ impl Inner {
         match self.settle_registers(&context, of, Epoch(0), deadline).await {
             Ok(_epoch) => true,
             Err(error) => {
-                tracing::debug!(%error, vnode = %of.vnode, "Paxos reconfiguration is waiting for replicas");
+                tracing::debug!(
+                    %error, vnode = %of.vnode,
+                    "Paxos reconfiguration is waiting for replicas"
+                );
                 false
             }
         }

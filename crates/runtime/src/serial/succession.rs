@@ -174,7 +174,10 @@ impl Inner {
                 )) => {
                     let decided = current.map(|bytes| Founding::from_bytes(&bytes)).transpose();
                     return decided.map_err(|damage| {
-                        tracing::error!(%damage, vnode = %of.vnode, "cannot decode the next Paxos group");
+                        tracing::error!(
+                            %damage, vnode = %of.vnode,
+                            "cannot decode the next Paxos group"
+                        );
                         KeyError::Unavailable.into()
                     });
                 }

@@ -187,7 +187,10 @@ impl Inner {
                 Err(RequestError::Overloaded { queue, limit: crate::peer::MAX_HANDED })
             }
             Ok(other) => {
-                tracing::warn!(peer = %self.name_of(node), ?other, "unexpected reply to a forwarded request");
+                tracing::warn!(
+                    peer = %self.name_of(node), ?other,
+                    "unexpected reply to a forwarded request"
+                );
                 Err(self.other_answer(node))
             }
             Err(Lost::NotSent) => {

@@ -31,7 +31,10 @@ pub(super) fn load(fs: &dyn Fs, dir: &Path) -> Result<Option<Catalog>, StoreErro
     }
     let copy = decode(&read_all(fs, &path).map_err(meridian_lsm::Error::from)?);
     if copy.is_none() {
-        tracing::warn!(file = %path.display(), "the backup copy of the catalog is corrupt; rewriting it");
+        tracing::warn!(
+            file = %path.display(),
+            "the backup copy of the catalog is corrupt; rewriting it"
+        );
     }
     Ok(copy)
 }

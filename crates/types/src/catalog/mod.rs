@@ -39,11 +39,11 @@ pub struct KeyspaceDef {
     pub id: KeyspaceId,
     /// Its name.
     pub name: String,
-    /// Replicas by the name of the datacenter, as it was created.
+    /// The replication factor per datacenter at creation.
     pub replication: BTreeMap<String, u8>,
     /// Which definition wins where two nodes have different ones.
     pub version: Version,
-    /// What is wanted instead since then: see [`Self::replicas`].
+    /// The target replication factors, if changed since creation. See [`Self::replicas`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted: Option<Replication>,
 }
@@ -57,7 +57,7 @@ pub struct TableDef {
     pub keyspace: KeyspaceId,
     /// Its full name.
     pub name: TableName,
-    /// What was chosen for it.
+    /// The table's options.
     pub options: TableOptions,
     /// Which definition wins where two nodes have different ones.
     pub version: Version,

@@ -16,7 +16,8 @@ pub enum ConflictPolicy {
     /// All concurrent values are kept until a write with their context replaces them.
     #[default]
     Siblings = 1,
-    /// The highest (stamp, dot) wins; causality serves synchronisation only.
+    /// Last write wins: the highest (timestamp, dot) is kept. Causality is used only for
+    /// replication.
     Lww = 2,
     /// A key holds a set, a map, a counter: many rows, each of which joins as [`Self::Siblings`].
     Typed = 3,
@@ -157,16 +158,15 @@ impl std::str::FromStr for Compaction {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TableOptions {
-    /// How concurrent writes become one.
+    /// How concurrent writes are resolved.
     pub policy: ConflictPolicy,
-    /// Milliseconds after which a value that was put without an expiry stops being visible; `None`
-    /// keeps values for ever.
+    /// The TTL in milliseconds for values written without an expiry; `None` disables it.
     pub default_ttl_ms: Option<u64>,
     /// How blocks are compressed.
     pub compression: Compression,
     /// How files are compacted.
     pub compaction: Compaction,
-    /// How readers see concurrent values as one; `None` shows them all.
+    /// The merge function that resolves siblings on read; `None` returns all siblings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merge: Option<TableMerge>,
 }

@@ -18,18 +18,18 @@ use crate::{TableId, TableName};
 /// table that never was.
 const REMEMBERED: u32 = 1_000;
 
-/// What is to become otherwise of a table. Its policy stays: it says how its rows are stored.
+/// A change to a table's options. The policy cannot change because it determines the row format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TableEdit {
-    /// After how many milliseconds values end that are put without an expiry from now on; `None`: never.
+    /// The TTL in milliseconds for future writes without an expiry; `None` disables it.
     #[serde(rename = "default_ttl_ms")]
     DefaultTtl(Option<u64>),
-    /// How blocks are compressed that are written from now on.
+    /// The compression of newly written blocks.
     Compression(Compression),
     /// How files are compacted.
     Compaction(Compaction),
-    /// How readers of a `siblings` table see concurrent values as one; `None` shows them all.
+    /// The merge function of a `siblings` table; `None` returns all siblings.
     Merge(Option<TableMerge>),
 }
 
