@@ -140,7 +140,9 @@ impl Manifest {
         let state = self.state.clone();
         match Self::write(self.fs.clone(), &self.dir, state) {
             Ok(fresh) => *self = fresh,
-            Err(Error::Io(cause)) if cause.is_disk_full() && cause.op() == Op::Append => {
+            Err(Error::Io(cause))
+                if cause.is_disk_full() && matches!(cause.op(), Op::Create | Op::Append) =>
+            {
                 return Err(Error::Full { file: self.path(), cause: cause.to_string() });
             }
             Err(cause) => return Err(cause),
