@@ -222,6 +222,7 @@ impl StoreError {
     #[must_use]
     pub fn is_for_want_of_room(&self) -> bool {
         matches!(self, Self::Storage(cause) if cause.is_for_want_of_room())
+            || matches!(self, Self::Metadata(cause) if cause.is_disk_full())
     }
 
     /// Whether a read was declined because it would have waited for the disk, see [`meridian_vfs::at_once()`]. Nothing was changed.

@@ -108,8 +108,8 @@ pub use batches::{BatchCounters, BatchError, Batches, KeptBatch, KeptWrite, MAX_
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
 pub use heat::{COUNTED_KEYS, Heat, VnodeLoad};
 pub use hints::{
-    Fulfilment, HINT_WINDOW_MS, Hint, HintCounters, HintError, HintId, HintLimits, HintLog, Hints,
-    Intent, Undelivered,
+    Fulfilment, HINT_WINDOW_MS, Hint, HintCounters, HintError, HintId, HintLimits, HintLog,
+    HintMemory, Hints, Intent, Undelivered,
 };
 pub use identity::{Identity, require_new_incarnation};
 pub use members::Members;

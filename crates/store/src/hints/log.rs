@@ -16,22 +16,27 @@ use meridian_types::{Millis, Mutation, NodeId, broken};
 use parking_lot::Mutex;
 
 use super::{
-    Fulfilment, Hint, HintCounters, HintError, HintId, HintLimits, HintLog, Intent, Undelivered,
+    Fulfilment, Hint, HintCounters, HintError, HintId, HintLimits, HintLog, HintMemory, Intent,
+    Undelivered,
 };
-use crate::metadata::{MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata};
+use crate::metadata::{
+    HINT_TREE_PREFIX, MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata, Usage,
+};
 
-/// Trees of targets are named by this and the node's number.
-const TARGET_PREFIX: &str = "hints/";
 const INTENTS: &str = "intents";
 
 /// Bytes of a key, which count as stored with its value.
 const KEY_BYTES: u64 = 8;
+
+/// One of the insert methods of a tree.
+type Insert = fn(&dyn MetadataTree, &[u8], &[u8]) -> Result<(), MetadataError>;
 
 /// Hints and intents, in `sled` or in memory.
 #[derive(Debug)]
 pub struct Hints {
     trees: Arc<dyn MetadataTrees>,
     limits: HintLimits,
+    memory: HintMemory,
     book: Mutex<Book>,
 }
 
@@ -64,8 +69,8 @@ impl Shelf {
         Ok(Self { tree, count, bytes })
     }
 
-    fn insert(&mut self, id: u64, value: &[u8]) -> Result<u64, MetadataError> {
-        self.tree.insert(&id.to_be_bytes(), value)?;
+    fn insert(&mut self, id: u64, value: &[u8], insert: Insert) -> Result<u64, MetadataError> {
+        insert(&*self.tree, &id.to_be_bytes(), value)?;
         let bytes = KEY_BYTES + value.len() as u64;
         self.count += 1;
         self.bytes += bytes;
@@ -122,6 +127,10 @@ fn page_of(
     Ok(items)
 }
 
+fn target_of(tree: &str) -> Option<NodeId> {
+    tree.strip_prefix(HINT_TREE_PREFIX)?.parse().ok().map(NodeId)
+}
+
 fn id_of(key: &[u8]) -> Option<u64> {
     key.try_into().ok().map(u64::from_be_bytes)
 }
@@ -132,7 +141,7 @@ impl Hints {
     /// # Errors
     /// The database cannot be read. Nothing was changed.
     pub fn on_sled(metadata: &SledMetadata, limits: HintLimits) -> Result<Self, HintError> {
-        Self::open(Arc::new(metadata.clone()), limits)
+        Self::open(Arc::new(metadata.clone()), limits, metadata.memory())
     }
 
     /// Hints in memory, beside the metadata there.
@@ -140,18 +149,21 @@ impl Hints {
     /// # Errors
     /// A fault that a test injected.
     pub fn in_memory(metadata: &MemMetadata, limits: HintLimits) -> Result<Self, HintError> {
-        Self::open(Arc::new(metadata.clone()), limits)
+        Self::open(Arc::new(metadata.clone()), limits, HintMemory::default())
     }
 
-    fn open(trees: Arc<dyn MetadataTrees>, limits: HintLimits) -> Result<Self, HintError> {
+    fn open(
+        trees: Arc<dyn MetadataTrees>,
+        limits: HintLimits,
+        memory: HintMemory,
+    ) -> Result<Self, HintError> {
         let mut targets = BTreeMap::new();
         let mut last = 0;
         for name in trees.names()? {
-            let node = name.strip_prefix(TARGET_PREFIX).and_then(|node| node.parse().ok());
-            let Some(node) = node else { continue };
+            let Some(node) = target_of(&name) else { continue };
             let shelf = Shelf::open(&*trees, &name)?;
             last = last.max(last_id(&shelf)?);
-            targets.insert(NodeId(node), shelf);
+            targets.insert(node, shelf);
         }
         let intents = Shelf::open(&*trees, INTENTS)?;
         last = last.max(last_id(&intents)?);
@@ -164,7 +176,30 @@ impl Hints {
         };
         let undelivered = Undelivered::new();
         let book = Book { targets, intents, next: last + 1, counters, undelivered };
-        Ok(Self { trees, limits, book: Mutex::new(book) })
+        Ok(Self { trees, limits, memory, book: Mutex::new(book) })
+    }
+
+    fn append_with(
+        &self,
+        target: NodeId,
+        hint: &Hint,
+        insert: Insert,
+    ) -> Result<HintId, HintError> {
+        let bytes = hint.to_bytes();
+        let mut book = self.book.lock();
+        let book = &mut *book;
+        let id = book.next_id();
+        let shelf = match book.targets.entry(target) {
+            Entry::Occupied(shelf) => shelf.into_mut(),
+            Entry::Vacant(place) => {
+                let name = format!("{HINT_TREE_PREFIX}{}", target.0);
+                place.insert(Shelf::open(&*self.trees, &name)?)
+            }
+        };
+        book.counters.hint_bytes += shelf.insert(id, &bytes, insert)?;
+        book.counters.stored += 1;
+        self.make_room(book)?;
+        Ok(HintId(id))
     }
 
     /// Drops the oldest hints of all until they fit.
@@ -220,6 +255,16 @@ impl Book {
         Ok(gone)
     }
 
+    /// Counts hints that their tree has lost as dropped. Their keyspaces are unknown.
+    fn lose(&mut self, target: NodeId, lost: Usage) {
+        let Some(shelf) = self.targets.get_mut(&target) else { return };
+        shelf.count = shelf.count.saturating_sub(lost.entries);
+        shelf.bytes = shelf.bytes.saturating_sub(lost.bytes);
+        self.counters.hint_bytes = self.counters.hint_bytes.saturating_sub(lost.bytes);
+        self.counters.dropped += lost.entries;
+        self.undelivered.entry(target).or_default().insert(None);
+    }
+
     fn damaged(
         &mut self,
         target: NodeId,
@@ -236,21 +281,23 @@ impl Book {
 
 impl HintLog for Hints {
     fn append(&self, target: NodeId, hint: &Hint) -> Result<HintId, HintError> {
-        let bytes = hint.to_bytes();
-        let mut book = self.book.lock();
-        let book = &mut *book;
-        let id = book.next_id();
-        let shelf = match book.targets.entry(target) {
-            Entry::Occupied(shelf) => shelf.into_mut(),
-            Entry::Vacant(place) => {
-                let name = format!("{TARGET_PREFIX}{}", target.0);
-                place.insert(Shelf::open(&*self.trees, &name)?)
-            }
-        };
-        book.counters.hint_bytes += shelf.insert(id, &bytes)?;
-        book.counters.stored += 1;
-        self.make_room(book)?;
-        Ok(HintId(id))
+        self.append_with(target, hint, |tree, key, value| tree.insert(key, value))
+    }
+
+    fn append_best_effort(&self, target: NodeId, hint: &Hint) -> Result<HintId, HintError> {
+        self.append_with(target, hint, |tree, key, value| tree.insert_best_effort(key, value))
+    }
+
+    fn maintain(&self) -> Result<(), HintError> {
+        for (tree, lost) in self.trees.take_lost() {
+            let Some(target) = target_of(&tree) else { continue };
+            self.book.lock().lose(target, lost);
+        }
+        Ok(self.trees.maintain()?)
+    }
+
+    fn memory(&self) -> HintMemory {
+        self.memory
     }
 
     fn page(
@@ -295,6 +342,7 @@ impl HintLog for Hints {
     ) -> Result<BTreeMap<NodeId, u64>, HintError> {
         /// Hints looked at under one lock.
         const PAGE: usize = 256;
+        const PAGE_BYTES: usize = 1 << 20;
         let targets: Vec<NodeId> = self.book.lock().targets.keys().copied().collect();
         let mut expired = BTreeMap::new();
         for target in targets {
@@ -302,8 +350,7 @@ impl HintLog for Hints {
             // Hints of a target are in the order of their creation, but for steps of the wall clock:
             // those are found in a later round.
             loop {
-                let page = self.page(target, None, PAGE, usize::MAX)?;
-                let full = page.len() == PAGE;
+                let page = self.page(target, None, PAGE, PAGE_BYTES)?;
                 let mut old = 0;
                 for (id, hint) in &page {
                     if !all && !hint.expired(now, self.limits.window_ms) {
@@ -316,7 +363,7 @@ impl HintLog for Hints {
                         *expired.entry(target).or_default() += 1;
                     }
                 }
-                if !full || old < PAGE {
+                if page.is_empty() || old < page.len() {
                     break;
                 }
             }
@@ -343,7 +390,7 @@ impl HintLog for Hints {
             return Err(HintError::IntentsFull { bytes: kept, limit: self.limits.intent_bytes });
         }
         let id = book.next_id();
-        book.intents.insert(id, &bytes)?;
+        book.intents.insert(id, &bytes, |tree, key, value| tree.insert(key, value))?;
         book.counters.intents_stored += 1;
         Ok(HintId(id))
     }
@@ -387,6 +434,7 @@ impl HintLog for Hints {
     }
 
     fn flush(&self) -> Result<(), HintError> {
+        self.trees.flush_best_effort();
         Ok(self.trees.flush()?)
     }
 }

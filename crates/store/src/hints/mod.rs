@@ -17,8 +17,10 @@ use crate::metadata::MetadataError;
 
 pub(crate) mod codec;
 mod log;
+mod memory;
 
 pub use log::Hints;
+pub use memory::HintMemory;
 
 /// How long a hint is worth delivering, in milliseconds: three hours. A node that is away for
 /// longer has missed so much that comparing clocks is cheaper.
@@ -179,6 +181,29 @@ pub trait HintLog: Send + Sync + Debug {
     /// See [`HintError`].
     fn append(&self, target: NodeId, hint: &Hint) -> Result<HintId, HintError>;
 
+    /// Stores a hint that does not count as an acknowledgement. A power cut may lose it even after
+    /// [`Self::flush`]; anti-entropy then repairs its write.
+    ///
+    /// # Errors
+    /// See [`HintError`].
+    fn append_best_effort(&self, target: NodeId, hint: &Hint) -> Result<HintId, HintError> {
+        self.append(target, hint)
+    }
+
+    /// Frees the disk space of removed entries and recovers from a full disk. Waits for the disk;
+    /// call it about once a second.
+    ///
+    /// # Errors
+    /// See [`HintError`]. The next call tries again.
+    fn maintain(&self) -> Result<(), HintError> {
+        Ok(())
+    }
+
+    /// The memory budget, which the log shares with the caller's queue.
+    fn memory(&self) -> HintMemory {
+        HintMemory::default()
+    }
+
     /// Hints for `target` behind `after`, oldest first: at most `max_hints`, and no more than
     /// `max_bytes` of them, but at least one where there is one.
     ///
@@ -263,4 +288,4 @@ pub trait HintLog: Send + Sync + Debug {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -10,7 +10,7 @@ fn row(key: &str) -> RowKey {
     RowKey { keyspace: KeyspaceId(1), table: TableId(300), vnode: VnodeId(7), key }
 }
 
-fn hint(counter: u64, created: u64) -> Hint {
+pub(crate) fn hint(counter: u64, created: u64) -> Hint {
     let dot =
         |counter| Dot::new(Actor { node: NodeId(2), incarnation: Incarnation(0x0102) }, counter);
     let value = Some(Bytes::from_static(b"value"));

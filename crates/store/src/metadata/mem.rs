@@ -80,6 +80,12 @@ impl MemMetadata {
         self.state.lock().unflushed.len()
     }
 
+    /// Deletes every tree, durably.
+    pub(super) fn clear(&self) {
+        let mut state = self.state.lock();
+        *state = State { failing: state.failing, ..State::default() };
+    }
+
     fn of(state: State) -> Self {
         Self { state: Arc::new(Mutex::new(state)) }
     }

@@ -8,7 +8,7 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader};
@@ -16,9 +16,10 @@ use meridian_types::{Incarnation, KeyspaceId, RowKey, TableId, VnodeId};
 use parking_lot::{Mutex, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::metadata::{MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata};
+use crate::metadata::{
+    MemMetadata, MetadataError, MetadataTree, MetadataTrees, REGISTERS_TREE, SledMetadata,
+};
 
-const TREE: &str = "registers";
 const LIFE_VERSION: u8 = 1;
 
 /// Kinds of records. Do not renumber.
@@ -78,6 +79,8 @@ pub struct Registers {
     written: AtomicU64,
     /// How many of them are durable.
     flushed: Mutex<u64>,
+    /// Whether the last flush failed, so that a change may be visible without being durable.
+    flush_failed: AtomicBool,
 }
 
 impl Registers {
@@ -99,7 +102,7 @@ impl Registers {
     }
 
     fn open(trees: Arc<dyn MetadataTrees>, fresh: Incarnation) -> Result<Self, RegisterError> {
-        let tree = trees.tree(TREE)?;
+        let tree = trees.tree(REGISTERS_TREE)?;
         let life = if let Some(bytes) = tree.get(&[LIFE])? {
             read_life(&bytes)?
         } else {
@@ -116,6 +119,7 @@ impl Registers {
             records: (0..STRIPES).map(|_| Mutex::default()).collect(),
             written: AtomicU64::new(0),
             flushed: Mutex::new(0),
+            flush_failed: AtomicBool::new(false),
         })
     }
 
@@ -215,6 +219,7 @@ impl Registers {
             page.push(KeptVotes { table: TableId(u32::from_be_bytes(*table)), key, votes });
             true
         })?;
+        self.retry_failed_flush()?;
         Ok(page)
     }
 
@@ -230,7 +235,6 @@ impl Registers {
         join: impl Fn(Option<&Bytes>, &Bytes) -> Result<Option<Vec<u8>>, DecodeError>,
     ) -> Result<(), RegisterError> {
         let _vnode = stripe(&self.vnodes, &of.name(SEAT)).read();
-        let mut changed = false;
         for KeptVotes { table, key, votes } in votes {
             let mut name = of.name(VOTES);
             name.extend_from_slice(&table.0.to_be_bytes());
@@ -238,13 +242,10 @@ impl Registers {
             let _record = stripe(&self.records, &name).lock();
             if let Some(joined) = join(self.tree.get(&name)?.as_ref(), votes)? {
                 self.tree.insert(&name, &joined)?;
-                changed = true;
             }
         }
-        if changed {
-            self.flush()?;
-        }
-        Ok(())
+        // Also without a change: an earlier attempt may have failed before its flush.
+        Ok(self.flush()?)
     }
 
     /// The vnodes in whose registers this node has a part, and what it remembers of that.
@@ -297,8 +298,15 @@ impl Registers {
         if let Some(changed) = changed {
             self.tree.insert(name, &changed)?;
             self.flush()?;
+        } else {
+            self.retry_failed_flush()?;
         }
         Ok(result)
+    }
+
+    /// A full disk leaves a change visible. No answer may rely on it before it is durable.
+    fn retry_failed_flush(&self) -> Result<(), MetadataError> {
+        if self.flush_failed.load(Ordering::Acquire) { self.flush() } else { Ok(()) }
     }
 
     /// Makes the caller's last change durable, with all that others made by now.
@@ -308,7 +316,9 @@ impl Registers {
         if *flushed < mine {
             // Whoever is counted here has written before.
             let all = self.written.load(Ordering::Acquire);
-            self.trees.flush()?;
+            let result = self.trees.flush();
+            self.flush_failed.store(result.is_err(), Ordering::Release);
+            result?;
             *flushed = all;
         }
         Ok(())

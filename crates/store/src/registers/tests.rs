@@ -108,7 +108,7 @@ fn golden_records() {
         records.push((hex(key), hex(value)));
         true
     };
-    metadata.tree(TREE).unwrap().visit(Bound::Unbounded, visit).unwrap();
+    metadata.tree(REGISTERS_TREE).unwrap().visit(Bound::Unbounded, visit).unwrap();
     let expected = [
         ("00", "010000000000000007"),
         ("016c61796f75742f7573", "010000"),
