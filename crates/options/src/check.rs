@@ -58,17 +58,17 @@ fn wrong_type(layers: &Layers, error: &ConfigError) -> OptionsError {
     let given = layers.last(key);
     let value = given.map_or_else(|| error.to_string(), |given| shown(key, &given.value));
     OptionsError::Invalid {
-        key: key.to_owned(),
+        key: layers.name(key),
         value,
         origin: layers.origin(key),
-        allowed: find(key).map_or_else(|| "a text".to_owned(), |key| key.kind.allowed()),
+        allowed: find(key).map_or_else(|| "a string".to_owned(), |key| key.kind.allowed()),
     }
 }
 
 fn shown(key: &str, value: &ValueKind) -> String {
     match value {
         _ if is_secret(key) => "(hidden)".to_owned(),
-        ValueKind::Array(_) => "neither text, number nor switch".to_owned(),
+        ValueKind::Array(_) => "not a string, integer or boolean".to_owned(),
         ValueKind::String(text) => format!("{text:?}"),
         value => value.to_string(),
     }

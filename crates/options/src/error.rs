@@ -10,7 +10,7 @@ use crate::Origin;
 #[derive(Debug, thiserror::Error)]
 pub enum OptionsError {
     /// A file cannot be read.
-    #[error("{what} {} cannot be read", path.display())]
+    #[error("cannot read {what} {}", path.display())]
     Unreadable {
         /// Which file this is.
         what: &'static str,
@@ -20,7 +20,7 @@ pub enum OptionsError {
         source: std::io::Error,
     },
     /// A file is longer than any configuration.
-    #[error("{what} {} has {bytes} bytes; at most {limit} are allowed", path.display())]
+    #[error("{what} {} is too large: {bytes} bytes, the limit is {limit}", path.display())]
     TooLong {
         /// Which file this is.
         what: &'static str,
@@ -42,7 +42,7 @@ pub enum OptionsError {
         message: String,
     },
     /// A key that does not exist.
-    #[error("{origin}: there is no key `{key}`; {known}")]
+    #[error("{origin}: unknown key `{key}`; {known}")]
     UnknownKey {
         /// The key.
         key: String,
@@ -91,7 +91,7 @@ pub enum OptionsError {
         conflict: String,
     },
     /// The shape of the cluster is not usable.
-    #[error("{origin}: `cluster.shape`{file}: {error}")]
+    #[error("{origin}: `cluster.topology`{file}: {error}")]
     Shape {
         /// Where it was given.
         origin: Origin,

@@ -34,11 +34,10 @@ impl Kind {
     #[must_use]
     pub fn allowed(&self) -> String {
         match self {
-            Self::Text => "a text that is not empty".to_owned(),
-            Self::Secret => "a text of at least 16 characters".to_owned(),
+            Self::Text | Self::Secret => "a non-empty string".to_owned(),
             Self::Path => "a path".to_owned(),
-            Self::Address => "IP:port, like 127.0.0.1:5001".to_owned(),
-            Self::Switchable => "IP:port, like 127.0.0.1:7001, or off".to_owned(),
+            Self::Address => "IP:port, such as 127.0.0.1:5001".to_owned(),
+            Self::Switchable => "IP:port, such as 127.0.0.1:7001, or off".to_owned(),
             Self::Number { min, max, unit } => format!("{min} to {max} {unit}"),
             Self::Word(words) => words.join(", "),
             Self::Bool => "true or false".to_owned(),
@@ -64,7 +63,7 @@ pub enum Default {
 impl std::fmt::Display for Default {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Required(_) => f.write_str("must be set"),
+            Self::Required(_) => f.write_str("required"),
             Self::Unset => f.write_str("not set"),
             Self::Text(text) => f.write_str(text),
             Self::Number(number) => number.fmt(f),
@@ -111,276 +110,286 @@ pub const KEYS: &[Key] = &[
         "node.name",
         Kind::Text,
         Default::Required(
-            "write the node's name as the shape has it: name = \"us-1\" under [node]",
+            "add the node's name in the topology under [node], such as name = \"us-1\"",
         ),
-        "This node's name in the shape. A one-node shape needs none.",
+        "Name of this node in the topology. Optional if the topology has only one node.",
     ),
     key(
-        "node.joins",
+        "node.join_as",
         Kind::Text,
         Default::Unset,
-        "For a node that the shape does not name, because the cluster began without it: its datacenter, \
-         rack and number, like eu/r2/10. No other node may ever have had the number. `meridian layout \
-         join` says the same to the cluster.",
+        "Only for a node that is not in the initial topology: its `datacenter/rack/node-id`, such \
+         as `eu/r2/10`. The ID must never have been used by another node. Pass the same values to \
+         `meridian layout join`.",
     ),
     key(
         "node.data_dir",
         Kind::Path,
         Default::Text("meridian-data"),
-        "Everything the node keeps: the WAL, tables, hints, its identity. Belongs to one node of \
-         one cluster; another one's directory is refused.",
+        "Directory for the WAL, SSTables, hints and node identity. A node refuses to open a \
+         directory that belongs to another node or cluster.",
     ),
     number(
         "node.worker_threads",
         [0, 0, 1_024],
         "threads",
-        "Threads that serve requests. 0 takes one per core.",
+        "Threads that serve requests; 0 means one per core.",
     ),
     key(
         "cluster.name",
         Kind::Text,
         Default::Text("meridian"),
-        "Nodes of another cluster are refused, and so are data directories.",
+        "Cluster name. Peers and data directories with a different cluster name are rejected.",
     ),
     key(
         "cluster.secret",
         Kind::Secret,
         Default::Required(
-            "write secret = \"...\" under [cluster], the same on every node; `head -c 32 \
-             /dev/urandom | base64` makes one",
+            "add secret = \"...\" under [cluster], identical on all nodes; generate one with \
+             `head -c 32 /dev/urandom | base64`",
         ),
-        "Seals causal contexts, so that a forged one is an error and not a lost write. The same on \
-         every node; changing it makes the contexts that clients hold invalid.",
+        "Key that authenticates causal contexts, so that a forged context cannot discard writes. \
+         At least 16 characters, and identical on all nodes. Changing it invalidates the contexts \
+         that clients hold.",
     ),
     key(
-        "cluster.shape",
+        "cluster.topology",
         Kind::Text,
         Default::Text("one-node"),
-        "The cluster's datacenters, racks, nodes and default replication: the name of a shape that \
-         comes with the program, the path of a shape file (it ends in .toml), or the text of one \
-         (it has line breaks).",
+        "Initial datacenters, racks, nodes and default replication factors: the name of a \
+         built-in topology, the path of a topology file (ending in `.toml`), or its contents as a \
+         multi-line string.",
     ),
     key(
-        "links.listen",
+        "internode.listen",
         Kind::Address,
         Default::Text("127.0.0.1:5001"),
-        "Where other nodes reach this one. A one-node shape listens only if this is set: then others may join.",
+        "Listen address for connections from other nodes. Other nodes can join a one-node \
+         topology only if this key is set explicitly.",
     ),
     number(
-        "links.keep_alive_ms",
+        "internode.keep_alive_ms",
         [10, 500, 60_000],
         "milliseconds",
-        "How often a link that is silent is asked whether it still lives.",
+        "Interval between keep-alive probes on an idle connection.",
     ),
     number(
-        "links.down_after_ms",
+        "internode.down_after_ms",
         [50, 3_000, 600_000],
         "milliseconds",
-        "How long a link may be silent before the node behind it counts as down: writes then become \
-         hints, and levels that need it are refused. At least twice keep_alive_ms and more than the \
-         longest round trip.",
+        "Mark a peer down after its connection has been silent for this long. Writes for it then \
+         become hints, and requests whose consistency level needs it fail. Use at least twice \
+         `keep_alive_ms`, and more than the longest round trip.",
     ),
     number(
-        "links.gossip_interval_ms",
+        "internode.gossip_interval_ms",
         [20, 1_000, 60_000],
         "milliseconds",
-        "How often a node gossips: tells others that it runs, and hears of whom they know. Whoever is \
-         silent for some ten intervals is suspect, and asked last; after some thirty it is down, and \
-         not asked. The same on every node.",
+        "Gossip interval; use the same value on all nodes. A silent node is suspected (queried \
+         last) after about 10 intervals and marked down (not queried) after about 30.",
     ),
     key(
-        "doors.resp",
+        "listen.resp",
         Kind::Switchable,
         Default::Text("127.0.0.1:7001"),
-        "Where Redis clients connect.",
+        "Listen address for Redis clients (RESP).",
     ),
     key(
-        "doors.resp_cluster",
+        "listen.resp_cluster",
         Kind::Switchable,
         Default::Text("off"),
-        "Where Redis Cluster clients connect, which go straight to the node that leads a key \
-         (docs/redis.md). They are sent only to nodes of their datacenter that have this.",
+        "Listen address for Redis Cluster clients, which connect directly to the leading replica \
+         of a key. Clients are redirected only to nodes in the same datacenter that enable this \
+         listener.",
     ),
     key(
-        "doors.resp_cluster_announced",
+        "listen.resp_cluster_announced",
         Kind::Text,
         Default::Unset,
-        "host:port at which clients reach doors.resp_cluster, if that is not where it listens.",
+        "The `host:port` advertised to Redis Cluster clients, if it differs from `resp_cluster`. \
+         Required if that is a wildcard address.",
     ),
     key(
-        "doors.rest",
+        "listen.rest",
         Kind::Switchable,
         Default::Text("127.0.0.1:8001"),
-        "REST, /metrics and /health.",
+        "Listen address for the REST API, `/metrics` and `/health`.",
     ),
     key(
-        "doors.grpc",
+        "listen.grpc",
         Kind::Switchable,
         Default::Text("127.0.0.1:9001"),
-        "gRPC: the Rust client and the command line.",
+        "Listen address for gRPC, which the Rust client and the CLI use.",
     ),
     key(
-        "doors.resp_transactions",
-        Kind::Word(&["one-step", "pipelined"]),
-        Default::Text("one-step"),
-        "What Redis clients may send between MULTI and EXEC. `one-step`: commands that are one step \
-         together, so that nobody sees them half done; the others are refused. `pipelined`: all. Where \
-         there is no single step for them, they are done as without MULTI: others see what is done so \
-         far, and if the node stops in between the rest is missing. For programs that use MULTI to save \
-         round trips.",
+        "listen.resp_transactions",
+        Kind::Word(&["strict", "pipelined"]),
+        Default::Text("strict"),
+        "Handling of a MULTI/EXEC block that cannot run as a single operation. `strict` rejects \
+         it. `pipelined` runs its commands one by one: other clients see partial results, and a \
+         crash loses the remaining commands. Use `pipelined` for applications that send MULTI \
+         only to save round trips.",
     ),
     key(
-        "doors.password",
+        "listen.password",
         Kind::Secret,
         Default::Unset,
-        "Asked for at every door: AUTH on RESP, a bearer token on REST and gRPC.",
+        "Password required on all client listeners: AUTH for RESP, a bearer token for REST and \
+         gRPC.",
     ),
     key(
-        "doors.allow_open_listeners",
+        "listen.allow_open_listeners",
         Kind::Bool,
         Default::Bool(false),
-        "Doors and links listen beyond this machine although nobody is asked for a password there. \
-         Only behind a firewall: whoever reaches the port may read and write everything.",
+        "Allow unauthenticated listeners on non-loopback addresses: the internode listener, and \
+         client listeners without a password. Use only behind a firewall, because anyone who can \
+         reach the port can read and write all data.",
     ),
     key(
         "storage.sync",
         Kind::Word(&["every", "always", "os"]),
         Default::Text("every"),
-        "When a write is on the disk: `every` syncs after sync_interval_ms or sync_writes (a power \
-         cut on one node loses at most that, the other replicas have it), `always` before a replica \
-         acknowledges (each write waits for the disk, many share one sync), `os` whenever the \
-         system likes.",
+        "WAL fsync policy. `every` syncs after `sync_interval_ms` or `sync_writes`, which bounds \
+         what one node loses in a power cut. `always` syncs before a replica acknowledges a write \
+         (group commit). `os` leaves syncing to the operating system.",
     ),
     number(
         "storage.sync_interval_ms",
         [1, 100, 60_000],
         "milliseconds",
-        "With sync = \"every\": the longest time between a write and its sync.",
+        "Maximum time between a write and its fsync under the `every` policy.",
     ),
     number(
         "storage.sync_writes",
         [1, 1_000, 10_000_000],
         "writes",
-        "With sync = \"every\": the most writes between two syncs.",
+        "Maximum number of writes between two fsyncs under the `every` policy.",
     ),
     number(
         "storage.block_cache_mb",
         [1, 32, 1 << 20],
         "MiB",
-        "Uncompressed blocks of all tables in memory. Give a server a third of its memory.",
+        "Cache of uncompressed blocks, shared by all tables. On a dedicated server, use about a \
+         third of its memory.",
     ),
     number(
         "storage.memtable_mb",
         [1, 64, 4_096],
         "MiB",
-        "Writes of one table kept in memory before they are flushed. Larger means fewer, larger \
-         flushes and a longer replay at start.",
+        "Size at which a table's memtable is flushed. A larger value means fewer, larger flushes \
+         and a longer WAL replay at startup.",
     ),
     number(
         "storage.memtables_mb",
         [4, 256, 1 << 20],
         "MiB",
-        "Memtables of all tables together, full and filling. At least memtable_mb.",
+        "Total size of all active and immutable memtables. At least `memtable_mb`.",
     ),
     number(
         "storage.wal_segment_mb",
         [1, 1_024, 65_536],
         "MiB",
-        "When a new WAL file begins. Old ones go once all in them is flushed.",
+        "Size at which a new WAL segment starts. A segment is deleted once all its writes are \
+         flushed.",
     ),
-    number("storage.workers", [1, 2, 64], "threads", "Threads that flush and compact."),
+    number("storage.workers", [1, 2, 64], "threads", "Threads for flushes and compaction."),
     key(
         "replication.default_consistency",
         Kind::Word(&LEVELS),
         Default::Text("LOCAL_QUORUM"),
-        "Level of requests that name none. docs/consistency.md says what each holds.",
+        "Consistency level of requests that do not specify one.",
     ),
     number(
         "replication.request_timeout_ms",
         [10, 2_000, 60_000],
         "milliseconds",
-        "How long a request that names no deadline may take.",
+        "Timeout of requests that do not specify one.",
     ),
     number(
         "replication.hint_window_s",
         [0, 10_800, 604_800],
         "seconds",
-        "How long hints are kept for a replica that is away. After that anti-entropy brings it what \
-         it missed. 0 keeps none.",
+        "Hinted handoff window: how long hints are kept for an unreachable replica. Anti-entropy \
+         repairs longer outages. 0 disables hints.",
     ),
     number(
         "replication.anti_entropy_interval_ms",
         [100, 3_000, 3_600_000],
         "milliseconds",
-        "How often replicas compare their clocks and pull what they lack. Up to five times as long \
-         while nothing differs and nothing is written.",
+        "Interval at which replicas compare vnode clocks and pull missing writes. It grows up to \
+         fivefold while replicas are idle and in sync.",
     ),
     key(
-        "forgetting.enabled",
+        "gc.enabled",
         Kind::Bool,
         Default::Bool(true),
-        "Deletes and expired values are forgotten when every replica durably knows them. Off, they \
-         are kept for ever. docs/repair.md says what it needs.",
+        "Garbage-collect tombstones and expired values once every replica has stored them \
+         durably. If disabled, they are kept forever.",
     ),
+    number("gc.interval_s", [1, 60, 86_400], "seconds", "Pause between garbage collection passes."),
     number(
-        "forgetting.interval_s",
+        "gc.max_skew_s",
         [1, 60, 86_400],
         "seconds",
-        "How long a node waits after it looked through what it may forget.",
-    ),
-    number(
-        "forgetting.max_skew_s",
-        [1, 60, 86_400],
-        "seconds",
-        "By how much the wall clocks of the cluster may differ: expired values are kept three times, \
-         deletes of last-write-wins tables twice as long.",
+        "Maximum expected clock skew between nodes. Expired values are retained for three times \
+         this period, and tombstones of last-write-wins tables for twice this period.",
     ),
     key(
         "verification.enabled",
         Kind::Bool,
         Default::Bool(true),
-        "Replicas compare what they store, row by row, and give back what one has lost unseen. \
-         docs/repair.md says what it costs.",
+        "Compare replicas row by row in the background and repair silent data loss.",
     ),
     number(
         "verification.interval_s",
         [1, 86_400, 31_536_000],
         "seconds",
-        "How often everything is compared. With more data than can be read in that time at 4 MiB a \
-         second the next round begins when the last one ends.",
+        "Interval between full comparisons. Verification reads 4 MiB/s; if a pass takes longer \
+         than the interval, the next one starts immediately.",
     ),
     key(
         "telemetry.level",
         Kind::Text,
         Default::Text("info"),
-        "Which log lines are written: error, warn, info, debug, trace, or a list of \
-         target=level.",
+        "Log level (`error`, `warn`, `info`, `debug` or `trace`), or a comma-separated list of \
+         `target=level`.",
     ),
     key(
         "telemetry.format",
         Kind::Word(&["text", "json"]),
         Default::Text("text"),
-        "How log lines are written (to standard error).",
+        "Format of the log, which is written to standard error.",
     ),
     number(
         "limits.key_bytes",
         [1, 4_096, 60_000],
         "bytes",
-        "Longest key. Keys are repeated in indexes and filters.",
+        "Maximum key size. Long keys enlarge indexes.",
     ),
     number(
         "limits.value_bytes",
         [1, 8 << 20, 8 << 20],
         "bytes",
-        "Longest value. A value travels in one message.",
+        "Maximum value size. A value must fit in one message.",
     ),
-    number("limits.batch_keys", [1, 10_000, 100_000], "keys", "Most keys of a batch or multi-get."),
-    number("limits.page_rows", [1, 10_000, 100_000], "rows", "Most rows of a page of a scan."),
+    number(
+        "limits.batch_keys",
+        [1, 10_000, 100_000],
+        "keys",
+        "Maximum number of keys in a batch or multi-get.",
+    ),
+    number(
+        "limits.page_rows",
+        [1, 10_000, 100_000],
+        "rows",
+        "Maximum number of rows in a scan page.",
+    ),
     number(
         "limits.connections",
         [1, 10_000, 1_000_000],
         "connections",
-        "Most connections of each door; a further one is refused. An idle one costs a few KiB.",
+        "Maximum number of connections per client listener; further ones are rejected. An idle \
+         connection uses a few KiB.",
     ),
 ];
 

@@ -2,7 +2,7 @@
 //!
 //! Three layers, the later wins: a TOML file, environment variables `MERIDIAN_SECTION__KEY`, and
 //! `--set section.key=value`. [`KEYS`] is the one table of every key with its default, bounds and
-//! reason; validation, error texts, `meridian config check` and `docs/configuration.md` all read
+//! reason; validation, error texts, `meridian config check` and `docs/reference/configuration.md` all read
 //! it.
 //!
 //! Knows: keys, where each value came from, which values are possible together.
@@ -14,6 +14,7 @@
 //!   what is allowed. Secrets are in no error, `Debug` output or listing.
 #![deny(missing_docs)]
 
+mod alias;
 mod check;
 mod error;
 mod keys;
@@ -27,6 +28,7 @@ mod value;
 #[cfg(test)]
 mod tests;
 
+pub use alias::key_alias;
 pub use check::{Effective, Loaded};
 pub use error::OptionsError;
 pub use keys::{Default, KEYS, Key, Kind};

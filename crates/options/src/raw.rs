@@ -13,11 +13,11 @@ pub(crate) struct Raw {
     pub(crate) node: Node,
     pub(crate) cluster: Cluster,
     pub(crate) peers: BTreeMap<String, String>,
-    pub(crate) links: Links,
-    pub(crate) doors: Doors,
+    pub(crate) internode: Links,
+    pub(crate) listen: Doors,
     pub(crate) storage: Storage,
     pub(crate) replication: Replication,
-    pub(crate) forgetting: Forgetting,
+    pub(crate) gc: Forgetting,
     pub(crate) verification: Verification,
     pub(crate) telemetry: Telemetry,
     pub(crate) limits: Limits,
@@ -34,8 +34,8 @@ macro_rules! section {
     };
 }
 
-section!(Node { name: String, joins: String, data_dir: String, worker_threads: u64 });
-section!(Cluster { name: String, secret: String, shape: String });
+section!(Node { name: String, join_as: String, data_dir: String, worker_threads: u64 });
+section!(Cluster { name: String, secret: String, topology: String });
 section!(Links { listen: String, keep_alive_ms: u64, down_after_ms: u64, gossip_interval_ms: u64 });
 section!(Doors {
     resp: String,

@@ -1,95 +1,105 @@
-//! `docs/configuration.md`, written from the table of keys.
+//! Generates `docs/reference/configuration.md` from the table of keys.
 
-use std::fmt::Write;
+use crate::alias;
+use crate::keys::{Default, KEYS, Key, Kind};
 
-use crate::keys::{Default, KEYS, variable};
+const HEAD: &str = r#"# Configuration reference
 
-const HEAD: &str = "\
-# Configuration
+<!-- Generated from crates/options/src/keys.rs: UPDATE_DOCS=1 cargo test -p meridian-options --lib reference -->
 
-A node reads three layers, the later wins: a TOML file (`meridian server --config FILE`), the
-environment (`MERIDIAN_SECTION__KEY`, two underscores between section and key), and flags
-(`--set section.key=value`). `meridian config check` takes the same arguments, prints every key with
-its value and where that came from, and says what is wrong with the key's file and line.
+A node reads three layers. A later layer overrides an earlier one:
 
-A wrong key or value stops the start before anything is opened. Secrets are never printed.
+1. A TOML file, given with `meridian server --config FILE`. Relative paths in it start at the file's directory.
+2. Environment variables named `MERIDIAN_SECTION__KEY` (two underscores), such as `MERIDIAN_LISTEN__GRPC=off`.
+3. Flags, such as `--set listen.grpc=off`.
 
-This page is written from the table in `crates/options/src/keys.rs` by `meridian config reference`;
-a test keeps it so.
+An unknown key or invalid value stops the node before it opens any data. `meridian config check` takes the same
+arguments, validates them and prints each value with its source. Secrets are never printed.
 
 ```toml
 [node]
-name = \"us-1\"
-data_dir = \"/var/lib/meridian\"
+name = "local-1"
+data_dir = "/var/lib/meridian"
 
 [cluster]
-name = \"shop\"
-secret = \"the same long text on every node\"
-shape = \"three-dc\"                # a shape that comes with the program, or the path of a .toml file
+name = "shop"
+secret = "replace with a long random string"
+topology = "three-node"       # built in; or the path of a .toml file
 
-[links]
-listen = \"10.0.0.1:5001\"
+[internode]
+listen = "10.0.0.1:5001"
 
-[doors]
-resp = \"10.0.0.1:7001\"
-rest = \"10.0.0.1:8001\"
-grpc = \"off\"
-password = \"asked for at every door\"
-allow_open_listeners = true       # the links have no authentication yet: firewall them
+[listen]
+resp = "10.0.0.1:7001"
+rest = "10.0.0.1:8001"
+grpc = "10.0.0.1:9001"
+password = "replace with the client password"
+allow_open_listeners = true   # firewall the internode port
 
-[peers]                           # every other node of the shape: host:port of its links.listen
-us-2 = \"10.0.0.2:5001\"
-us-3 = \"10.0.0.3:5001\"
-# ... eu-1 to ap-3
+[peers]
+local-2 = "10.0.0.2:5001"
+local-3 = "10.0.0.3:5001"
 ```
-
-## `peers.<node>`
-
-Where each other node of the shape listens for this one, `host:port`. All of them must be there. An
-entry for the node itself is ignored, so that one `[peers]` table serves every node.
-";
+"#;
 
 const TAIL: &str = "
-## Memory
+## `[peers]`
 
-A node's memory is at most about `storage.memtables_mb` + `storage.block_cache_mb` + 64 MiB of WAL
-buffers + filters and indexes (about 1.7 bytes a stored key) + `limits.connections` × a few KiB for
-each door + what is under way between nodes + 128 MiB where members of large sets are taken by `SPOP`,
-`ZPOPMIN` and their kin. An idle node uses a fraction of it: memtables grow with what is written.
+One key for each other node of the initial topology: the `host:port` of its internode listener. All are required.
+A node ignores its own entry, so all nodes can share one table.
+
+## Memory use
+
+A node uses up to roughly the sum of the following. An idle node uses much less, because memtables grow on demand.
+
+- `storage.memtables_mb` and `storage.block_cache_mb`
+- 64 MiB of WAL buffers
+- About 1.7 bytes per stored key for filters and indexes
+- A few KiB per client connection, plus internode messages in flight
+- 128 MiB if `SPOP`, `ZPOPMIN` or similar commands are used on large sets
+
+## Aliases
+
+All three layers accept these earlier names. Setting one key under both names in the file, or in the environment,
+is an error. Keep the earlier names for as long as a file must also work with a release that has only those.
+
+| Alias | Standard name |
+|---|---|
 ";
 
 /// The reference page.
 #[must_use]
 pub fn reference() -> String {
     let mut page = HEAD.to_owned();
-    let mut section = "";
+    let mut current = "";
     for key in KEYS {
-        let name = key.path.split_once('.').map_or("", |(name, _)| name);
-        if name != section {
-            section = name;
-            put(&mut page, format_args!("\n## `[{name}]`\n"));
+        let (section, name) = key.path.split_once('.').unwrap_or_default();
+        if section != current {
+            current = section;
+            page += &format!("\n## `[{section}]`\n\n");
+            page += "| Key | Default | Values | Description |\n|---|---|---|---|\n";
         }
-        let default = match key.default {
-            Default::Text(text) => format!("`\"{text}\"`"),
-            Default::Number(_) | Default::Bool(_) => format!("`{}`", key.default),
-            Default::Required(_) | Default::Unset => key.default.to_string(),
-        };
-        put(
-            &mut page,
-            format_args!(
-                "\n### `{}`\n\nDefault: {default}. Allowed: {}. Variable: `{}`.\n\n{}\n",
-                key.path,
-                key.kind.allowed(),
-                variable(key.path),
-                key.about
-            ),
-        );
+        page += &row(name, key);
     }
-    page.push_str(TAIL);
+    page += TAIL;
+    page.extend(alias::NAMES.map(|(alias, name)| format!("| `{alias}` | `{name}` |\n")));
+    page.extend(
+        alias::VALUES.map(|(key, alias, value)| format!("| `{alias}` in `{key}` | `{value}` |\n")),
+    );
     page
 }
 
-fn put(page: &mut String, text: std::fmt::Arguments<'_>) {
-    // Writing to a String does not fail.
-    let _ = page.write_fmt(text);
+fn row(name: &str, key: &Key) -> String {
+    let default = match key.default {
+        Default::Required(_) | Default::Unset => key.default.to_string(),
+        value => format!("`{value}`"),
+    };
+    let values = match key.kind {
+        Kind::Text | Kind::Secret => "string",
+        Kind::Path => "path",
+        Kind::Address => "IP:port",
+        Kind::Switchable => "IP:port or off",
+        Kind::Number { .. } | Kind::Word(_) | Kind::Bool => &key.kind.allowed(),
+    };
+    format!("| `{name}` | {default} | {values} | {} |\n", key.about)
 }

@@ -2,14 +2,15 @@
 
 use std::fmt;
 use std::fs;
+use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::OptionsError;
 use crate::keys::{KEYS, PEERS, find};
+use crate::{OptionsError, alias};
 
 /// The longest configuration or shape file, in bytes: thousands of peers fit.
 pub(crate) const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -60,6 +61,8 @@ impl fmt::Display for Origin {
 /// One value of one layer.
 #[derive(Clone, Debug)]
 pub(crate) struct Given {
+    /// `section.key` as the user wrote it, which may be an alias.
+    name: String,
     pub(crate) section: String,
     /// Empty for a value that stands where a section should.
     pub(crate) key: String,
@@ -68,6 +71,12 @@ pub(crate) struct Given {
 }
 
 impl Given {
+    fn new(name: String, value: ValueKind, origin: Origin) -> Self {
+        let path = alias::resolve(&name).unwrap_or_else(|| name.clone());
+        let (section, key) = path.split_once('.').unwrap_or((&path, ""));
+        Self { name, section: section.to_owned(), key: key.to_owned(), value, origin }
+    }
+
     pub(crate) fn path(&self) -> String {
         match self.key.as_str() {
             "" => self.section.clone(),
@@ -93,12 +102,18 @@ impl Layers {
         for one in &given {
             check_key(one)?;
         }
+        check_unambiguous(&given)?;
         Ok(Self(given))
     }
 
     /// The strongest value of a key.
     pub(crate) fn last(&self, path: &str) -> Option<&Given> {
         self.0.iter().rev().find(|given| given.path() == path)
+    }
+
+    /// The name under which a key was set, so that errors quote what the user wrote.
+    pub(crate) fn name(&self, path: &str) -> String {
+        self.last(path).map_or(path, |given| &given.name).to_owned()
     }
 
     /// Where a key's value came from.
@@ -154,18 +169,12 @@ fn read_file(path: &Path, text: &str, given: &mut Vec<Given>) -> Result<(), Opti
     for (section, inside) in table.get_ref() {
         let section_name = section.get_ref().to_string();
         let DeValue::Table(keys) = inside.get_ref() else {
-            let (section, key) = (section_name, String::new());
-            let (value, origin) = (scalar(inside), origin(inside.span().start));
-            given.push(Given { section, key, value, origin });
+            given.push(Given::new(section_name, scalar(inside), origin(inside.span().start)));
             continue;
         };
         for (key, value) in keys {
-            given.push(Given {
-                section: section_name.clone(),
-                key: key.get_ref().to_string(),
-                value: scalar(value),
-                origin: origin(key.span().start),
-            });
+            let name = format!("{section_name}.{}", key.get_ref());
+            given.push(Given::new(name, scalar(value), origin(key.span().start)));
         }
     }
     Ok(())
@@ -189,22 +198,31 @@ fn scalar(value: &Spanned<DeValue<'_>>) -> ValueKind {
 
 fn from_environment((variable, value): &(String, String)) -> Option<Given> {
     let (section, key) = variable.strip_prefix(PREFIX)?.split_once("__")?;
-    Some(Given {
-        section: section.to_ascii_lowercase(),
-        key: key.to_ascii_lowercase(),
-        value: ValueKind::String(value.clone()),
-        origin: Origin::Environment(variable.clone()),
-    })
+    let name = format!("{section}.{key}").to_ascii_lowercase();
+    Some(Given::new(name, ValueKind::String(value.clone()), Origin::Environment(variable.clone())))
 }
 
 fn from_flag((path, value): &(String, String)) -> Given {
-    let (section, key) = path.split_once('.').unwrap_or((path, ""));
-    Given {
-        section: section.to_owned(),
-        key: key.to_owned(),
-        value: ValueKind::String(value.clone()),
-        origin: Origin::Flag,
+    Given::new(path.clone(), ValueKind::String(value.clone()), Origin::Flag)
+}
+
+/// Rejects a key that is set under both of its names in the file, or in the environment: unlike
+/// flags, these layers have no order that could pick a winner.
+fn check_unambiguous(all: &[Given]) -> Result<(), OptionsError> {
+    for aliased in all.iter().filter(|given| given.origin != Origin::Flag) {
+        let Some(standard) = alias::resolve(&aliased.name) else { continue };
+        let layer = discriminant(&aliased.origin);
+        let mut same_layer = all.iter().filter(|other| discriminant(&other.origin) == layer);
+        if let Some(other) = same_layer.find(|other| other.name == standard) {
+            return Err(OptionsError::Conflict {
+                key: aliased.name.clone(),
+                value: format!("an alias of `{standard}`"),
+                origin: aliased.origin.clone(),
+                conflict: format!("that key is also set ({}); remove one of them", other.origin),
+            });
+        }
     }
+    Ok(())
 }
 
 fn check_key(given: &Given) -> Result<(), OptionsError> {
@@ -221,9 +239,9 @@ fn check_key(given: &Given) -> Result<(), OptionsError> {
             KEYS.iter().filter_map(|key| Some(key.path.split_once('.')?.0)).collect();
         sections.push(PEERS);
         sections.dedup();
-        format!("the sections are {}", sections.join(", "))
+        format!("valid sections: {}", sections.join(", "))
     } else {
-        format!("section `{}` has {}", given.section, in_section.join(", "))
+        format!("valid keys in [{}]: {}", given.section, in_section.join(", "))
     };
-    Err(OptionsError::UnknownKey { key: path, origin: given.origin.clone(), known })
+    Err(OptionsError::UnknownKey { key: given.name.clone(), origin: given.origin.clone(), known })
 }

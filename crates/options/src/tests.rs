@@ -1,6 +1,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use meridian_topology::Shape;
 use proptest::prelude::*;
 
 use super::*;
@@ -26,7 +27,7 @@ fn with_secret(rest: &str) -> String {
 
 fn three_node() -> String {
     with_secret(
-        "shape = \"three-node\"\n[node]\nname = \"local-1\"\n[peers]\n\
+        "topology = \"three-node\"\n[node]\nname = \"local-1\"\n[peers]\n\
          local-2 = \"10.0.0.2:5001\"\nlocal-3 = \"c.example.net:5001\"\n",
     )
 }
@@ -53,7 +54,7 @@ fn the_environment_wins_over_the_file_and_flags_over_both() {
         pair("MERIDIAN_ADDRESS", "not a key: one underscore"),
         pair("PATH", "/bin"),
     ];
-    sources.flags = vec![pair("limits.batch_keys", "33"), pair("doors.grpc", "off")];
+    sources.flags = vec![pair("limits.batch_keys", "33"), pair("listen.grpc", "off")];
     let Loaded { options, effective } = Options::load(&sources).unwrap();
     let sizes = options.limits.sizes;
     assert_eq!((sizes.key_bytes, sizes.value_bytes, sizes.batch_keys), (10, 22, 33));
@@ -100,28 +101,28 @@ fn errors_name_key_file_line_and_what_is_allowed() {
         ),
         (
             with_secret("[storage]\nworkers = [1]\n"),
-            "node.toml:4: `storage.workers` is neither text, number nor switch; allowed: 1 to 64 \
+            "node.toml:4: `storage.workers` is not a string, integer or boolean; allowed: 1 to 64 \
              threads",
         ),
         (
             with_secret("[storage]\nfsync = true\n"),
-            "node.toml:4: there is no key `storage.fsync`; section `storage` has sync, \
+            "node.toml:4: unknown key `storage.fsync`; valid keys in [storage]: sync, \
              sync_interval_ms, sync_writes, block_cache_mb, memtable_mb, memtables_mb, \
              wal_segment_mb, workers",
         ),
         (
             with_secret("[disk]\nsize = 1\n"),
-            "node.toml:4: there is no key `disk.size`; the sections are node, cluster, links, \
-             doors, storage, replication, forgetting, verification, telemetry, limits, peers",
+            "node.toml:4: unknown key `disk.size`; valid sections: node, cluster, internode, \
+             listen, storage, replication, gc, verification, telemetry, limits, peers",
         ),
         (
             "name = 1\n".to_owned(),
-            "node.toml:1: there is no key `name`; the sections are node, \
-          cluster, links, doors, storage, replication, forgetting, verification, telemetry, limits, peers",
+            "node.toml:1: unknown key `name`; valid sections: node, cluster, internode, listen, \
+             storage, replication, gc, verification, telemetry, limits, peers",
         ),
         (
-            with_secret("[doors]\nresp = \"7001\"\n"),
-            "node.toml:4: `doors.resp` is \"7001\"; allowed: IP:port, like 127.0.0.1:7001, or off",
+            with_secret("[listen]\nresp = \"7001\"\n"),
+            "node.toml:4: `listen.resp` is \"7001\"; allowed: IP:port, such as 127.0.0.1:7001, or off",
         ),
         (
             with_secret("[replication]\ndefault_consistency = \"MOST\"\n"),
@@ -135,14 +136,14 @@ fn errors_name_key_file_line_and_what_is_allowed() {
 fn errors_between_keys_name_both() {
     check_errors(&[
         (
-            with_secret("[links]\nkeep_alive_ms = 2000\n"),
-            "default: `links.down_after_ms` is 3000, but `links.keep_alive_ms` is 2000; \
-             down_after_ms must be at least twice that, so that one lost answer does not take a \
+            with_secret("[internode]\nkeep_alive_ms = 2000\n"),
+            "default: `internode.down_after_ms` is 3000, but `internode.keep_alive_ms` is 2000; \
+             down_after_ms must be at least twice that, so that one lost probe does not mark a \
              node down",
         ),
         (
             "[cluster]\nsecret = \"short\"\n".to_owned(),
-            "node.toml:2: `cluster.secret` is (hidden), 5 characters long; allowed: a text of at \
+            "node.toml:2: `cluster.secret` is (hidden), 5 characters long; allowed: at \
              least 16 characters",
         ),
         (
@@ -150,9 +151,8 @@ fn errors_between_keys_name_both() {
             "node.toml:2: string values must be quoted, expected literal string",
         ),
         (
-            with_secret("shape = \"two-dc\"\n"),
-            "node.toml:3: `cluster.shape`: there is no shape `two-dc`; use one of five-dc, \
-             one-node, three-dc, three-node, two-dc-uneven, or the path of a file",
+            with_secret("topology = \"two-dc\"\n"),
+            &format!("node.toml:3: `cluster.topology`: {}", Shape::named("two-dc").unwrap_err()),
         ),
         (
             with_secret("[node]\nname = \"us-1\"\n"),
@@ -169,7 +169,7 @@ fn errors_between_keys_name_both() {
         ),
         (
             three_node().replace("local-3 =", "local-1 ="),
-            "`peers.local-3` is not set in node.toml; write local-3 = \"host:port\" under [peers] \
+            "`peers.local-3` is not set in node.toml; add local-3 = \"host:port\" under [peers] \
              (or set MERIDIAN_PEERS__LOCAL-3 in the environment, or pass --set peers.local-3=...)",
         ),
     ]);
@@ -186,26 +186,26 @@ fn what_is_missing_says_how_to_set_it() {
     let error = Options::load(&Sources::default()).unwrap_err().to_string();
     assert_eq!(
         error,
-        "`cluster.secret` is not set; write secret = \"...\" under [cluster], the same on every \
-         node; `head -c 32 /dev/urandom | base64` makes one (or set MERIDIAN_CLUSTER__SECRET in \
-         the environment, or pass --set cluster.secret=...)"
+        "`cluster.secret` is not set; add secret = \"...\" under [cluster], identical on all \
+         nodes; generate one with `head -c 32 /dev/urandom | base64` (or set \
+         MERIDIAN_CLUSTER__SECRET in the environment, or pass --set cluster.secret=...)"
     );
 }
 
 #[test]
 fn what_is_wrong_is_said_before_what_is_missing() {
-    let wrong = error("[storage]\nsync = \"sometimes\"\n[cluster]\nshape = \"three-dc\"\n");
+    let wrong = error("[storage]\nsync = \"sometimes\"\n[cluster]\ntopology = \"three-dc\"\n");
     assert!(wrong.starts_with("node.toml:2: `storage.sync` is"), "{wrong}");
 }
 
 #[test]
 fn an_open_listener_needs_a_password_or_the_explicit_word() {
-    let open = "[doors]\nresp = \"0.0.0.0:7001\"\n";
+    let open = "[listen]\nresp = \"0.0.0.0:7001\"\n";
     let refused = error(&with_secret(open));
     assert!(
         refused.starts_with(
-            "node.toml:4: `doors.resp` is 0.0.0.0:7001, but that is reachable from other machines \
-             and no `doors.password` is set; set `doors.password`"
+            "node.toml:4: `listen.resp` is 0.0.0.0:7001, but that address is reachable from other \
+             machines and no `listen.password` is set"
         ),
         "{refused}"
     );
@@ -213,21 +213,21 @@ fn an_open_listener_needs_a_password_or_the_explicit_word() {
         let (_folder, sources) = file(&with_secret(&format!("{open}{more}")));
         Options::load(&sources).unwrap();
     }
-    let links = three_node().replace("[peers]", "[links]\nlisten = \"10.0.0.1:5001\"\n[peers]");
-    assert!(error(&links).contains("`links.listen` is 10.0.0.1:5001, but"));
+    let links = three_node().replace("[peers]", "[internode]\nlisten = \"10.0.0.1:5001\"\n[peers]");
+    assert!(error(&links).contains("`internode.listen` is 10.0.0.1:5001, but"));
 }
 
 #[test]
 fn cluster_clients_are_told_an_address_that_leads_somewhere() {
-    let doors = |more: &str| with_secret(&format!("[doors]\npassword = \"p\"\n{more}"));
+    let doors = |more: &str| with_secret(&format!("[listen]\npassword = \"p\"\n{more}"));
     let everywhere = "resp_cluster = \"0.0.0.0:6001\"\n";
     let missing = error(&doors(everywhere));
-    let text = "`doors.resp_cluster_announced` is not set in node.toml; `doors.resp_cluster` listens \
-                at every address";
+    let text = "`listen.resp_cluster_announced` is not set in node.toml; `listen.resp_cluster` is a \
+         wildcard address";
     assert!(missing.starts_with(text), "{missing}");
     let announced = |to: &str| doors(&format!("{everywhere}resp_cluster_announced = \"{to}\"\n"));
     let bad = error(&announced("10.0.0.1"));
-    assert!(bad.ends_with("`doors.resp_cluster_announced` is \"10.0.0.1\"; allowed: host:port"));
+    assert!(bad.ends_with("`listen.resp_cluster_announced` is \"10.0.0.1\"; allowed: host:port"));
     for (text, port) in [(announced("a.example.net:6001"), Some(6_001)), (doors(""), None)] {
         let (_folder, sources) = file(&text);
         let options = Options::load(&sources).unwrap().options;
@@ -238,12 +238,15 @@ fn cluster_clients_are_told_an_address_that_leads_somewhere() {
 #[test]
 fn paths_in_a_file_are_seen_from_the_file() {
     let (folder, sources) =
-        file(&with_secret("shape = \"mine.toml\"\n[node]\ndata_dir = \"here\"\n"));
+        file(&with_secret("topology = \"mine.toml\"\n[node]\ndata_dir = \"here\"\n"));
     let missing = Options::load(&sources).unwrap_err().to_string();
-    assert!(missing.contains("mine.toml cannot be read"), "{missing}");
+    assert!(missing.contains("cannot read") && missing.ends_with("mine.toml"), "{missing}");
     fs::write(folder.path().join("mine.toml"), "name = \"x\"").unwrap();
     let bad = Options::load(&sources).unwrap_err().to_string();
-    assert!(bad.contains("node.toml:3: `cluster.shape` (") && bad.contains("mine.toml)"), "{bad}");
+    assert!(
+        bad.contains("node.toml:3: `cluster.topology` (") && bad.contains("mine.toml)"),
+        "{bad}"
+    );
     let shape = "name = \"mine\"\nabout = \"\"\n[replication]\na = 1\n[[datacenters]]\nname = \
                  \"a\"\nnodes = [{ name = \"a-1\", rack = \"r\" }]\n";
     fs::write(folder.path().join("mine.toml"), shape).unwrap();
@@ -255,7 +258,7 @@ fn paths_in_a_file_are_seen_from_the_file() {
 #[test]
 fn a_shape_may_stand_in_the_file_itself() {
     let text = with_secret(
-        "shape = \"\"\"\nname = \"mine\"\nabout = \"\"\n[replication]\na = 1\n[[datacenters]]\n\
+        "topology = \"\"\"\nname = \"mine\"\nabout = \"\"\n[replication]\na = 1\n[[datacenters]]\n\
          name = \"a\"\nnodes = [{ name = \"a-1\", rack = \"r\" }]\n\"\"\"\n",
     );
     let (_folder, sources) = file(&text);
@@ -264,7 +267,7 @@ fn a_shape_may_stand_in_the_file_itself() {
 
 #[test]
 fn secrets_are_nowhere() {
-    let (_folder, sources) = file(&with_secret("[doors]\npassword = \"hunter2hunter2\"\n"));
+    let (_folder, sources) = file(&with_secret("[listen]\npassword = \"hunter2hunter2\"\n"));
     let loaded = format!("{:?}", Options::load(&sources).unwrap());
     assert!(!loaded.contains(SECRET) && !loaded.contains("hunter2"), "{loaded}");
 }
@@ -285,18 +288,104 @@ fn the_table_of_keys_is_complete() {
 
 #[test]
 fn the_reference_page_is_current() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(page, reference()).unwrap();
+    }
     let written = fs::read_to_string(page).unwrap_or_default();
     assert!(
         written == reference(),
-        "docs/configuration.md is not what the table of keys says; write it with \
-         `cargo run -- config reference > docs/configuration.md`"
+        "docs/reference/configuration.md is out of date; run `UPDATE_DOCS=1 cargo test -p \
+         meridian-options --lib reference`"
+    );
+}
+
+#[test]
+fn the_example_of_the_reference_page_loads() {
+    let page = reference();
+    let (example, _) = page.split_once("```toml\n").unwrap().1.split_once("```").unwrap();
+    let (_folder, sources) = file(example);
+    assert_eq!(Options::load(&sources).unwrap().options.peers.len(), 2);
+}
+
+/// Sets keys through the file, the environment and flags in turn; returns the three results.
+fn in_each_layer(keys: &[(&str, &str)]) -> [String; 3] {
+    let text: String = keys.iter().map(|(key, value)| format!("{key} = {value:?}\n")).collect();
+    let (_folder, from_file) = file(&text);
+    let named = |name: fn(&str) -> String| {
+        keys.iter().map(|(key, value)| (name(key), (*value).to_owned())).collect()
+    };
+    [
+        from_file,
+        Sources { environment: named(keys::variable), ..Sources::default() },
+        Sources { flags: named(str::to_owned), ..Sources::default() },
+    ]
+    .map(|sources| match Options::load(&sources) {
+        Ok(loaded) => format!("{:?}", loaded.options),
+        Err(error) => error.to_string(),
+    })
+}
+
+#[test]
+fn aliases_and_standard_names_give_the_same_options_in_every_layer() {
+    let common = [
+        ("cluster.secret", SECRET),
+        ("node.name", "local-4"),
+        ("peers.local-1", "a:1"),
+        ("peers.local-2", "b:1"),
+        ("peers.local-3", "c:1"),
+    ];
+    let renamed = [
+        ("doors.resp", "listen.resp", "127.0.0.1:7777"),
+        ("doors.resp_transactions", "listen.resp_transactions", "one-step"),
+        ("links.listen", "internode.listen", "127.0.0.1:5555"),
+        ("forgetting.interval_s", "gc.interval_s", "77"),
+        ("cluster.shape", "cluster.topology", "three-node"),
+        ("node.joins", "node.join_as", "local/rack-9/44"),
+    ];
+    let old = in_each_layer(&[&common[..], &renamed.map(|(old, _, value)| (old, value))].concat());
+    let new = in_each_layer(&[&common[..], &renamed.map(|(_, new, value)| (new, value))].concat());
+    assert_eq!(old, new);
+    for part in [":7777", ":5555", "77s", "three-node", "rack-9"] {
+        assert!(new.iter().all(|options| options.contains(part)), "{part}: {new:?}");
+    }
+}
+
+#[test]
+fn a_later_layer_wins_under_either_name() {
+    let (_folder, mut sources) =
+        file(&with_secret("[doors]\nresp = \"127.0.0.1:1\"\n[gc]\nenabled = true"));
+    sources.environment = vec![("MERIDIAN_FORGETTING__ENABLED".into(), "false".into())];
+    sources.flags = vec![("listen.resp".into(), "off".into())];
+    let options = Options::load(&sources).unwrap().options;
+    assert_eq!((options.doors.resp, options.forgetting.enabled), (None, false));
+}
+
+#[test]
+fn both_names_in_an_unordered_layer_are_rejected() {
+    let [file, environment, flags] = in_each_layer(&[
+        ("cluster.secret", SECRET),
+        ("listen.resp", "127.0.0.1:1111"),
+        ("doors.resp", "127.0.0.1:2222"),
+    ]);
+    for error in [file, environment] {
+        assert!(error.contains("`doors.resp` is an alias of `listen.resp`, but"), "{error}");
+    }
+    assert!(flags.contains(":2222"), "{flags}");
+}
+
+#[test]
+fn errors_quote_the_alias_that_was_written() {
+    assert!(error("[doors]\nresp = \"x\"").starts_with("node.toml:2: `doors.resp` is \"x\""));
+    assert!(error("[doors]\npassword = []").contains("`doors.password` is (hidden)"));
+    assert!(
+        error("[doors]\nx = 1").contains("unknown key `doors.x`; valid keys in [listen]: resp")
     );
 }
 
 proptest! {
     #[test]
-    fn arbitrary_files_are_options_or_an_error(text in "(\\[(node|doors|cluster|peers)\\]\n)?\\PC{0,60}\n?[a-z.]{0,9} ?= ?\\PC{0,20}") {
+    fn arbitrary_files_are_options_or_an_error(text in "(\\[(node|doors|listen|cluster|peers)\\]\n)?\\PC{0,60}\n?[a-z.]{0,9} ?= ?\\PC{0,20}") {
         let (_folder, sources) = file(&text);
         let _ = Options::load(&sources);
     }

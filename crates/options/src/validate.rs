@@ -33,19 +33,19 @@ impl<'a> Validation<'a> {
 
     pub(crate) fn options(&self, raw: Raw) -> Result<Options, OptionsError> {
         // What is wrong is said before what is missing: it cannot be right by accident.
-        let doors = self.doors(raw.doors)?;
+        let doors = self.doors(raw.listen)?;
         let storage = self.storage(&raw.storage)?;
         let replication = self.replication(&raw.replication)?;
-        let forgetting = self.forgetting(&raw.forgetting)?;
+        let forgetting = self.forgetting(&raw.gc)?;
         let verification = self.verification(&raw.verification)?;
         let telemetry = self.telemetry(raw.telemetry)?;
         let limits = self.limits(&raw.limits)?;
         let threads = self.size("node.worker_threads", raw.node.worker_threads)?;
         let data_dir = self.path("node.data_dir", raw.node.data_dir)?;
-        let shape = self.shape(raw.cluster.shape.as_deref())?;
-        let joins = self.newcomer(raw.node.joins.as_deref(), raw.node.name.as_ref(), &shape)?;
+        let shape = self.shape(raw.cluster.topology.as_deref())?;
+        let joins = self.newcomer(raw.node.join_as.as_deref(), raw.node.name.as_ref(), &shape)?;
         let (newcomer, new_dc) = joins.unzip();
-        let links = self.links(&raw.links, &shape, newcomer.is_some(), doors.allow_open)?;
+        let links = self.links(&raw.internode, &shape, newcomer.is_some(), doors.allow_open)?;
         let me = match &newcomer {
             Some(me) => me,
             None => self.node(raw.node.name.as_deref(), &shape)?,
@@ -79,7 +79,7 @@ impl<'a> Validation<'a> {
     }
 
     fn shape(&self, given: Option<&str>) -> Result<Shape, OptionsError> {
-        let key = "cluster.shape";
+        let key = "cluster.topology";
         let text = given.unwrap_or("one-node");
         let failed = |file: String| {
             move |error| {
@@ -94,7 +94,7 @@ impl<'a> Validation<'a> {
             return Shape::named(text).map_err(failed(String::new()));
         }
         let path = self.relative(key, text);
-        let content = read_text("the shape file", &path)?;
+        let content = read_text("the topology file", &path)?;
         Shape::parse(&content).map_err(failed(format!(" ({})", path.display())))
     }
 
@@ -105,23 +105,24 @@ impl<'a> Validation<'a> {
         name: Option<&String>,
         shape: &Shape,
     ) -> Result<Option<(NodeInfo, DcInfo)>, OptionsError> {
-        let (key, topology) = ("node.joins", shape.topology());
+        let (key, topology) = ("node.join_as", shape.topology());
         let Some(joins) = joins else { return Ok(None) };
         let refused = |allowed: String| self.invalid(key, format!("{joins:?}"), allowed);
         let parts: Vec<&str> = joins.split('/').collect();
         let [dc, rack, number] = parts[..] else {
-            return Err(refused("datacenter/rack/number, like eu/r2/10".to_owned()));
+            return Err(refused("datacenter/rack/node-id, such as eu/r2/10".to_owned()));
         };
         if !(1..=Shape::MAX_NAME).contains(&dc.len()) {
-            return Err(refused(format!("a datacenter's name of 1 to {} bytes", Shape::MAX_NAME)));
+            return Err(refused(format!("a datacenter name of 1 to {} bytes", Shape::MAX_NAME)));
         }
         let number_of = topology.dc_id(dc).unwrap_or_else(|| number_of_datacenter(dc));
         let dc = DcInfo { id: number_of, name: dc.to_owned() };
         let id = number.parse().ok().map(NodeId).filter(|id| topology.node(*id).is_none());
-        let id = id.ok_or_else(|| refused("a number that no node of the shape has".to_owned()))?;
+        let id =
+            id.ok_or_else(|| refused("a numeric node ID that is not in the topology".to_owned()))?;
         let name = name.filter(|name| topology.node_named(name).is_none()).cloned();
         let name = name.ok_or_else(|| {
-            self.missing("node.name", "a node that joins needs a name that the shape does not have")
+            self.missing("node.name", "a joining node needs a name that is not in the topology")
         })?;
         let (rack, capacity) = (rack.to_owned(), Capacity::ONE);
         Ok(Some((NodeInfo { id, name, dc: dc.id, rack, capacity }, dc)))
@@ -141,8 +142,10 @@ impl<'a> Validation<'a> {
                 .node_named(name)
                 .ok_or_else(|| self.invalid(key, format!("{name:?}"), names())),
             (None, [only]) => Ok(only),
-            (None, _) => Err(self
-                .missing(key, &format!("write name = \"...\" under [node], one of {}", names()))),
+            (None, _) => {
+                Err(self
+                    .missing(key, &format!("add name = \"...\" under [node], one of {}", names())))
+            }
         }
     }
 
@@ -167,7 +170,7 @@ impl<'a> Validation<'a> {
         peers.remove(&me);
         for node in topology.nodes() {
             if node.id != me && !peers.contains_key(&node.id) {
-                let how = format!("write {} = \"host:port\" under [peers]", node.name);
+                let how = format!("add {} = \"host:port\" under [peers]", node.name);
                 return Err(self.missing(&format!("{PEERS}.{}", node.name), &how));
             }
         }
@@ -181,56 +184,57 @@ impl<'a> Validation<'a> {
         joins: bool,
         allow_open: bool,
     ) -> Result<LinksOptions, OptionsError> {
-        let listen = self.address("links.listen", raw.listen.as_deref())?;
+        let listen = self.address("internode.listen", raw.listen.as_deref())?;
         // Others may join a cluster that begins with one node, if it says where.
         let alone = shape.topology().nodes().len() == 1 && !joins && raw.listen.is_none();
         if !alone && !allow_open && !listen.ip().is_loopback() {
             return Err(self.open_listener(
-                "links.listen",
+                "internode.listen",
                 listen,
-                "nodes are not authenticated yet",
+                "internode connections are not authenticated",
             ));
         }
-        let keep_alive = self.millis("links.keep_alive_ms", raw.keep_alive_ms)?;
-        let down_after = self.millis("links.down_after_ms", raw.down_after_ms)?;
+        let keep_alive = self.millis("internode.keep_alive_ms", raw.keep_alive_ms)?;
+        let down_after = self.millis("internode.down_after_ms", raw.down_after_ms)?;
         if down_after < keep_alive * 2 {
             return Err(self.conflict(
-                "links.down_after_ms",
+                "internode.down_after_ms",
                 down_after.as_millis(),
                 format!(
-                    "`links.keep_alive_ms` is {}; down_after_ms must be at least twice that, so \
-                     that one lost answer does not take a node down",
+                    "`internode.keep_alive_ms` is {}; down_after_ms must be at least twice that, \
+                     so that one lost probe does not mark a node down",
                     keep_alive.as_millis()
                 ),
             ));
         }
-        let gossip_interval = self.millis("links.gossip_interval_ms", raw.gossip_interval_ms)?;
+        let gossip_interval =
+            self.millis("internode.gossip_interval_ms", raw.gossip_interval_ms)?;
         let listen = (!alone).then_some(listen);
         Ok(LinksOptions { listen, keep_alive, down_after, gossip_interval })
     }
 
     fn doors(&self, raw: raw::Doors) -> Result<Doors, OptionsError> {
-        let allow_open = self.switch("doors.allow_open_listeners", raw.allow_open_listeners);
+        let allow_open = self.switch("listen.allow_open_listeners", raw.allow_open_listeners);
         let password = raw.password.map(Secret::new);
         if password.as_ref().is_some_and(|p| p.expose().is_empty()) {
-            return Err(self.invalid("doors.password", "empty", "a text that is not empty"));
+            return Err(self.invalid("listen.password", "empty", "a non-empty string"));
         }
         let transactions =
-            self.word("doors.resp_transactions", raw.resp_transactions.as_deref())?;
+            self.word("listen.resp_transactions", raw.resp_transactions.as_deref())?;
         let door = |key, given: Option<String>| -> Result<Option<SocketAddr>, OptionsError> {
             let Some(address) = self.switchable(key, given.as_deref())? else { return Ok(None) };
             if password.is_none() && !allow_open && !address.ip().is_loopback() {
-                return Err(self.open_listener(key, address, "no `doors.password` is set"));
+                return Err(self.open_listener(key, address, "no `listen.password` is set"));
             }
             Ok(Some(address))
         };
-        let resp_cluster = door("doors.resp_cluster", raw.resp_cluster)?;
+        let resp_cluster = door("listen.resp_cluster", raw.resp_cluster)?;
         let options = DoorsOptions {
-            resp: door("doors.resp", raw.resp)?,
+            resp: door("listen.resp", raw.resp)?,
             resp_cluster,
             resp_cluster_announced: self.announced(resp_cluster, raw.resp_cluster_announced)?,
-            rest: door("doors.rest", raw.rest)?,
-            grpc: door("doors.grpc", raw.grpc)?,
+            rest: door("listen.rest", raw.rest)?,
+            grpc: door("listen.grpc", raw.grpc)?,
             resp_pipelined_transactions: transactions == "pipelined",
             password: password.clone(),
         };
@@ -243,14 +247,14 @@ impl<'a> Validation<'a> {
         listen: Option<SocketAddr>,
         given: Option<String>,
     ) -> Result<Option<String>, OptionsError> {
-        let key = "doors.resp_cluster_announced";
+        let key = "listen.resp_cluster_announced";
         match &given {
             Some(address) if !is_host_and_port(address) => {
                 Err(self.invalid(key, format!("{address:?}"), "host:port"))
             }
             None if listen.is_some_and(|listen| listen.ip().is_unspecified()) => {
-                let how = "`doors.resp_cluster` listens at every address; write the one that \
-                           clients reach, like \"10.0.0.1:6001\"";
+                let how = "`listen.resp_cluster` is a wildcard address, so set the address that clients \
+                     connect to, such as \"10.0.0.1:6001\"";
                 Err(self.missing(key, how))
             }
             _ => Ok(given),
@@ -271,10 +275,7 @@ impl<'a> Validation<'a> {
             return Err(self.conflict(
                 "storage.memtables_mb",
                 memtables,
-                format!(
-                    "`storage.memtable_mb` is {memtable}; all memtables together need at least \
-                     the room of one"
-                ),
+                format!("`storage.memtable_mb` is {memtable}; the total must fit one memtable"),
             ));
         }
         Ok(StorageOptions {
@@ -306,9 +307,9 @@ impl<'a> Validation<'a> {
     fn forgetting(&self, raw: &raw::Forgetting) -> Result<ForgettingOptions, OptionsError> {
         let seconds = |key, given| Ok(Duration::from_secs(self.number(key, given)?));
         Ok(ForgettingOptions {
-            enabled: self.switch("forgetting.enabled", raw.enabled),
-            interval: seconds("forgetting.interval_s", raw.interval_s)?,
-            max_skew: seconds("forgetting.max_skew_s", raw.max_skew_s)?,
+            enabled: self.switch("gc.enabled", raw.enabled),
+            interval: seconds("gc.interval_s", raw.interval_s)?,
+            max_skew: seconds("gc.max_skew_s", raw.max_skew_s)?,
         })
     }
 

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::OptionsError;
 use crate::keys::{self, Default, Kind, find, variable};
 use crate::options::Secret;
 use crate::source::Origin;
 use crate::validate::Validation;
+use crate::{OptionsError, alias};
 
 /// The shortest secret: 16 characters of base64 are 96 bits.
 const MIN_SECRET: usize = 16;
@@ -36,7 +36,7 @@ impl Validation<'_> {
         let text = given.ok_or_else(|| self.required(key))?;
         if text.chars().count() < MIN_SECRET {
             let value = format!("(hidden), {} characters long", text.chars().count());
-            return Err(self.invalid(key, value, allowed(key)));
+            return Err(self.invalid(key, value, format!("at least {MIN_SECRET} characters")));
         }
         Ok(Secret::new(text))
     }
@@ -66,7 +66,7 @@ impl Validation<'_> {
         let Some(keys::Key { kind: Kind::Number { min, max, .. }, default, .. }) =
             find(key).copied()
         else {
-            return Err(self.invalid(key, "no number", "nothing"));
+            return Err(self.invalid(key, "not a numeric key", "nothing"));
         };
         let number = match (given, default) {
             (Some(number), _) | (None, Default::Number(number)) => number,
@@ -84,8 +84,9 @@ impl Validation<'_> {
         given: Option<u64>,
     ) -> Result<usize, OptionsError> {
         let number = self.number(key, given)?;
-        usize::try_from(number)
-            .map_err(|_refused| self.invalid(key, number, "what this machine can address"))
+        usize::try_from(number).map_err(|_refused| {
+            self.invalid(key, number, "a size within this machine's address space")
+        })
     }
 
     pub(crate) fn millis(
@@ -105,7 +106,7 @@ impl Validation<'_> {
         key: &'static str,
         given: Option<&'w str>,
     ) -> Result<&'w str, OptionsError> {
-        let word = given.or(default_text(key)).unwrap_or_default();
+        let word = alias::value(key, given.or(default_text(key)).unwrap_or_default());
         let words = match find(key).map(|key| key.kind) {
             Some(Kind::Word(words)) => words,
             _ => &[],
@@ -144,7 +145,7 @@ impl Validation<'_> {
         allowed: impl Into<String>,
     ) -> OptionsError {
         OptionsError::Invalid {
-            key: key.to_owned(),
+            key: self.layers.name(key),
             value: value.to_string(),
             origin: self.layers.origin(key),
             allowed: allowed.into(),
@@ -158,7 +159,12 @@ impl Validation<'_> {
         conflict: String,
     ) -> OptionsError {
         let origin = self.layers.origin(key);
-        OptionsError::Conflict { key: key.to_owned(), value: value.to_string(), origin, conflict }
+        OptionsError::Conflict {
+            key: self.layers.name(key),
+            value: value.to_string(),
+            origin,
+            conflict,
+        }
     }
 
     pub(crate) fn open_listener(&self, key: &str, address: SocketAddr, why: &str) -> OptionsError {
@@ -166,8 +172,8 @@ impl Validation<'_> {
             key,
             address,
             format!(
-                "that is reachable from other machines and {why}; set `doors.password`, listen on \
-                 127.0.0.1, or set `doors.allow_open_listeners = true` behind a firewall"
+                "that address is reachable from other machines and {why}; listen on 127.0.0.1, or \
+                 set `listen.allow_open_listeners = true` and firewall the port"
             ),
         )
     }
