@@ -1,9 +1,11 @@
 //! One node: opens the store, joins the links, opens the doors, stops cleanly on a signal.
 
+use std::fs::{File, TryLockError};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, Error, Result, anyhow};
+use anyhow::{Context, Error, Result, anyhow, ensure};
 use meridian_options::{Options, SyncPolicy};
 use meridian_runtime::{ForgettingSettings, Node, NodeOptions, OwnFunctions, VerificationSettings};
 use meridian_server::{
@@ -27,8 +29,9 @@ const RESP_DATABASES: usize = 16;
 /// What keeps the node from starting, or made it stop.
 pub(crate) async fn run(options: Options) -> Result<()> {
     // Listening for signals comes first: a node that is told to stop while it opens must hear it.
-    let mut terminate = signal(SignalKind::terminate()).context("signals cannot be heard")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("signals cannot be heard")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot install signal handler")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install signal handler")?;
+    ensure_not_in_use(&options.node.data_dir)?;
     let metrics = Arc::new(Metrics::new());
     let node = Node::start(node_options(&options)?, Arc::clone(&metrics)).await?;
     let opened = node.opened();
@@ -38,20 +41,23 @@ pub(crate) async fn run(options: Options) -> Result<()> {
         clean = opened.clean,
         replayed = opened.recovered_records,
         torn_bytes = opened.torn_bytes,
-        "the store is open"
+        "opened the store"
     );
     if let Some(dc) = &options.node.new_dc {
         let datacenter = dc.name.as_str();
-        tracing::info!(datacenter, "the shape does not name it: the cluster must know it");
+        tracing::info!(
+            datacenter,
+            "datacenter is not in the initial topology; it must be added with `layout join`"
+        );
     }
     for lost in &opened.lost {
         tracing::error!(
             %lost, vnodes = opened.reset_vnodes,
-            "a part of the disk cannot be read; what it held is rebuilt from the other replicas"
+            "some stored data is unreadable; rebuilding it from other replicas"
         );
     }
     if let Err(why) = node.first_contact().await {
-        node.stop().await.context("the node did not stop cleanly; it will replay its log")?;
+        node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
         return Err(why.into());
     }
     let node = Arc::new(node);
@@ -60,22 +66,36 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     let addresses = doors.addresses();
     tracing::info!(
         resp = ?addresses.resp, resp_cluster = ?addresses.resp_cluster, rest = ?addresses.rest, grpc = ?addresses.grpc,
-        links = ?node.link_address(), "the doors are open"
+        links = ?node.link_address(), "listening for clients"
     );
     let failed = tokio::select! {
         _ = terminate.recv() => None,
         _ = interrupt.recv() => None,
         why = broken(&node) => Some(why),
     };
-    tracing::info!("stopping");
+    tracing::info!("shutting down");
     node.announce_stop();
     doors.close().await;
     // The doors have let go of the node; a client that still waits holds it a moment longer.
-    node.stop().await.context("the node did not stop cleanly; it will replay its log")?;
+    node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
     match failed {
-        Some(why) => Err(why.context("the node stopped by itself")),
+        Some(why) => Err(why.context("the node shut down after a fatal error")),
         None => Ok(()),
     }
+}
+
+/// Reports a second start on one data directory before anything in it is opened. This only probes
+/// the storage engine's lock; the engine enforces it.
+fn ensure_not_in_use(data_dir: &Path) -> Result<()> {
+    let locked = File::open(data_dir.join("data/LOCK"))
+        .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)));
+    ensure!(
+        !locked,
+        "data directory {} is in use by another process; is this node already running? Stop that \
+         process, or set a different `node.data_dir`. No data was changed",
+        data_dir.display()
+    );
+    Ok(())
 }
 
 /// Waits until the node must not go on: its storage has failed (a log that cannot be synced takes no
@@ -85,7 +105,7 @@ async fn broken(node: &Node) -> Error {
     loop {
         every.tick().await;
         if let Some(why) = node.poisoned() {
-            return anyhow!("its storage must be opened anew: {why}");
+            return anyhow!("storage failed: {why}; check the disk and restart the node");
         }
         if let Some(why) = node.misplaced() {
             return why.into();
@@ -163,6 +183,7 @@ fn store_options(options: &Options) -> StoreOptions {
         block_cache_bytes: storage.block_cache_bytes,
         memtable_bytes: storage.memtable_bytes,
         total_memtable_bytes: storage.memtables_bytes,
+        wal_segment_bytes: storage.wal_segment_bytes,
         workers: storage.workers,
         partitioner: topology.partitioner(),
         vnode_bits: topology.vnode_count().get().trailing_zeros(),

@@ -34,6 +34,8 @@ pub struct StoreOptions {
     pub memtable_bytes: usize,
     /// Bytes of all memtables together; beyond it the largest is flushed. Default 256 MiB.
     pub total_memtable_bytes: usize,
+    /// Size in bytes at which a new WAL segment starts. Default 1 GiB.
+    pub wal_segment_bytes: u64,
     /// How far ahead of this node's wall clock a stamp may be before it is refused, in
     /// milliseconds. Default one minute: more than any synchronised clock is off, and less than
     /// anybody would take for a time of day.
@@ -70,6 +72,7 @@ impl Default for StoreOptions {
             block_cache_bytes: 32 << 20,
             memtable_bytes: 64 << 20,
             total_memtable_bytes: 256 << 20,
+            wal_segment_bytes: 1 << 30,
             max_clock_ahead_ms: HlcClock::DEFAULT_MAX_AHEAD_MS,
             write_id_table_bytes: 16 << 20,
             write_id_ttl_ms: 5 * 60 * 1000,
@@ -116,6 +119,7 @@ impl StoreOptions {
             sync: self.sync,
             block_cache_bytes: self.block_cache_bytes,
             memtable_total_bytes: self.total_memtable_bytes,
+            wal_segment_bytes: self.wal_segment_bytes,
             on_damage: OnDamage::OpenWithoutTables,
             ..DbOptions::default()
         }
