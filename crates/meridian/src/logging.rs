@@ -26,5 +26,5 @@ pub(crate) fn start(level: &str, format: LogFormat) -> Result<()> {
         LogFormat::Text => lines.try_init(),
         LogFormat::Json => lines.json().try_init(),
     };
-    started.map_err(anyhow::Error::from_boxed).context("log lines cannot be written")
+    started.map_err(anyhow::Error::from_boxed).context("cannot initialize logging")
 }

@@ -44,7 +44,7 @@ impl Connector {
     /// Makes sure that the table is there.
     pub(super) async fn prepare(&self, args: &BenchArgs) -> std::result::Result<(), Failure> {
         let Some(&first) = self.addresses.first() else {
-            return Err(Failure::No("there is no address to connect to".to_owned()));
+            return Err(Failure::No("no address to connect to".to_owned()));
         };
         match self.door {
             Door::Resp => Ok(()),
@@ -60,7 +60,7 @@ impl Connector {
         number: u32,
     ) -> std::result::Result<Connection, Failure> {
         let count = self.addresses.len().max(1);
-        let at = self.addresses.get(number as usize % count).context("there is no address")?;
+        let at = self.addresses.get(number as usize % count).context("no address to connect to")?;
         let value = self.value.clone();
         Ok(match self.door {
             Door::Resp => Connection::Resp(resp::Connection::open(*at, args, value).await?),
@@ -123,14 +123,14 @@ async fn addresses(args: &BenchArgs) -> std::result::Result<Vec<SocketAddr>, Fai
 }
 
 async fn resolve(text: &str) -> std::result::Result<SocketAddr, Failure> {
-    let found = lookup_host(text).await.with_context(|| format!("{text} is no address"))?;
-    Ok(found.into_iter().next().with_context(|| format!("{text} has no address"))?)
+    let found = lookup_host(text).await.with_context(|| format!("cannot resolve {text}"))?;
+    Ok(found.into_iter().next().with_context(|| format!("cannot resolve {text}"))?)
 }
 
 /// The words for a server that cannot be reached.
 pub(super) fn unreachable(at: SocketAddr, error: impl std::fmt::Display) -> Failure {
     Failure::Unreachable(format!(
-        "no answer from {at}: {error}; is a node running there? `meridian dev` starts a cluster, \
-         --address names another door"
+        "no valid response from {at}: {error}; check that a node is running there and that \
+         --address matches --protocol"
     ))
 }

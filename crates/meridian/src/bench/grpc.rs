@@ -57,7 +57,7 @@ impl Connection {
             let answer = self.session.call(self.request(*op)).await;
             answers.push(match answer {
                 Ok(Outcome::Got(_) | Outcome::Put(_)) => Ok(()),
-                Ok(_) => Err("another answer than asked for".to_owned()),
+                Ok(_) => Err("unexpected response type".to_owned()),
                 Err(Failure::Request(error)) => Err(error.code().name.to_owned()),
                 Err(_) => Err("unreachable".to_owned()),
             });

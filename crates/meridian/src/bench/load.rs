@@ -215,7 +215,7 @@ impl Client {
                 }
                 Ok(Err(failure)) if since.elapsed() >= GIVE_UP_AFTER => return Err(failure),
                 Err(_elapsed) if since.elapsed() >= GIVE_UP_AFTER => {
-                    let why = format!("no address answered for {} s", GIVE_UP_AFTER.as_secs());
+                    let why = format!("no node responded for {} s", GIVE_UP_AFTER.as_secs());
                     return Err(Failure::Unreachable(why));
                 }
                 Ok(Err(_)) | Err(_) => sleep(RECONNECT_PAUSE).await,
@@ -266,7 +266,7 @@ pub(super) async fn fill(args: &BenchArgs, connector: &Connector) -> Result<(), 
                 let ops: Vec<Op> = (first..last).map(Op::Put).collect();
                 connection.run(&ops, &mut answers).await?;
                 if let Some(Err(why)) = answers.iter().find(|answer| answer.is_err()) {
-                    return Err(Failure::No(format!("a key could not be written: {why}")));
+                    return Err(Failure::No(format!("--fill failed to write a key: {why}")));
                 }
             }
         });

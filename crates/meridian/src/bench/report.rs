@@ -41,7 +41,7 @@ impl Intervals {
         if begun == 0.0 {
             self.output.line(format_args!(
                 "{:>8} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>8}",
-                "until s", "gets/s", "p50 ms", "p99 ms", "puts/s", "p50 ms", "p99 ms", "failed"
+                "time s", "gets/s", "p50 ms", "p99 ms", "puts/s", "p50 ms", "p99 ms", "failed"
             ))?;
         }
         let of = |histogram: &Histogram<u32>| {
@@ -111,7 +111,7 @@ pub(super) fn print(
     ))?;
     if figures.unsent > 0 {
         output.line(format_args!(
-            "the rate was not reached: {} requests were due and not sent",
+            "target rate not reached: {} scheduled requests were not sent",
             figures.unsent
         ))?;
     }

@@ -104,7 +104,7 @@ impl Connection {
             }
             self.read.reserve(16 << 10);
             match self.stream.read_buf(&mut self.read).await {
-                Ok(0) => return Err(unreachable(self.at, "it closed the connection")),
+                Ok(0) => return Err(unreachable(self.at, "the server closed the connection")),
                 Ok(_) => {}
                 Err(error) => return Err(unreachable(self.at, error)),
             }
@@ -129,13 +129,13 @@ fn put_command(out: &mut BytesMut, words: &[&[u8]]) {
 fn take_reply(read: &mut BytesMut) -> Result<Option<Reply>, String> {
     let Some(end) = read.windows(2).take(MAX_LINE).position(|two| two == b"\r\n") else {
         return match read.len() {
-            too_long if too_long > MAX_LINE => Err("a reply without end".to_owned()),
+            too_long if too_long > MAX_LINE => Err("unterminated RESP reply".to_owned()),
             _ => Ok(None),
         };
     };
     let line = read.get(..end).unwrap_or_default();
     let Some((kind, rest)) = line.split_first() else {
-        return Err("an empty reply".to_owned());
+        return Err("empty RESP reply".to_owned());
     };
     match kind {
         b'+' | b':' | b'_' => {
@@ -148,7 +148,7 @@ fn take_reply(read: &mut BytesMut) -> Result<Option<Reply>, String> {
             Ok(Some(Reply::Error(why)))
         }
         b'$' => take_bulk(read, end),
-        other => Err(format!("a reply that starts with {:?}", char::from(*other))),
+        other => Err(format!("unexpected RESP type byte {:?}", char::from(*other))),
     }
 }
 
@@ -156,9 +156,9 @@ fn take_bulk(read: &mut BytesMut, end: usize) -> Result<Option<Reply>, String> {
     let length = read.get(1..end).and_then(|digits| std::str::from_utf8(digits).ok());
     let length = length.and_then(|digits| digits.parse::<i64>().ok());
     let whole = match length.map(usize::try_from) {
-        None => return Err("a bulk without a length".to_owned()),
+        None => return Err("invalid bulk string length".to_owned()),
         Some(Err(_negative)) => end + 2,
-        Some(Ok(length)) if length > MAX_BULK => return Err("a bulk that is too long".to_owned()),
+        Some(Ok(length)) if length > MAX_BULK => return Err("bulk string too long".to_owned()),
         Some(Ok(length)) => end + 2 + length + 2,
     };
     if read.len() < whole {

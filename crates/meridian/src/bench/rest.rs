@@ -81,7 +81,7 @@ impl Connection {
         if let Some(bearer) = &self.bearer {
             request = request.header(header::AUTHORIZATION, bearer);
         }
-        let request = request.body(Full::new(body)).context("the request cannot be built")?;
+        let request = request.body(Full::new(body)).context("cannot build the HTTP request")?;
         let lost = |error: hyper::Error| unreachable(self.at, error);
         self.sender.ready().await.map_err(lost)?;
         let response: Response<Incoming> = self.sender.send_request(request).await.map_err(lost)?;

@@ -13,22 +13,28 @@ use super::schema::{is_new, millis};
 
 #[derive(Debug, Args)]
 pub(super) struct AlterArgs {
-    /// Its name.
+    /// Table name.
     name: TableName,
-    /// How long values are visible that are written from now on without a TTL of their own; `never`: for ever.
+    /// Default time to live of future writes, or `never` for no expiry.
     #[arg(long, value_parser = lifetime)]
     ttl: Option<Lifetime>,
-    /// none, lz4, snappy or zstd, for what is written from now on.
+    /// Compression of newly written files: none, lz4, snappy or zstd.
     #[arg(long)]
     compression: Option<Compression>,
-    /// leveled, size_tiered, time_window or hybrid.
+    /// Compaction strategy: leveled, size_tiered, time_window or hybrid.
     #[arg(long)]
     compaction: Option<Compaction>,
-    /// The merge function that makes readers one value of many; `none`: they see all.
+    /// Merge function that combines siblings on reads, or `none` to return all siblings.
     #[arg(long)]
     merge: Option<String>,
-    /// What readers get where the merge function fails: siblings, lww or error.
-    #[arg(long, default_value = "siblings", requires = "merge")]
+    /// Result of a read if the merge function fails: siblings, lww or error.
+    #[arg(
+        long = "on-merge-error",
+        visible_alias = "on-merge-fault",
+        value_name = "ACTION",
+        default_value = "siblings",
+        requires = "merge"
+    )]
     on_merge_fault: OnMergeFault,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -36,9 +42,9 @@ pub(super) struct AlterArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct TruncateArgs {
-    /// Its name.
+    /// Table name.
     name: TableName,
-    /// Does not ask whether it is meant.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -47,12 +53,12 @@ pub(super) struct TruncateArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct DropArgs {
-    /// Its name.
+    /// Table name.
     name: TableName,
-    /// It is fine if there is no such table.
+    /// Succeed if the table does not exist.
     #[arg(long)]
     if_exists: bool,
-    /// Does not ask whether it is meant.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -90,7 +96,7 @@ impl AlterArgs {
 pub(super) async fn alter(args: AlterArgs, output: Output) -> Result<(), Failure> {
     let edits = args.edits();
     if edits.is_empty() {
-        return Err(anyhow!("say what is to be otherwise: `meridian table alter --help`").into());
+        return Err(anyhow!("no changes specified; see `meridian table alter --help`").into());
     }
     let change =
         ChangeTable { name: args.name, change: TableChange::Alter(edits), if_exists: false };
@@ -100,16 +106,20 @@ pub(super) async fn alter(args: AlterArgs, output: Output) -> Result<(), Failure
 pub(super) async fn truncate(args: TruncateArgs, output: Output) -> Result<(), Failure> {
     let TruncateArgs { name, yes, connect } = args;
     if !yes {
-        confirm("All rows of the table go, in every datacenter.", "table", name.as_str())?;
+        confirm("This deletes all rows of the table in every datacenter.", "table", name.as_str())?;
     }
     let change = ChangeTable { name, change: TableChange::Truncate, if_exists: false };
-    ask(&connect, change, "emptied", output).await
+    ask(&connect, change, "truncated", output).await
 }
 
 pub(super) async fn drop_table(args: DropArgs, output: Output) -> Result<(), Failure> {
     let DropArgs { name, if_exists, yes, connect } = args;
     if !yes {
-        confirm("The table and all of its rows go, in every datacenter.", "table", name.as_str())?;
+        confirm(
+            "This deletes the table and all its rows in every datacenter.",
+            "table",
+            name.as_str(),
+        )?;
     }
     ask(&connect, ChangeTable { name, change: TableChange::Drop, if_exists }, "dropped", output)
         .await

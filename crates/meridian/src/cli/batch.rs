@@ -20,9 +20,9 @@ use super::show;
 
 #[derive(Debug, Args)]
 pub(super) struct BatchArgs {
-    /// A file with one JSON object a line: `{"table": "geo.cities", "key": "k", "value": "v"}`,
-    /// without a value to delete, with `"context"` as `get` printed it to replace what was read;
-    /// `-` reads standard input.
+    /// JSON Lines file, or `-` for standard input. Each line is `{"table": "geo.cities", "key":
+    /// "k", "value": "v"}`. Omit `value` to delete; add the `context` from `get` to replace the
+    /// values that were read.
     file: PathBuf,
     #[command(flatten)]
     level: LevelArgs,
@@ -61,11 +61,11 @@ fn read(path: &Path) -> Result<Vec<TableWrite>, Failure> {
     let input: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
-        Box::new(File::open(path).with_context(|| format!("{} cannot be read", path.display()))?)
+        Box::new(File::open(path).with_context(|| format!("cannot read {}", path.display()))?)
     };
     let mut writes = Vec::new();
     for (number, line) in BufReader::new(input).lines().enumerate() {
-        let line = line.with_context(|| format!("{} cannot be read", path.display()))?;
+        let line = line.with_context(|| format!("cannot read {}", path.display()))?;
         if line.trim().is_empty() {
             continue;
         }

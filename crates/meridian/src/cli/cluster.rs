@@ -18,9 +18,9 @@ pub(super) struct StatusArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct ReplicasArgs {
-    /// The table, like geo.cities.
+    /// Table name, such as geo.cities.
     table: TableName,
-    /// The key.
+    /// Row key.
     key: String,
     #[command(flatten)]
     level: LevelArgs,
@@ -44,13 +44,13 @@ pub(super) async fn status(args: &StatusArgs, output: Output) -> Result<(), Fail
         "rack",
         "alive",
         "state",
-        "hints for it",
-        "differ",
-        "behind it",
+        "pending hints",
+        "unsynced vnodes",
+        "lag behind node",
         "rebuilding",
     ]);
     for node in &view.nodes {
-        let me = if node.id == view.answered_by { " (answers)" } else { "" };
+        let me = if node.id == view.answered_by { " (this node)" } else { "" };
         rows.add_row([
             format!("{}{me}", node.name),
             node.datacenter.clone(),
@@ -66,15 +66,17 @@ pub(super) async fn status(args: &StatusArgs, output: Output) -> Result<(), Fail
     output.line(rows)?;
     let alive = view.nodes.iter().filter(|node| node.alive).count();
     output.line(format_args!(
-        "cluster {}: {alive} of {} nodes alive, default level {}",
+        "cluster {}: {alive} of {} nodes alive, default consistency {}",
         view.name,
         view.nodes.len(),
         view.default_consistency
     ))?;
-    let when = view.verified.map_or_else(|| "not since the node's start".to_owned(), show::time);
+    let when = view.verified.map_or_else(|| "none since this node started".to_owned(), show::time);
     output.line(match view.differing_rows {
-        0 => format!("replicas compared: {when}"),
-        n => format!("replicas compared: {when}; {n} ROWS DIFFER: see `meridian repair verify`"),
+        0 => format!("last replica verification: {when}"),
+        n => format!(
+            "last replica verification: {when}; {n} ROWS DIFFER: see `meridian repair verify`"
+        ),
     })
 }
 
@@ -143,7 +145,7 @@ pub(super) async fn replicas(args: &ReplicasArgs, output: Output) -> Result<(), 
         let all: Vec<Value> = replicas.iter().map(replica_json).collect();
         return output.line(json!({ "replicas": all, "agree": agree(&replicas) }));
     }
-    let mut rows = table(["node", "dc", "stores", "vnode clock"]);
+    let mut rows = table(["node", "dc", "value", "vnode clock"]);
     for replica in &replicas {
         rows.add_row([
             replica.node.clone(),
@@ -158,8 +160,8 @@ pub(super) async fn replicas(args: &ReplicasArgs, output: Output) -> Result<(), 
 
 pub(super) fn stored(replica: &ReplicaRow) -> String {
     match &replica.values {
-        Err(why) => format!("no answer: {why}"),
-        Ok(values) if values.is_empty() => "nothing".to_owned(),
+        Err(why) => format!("no response: {why}"),
+        Ok(values) if values.is_empty() => "(no value)".to_owned(),
         Ok(values) => {
             let texts: Vec<String> = values.iter().map(|read| show::text(&read.value)).collect();
             texts.join("\n")

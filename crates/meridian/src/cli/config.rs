@@ -1,6 +1,7 @@
 //! `meridian config`: what is in force and why, and the reference of all keys.
 
 use clap::{Args, Subcommand};
+use meridian_options::{Effective, key_alias};
 use serde_json::json;
 
 use super::output::{Failure, Output, table};
@@ -14,9 +15,9 @@ pub(super) struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Prints every key with its value and where that came from; says what is wrong.
+    /// Validate the configuration and print each key with its value and source.
     Check(SourceArgs),
-    /// Prints the reference of all keys (docs/configuration.md).
+    /// Print the configuration reference as Markdown.
     Reference,
 }
 
@@ -31,17 +32,23 @@ fn check(sources: &SourceArgs, output: Output) -> Result<(), Failure> {
     let loaded = sources.load()?;
     let rows = loaded.effective.iter();
     if output.json {
-        let all: Vec<_> = rows
-            .map(|row| {
-                json!({ "key": row.key, "value": row.value, "origin": row.origin.to_string() })
-            })
-            .collect();
+        let mut all = Vec::new();
+        for Effective { key, value, origin } in rows {
+            let origin = origin.to_string();
+            all.push(json!({ "key": key, "value": value, "origin": origin }));
+            // Scripts may look a key up by its earlier name.
+            if let Some(alias) = key_alias(key) {
+                all.push(
+                    json!({ "key": alias, "value": value, "origin": origin, "alias_of": key }),
+                );
+            }
+        }
         return output.line(json!({ "ok": true, "effective": all }));
     }
-    let mut listing = table(["key", "value", "from"]);
+    let mut listing = table(["key", "value", "source"]);
     for row in rows {
         let value = match row.value.as_str() {
-            text if text.contains("\\n") => "(a shape's text)",
+            text if text.contains("\\n") => "(inline topology)",
             text => text,
         };
         listing.add_row([row.key.as_str(), value, &row.origin.to_string()]);

@@ -11,13 +11,13 @@ use super::output::{Failure, say};
 pub(super) fn confirm(will_be: impl Display, what: &str, name: &str) -> Result<(), Failure> {
     let input = std::io::stdin();
     if !input.is_terminal() {
-        return Err(anyhow!("nobody is there to ask; say --yes if it is meant").into());
+        return Err(anyhow!("cannot ask for confirmation without a terminal; pass --yes").into());
     }
-    say(format_args!("{will_be}\nType the name of the {what} to go on:"));
+    say(format_args!("{will_be}\nType the {what} name to confirm:"));
     let mut typed = String::new();
-    input.lock().read_line(&mut typed).context("standard input cannot be read")?;
+    input.lock().read_line(&mut typed).context("cannot read standard input")?;
     if typed.trim() == name {
         return Ok(());
     }
-    Err(anyhow!("nothing was done").into())
+    Err(anyhow!("the name did not match; nothing was changed").into())
 }

@@ -4,34 +4,39 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::join_all;
 use meridian_client::{Client, ClientError, ClientOptions};
 use meridian_service::{Effect, Outcome, Request, RequestError};
 use meridian_types::ConsistencyLevel;
 
 use super::output::Failure;
+use super::probe::other_protocol;
 use super::session::{SessionArgs, SessionFile};
 use crate::dev::{DEFAULT_FOLDER, FOLDER_VARIABLE, running_nodes};
 
 /// The gRPC door of a node that nobody configured.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9001";
 
+pub(super) const CONNECTION_HEADING: &str = "Connection options";
+
 /// Which nodes to talk to.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = CONNECTION_HEADING)]
 pub(crate) struct ConnectArgs {
-    /// gRPC door of a node, host:port; may be repeated. Default: the nodes of the development
-    /// cluster that runs here, otherwise 127.0.0.1:9001.
+    /// gRPC address of a node (for `bench`, the address for --protocol); repeat to add more nodes.
+    /// Default: the running development cluster, otherwise 127.0.0.1:9001.
     #[arg(long, value_name = "HOST:PORT", env = "MERIDIAN_ADDRESS", value_delimiter = ',')]
     pub(crate) address: Vec<String>,
-    /// Talks to this datacenter of the development cluster. Default: its first one.
+    /// Datacenter of the development cluster to connect to. Default: the first.
     #[arg(long, conflicts_with = "address")]
     pub(crate) dc: Option<String>,
-    /// The development cluster's folder.
+    /// Directory of the development cluster.
     #[arg(long, value_name = "DIR", env = FOLDER_VARIABLE, default_value = DEFAULT_FOLDER)]
     pub(crate) data: PathBuf,
-    /// How long a request may take: 500ms, 2s, 1m.
+    /// Request timeout, such as 500ms, 2s or 1m.
     #[arg(long, env = "MERIDIAN_TIMEOUT", default_value = "5s", value_parser = duration)]
     pub(crate) timeout: Duration,
-    /// The doors' password.
+    /// Client password (the node's `listen.password`).
     #[arg(long, env = "MERIDIAN_PASSWORD", hide_env_values = true)]
     pub(crate) password: Option<String>,
 }
@@ -39,7 +44,8 @@ pub(crate) struct ConnectArgs {
 /// How many replicas must answer.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct LevelArgs {
-    /// Consistency level: any, one, local-one, two, three, quorum, local-quorum, each-quorum, all.
+    /// Consistency level: any, one, local-one, two, three, quorum, local-quorum, each-quorum, all,
+    /// or (for get, put and del) serial, local-serial. The spelling LOCAL_QUORUM also works.
     #[arg(long, default_value = "local-quorum", value_name = "LEVEL")]
     pub(crate) consistency: ConsistencyLevel,
 }
@@ -48,7 +54,7 @@ pub(crate) struct LevelArgs {
 #[derive(Clone)]
 pub(crate) struct Session {
     client: Client,
-    addresses: String,
+    addresses: Vec<String>,
     kept: Option<SessionFile>,
 }
 
@@ -62,8 +68,8 @@ impl ConnectArgs {
         let Some(first) = nodes.first() else {
             return match &self.dc {
                 Some(dc) => Err(Failure::No(format!(
-                    "no development cluster runs in {}, so there is no datacenter `{dc}` to pick; \
-                     name a node with --address",
+                    "--dc {dc} needs a development cluster, but none is running in {}; use \
+                     --address to connect to a node",
                     self.data.display()
                 ))),
                 None => Ok(vec![DEFAULT_ADDRESS.to_owned()]),
@@ -76,21 +82,21 @@ impl ConnectArgs {
             let mut names: Vec<_> = nodes.iter().map(|node| node.datacenter.as_str()).collect();
             names.dedup();
             let names = names.join(", ");
-            return Err(Failure::No(format!("there is no datacenter `{dc}`; there are {names}")));
+            return Err(Failure::No(format!("unknown datacenter `{dc}`; available: {names}")));
         }
         Ok(addresses)
     }
 
     /// Connects.
     pub(crate) async fn open(&self) -> Result<Session, Failure> {
-        let endpoints = self.addresses()?;
-        let addresses = endpoints.join(", ");
+        let addresses = self.addresses()?;
         let options = ClientOptions {
             timeout: self.timeout,
             password: self.password.clone().map(Into::into),
-            ..ClientOptions::new(endpoints)
+            ..ClientOptions::new(addresses.clone())
         };
-        let client = Client::connect(options).await.map_err(|e| failure(e, &addresses))?;
+        let client = Client::connect(options).await.map_err(|e| failure(e, &addresses));
+        let client = explain_wrong_port(client, &addresses).await?;
         Ok(Session { client, addresses, kept: None })
     }
 
@@ -120,19 +126,43 @@ impl Session {
         request: Request,
         pick: impl FnOnce(Outcome) -> Option<T>,
     ) -> Result<T, Failure> {
-        let outcome = self.call(request).await?;
+        let outcome = explain_wrong_port(self.call(request).await, &self.addresses).await?;
         pick(outcome).ok_or_else(|| {
-            Failure::Other(anyhow::anyhow!("the node answered something that was not asked"))
+            Failure::Other(anyhow::anyhow!("the node returned an unexpected response type"))
         })
     }
 }
 
-fn failure(error: ClientError, addresses: &str) -> Failure {
+/// Replaces a transport error with its cause if the addresses are not gRPC listeners.
+async fn explain_wrong_port<T>(
+    result: Result<T, Failure>,
+    addresses: &[String],
+) -> Result<T, Failure> {
+    let original = match result {
+        Ok(_) | Err(Failure::Request(_)) => return result,
+        Err(failure) => failure,
+    };
+    let probes = addresses.iter().map(|address| async move {
+        Some(format!("{address} is a {} listener", other_protocol(address).await?))
+    });
+    // Unless every address is wrong, a write may have reached a node and its outcome is unknown.
+    Err(match join_all(probes).await.into_iter().collect::<Option<Vec<_>>>() {
+        Some(wrong) => Failure::Unreachable(format!(
+            "{}, but this command uses gRPC; set --address to the node's `listen.grpc` address \
+             (port 9001 by default)",
+            wrong.join(" and ")
+        )),
+        None => original,
+    })
+}
+
+fn failure(error: ClientError, addresses: &[String]) -> Failure {
+    let addresses = addresses.join(", ");
     match error {
         ClientError::Request(error) => Failure::Request(error),
         ClientError::NotReached { .. } => Failure::Unreachable(format!(
-            "{error}; is a node running at {addresses}? `meridian dev` starts a cluster, --address \
-             names another node"
+            "{error}; is a node running at {addresses}? Start a cluster with `meridian dev`, or \
+             choose another node with --address"
         )),
         error if error.effect() == Effect::Unknown => Failure::Unknown(error.to_string()),
         error => Failure::Other(error.into()),
@@ -154,13 +184,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         "m" => 60_000,
         "h" => 3_600_000,
         "d" => 86_400_000,
-        _ => return Err("write it as 500ms, 2s, 1m, 3h or 1d".to_owned()),
+        _ => return Err("expected a duration such as 500ms, 2s, 1m, 3h or 1d".to_owned()),
     };
     let millis = number.parse::<u64>().ok().and_then(|n| n.checked_mul(factor));
     millis
         .filter(|&millis| millis > 0)
         .map(Duration::from_millis)
-        .ok_or_else(|| format!("`{text}` is no duration; write it as 500ms, 2s, 1m, 3h or 1d"))
+        .ok_or_else(|| "expected a positive duration such as 500ms, 2s, 1m, 3h or 1d".to_owned())
 }
 
 #[cfg(test)]

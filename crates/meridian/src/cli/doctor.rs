@@ -30,23 +30,23 @@ pub(super) async fn doctor(args: &DoctorArgs, output: Output) -> Result<(), Fail
     let is_for_somebody = |finding: &&Finding| finding.severity > Severity::Notice;
     match diagnosis.findings.keys().filter(is_for_somebody).count() {
         0 => Ok(()),
-        n => Err(Failure::Partial(format!("{n} findings need somebody"))),
+        n => Err(Failure::Partial(format!("{n} findings need operator action"))),
     }
 }
 
 fn show(diagnosis: &Diagnosis, output: Output) -> Result<(), Failure> {
     if !diagnosis.findings.is_empty() {
-        let mut rows = table(["", "what", "what helps", "says"]);
+        let mut rows = table(["severity", "finding", "suggested action", "reported by"]);
         for (finding, nodes) in diagnosis.worst_first() {
-            let help = if finding.help.is_empty() { "time" } else { &finding.help };
+            let help = if finding.help.is_empty() { "wait" } else { &finding.help };
             let nodes = Vec::from_iter(nodes.iter().map(String::as_str)).join(", ");
             rows.add_row([finding.severity.name(), &finding.what, help, &nodes]);
         }
         output.line(rows)?;
     }
     output.line(match diagnosis.findings.len() {
-        0 => format!("{} nodes answered, and nothing is wrong", diagnosis.nodes.len()),
-        _ => format!("{} nodes answered", diagnosis.nodes.len()),
+        0 => format!("{} nodes responded; no problems found", diagnosis.nodes.len()),
+        _ => format!("{} nodes responded", diagnosis.nodes.len()),
     })
 }
 

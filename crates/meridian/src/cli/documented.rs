@@ -1,4 +1,4 @@
-//! Whatever command line the documents show, the program takes.
+//! Checks that the command lines in the documentation, and the aliases, are accepted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,11 @@ use clap::Parser;
 
 use super::Cli;
 
-/// The words of a line as a shell would cut them. Of what stands in brackets, which may be left out, the first
-/// choice counts.
+/// Splits the first command of a line into words, as a shell would. Of the optional arguments in
+/// `[a | b]`, the first alternative is used.
 fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote, mut skips) = (Vec::new(), None::<String>, None, false);
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let (mut optional, mut skips) = (false, false);
     for letter in line.chars() {
         match (quote, letter) {
             (Some(mark), _) if letter == mark => quote = None,
@@ -18,10 +19,13 @@ fn words(line: &str) -> Vec<String> {
                 quote = Some(letter);
                 word.get_or_insert_default();
             }
+            (None, '(') => quote = Some(')'),
             (None, '#') if word.is_none() => break,
-            (None, '[') => {}
-            (None, ']') => skips = false,
-            (None, '|') => skips = true,
+            (None, '[') => optional = true,
+            (None, ']') => (optional, skips) = (false, false),
+            (None, '|') if optional => skips = true,
+            (None, '>') if word.as_deref() == Some("2") => return words,
+            (None, '|' | '>' | '<' | '&' | ';') => break,
             (None, ' ') => words.extend(word.take()),
             _ if skips => {}
             _ => word.get_or_insert_default().push(letter),
@@ -31,29 +35,70 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-#[test]
-fn a_line_is_cut_as_a_shell_cuts_it() {
-    let line = r#"meridian put t k "a b" '["c"]' [--x 1 | --y 2] [--z]  # why"#;
-    let cut = ["meridian", "put", "t", "k", "a b", r#"["c"]"#, "--x", "1", "--z"];
-    assert_eq!(words(line), cut);
+fn markdown_files(directory: &Path, recursive: bool) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        if recursive && path.is_dir() {
+            files.extend(markdown_files(&path, true));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            files.push(path);
+        }
+    }
+    files
 }
 
 #[test]
-fn every_command_of_the_documents_is_understood() {
+fn a_line_is_split_as_by_a_shell() {
+    let line = r#"meridian put t k "a b" '["c"]' [--x 1 | --y 2] [--z]  # why"#;
+    let split = ["meridian", "put", "t", "k", "a b", r#"["c"]"#, "--x", "1", "--z"];
+    assert_eq!(words(line), split);
+    for rest in ["| jq .a[0] b", "> file", "2>log", "&", "<<EOF", "; ls"] {
+        assert_eq!(words(&format!("meridian status {rest}")), ["meridian", "status"]);
+    }
+}
+
+#[test]
+fn every_documented_command_is_accepted() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let is_text = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "md");
     let (mut found, mut wrong) = (0, Vec::new());
-    for path in docs.filter(is_text).chain([root.join("README.md")]) {
-        let text = fs::read_to_string(&path).unwrap();
-        let lines = text.lines().map(|line| line.trim().trim_start_matches("$ "));
-        for line in lines.filter(|line| line.starts_with("meridian ")) {
-            found += 1;
-            if let Err(error) = Cli::try_parse_from(words(line)) {
-                wrong.push(format!("{}: {line}\n{error}", path.display()));
+    for (directory, recursive) in [(".", false), ("docs", true), ("examples", true)] {
+        for path in markdown_files(&root.join(directory), recursive) {
+            let text = fs::read_to_string(&path).unwrap().replace("\\\n", " ");
+            let lines = text.lines().map(|line| line.trim().trim_start_matches("$ "));
+            for line in lines.filter(|line| line.starts_with("meridian ")) {
+                found += 1;
+                // clap reports --help and --version as errors that go to standard output.
+                let error = Cli::try_parse_from(words(line)).err().filter(clap::Error::use_stderr);
+                wrong.extend(error.map(|error| format!("{}: {line}\n{error}", path.display())));
             }
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert!(found > 40, "{found} were found");
+    assert!(found > 40, "only {found} commands were found");
+}
+
+#[test]
+fn aliases_parse_like_the_standard_names() {
+    // Each `a/b` is a standard name and its alias.
+    for line in [
+        "dev --topology/--shape one-node",
+        "dev partition/cut us eu",
+        "bench --protocol/--door rest",
+        "layout decommission/leave a --dead/--gone a,b",
+        "layout remove-node/forget a",
+        "layout remove-datacenter eu --dead/--gone",
+        "layout set-capacity/weigh a 0.5",
+        "layout set-replication/replicas shop 2",
+        "layout join a --node-id/--number 9 --rack r --internode-address/--links a:1",
+        "table create a.b --on-merge-error/--on-merge-fault lww",
+        "table alter a.b --merge max --on-merge-error/--on-merge-fault lww",
+        "chaos measure/figures startup/begin partition/cut hundred-nodes/hundred",
+        "chaos measure --partition/--cut 1s --downtime/--away 2s",
+    ] {
+        let pairs = ["meridian"].into_iter().chain(line.split(' '));
+        let (standard, alias): (Vec<_>, Vec<_>) =
+            pairs.map(|word| word.split_once('/').unwrap_or((word, word))).unzip();
+        let parse = |words| format!("{:?}", Cli::try_parse_from(words).unwrap());
+        assert_eq!(parse(standard), parse(alias));
+    }
 }

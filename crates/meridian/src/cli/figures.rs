@@ -9,41 +9,44 @@ use super::output::{Failure, Output, table};
 
 #[derive(Debug, Args)]
 pub(super) struct FiguresArgs {
-    /// Only these figures. Default: all of them.
-    #[arg(value_enum)]
+    /// Measurements to run. Default: all.
+    #[arg(value_enum, value_name = "MEASUREMENT")]
     only: Vec<Wanted>,
-    /// Keys of the recovery. A million takes a gigabyte of memory and a minute.
+    /// Number of keys for `recovery`. A million take about 1 GB of memory and a minute.
     #[arg(long, default_value_t = 20_000)]
     keys: u64,
-    /// Keys of them that differ.
+    /// Number of inconsistent keys for `recovery`.
     #[arg(long, default_value_t = 100)]
     differing: u64,
-    /// How long the datacenter is cut off.
-    #[arg(long, default_value = "10m")]
+    /// Duration of the network partition for `partition`.
+    #[arg(long = "partition", visible_alias = "cut", value_name = "TIME", default_value = "10m")]
     cut: Micros,
-    /// How long requests are measured before and after a node joins.
+    /// Measurement window before and after the node joins, for `join`.
     #[arg(long, default_value = "20s")]
     window: Micros,
-    /// How long the node is away.
-    #[arg(long, default_value = "60m")]
+    /// Node downtime for `hints`.
+    #[arg(long = "downtime", visible_alias = "away", value_name = "TIME", default_value = "60m")]
     away: Micros,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Wanted {
-    /// When a new cluster answers reads.
+    /// Time until a new cluster serves reads.
+    #[value(name = "startup", alias = "begin")]
     Begin,
-    /// What replicas say to each other while nothing differs.
+    /// Anti-entropy traffic between replicas that are in sync.
     InSync,
-    /// A few rows of many differ after a heal.
+    /// Repair of a few inconsistent rows among many.
     Recovery,
-    /// A datacenter is cut off under load.
+    /// Partition of a datacenter under load.
+    #[value(name = "partition", alias = "cut")]
     Cut,
-    /// Hints of a long absence.
+    /// Hinted handoff after a long outage.
     Hints,
-    /// A node joins under load.
+    /// Adding a node under load.
     Join,
-    /// A hundred nodes for ten minutes. Takes gigabytes of memory.
+    /// 100 nodes for ten minutes; needs several GB of memory.
+    #[value(name = "hundred-nodes", alias = "hundred")]
     Hundred,
 }
 

@@ -10,7 +10,7 @@ use super::show;
 
 #[derive(Debug, Args)]
 pub(super) struct HotArgs {
-    /// How many vnodes and keys are shown, at most 100.
+    /// Number of vnodes and keys to show, at most 100.
     #[arg(long, default_value_t = 10)]
     limit: u32,
     #[command(flatten)]
@@ -28,7 +28,7 @@ pub(super) async fn hot(args: &HotArgs, output: Output) -> Result<(), Failure> {
     if output.json {
         return output.line(heat_json(&heat));
     }
-    let mut nodes = table(["node", "reads/s", "writes/s", "KiB/s", "store's time"]);
+    let mut nodes = table(["node", "reads/s", "writes/s", "KiB/s", "storage time"]);
     for (node, rates) in &heat.nodes {
         let (reads, writes) = (count(rates.reads), count(rates.writes));
         nodes.add_row([node.clone(), reads, writes, kib(rates), time(rates)]);
@@ -37,12 +37,12 @@ pub(super) async fn hot(args: &HotArgs, output: Output) -> Result<(), Failure> {
     if !heat.vnodes.is_empty() {
         let mut vnodes = table([
             "vnode",
-            "hottest at",
+            "busiest node",
             "reads/s",
             "writes/s",
             "KiB/s",
-            "store's time",
-            "of the node",
+            "storage time",
+            "share of node",
         ]);
         for hot in &heat.vnodes {
             let all = heat.nodes.get(&hot.node).map_or(0, Rates::operations).max(1);
@@ -59,16 +59,16 @@ pub(super) async fn hot(args: &HotArgs, output: Output) -> Result<(), Failure> {
         output.line(vnodes)?;
     }
     if !heat.keys.is_empty() {
-        let mut keys = table(["table", "key", "hottest at", "operations/s, about"]);
+        let mut keys = table(["table", "key", "busiest node", "estimated ops/s"]);
         for hot in &heat.keys {
             keys.add_row([&hot.table, &show::text(&hot.key), &hot.node, &count(hot.operations)]);
         }
         output.line(keys)?;
     }
     for (node, why) in &heat.absent {
-        output.line(format_args!("{node} did not answer: {why}"))?;
+        output.line(format_args!("{node} did not respond: {why}"))?;
     }
-    output.line("on average over the last ten seconds; a write counts at each replica")
+    output.line("averages over the last 10 s; writes are counted once per replica")
 }
 
 fn count(number: u64) -> String {

@@ -20,9 +20,9 @@ use super::show;
 
 #[derive(Debug, Args)]
 pub(super) struct GetArgs {
-    /// The table, like geo.cities.
+    /// Table name, such as geo.cities.
     table: TableName,
-    /// The key.
+    /// Row key.
     key: String,
     #[command(flatten)]
     level: LevelArgs,
@@ -34,26 +34,26 @@ pub(super) struct GetArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct PutArgs {
-    /// The table, like geo.cities.
+    /// Table name, such as geo.cities.
     table: TableName,
-    /// The key.
+    /// Row key.
     key: String,
-    /// The value; `-` reads it from standard input.
+    /// Value to write; `-` reads it from standard input.
     value: String,
-    /// What was read of this key, as `get` printed it: the write replaces that and nothing else.
+    /// Causal context printed by `get`; the write replaces exactly the values that were read.
+    /// Without it, a write to a siblings table adds a sibling.
     #[arg(long, default_value = "", hide_default_value = true)]
     context: String,
-    /// Reads the key first, at the same level, and replaces what is read: `get` and `--context` in
-    /// one step.
+    /// Read the key at the same consistency level first, and replace the values found.
     #[arg(long, conflicts_with = "context")]
     replace: bool,
-    /// How long the value is visible: 500ms, 2s, 1m, 3h, 1d.
+    /// Time to live, such as 500ms, 2s, 1m, 3h or 1d.
     #[arg(long, value_parser = duration)]
     ttl: Option<std::time::Duration>,
-    /// Only if the key has no value.
+    /// Write only if the key does not exist.
     #[arg(long, conflicts_with = "if_present")]
     if_absent: bool,
-    /// Only if the key has a value.
+    /// Write only if the key exists.
     #[arg(long)]
     if_present: bool,
     #[command(flatten)]
@@ -66,11 +66,11 @@ pub(super) struct PutArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct DelArgs {
-    /// The table, like geo.cities.
+    /// Table name, such as geo.cities.
     table: TableName,
-    /// The key.
+    /// Row key.
     key: String,
-    /// What was read of this key, as `get` printed it: only that is deleted.
+    /// Causal context printed by `get`; delete only the values that were read.
     #[arg(long, default_value = "", hide_default_value = true)]
     context: String,
     #[command(flatten)]
@@ -90,7 +90,7 @@ pub(super) async fn get(args: &GetArgs, output: Output) -> Result<(), Failure> {
         for_people(args, &got, output)?;
     }
     match got.values.len() {
-        0 => Err(Failure::No(format!("`{}` has no value in {}", args.key, args.table))),
+        0 => Err(Failure::No(format!("key `{}` not found in {}", args.key, args.table))),
         _ => Ok(()),
     }
 }
@@ -135,7 +135,7 @@ fn for_people(args: &GetArgs, got: &GetOutcome, output: Output) -> Result<(), Fa
                 output.line(format_args!("{number}  {value}  ({when})"))?;
             }
             output.note(format_args!(
-                "a put with this context replaces them: meridian put {} {} VALUE --context ...",
+                "to resolve these siblings, run: meridian put {} {} VALUE --context ...",
                 args.table, args.key
             ));
         }
@@ -188,10 +188,10 @@ pub(super) async fn put(args: &PutArgs, output: Output) -> Result<(), Failure> {
     }
     match (put.applied, condition) {
         (false, Some(Condition::Present)) => {
-            Err(Failure::No(format!("nothing was written: `{}` has no value", args.key)))
+            Err(Failure::No(format!("nothing was written: key `{}` does not exist", args.key)))
         }
         (false, Some(Condition::Absent)) => {
-            Err(Failure::No(format!("nothing was written: `{}` has a value", args.key)))
+            Err(Failure::No(format!("nothing was written: key `{}` already exists", args.key)))
         }
         (false, None) => Err(Failure::No(written_since(&args.key))),
         (true, _) => Ok(()),
@@ -213,7 +213,7 @@ pub(super) async fn del(args: &DelArgs, output: Output) -> Result<(), Failure> {
         return Err(Failure::No(written_since(&args.key)));
     }
     let said = match deleted.existed {
-        Some(false) => "deleted; there was no value",
+        Some(false) => "deleted (the key did not exist)",
         _ => "deleted",
     };
     output.answer(&written_json(&deleted), said)
@@ -245,7 +245,7 @@ fn value(text: &str) -> Result<Bytes, Failure> {
         return Ok(Bytes::from(text.to_owned()));
     }
     let mut bytes = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut bytes).context("standard input cannot be read")?;
+    std::io::stdin().lock().read_to_end(&mut bytes).context("cannot read standard input")?;
     Ok(Bytes::from(bytes))
 }
 
@@ -256,6 +256,6 @@ pub(crate) fn new_write_id() -> WriteId {
 
 fn now() -> Result<Millis, Failure> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    let since = since.context("this machine's clock stands before 1970")?;
+    let since = since.context("the system clock is set before 1970")?;
     Ok(Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
 }

@@ -28,21 +28,21 @@ pub(super) struct LayoutArgs {
 
 #[derive(Debug, Subcommand)]
 enum LayoutCommand {
-    /// Shows who holds how much in a datacenter, and how far a change is.
+    /// Show vnode ownership in a datacenter and the progress of topology changes.
     Status(StatusArgs),
-    /// Has a node give away what it has, so that it can be switched off.
+    /// Move all data off a node so that it can be shut down.
+    #[command(name = "decommission", visible_alias = "leave")]
     Leave {
-        /// The node's name.
+        /// Node name.
         node: String,
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Has a node take its share: one that has left, or a new one, of which the cluster must know where
-    /// it is.
+    /// Add a new or previously decommissioned node and stream its share of the data to it.
     Join {
-        /// The node's name.
+        /// Node name.
         node: String,
-        /// The datacenter is new to the cluster as well, and begins with this node.
+        /// Create the datacenter named by --datacenter, with this node as its first member.
         #[arg(long, requires_all = ["number", "datacenter"])]
         new_datacenter: bool,
         #[command(flatten)]
@@ -50,11 +50,11 @@ enum LayoutCommand {
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Has a node take the vnodes of another one, which leaves.
+    /// Move all vnodes of a node to a replacement node.
     Replace {
-        /// Who leaves.
+        /// Node to replace.
         node: String,
-        /// Who takes its place.
+        /// Replacement node.
         #[arg(long, value_name = "NODE")]
         by: String,
         #[command(flatten)]
@@ -62,66 +62,72 @@ enum LayoutCommand {
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Has a node hold more or less than others.
+    /// Set a node's relative capacity, which determines its share of the vnodes.
+    #[command(name = "set-capacity", visible_alias = "weigh")]
     Weigh {
-        /// The node's name.
+        /// Node name.
         node: String,
-        /// How much, beside a usual node: 0.5 is half of it.
+        /// Relative capacity: 1 is a standard node, 0.5 takes half as many vnodes.
         capacity: f64,
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Has a node stand in another rack: replicas of one vnode stand in different ones, as far as there are enough.
+    /// Assign a node to another rack, moving replicas to keep them on distinct racks.
     MoveRack {
-        /// The node's name.
+        /// Node name.
         node: String,
-        /// Where it stands from now on.
+        /// New rack.
         rack: String,
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Makes loads fair, with the nodes that are there: the number of vnodes, and then what they are asked for.
+    /// Even out vnode counts across nodes or, if they are already even, request load.
     Rebalance {
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Has the cluster forget a node that has left and was switched off.
+    /// Remove a decommissioned, stopped node from the cluster membership.
+    #[command(name = "remove-node", visible_alias = "forget")]
     Forget {
-        /// The node's name.
+        /// Node name.
         node: String,
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Gives a keyspace another number of replicas in a datacenter.
+    /// Change the replication factor of a keyspace in one datacenter.
+    #[command(name = "set-replication", visible_alias = "replicas")]
     Replicas {
-        /// The keyspace.
+        /// Keyspace name.
         keyspace: String,
-        /// How many; 0: the keyspace leaves the datacenter.
+        /// Replication factor; 0 removes the keyspace from the datacenter.
         replicas: u8,
         #[command(flatten)]
         how: ChangeArgs,
     },
-    /// Takes a datacenter without replicas out of the cluster, for good.
+    /// Permanently remove a datacenter that holds no replicas.
     RemoveDatacenter {
-        /// Its name.
+        /// Datacenter name.
         name: String,
-        /// It is lost with all its nodes, which never come back: then it may have replicas.
-        #[arg(long)]
+        /// Declare all its nodes permanently dead, and remove it even if it holds replicas.
+        #[arg(long = "dead", visible_alias = "gone")]
         gone: bool,
-        /// Does it. Without this it is shown what there is to mind.
+        /// Apply the change. Without this flag, only print the warnings (dry run).
         #[arg(long)]
         commit: bool,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Stops what is under way: what has moved stays there. A keyspace on its way to another number of replicas ends
-    /// the step that it is in; `layout replicas` with the old number brings it back.
+    /// Stop the topology change in progress; vnodes that have moved stay on their new nodes.
+    ///
+    /// A replication factor change finishes its current step. To revert it, run `layout
+    /// set-replication` with the old value.
     Stop(StatusArgs),
 }
 
 #[derive(Debug, Args)]
 struct StatusArgs {
-    /// Whose layout. Default: that of the node that answers.
+    /// Datacenter to show or change. Default: that of the named node if it is a member, otherwise
+    /// that of the contacted node.
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
     #[command(flatten)]
@@ -131,14 +137,19 @@ struct StatusArgs {
 /// What the cluster must know of a node that is new to it.
 #[derive(Debug, Args)]
 struct NewNodeArgs {
-    /// Of a new node: its number. No other node may ever have had it.
-    #[arg(long, requires_all = ["rack", "links"])]
+    /// Numeric ID of a new node; it must never have been used by another node.
+    #[arg(long = "node-id", visible_alias = "number", value_name = "ID", requires_all = ["rack", "links"])]
     number: Option<u32>,
-    /// Of a new node: its rack.
+    /// Rack of a new node.
     #[arg(long, requires = "number")]
     rack: Option<String>,
-    /// Of a new node: where other nodes reach it.
-    #[arg(long, value_name = "HOST:PORT", requires = "number")]
+    /// Address at which other nodes reach a new node.
+    #[arg(
+        long = "internode-address",
+        visible_alias = "links",
+        value_name = "HOST:PORT",
+        requires = "number"
+    )]
     links: Option<String>,
 }
 
@@ -151,13 +162,14 @@ impl NewNodeArgs {
 
 #[derive(Debug, Args)]
 struct ChangeArgs {
-    /// Nodes that never come back: nobody waits for them. Say so only when it is true.
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    /// Permanently dead nodes (comma-separated) that the change must not wait for. Writes that only
+    /// these nodes hold are lost.
+    #[arg(long = "dead", visible_alias = "gone", value_name = "NODE", value_delimiter = ',')]
     gone: Vec<String>,
-    /// Begins it. Without this it is shown what would move.
+    /// Apply the change. Without this flag, only print the plan (dry run).
     #[arg(long)]
     commit: bool,
-    /// Waits until everything has moved.
+    /// Wait until all data has moved.
     #[arg(long, requires = "commit")]
     wait: bool,
     #[command(flatten)]
@@ -204,7 +216,7 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
     }
     show_plan(&view, output)?;
     if !commit {
-        return output.line("nothing was changed; --commit begins it");
+        return output.line("dry run: nothing was changed; add --commit to apply");
     }
     show_nodes(&view, output)
 }
@@ -244,7 +256,7 @@ async fn wait_for_end(
         bar.set_length(sum(|it| it.planned));
         bar.set_position(sum(|it| it.moved));
         if let Some((node, _)) = view.moving.iter().flat_map(|it| &it.missing).next() {
-            bar.set_message(format!("waits for {node}"));
+            bar.set_message(format!("waiting for {node}"));
         }
         tokio::time::sleep(LOOK_EVERY).await;
         let datacenter = Some(view.datacenter.clone());
@@ -276,28 +288,28 @@ fn progress(output: Output) -> ProgressBar {
 
 fn show_plan(view: &LayoutView, output: Output) -> Result<(), Failure> {
     if view.flows.is_empty() {
-        output.line("no data move")?;
+        output.line("no data needs to move")?;
     } else {
-        let mut rows = table(["from", "to", "vnodes", "about"]);
+        let mut rows = table(["from", "to", "vnodes", "estimated size"]);
         for flow in &view.flows {
             let bytes = HumanBytes(flow.bytes).to_string();
             rows.add_row([&flow.from, &flow.to, &flow.vnodes.to_string(), &bytes]);
         }
         output.line(rows)?;
         let takes = HumanDuration(Duration::from_millis(view.takes.0));
-        output.line(format!("about {takes}, while clients ask"))?;
+        output.line(format!("estimated time under client load: {takes}"))?;
     }
-    view.risks.iter().try_for_each(|risk| output.line(format!("mind: {risk}")))
+    view.risks.iter().try_for_each(|risk| output.line(format!("warning: {risk}")))
 }
 
 fn show_nodes(view: &LayoutView, output: Output) -> Result<(), Failure> {
-    let mut rows = table(["node", "vnodes", ""]);
+    let mut rows = table(["node", "vnodes", "state"]);
     for (name, share) in &view.nodes {
         let note = match (share.leaves, share.vnodes, share.keeps) {
             (false, ..) => String::new(),
-            (true, 0, 0) => "has left: it can be switched off".to_owned(),
-            (true, 0, keeps) => format!("leaves: others still need {keeps} things of it"),
-            (true, ..) => "leaves".to_owned(),
+            (true, 0, 0) => "decommissioned: safe to shut down".to_owned(),
+            (true, 0, keeps) => format!("leaving: {keeps} old replicas or pending writes remain"),
+            (true, ..) => "leaving".to_owned(),
         };
         rows.add_row([name, &share.vnodes.to_string(), &note]);
     }
@@ -306,17 +318,17 @@ fn show_nodes(view: &LayoutView, output: Output) -> Result<(), Failure> {
         let name = &keyspace.keyspace;
         let (replicas, wanted) = keyspace.replicas;
         if replicas != wanted {
-            output.line(format!("{name}: {replicas} replicas here, and {wanted} wanted"))?;
+            output.line(format!("{name}: replication factor {replicas}, target {wanted}"))?;
         }
         if !keyspace.waits_for.is_empty() {
             let waits_for = keyspace.waits_for.join(", ");
-            output.line(format!("{name}: the next one waits for {waits_for}"))?;
+            output.line(format!("{name}: the next step is waiting for {waits_for}"))?;
         }
         if keyspace.planned == 0 && keyspace.leaving == 0 {
             continue;
         }
         output.line(format!(
-            "{name}: {} of {} vnodes have moved; {} copies to make, {} to catch up, {} to drop",
+            "{name}: {} of {} vnodes moved; replicas: {} to stream, {} catching up, {} to drop",
             keyspace.moved,
             keyspace.planned,
             keyspace.copying,
@@ -325,16 +337,18 @@ fn show_nodes(view: &LayoutView, output: Output) -> Result<(), Failure> {
         ))?;
         if let Some((pace, left)) = keyspace.a_minute.zip(keyspace.left()) {
             let left = HumanDuration(Duration::from_millis(left.0));
-            output.line(format!("{name}: {pace} vnodes a minute; about {left} left"))?;
+            output.line(format!("{name}: {pace} vnodes per minute; about {left} left"))?;
         }
         for (node, vnodes) in &keyspace.missing {
-            output.line(format!("{name}: {vnodes} vnodes wait for {node}, which is away"))?;
+            output
+                .line(format!("{name}: {vnodes} vnodes are waiting for unreachable node {node}"))?;
         }
         if keyspace.lost > 0 {
             let lost = keyspace.lost;
             output.line(format!(
-                "{name}: of {lost} vnodes too few are left who have them. `meridian repair accept-loss \
-                 --keyspace {name}` at the nodes that take them gives up what nobody has"
+                "{name}: {lost} vnodes have too few surviving replicas; to continue with possible \
+                 data loss, run `meridian repair accept-loss --keyspace {name}` against their new \
+                 owners"
             ))?;
         }
     }

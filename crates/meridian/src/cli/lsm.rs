@@ -22,50 +22,57 @@ pub(super) struct LsmArgs {
 
 #[derive(Debug, Subcommand)]
 enum LsmCommand {
-    /// Prints a segment of the log: its chunks and batches, and where it cannot be read.
+    /// Print the chunks, batches and unreadable ranges of a WAL segment.
     Wal {
-        /// The segment, `wal-<id>.log`.
+        /// WAL segment (`wal-<id>.log`).
         file: PathBuf,
-        /// Every operation as well.
+        /// Also print every operation.
         #[arg(long)]
         entries: bool,
     },
-    /// Prints what the manifest says of a table, after comparing every checksum.
+    /// Verify the checksums of an SSTable and print its metadata.
     Table {
-        /// The table, `<id>.sst`, beside its manifest.
+        /// SSTable (`<id>.sst`); its manifest must be in the same directory.
         file: PathBuf,
-        /// Every version in it as well.
+        /// Also print every entry.
         #[arg(long)]
         entries: bool,
     },
-    /// Prints the size of a blob file, after comparing every checksum.
+    /// Verify the checksums of a blob file and print its size.
     Blob {
-        /// The blob file, `<id>.blob`.
+        /// Blob file (`<id>.blob`).
         file: PathBuf,
-        /// Every value in it as well: where it is, whose, and how large.
+        /// Also print the offset, key and size of every value.
         #[arg(long)]
         entries: bool,
     },
-    /// Prints the trees and their settings, and what of the log is needed.
+    /// Print the LSM trees, their settings and the oldest WAL segment still needed.
     Manifest {
-        /// The engine's directory.
+        /// Storage directory: `data` inside the node's data directory.
         dir: PathBuf,
     },
-    /// Prints the tables of every level, and the blob files.
+    /// List the SSTables of each level and the blob files.
     Levels {
-        /// The engine's directory.
+        /// Storage directory: `data` inside the node's data directory.
         dir: PathBuf,
     },
-    /// Reads every file of a database that is not running and compares it with its checksums.
+    /// Verify the checksums of all files.
     Verify {
-        /// The engine's directory.
+        /// Storage directory: `data` inside the node's data directory.
         dir: PathBuf,
     },
-    /// Writes a lost or damaged manifest anew from the tables and the log, or says how it would.
+    /// Rebuild the manifest after it, or an SSTable, was lost or corrupted.
+    ///
+    /// The new manifest is built from the SSTables and the `TREES` file. Unusable SSTables are
+    /// renamed to `<id>.sst.aside`, and a corrupt manifest is kept as `MANIFEST.damaged`. If the
+    /// order of a tree's SSTables is unknown, they are merged into one run, which needs free space
+    /// equal to the tree's size. An interrupted repair can be repeated. The next start replays the
+    /// WAL as usual. If the report says that data may be missing, start the node and run `meridian
+    /// repair verify`.
     Repair {
-        /// The engine's directory.
+        /// Storage directory: `data` inside the node's data directory.
         dir: PathBuf,
-        /// Do it. Without this nothing is changed.
+        /// Apply the repair. Without this flag, only print the report (dry run).
         #[arg(long)]
         apply: bool,
     },
@@ -119,12 +126,12 @@ fn wal(file: &Path, entries: bool, output: Output) -> Result<(), Failure> {
     });
     let info = info.map_err(failure)?;
     let before = match info.previous_len {
-        Some(bytes) => format!("{bytes} bytes of the segment before belong to the log"),
-        None => "its header cannot be read".to_owned(),
+        Some(bytes) => format!("the previous segment has {bytes} valid bytes"),
+        None => "unreadable header".to_owned(),
     };
     lines.say(
         &json!({ "segment": info.segment, "bytes": info.bytes, "previous_len": info.previous_len }),
-        &format!("segment {} of {} bytes; {before}", info.segment, info.bytes),
+        &format!("segment {}, {} bytes; {before}", info.segment, info.bytes),
     );
     lines.end()
 }
@@ -193,8 +200,8 @@ fn one_table(file: &Path, entries: bool, output: Output) -> Result<(), Failure> 
     });
     let info = info.map_err(failure)?;
     let person = format!(
-        "{}: tree {}, level {}, {} bytes, {} versions ({} deletes) of {} to {}, writes {} to {}; \
-         every checksum holds",
+        "{}: tree {}, level {}, {} bytes, {} entries ({} tombstones), keys {} to {}, sequence \
+         numbers {} to {}; checksums OK",
         info.file.display(),
         info.tree,
         info.level,
@@ -239,9 +246,7 @@ fn one_blob(file: &Path, entries: bool, output: Output) -> Result<(), Failure> {
         &json!({
             "file": file, "values": values, "value_bytes": bytes, "stored_bytes": stored
         }),
-        &format!(
-            "{name}: {values} values, {bytes} bytes, stored as {stored}; every checksum holds"
-        ),
+        &format!("{name}: {values} values, {bytes} bytes, stored as {stored}; checksums OK"),
     );
     lines.end()
 }
@@ -299,11 +304,11 @@ fn manifest(dir: &Path, output: Output) -> Result<(), Failure> {
     }
     output.line(listing)?;
     let closed = match found.closed {
-        Some((segment, bytes)) => format!("closed in order at segment {segment}, {bytes} bytes"),
-        None => "running, or not closed in order".to_owned(),
+        Some((segment, bytes)) => format!("shut down cleanly at segment {segment}, {bytes} bytes"),
+        None => "running, or not shut down cleanly".to_owned(),
     };
     output.line(format_args!(
-        "the log is needed from segment {}; {closed}; {} torn bytes",
+        "WAL replay starts at segment {}; {closed}; {} torn bytes",
         found.wal_floor, found.torn_bytes
     ))
 }
@@ -319,7 +324,8 @@ fn levels(dir: &Path, output: Output) -> Result<(), Failure> {
         let blobs: Vec<_> = found.trees.iter().flat_map(of_tree).collect();
         return output.line(json!({ "tables": tables, "blobs": blobs }));
     }
-    let mut listing = table(["tree", "level", "table", "bytes", "versions", "from", "to"]);
+    let mut listing =
+        table(["tree", "level", "table", "bytes", "entries", "first key", "last key"]);
     for info in tables {
         let name = info.file.file_name().map(|name| name.to_string_lossy().into_owned());
         listing.add_row([
@@ -354,14 +360,14 @@ fn levels(dir: &Path, output: Output) -> Result<(), Failure> {
 fn verify(dir: &Path, output: Output) -> Result<(), Failure> {
     let (mut files, mut bytes) = (0u64, 0u64);
     let outcome = inspect::verify(&StdFs::new(), dir, &mut |file, read| {
-        output.note(format_args!("{} is sound", file.display()));
+        output.note(format_args!("{}: OK", file.display()));
         files += 1;
         bytes += read;
     });
     outcome.map_err(failure)?;
     output.answer(
         &json!({ "sound": true, "files": files, "bytes": bytes }),
-        format_args!("{files} files, {bytes} bytes: all sound"),
+        format_args!("{files} files, {bytes} bytes: checksums OK"),
     )
 }
 
@@ -397,19 +403,19 @@ fn repair(dir: &Path, apply: bool, output: Output) -> Result<(), Failure> {
 fn told(report: &RepairReport) -> String {
     let mut lines = vec![match &report.manifest {
         Some(what) => format!("manifest: {what}"),
-        None => "manifest: sound".to_owned(),
+        None => "manifest: OK".to_owned(),
     }];
     if !report.trees_known {
-        lines.push("the list of trees is lost: only tables tell of them".to_owned());
+        lines.push("the list of trees is lost; inferring it from the SSTables".to_owned());
     }
     for tree in &report.trees {
         let note = match (tree.doubtful, tree.merged) {
-            (true, _) => ", all of them: it cannot be told which count",
+            (true, _) => ", keeping all because the live set is unknown",
             (false, true) => ", to be merged into one run",
             (false, false) => "",
         };
         let (name, tables, entries) = (&tree.name, tree.tables, tree.entries);
-        lines.push(format!("tree {name}: {tables} tables, {entries} versions{note}"));
+        lines.push(format!("tree {name}: {tables} SSTables, {entries} entries{note}"));
     }
     let aside = report.set_aside.iter();
     lines.extend(aside.map(|aside| format!("set aside {}: {}", aside.file.display(), aside.why)));
@@ -418,15 +424,15 @@ fn told(report: &RepairReport) -> String {
         lines.push(format!("lost: writes after {after} and before {before}"));
     }
     let unknown = report.unknown_trees.iter();
-    lines.extend(unknown.map(|tree| format!("lost: what the log has of tree {tree}")));
+    lines.extend(unknown.map(|tree| format!("lost: WAL records of unknown tree {tree}")));
     let operators = report.unknown_operators.iter();
-    lines.extend(operators.map(|tree| format!("tree {tree}: its settings are not known")));
-    let complete = if report.is_complete() { "nothing is lost" } else { "data may be missing" };
+    lines.extend(operators.map(|tree| format!("tree {tree}: unknown settings")));
+    let complete = if report.is_complete() { "no data lost" } else { "data may be missing" };
     lines.push(
         match (report.applied, &report.manifest, report.set_aside.len(), report.missing.len()) {
             (true, ..) => format!("repaired; {complete}"),
-            (false, None, 0, 0) => "there is nothing to repair".to_owned(),
-            (false, ..) => format!("{complete}; nothing was changed: --apply does it"),
+            (false, None, 0, 0) => "nothing to repair".to_owned(),
+            (false, ..) => format!("{complete}; dry run: add --apply to repair"),
         },
     );
     lines.join("\n")

@@ -18,6 +18,9 @@ mod layout;
 mod lsm;
 mod merge;
 pub(crate) mod output;
+mod probe;
+#[cfg(test)]
+mod reference;
 mod repair;
 mod scan;
 pub(crate) mod schema;
@@ -35,15 +38,18 @@ use clap::{CommandFactory, Parser, Subcommand};
 use output::{Failure, Output};
 
 const AFTER_HELP: &str = "\
-Exit codes: 0 done; 1 refused, failed or not found; 2 wrong usage, or a check that could not be
-decided; 3 no node reached;
-4 a write whose effect is unknown (it may still appear).";
+Exit codes:
+  0  success
+  1  request rejected or failed, key not found, or some rows failed
+  2  invalid usage, or an inconclusive check
+  3  no node reachable; the request was not applied
+  4  outcome unknown; the write may still take effect";
 
-/// A masterless key-value store that lives in several datacenters.
+/// A masterless multi-datacenter key-value store.
 #[derive(Debug, Parser)]
-#[command(name = "meridian", version, about, after_help = AFTER_HELP)]
+#[command(name = "meridian", version, after_help = AFTER_HELP)]
 struct Cli {
-    /// Answers as JSON, for programs.
+    /// Print machine-readable JSON.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -52,51 +58,72 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a whole cluster on this machine, or controls one that runs.
+    /// Start or control a local development cluster.
     Dev(crate::dev::DevArgs),
-    /// Runs one node.
+    /// Run a node.
     Server(serve::ServerArgs),
-    /// Reads a key: its value, or all concurrent ones, and the context for a put.
+    /// Read a key and print its value (or siblings) and causal context.
     Get(kv::GetArgs),
-    /// Writes a key.
+    /// Write a key.
     Put(kv::PutArgs),
-    /// Deletes a key.
+    /// Delete a key.
     Del(kv::DelArgs),
-    /// Writes many keys of a keyspace, all or none of them.
+    /// Write several keys of one keyspace as an atomic batch.
     Batch(batch::BatchArgs),
-    /// Lists rows, in the order of the ring.
+    /// List the rows of a table in token order.
     Scan(scan::ScanArgs),
-    /// Loads a file of JSON lines.
+    /// Import a JSON Lines file into a table.
+    ///
+    /// Rows are sent in batches of about 1 MiB at most. Retryable errors get up to six attempts
+    /// with the same write IDs. A failed row is reported with its line number and does not stop the
+    /// import; the exit code is then 1. The import stops if no node responds. Repeating an import
+    /// into an lww table is safe.
     Import(import::ImportArgs),
-    /// Creates, lists and describes tables.
+    /// Manage tables.
     Table(schema::TableArgs),
-    /// Creates keyspaces.
+    /// Manage keyspaces.
     Keyspace(schema::KeyspaceArgs),
-    /// Shows the cluster as one node sees it.
+    /// Show node status, pending hints and replication lag as seen by one node.
     Status(cluster::StatusArgs),
-    /// Shows what every replica of a key stores.
+    /// Show the value of a key on each replica.
     Replicas(cluster::ReplicasArgs),
-    /// Asks every node what is wrong, and says what helps.
+    /// Check all nodes for problems and suggest fixes.
+    ///
+    /// Reports unreachable nodes, rebuilding or inconsistent replicas, clock skew, full disks,
+    /// write stalls, mixed versions and blocked topology changes. Exits with 1 if a finding needs
+    /// operator action.
     Doctor(doctor::DoctorArgs),
-    /// Shows and changes who holds what: nodes leave, come back, take the place of others.
+    /// Show or change the topology: add, decommission and replace nodes, set replication factors.
     Layout(layout::LayoutArgs),
-    /// Shows which vnodes and keys are asked for most.
+    /// Show the busiest vnodes and keys of the last ten seconds.
     Hot(hot::HotArgs),
-    /// Decides about data that may be lost.
+    /// Verify and repair replicas, or accept data loss.
     Repair(repair::RepairArgs),
-    /// Drives any door with load, and measures it.
+    /// Measure throughput and latency over RESP, REST or gRPC.
+    ///
+    /// By default each connection sends its next request when the previous one completes (closed
+    /// loop). With --rate, requests follow a fixed schedule (open loop) and latency counts from the
+    /// scheduled time, which avoids coordinated omission; an idle connection counts from when its
+    /// timer fired. Scheduled requests that were never sent are reported. Latencies have three
+    /// significant digits (HDR histogram).
+    ///
+    /// A connection that breaks, or gets no reply within --timeout plus one second, counts its
+    /// requests as failed and moves to the next address. The run ends early only if no address
+    /// accepts a connection for 15 s.
     Bench(crate::bench::BenchArgs),
-    /// Runs simulated clusters that are made to go wrong, from seeds.
+    /// Run deterministic cluster simulations with injected faults.
     Chaos(chaos::ChaosArgs),
-    /// Looks into the files of the storage engine.
+    /// Inspect or repair the storage files of a stopped node.
+    ///
+    /// Only `repair --apply` changes data.
     Lsm(lsm::LsmArgs),
-    /// Checks merge functions, tries them out, and registers them with a cluster.
+    /// Test, register and manage merge functions.
     Merge(merge::MergeArgs),
-    /// Checks a configuration, or prints the reference of all keys.
+    /// Validate a configuration or print the configuration reference.
     Config(config::ConfigArgs),
-    /// Prints the completions for a shell: `meridian completions bash > ...`.
+    /// Print a shell completion script.
     Completions {
-        /// The shell.
+        /// Target shell.
         shell: clap_complete::Shell,
     },
 }

@@ -77,7 +77,7 @@ pub(crate) enum Failure {
     Other(anyhow::Error),
 }
 
-/// Exit codes, as `meridian help` and docs/cli.md list them.
+/// Exit codes, as `meridian help` and docs/reference/cli.md list them.
 impl Failure {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {

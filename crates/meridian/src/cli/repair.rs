@@ -20,21 +20,24 @@ pub(super) struct RepairArgs {
 
 #[derive(Debug, Subcommand)]
 enum RepairCommand {
-    /// Has one node answer reads as it is, although no replica is left that lost nothing.
+    /// Accept possible data loss: let the contacted node serve reads from its current data when no
+    /// intact replica is available. This cannot be undone.
     AcceptLoss(AcceptLossArgs),
-    /// Compares what replicas store, gives back what one has lost, and shows the rows.
+    /// Compare replicas row by row, restore missing data and list inconsistent rows.
+    ///
+    /// Exits with 1 if inconsistent rows remain.
     Verify(VerifyArgs),
 }
 
 #[derive(Debug, Args)]
 struct AcceptLossArgs {
-    /// The keyspace.
+    /// Keyspace name.
     #[arg(long)]
     keyspace: String,
-    /// The vnodes, like 3,7; `all` are those that the node holds and is not sound for.
+    /// Vnodes, such as 3,7; `all` selects every vnode that the node is rebuilding.
     #[arg(long, default_value = "all", value_parser = vnodes)]
     vnodes: Vnodes,
-    /// Does not ask whether it is meant.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -70,9 +73,9 @@ async fn accept_loss(args: AcceptLossArgs, output: Output) -> Result<(), Failure
     let node = answering(&cluster.await?)?;
     if !args.yes {
         let will_be = format!(
-            "{node} will answer reads of {} with what it has. Acknowledged writes that no replica \
-             has any more are lost for good, and others may come back as siblings of what replaced \
-             them. Prefer a replica that comes back with its data: then nothing is lost.",
+            "{node} will serve reads of keyspace {} from its current data. Acknowledged writes \
+             that no replica holds are lost permanently, and overwritten values may reappear as \
+             siblings. If you can bring back a replica with its data, do that instead.",
             args.keyspace
         );
         confirm(will_be, "keyspace", &args.keyspace)?;
@@ -88,14 +91,14 @@ async fn accept_loss(args: AcceptLossArgs, output: Output) -> Result<(), Failure
         return output.line(json!({ "node": node, "keyspace": keyspace, "vnodes": vnodes }));
     }
     output.line(match vnodes {
-        0 => format!("{node} has lost nothing of {keyspace} that it knows of; nothing was done"),
-        n => format!("{node} answers reads of {n} vnodes of {keyspace} as they are from now on"),
+        0 => format!("{node} has no known data loss in {keyspace}; nothing was changed"),
+        n => format!("{node} now serves {n} vnodes of {keyspace} from its current data"),
     })
 }
 
 /// The node that answered: what it accepts is its own.
 fn answering(view: &ClusterView) -> Result<String, Failure> {
     let node = view.nodes.iter().find(|node| node.id == view.answered_by);
-    let node = node.ok_or_else(|| anyhow!("the node that answers is not in its own cluster"))?;
+    let node = node.ok_or_else(|| anyhow!("the contacted node is not a cluster member"))?;
     Ok(node.name.clone())
 }

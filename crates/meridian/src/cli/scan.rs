@@ -19,18 +19,18 @@ const SHOWN: usize = 100;
 
 #[derive(Debug, Args)]
 pub(super) struct ScanArgs {
-    /// The table, like geo.cities.
+    /// Table name, such as geo.cities.
     table: TableName,
-    /// Only keys that start with this.
+    /// List only keys with this prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Most rows.
+    /// Maximum number of rows.
     #[arg(long, default_value_t = 20)]
     limit: usize,
-    /// All rows.
+    /// List all rows.
     #[arg(long, conflicts_with = "limit")]
     all: bool,
-    /// Keys alone, without values.
+    /// Print only the keys.
     #[arg(long)]
     keys: bool,
     #[command(flatten)]
@@ -69,7 +69,7 @@ pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure>
             break;
         }
     }
-    let more = if cursor.is_some() { ", there are more (--limit, --all)" } else { "" };
+    let more = if cursor.is_some() { "; use --limit or --all for more" } else { "" };
     output.note(format_args!("{rows} rows{more}"));
     Ok(())
 }

@@ -23,43 +23,49 @@ pub(super) struct TableArgs {
 
 #[derive(Debug, Subcommand)]
 enum TableCommand {
-    /// Creates a table, and its keyspace where that is not there.
+    /// Create a table, and its keyspace if needed.
     Create {
-        /// Its name, like geo.cities.
+        /// Table name, such as geo.cities.
         name: TableName,
-        /// How concurrent writes become one: siblings keeps all, lww the last, merge:NAME shows readers
-        /// what a merge function makes of them (`meridian merge builtins`).
+        /// Conflict policy: `siblings` (keep all concurrent values), `lww` (last write wins),
+        /// `typed` (Redis data types as CRDTs) or `merge:NAME` (combine siblings with a merge
+        /// function).
         #[arg(long, default_value = "siblings")]
         policy: Policy,
-        /// What readers get where the merge function fails: siblings, lww or error.
-        #[arg(long, default_value = "siblings")]
+        /// Result of a read if the merge function fails: siblings, lww or error.
+        #[arg(
+            long = "on-merge-error",
+            visible_alias = "on-merge-fault",
+            value_name = "ACTION",
+            default_value = "siblings"
+        )]
         on_merge_fault: OnMergeFault,
-        /// How long values without a TTL of their own are visible.
+        /// Default time to live of values, such as 1h or 30d.
         #[arg(long, value_parser = duration)]
         ttl: Option<Duration>,
-        /// none, lz4, snappy or zstd.
+        /// Compression: none, lz4, snappy or zstd.
         #[arg(long, default_value = "lz4")]
         compression: Compression,
-        /// leveled, size_tiered, time_window or hybrid.
+        /// Compaction strategy: leveled, size_tiered, time_window or hybrid.
         #[arg(long, default_value = "leveled")]
         compaction: Compaction,
-        /// A table of that name is fine, whatever its options.
+        /// Succeed if the table already exists, even with different options.
         #[arg(long)]
         if_not_exists: bool,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Changes what was chosen for a table. How its concurrent writes are stored stays.
+    /// Change the options of a table. The underlying conflict policy cannot be changed.
     Alter(AlterArgs),
-    /// Takes all rows out of a table.
+    /// Delete all rows of a table.
     Truncate(TruncateArgs),
-    /// Drops a table with all its rows.
+    /// Delete a table and all its rows.
     Drop(DropArgs),
-    /// Lists keyspaces and tables.
+    /// List keyspaces and tables.
     List(ConnectArgs),
-    /// Describes one table.
+    /// Show the options and size of a table.
     Describe {
-        /// Its name.
+        /// Table name.
         name: TableName,
         #[command(flatten)]
         connect: ConnectArgs,
@@ -96,14 +102,14 @@ pub(super) struct KeyspaceArgs {
 
 #[derive(Debug, Subcommand)]
 enum KeyspaceCommand {
-    /// Creates a keyspace.
+    /// Create a keyspace.
     Create {
-        /// Its name.
+        /// Keyspace name.
         name: String,
-        /// Replicas by datacenter: us=3,eu=3. Default: as the cluster's shape says.
+        /// Replication factor per datacenter, such as us=3,eu=3. Default: as in the topology.
         #[arg(long, value_delimiter = ',', value_parser = replicas)]
         replication: Vec<(String, u8)>,
-        /// A keyspace of that name is fine.
+        /// Succeed if the keyspace already exists.
         #[arg(long)]
         if_not_exists: bool,
         #[command(flatten)]
@@ -113,7 +119,7 @@ enum KeyspaceCommand {
 
 fn replicas(text: &str) -> Result<(String, u8), String> {
     let parts = text.split_once('=').and_then(|(dc, n)| Some((dc.to_owned(), n.parse().ok()?)));
-    parts.ok_or_else(|| format!("`{text}` is no datacenter=replicas, like us=3"))
+    parts.ok_or_else(|| format!("expected DATACENTER=FACTOR, such as us=3, but got `{text}`"))
 }
 
 pub(super) async fn keyspace(args: KeyspaceArgs, output: Output) -> Result<(), Failure> {
@@ -218,7 +224,7 @@ pub(super) fn is_new(outcome: Outcome) -> Option<bool> {
 }
 
 fn created(what: &str, new: bool, output: Output) -> Result<(), Failure> {
-    let said = if new { "created" } else { "there already:" };
+    let said = if new { "created" } else { "already exists:" };
     output.answer(&json!({ "new": new }), format_args!("{said} {what}"))
 }
 
@@ -270,13 +276,13 @@ fn description(view: &TableView, output: Output) -> Result<(), Failure> {
     let mut rows = table([def.name.as_str(), ""]);
     rows.add_row(["policy", &def.options.policy_name()]);
     if let Some(merge) = &def.options.merge {
-        rows.add_row(["where merging fails", merge.on_fault.name()]);
+        rows.add_row(["on merge error", merge.on_fault.name()]);
     }
     rows.add_row(["replication", &replication_text(replication)]);
     rows.add_row(["default TTL", &ttl_text(def.options.default_ttl_ms)]);
     rows.add_row(["compression", def.options.compression.name()]);
     rows.add_row(["compaction", def.options.compaction.name()]);
-    rows.add_row(["rows on this node, estimated", &estimated_rows.to_string()]);
-    rows.add_row(["bytes on this node's disk", &disk_bytes.to_string()]);
+    rows.add_row(["estimated rows on this node", &estimated_rows.to_string()]);
+    rows.add_row(["disk bytes on this node", &disk_bytes.to_string()]);
     output.line(rows)
 }

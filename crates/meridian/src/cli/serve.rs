@@ -12,10 +12,10 @@ use super::output::Failure;
 /// Where a configuration comes from.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SourceArgs {
-    /// The node's TOML file.
+    /// Configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Sets one key, over file and environment: `--set doors.grpc=off`. May be repeated.
+    /// Override a configuration key, such as `listen.grpc=off`. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
     pub(crate) set: Vec<(String, String)>,
 }
@@ -31,12 +31,12 @@ impl SourceArgs {
             environment: environment.collect(),
             flags: self.set.clone(),
         };
-        Options::load(&sources).context("configuration")
+        Options::load(&sources).context("invalid configuration")
     }
 }
 
 fn key_and_value(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("write it as section.key=value")?;
+    let (key, value) = text.split_once('=').ok_or("expected section.key=value")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -44,7 +44,7 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
 pub(super) struct ServerArgs {
     #[command(flatten)]
     sources: SourceArgs,
-    /// Stops as on SIGTERM when standard input ends: when whoever started it is gone.
+    /// Shut down cleanly when standard input closes.
     #[arg(long, hide = true)]
     stop_with_input: bool,
 }
@@ -73,7 +73,7 @@ fn stop_with_input() {
     while matches!(input.read(&mut buffer), Ok(read) if read > 0) {}
     let itself = rustix::process::getpid();
     if let Err(error) = rustix::process::kill_process(itself, rustix::process::Signal::TERM) {
-        tracing::error!(%error, "the process that started this node is gone, but it cannot stop");
+        tracing::error!(%error, "the parent process exited, but this node failed to shut down");
     }
 }
 

@@ -15,8 +15,8 @@ use super::output::Failure;
 /// Whether a command is part of a session.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SessionArgs {
-    /// Makes the command part of the session that this file keeps: it is shown what the session
-    /// wrote and what it was shown before, on whichever node. Without the file a session begins.
+    /// Session file, created if missing. Commands that share it get read-your-writes and monotonic
+    /// reads on any node.
     #[arg(long, value_name = "FILE", env = "MERIDIAN_SESSION")]
     session: Option<PathBuf>,
 }
@@ -37,11 +37,12 @@ impl SessionArgs {
             Err(none) if none.kind() == ErrorKind::NotFound => String::new(),
             Err(error) => {
                 let error = anyhow::Error::from(error);
-                return Err(error.context(format!("{} cannot be read", path.display())).into());
+                return Err(error.context(format!("cannot read {}", path.display())).into());
             }
         };
-        let tokens = parse(&text)
-            .with_context(|| format!("{} is no session; remove it to begin one", path.display()))?;
+        let tokens = parse(&text).with_context(|| {
+            format!("invalid session file {}; delete it to start a new session", path.display())
+        })?;
         Ok(Some(SessionFile { session: client.session_from(tokens), path: path.clone() }))
     }
 }
@@ -61,7 +62,7 @@ impl SessionFile {
             std::fs::rename(path, &self.path)
         };
         write(&beside).with_context(|| {
-            format!("it is done, but {} does not know of it in the session", self.path.display())
+            format!("the request succeeded, but saving session file {} failed", self.path.display())
         })?;
         Ok(())
     }

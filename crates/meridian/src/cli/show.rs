@@ -60,7 +60,7 @@ pub(crate) fn parse_context(text: &str) -> Result<Option<Bytes>, Failure> {
         return Ok(None);
     }
     let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|error| {
-        Failure::No(format!("--context is no context as `meridian get` prints it: {error}"))
+        Failure::No(format!("invalid context ({error}); pass the one printed by `meridian get`"))
     })?;
     Ok(Some(Bytes::from(bytes)))
 }

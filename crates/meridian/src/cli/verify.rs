@@ -17,16 +17,16 @@ use super::show;
 
 #[derive(Debug, Args)]
 pub(super) struct VerifyArgs {
-    /// One keyspace alone.
+    /// Verify only this keyspace.
     #[arg(long, conflicts_with = "table")]
     keyspace: Option<String>,
-    /// One table alone, like geo.cities.
+    /// Verify only this table.
     #[arg(long)]
     table: Option<TableName>,
-    /// The vnodes, like 3,7.
+    /// Verify only these vnodes, such as 3,7.
     #[arg(long, default_value = "all", value_parser = vnodes)]
     vnodes: Vnodes,
-    /// Changes nothing: rows that lost something are shown and stay as they are.
+    /// Report inconsistent rows without repairing them.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -129,16 +129,17 @@ fn report(found: &Found, output: Output) -> Result<(), Failure> {
     match left {
         0 => Ok(()),
         n => Err(Failure::Partial(format!(
-            "{n} rows differ, and nothing says which replica is right: write or delete their keys"
+            "{n} rows are still inconsistent; if a run without --dry-run does not repair them, \
+             rewrite or delete their keys"
         ))),
     }
 }
 
 fn show_rows(found: &Found, output: Output) -> Result<(), Failure> {
     if !found.differing.is_empty() {
-        let mut rows = table(["table", "key", "now", "node", "stored"]);
+        let mut rows = table(["table", "key", "status", "node", "stored"]);
         for row in &found.differing {
-            let now = if row.mended { "whole again" } else { "differs" };
+            let now = if row.mended { "repaired" } else { "inconsistent" };
             for replica in &row.replicas {
                 let key = show::text(&row.key);
                 rows.add_row([&row.table, &key, now, &replica.node, &stored(replica)]);
@@ -147,16 +148,16 @@ fn show_rows(found: &Found, output: Output) -> Result<(), Failure> {
         output.line(rows)?;
     }
     for (node, why) in &found.absent {
-        output.line(format_args!("{node} took no part in some of it: {why}"))?;
+        output.line(format_args!("{node} was not fully verified: {why}"))?;
     }
     if found.open > 0 {
         output
-            .line(format_args!("{} rows were written to all the while; ask again", found.open))?;
+            .line(format_args!("{} rows changed during verification; run it again", found.open))?;
     }
     let Found { rows, differing, .. } = found;
     output.line(match differing.len() {
-        0 => format!("{rows} rows compared; all replicas store the same"),
-        n => format!("{rows} rows compared; replicas stored {n} of them differently"),
+        0 => format!("{rows} rows compared; no inconsistencies found"),
+        n => format!("{rows} rows compared; {n} were inconsistent"),
     })
 }
 

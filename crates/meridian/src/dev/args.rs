@@ -14,29 +14,28 @@ use super::ports::PortChoice;
 pub(crate) struct DevArgs {
     #[command(subcommand)]
     pub(super) command: Option<DevCommand>,
-    /// The cluster: the name of a shape that comes with the program, or the path of a shape file.
-    /// Default: the one that the folder holds, otherwise three-dc.
-    #[arg(long)]
+    /// Built-in topology (one-node, three-node, two-dc-uneven, three-dc, five-dc) or path of a
+    /// .toml file. Default: as in the previous run, otherwise three-dc.
+    #[arg(long = "topology", visible_alias = "shape", value_name = "NAME|FILE")]
     pub(super) shape: Option<String>,
-    /// Gives the links between datacenters the shape's latencies.
+    /// Simulate the topology's latency, jitter and loss between datacenters.
     #[arg(long)]
     pub(super) wan: bool,
-    /// The folder that keeps the nodes' data, configuration and logs.
+    /// Directory for the nodes' data, configuration and logs.
     #[arg(long, global = true, value_name = "DIR", env = FOLDER_VARIABLE,
           default_value = DEFAULT_FOLDER)]
     pub(super) data: PathBuf,
-    /// Deletes what the folder keeps, first.
+    /// Delete the existing cluster first. Refuses a directory not created by `meridian dev`.
     #[arg(long)]
     pub(super) fresh: bool,
-    /// `stable`: counted from --base-port; `auto`: free ones. Default: as at the last start in this
-    /// folder, otherwise stable.
+    /// Port assignment. Default: as in the previous run, otherwise stable.
     #[arg(long, value_enum)]
     pub(super) ports: Option<PortChoice>,
-    /// The n-th node listens at base + n for nodes, base + 2000 + n for RESP, base + 3000 + n for
-    /// REST, base + 4000 + n for gRPC. Default: as at the last start, otherwise 5000.
+    /// Node n listens on base+n (internode), base+2000+n (RESP), base+3000+n (REST) and base+4000+n
+    /// (gRPC). Default: as in the previous run, otherwise 5000.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=60_000))]
     pub(super) base_port: Option<u16>,
-    /// Sets a configuration key of every node: `--set storage.sync=always`. May be repeated.
+    /// Set a configuration key on all nodes, such as `storage.sync=always`. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(super) set: Vec<String>,
 }
@@ -44,53 +43,54 @@ pub(crate) struct DevArgs {
 /// Commands to a running cluster.
 #[derive(Debug, Subcommand)]
 pub(super) enum DevCommand {
-    /// Shows nodes, doors, memory and links.
+    /// Show nodes, listen addresses, memory use and links between datacenters.
     Status,
-    /// Cuts the link between two datacenters.
+    /// Create a network partition between two datacenters.
+    #[command(name = "partition", visible_alias = "cut")]
     Cut {
-        /// One datacenter.
+        /// First datacenter.
         from: String,
-        /// The other.
+        /// Second datacenter.
         to: String,
-        /// Only what travels from the first to the second.
+        /// Block only traffic from the first datacenter to the second.
         #[arg(long)]
         one_way: bool,
-        /// Answers once the nodes on both sides have noticed.
+        /// Wait until the nodes have detected the partition.
         #[arg(long)]
         wait: bool,
     },
-    /// Ends every cut, or the one between two datacenters.
+    /// Heal all partitions, or the one between two datacenters.
     Heal {
-        /// One datacenter.
+        /// First datacenter.
         #[arg(requires = "to")]
         from: Option<String>,
-        /// The other.
+        /// Second datacenter.
         to: Option<String>,
-        /// Answers once the nodes reach each other again.
+        /// Wait until the nodes have reconnected.
         #[arg(long)]
         wait: bool,
     },
-    /// Kills a node's process at once (SIGKILL): it loses what it did not write.
+    /// Kill a node (SIGKILL).
     Kill {
-        /// The node.
+        /// Node name.
         node: String,
     },
-    /// Starts a node that does not run.
+    /// Start a stopped node and wait until it responds.
     Start {
-        /// The node.
+        /// Node name.
         node: String,
     },
-    /// Freezes a node's process (SIGSTOP): it neither answers nor closes anything.
+    /// Pause a node (SIGSTOP), leaving its connections open.
     Pause {
-        /// The node.
+        /// Node name.
         node: String,
     },
-    /// Lets a paused node go on.
+    /// Resume a paused node (SIGCONT).
     Resume {
-        /// The node.
+        /// Node name.
         node: String,
     },
-    /// Stops the cluster cleanly.
+    /// Shut down the cluster cleanly.
     Stop,
 }
 

@@ -128,8 +128,8 @@ async fn serve(mut stream: TcpStream, token: &str, asked: &mpsc::Sender<Asked>) 
             asked.send((call.command, sender)).await.ok().context("stopping")?;
             receiver.await.unwrap_or_else(|_| Reply::Refused("the cluster is stopping".into()))
         }
-        Ok(_) => Reply::Refused("the token is not that of this cluster".into()),
-        Err(error) => Reply::Refused(format!("no command: {error}")),
+        Ok(_) => Reply::Refused("invalid control token for this cluster".into()),
+        Err(error) => Reply::Refused(format!("invalid command: {error}")),
     };
     stream.write_all(format!("{}\n", serde_json::to_string(&reply)?).as_bytes()).await?;
     stream.shutdown().await?;
@@ -156,15 +156,15 @@ pub(super) async fn ask(folder: &Path, command: Command, output: Output) -> Resu
 async fn exchange(address: SocketAddr, call: &Call) -> Result<Reply, Failure> {
     let gone = |error: std::io::Error| {
         Failure::Unreachable(format!(
-            "the cluster does not answer at {address} ({error}); if it was killed, start it again \
+            "the cluster is not responding at {address} ({error}); if it was killed, start it again \
              with `meridian dev`"
         ))
     };
     let mut stream = TcpStream::connect(address).await.map_err(gone)?;
-    let line = serde_json::to_string(call).context("the command cannot be written")?;
+    let line = serde_json::to_string(call).context("cannot encode the command")?;
     stream.write_all(format!("{line}\n").as_bytes()).await.map_err(gone)?;
     let answer = read_line(&mut stream).await?;
-    Ok(serde_json::from_str(&answer).context("the cluster stopped before it answered")?)
+    Ok(serde_json::from_str(&answer).context("the cluster stopped before it responded")?)
 }
 
 #[cfg(test)]
@@ -216,7 +216,7 @@ mod tests {
         assert!(matches!(answer, Ok(Reply::Refused(why)) if why.contains("token")));
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-        assert!(read_line(&mut stream).await.unwrap().contains("no command"));
+        assert!(read_line(&mut stream).await.unwrap().contains("invalid command"));
         assert!(asked.try_recv().is_err());
     }
 }

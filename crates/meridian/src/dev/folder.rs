@@ -49,13 +49,13 @@ pub(super) struct Folder {
 impl Folder {
     /// Takes the folder, creating it where it is not there; empties it first if `fresh`.
     pub(super) fn take(path: &Path, fresh: bool, shape: Option<&str>) -> Result<Self> {
-        fs::create_dir_all(path).with_context(|| format!("{} cannot be made", path.display()))?;
+        fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
         let path = path.canonicalize()?;
         let lock = File::create(path.join("lock"))?;
         if lock.try_lock().is_err() {
             bail!(
-                "a cluster runs in {} already; `meridian dev status` shows it, `meridian dev stop` \
-                 stops it, --data DIR starts another one elsewhere",
+                "a cluster is already running in {}; stop it with `meridian dev stop`, or use \
+                 --data DIR to start another one",
                 path.display()
             );
         }
@@ -79,9 +79,9 @@ impl Folder {
         if !is_path(key) {
             return Ok(Shape::named(key)?);
         }
-        let text = fs::read_to_string(key)
-            .with_context(|| format!("the shape file {key} cannot be read"))?;
-        Shape::parse(&text).with_context(|| format!("shape file {key}"))
+        let text =
+            fs::read_to_string(key).with_context(|| format!("cannot read topology file {key}"))?;
+        Shape::parse(&text).with_context(|| format!("invalid topology file {key}"))
     }
 
     /// Ports for every node, all free at this moment, and kept for the next start.
@@ -142,11 +142,11 @@ impl Folder {
                 vec![
                     ("name", "dev".to_owned()),
                     ("secret", self.secret()?),
-                    ("shape", self.memory.shape.clone()),
+                    ("topology", self.memory.shape.clone()),
                 ],
             ),
-            ("links", vec![("listen", links)]),
-            ("doors", vec![("resp", resp), ("rest", rest), ("grpc", grpc)]),
+            ("internode", vec![("listen", links)]),
+            ("listen", vec![("resp", resp), ("rest", rest), ("grpc", grpc)]),
         ];
         let peers: Vec<_> = peers.iter().map(|(name, at)| (name.as_str(), at.clone())).collect();
         sections.push(("peers", peers));
@@ -177,11 +177,12 @@ pub(super) fn read_contact(folder: &Path) -> Result<Contact> {
     let path = folder.join(CONTROL);
     let text = fs::read_to_string(&path).with_context(|| {
         format!(
-            "no cluster runs in {}; start one with `meridian dev`, or name its folder with --data",
+            "no cluster is running in {}; start one with `meridian dev`, or pass its directory \
+             with --data",
             folder.display()
         )
     })?;
-    serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display()))
+    serde_json::from_str(&text).with_context(|| format!("{} is corrupt", path.display()))
 }
 
 /// The nodes of the cluster that runs in a folder, for clients; none where nothing runs.
@@ -198,7 +199,7 @@ fn memory(folder: &Path, shape: Option<&str>) -> Result<Memory> {
     let asked = match shape {
         Some(shape) if is_path(shape) => {
             let path = Path::new(shape).canonicalize();
-            let path = path.with_context(|| format!("the shape file {shape} cannot be read"))?;
+            let path = path.with_context(|| format!("cannot read topology file {shape}"))?;
             Some(path.to_string_lossy().into_owned())
         }
         shape => shape.map(str::to_owned),
@@ -209,11 +210,11 @@ fn memory(folder: &Path, shape: Option<&str>) -> Result<Memory> {
         return Ok(Memory { version: 1, shape, choice, base_port, ports: BTreeMap::new() });
     };
     let memory: Memory =
-        serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display()))?;
+        serde_json::from_str(&text).with_context(|| format!("{} is corrupt", path.display()))?;
     match asked {
         Some(asked) if asked != memory.shape => bail!(
-            "{} holds a cluster of shape {}, not {asked}; leave --shape out, keep the other one \
-             elsewhere with --data DIR, or delete this one with --fresh",
+            "{} contains a cluster with topology {}, not {asked}; omit --topology, choose another \
+             directory with --data, or delete the existing cluster with --fresh",
             folder.display(),
             memory.shape
         ),
@@ -233,7 +234,7 @@ fn clear(folder: &Path) -> Result<()> {
     }
     if !names.iter().any(|name| name == MEMORY) {
         bail!(
-            "{} is no folder of `meridian dev`: there is no {MEMORY} in it; nothing was deleted",
+            "{} was not created by `meridian dev` ({MEMORY} is missing); nothing was deleted",
             folder.display()
         );
     }
@@ -242,14 +243,14 @@ fn clear(folder: &Path) -> Result<()> {
     for name in names {
         let path = folder.join(&name);
         let gone = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        gone.with_context(|| format!("{} cannot be deleted", path.display()))?;
+        gone.with_context(|| format!("cannot delete {}", path.display()))?;
     }
     Ok(())
 }
 
 fn random_text() -> Result<String> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).context("the system gives no random numbers")?;
+    getrandom::fill(&mut bytes).context("cannot read the system random number generator")?;
     Ok(base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes))
 }
 
@@ -266,7 +267,7 @@ fn write_private(path: &Path, text: &str) -> Result<()> {
     let written = options.open(&new).and_then(|mut file| file.write_all(text.as_bytes()));
     written
         .and_then(|()| fs::rename(&new, path))
-        .with_context(|| format!("{} cannot be written", path.display()))
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]
@@ -278,14 +279,14 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let mut folder = Folder::take(home.path(), false, Some("one-node")).unwrap();
         let second = Folder::take(home.path(), false, None).unwrap_err().to_string();
-        assert!(second.starts_with("a cluster runs in "), "{second}");
+        assert!(second.starts_with("a cluster is already running in"), "{second}");
         let names = ["local-1".to_owned()];
         let ports = folder.choose_ports(&names, Some(PortChoice::Auto), None).unwrap();
         assert_eq!(folder.choose_ports(&names, None, None).unwrap(), ports);
         let secret = folder.secret().unwrap();
         drop(folder);
         let other = Folder::take(home.path(), false, Some("three-dc")).unwrap_err().to_string();
-        assert!(other.contains("holds a cluster of shape one-node, not three-dc"), "{other}");
+        assert!(other.contains("with topology one-node, not three-dc"), "{other}");
         let folder = Folder::take(home.path(), false, None).unwrap();
         assert_eq!(folder.shape().unwrap().name(), "one-node");
         assert_eq!(folder.secret().unwrap(), secret);

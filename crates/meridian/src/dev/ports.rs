@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum PortChoice {
-    /// Counted from a base.
+    /// Fixed offsets from --base-port.
     Stable,
-    /// Free ones, the same again at the next start where they are still free.
+    /// Free ports, reused on the next start if still available.
     Auto,
 }
 
@@ -49,7 +49,7 @@ impl Ports {
         let at = |distance: u32| {
             let port = u32::try_from(number).ok().and_then(|n| n.checked_add(u32::from(base)));
             port.and_then(|port| u16::try_from(port + distance).ok()).with_context(|| {
-                format!("node {number} has no port left above --base-port {base}; use a lower one")
+                format!("--base-port {base} is too high: a port of node {number} exceeds 65535")
             })
         };
         Ok(Self { links: at(0)?, resp: at(RESP)?, rest: at(REST)?, grpc: at(GRPC)? })
@@ -57,7 +57,7 @@ impl Ports {
 
     pub(super) fn every(self) -> [(&'static str, u16); 4] {
         let Self { links, resp, rest, grpc } = self;
-        [("links", links), ("RESP", resp), ("REST", rest), ("gRPC", grpc)]
+        [("internode", links), ("RESP", resp), ("REST", rest), ("gRPC", grpc)]
     }
 }
 
@@ -92,8 +92,8 @@ pub(super) fn choose(
 fn taken(node: &str, what: &str, port: u16) -> anyhow::Error {
     let holder = holder(port).unwrap_or_else(|| "another process".to_owned());
     anyhow!(
-        "port {port} ({what} of {node}) is taken by {holder}; stop that, or use other ports: \
-         --ports auto, or --base-port N"
+        "port {port} ({what} of {node}) is in use by {holder}; stop that process, or use --ports \
+         auto or --base-port N"
     )
 }
 
@@ -127,7 +127,7 @@ fn free(
     let mut candidates = candidates(pid);
     let mut next = || -> Result<u16> {
         let bound = candidates.find_map(|port| TcpListener::bind(local(port)).ok());
-        let listener = bound.with_context(|| format!("no port of {FREE_PORTS:?} is free"))?;
+        let listener = bound.with_context(|| format!("no free port in {FREE_PORTS:?}"))?;
         let port = listener.local_addr()?.port();
         held.push(listener);
         Ok(port)
@@ -136,7 +136,7 @@ fn free(
     for name in names {
         let ports = Ports { links: next()?, resp: next()?, rest: next()?, grpc: next()? };
         if chosen.insert(name.clone(), ports).is_some() {
-            bail!("two nodes are called {name}");
+            bail!("duplicate node name {name}");
         }
     }
     Ok(chosen)
@@ -220,7 +220,7 @@ mod tests {
         let listener = TcpListener::bind(local(0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let text = taken("us-1", "RESP", port).to_string();
-        assert!(text.starts_with(&format!("port {port} (RESP of us-1) is taken by ")), "{text}");
+        assert!(text.starts_with(&format!("port {port} (RESP of us-1) is in use by ")), "{text}");
         if cfg!(target_os = "linux") {
             assert!(text.contains(&format!("(pid {})", std::process::id())), "{text}");
         }

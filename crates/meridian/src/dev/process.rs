@@ -78,9 +78,9 @@ impl Process {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .with_context(|| format!("{} cannot be started", plan.program.display()))?;
-        let pid = child.id().context("the process ended while it was started")?;
-        let lines = child.stderr.take().context("the process has no standard error")?;
+            .with_context(|| format!("cannot start {}", plan.program.display()))?;
+        let pid = child.id().context("the process exited during startup")?;
+        let lines = child.stderr.take().context("cannot capture the process's standard error")?;
         let (sender, orders) = mpsc::channel(WAITING_ORDERS);
         let (gone, ended_watch) = watch::channel(false);
         let name = plan.name.clone();
@@ -123,7 +123,7 @@ async fn attend(child: &mut Child, mut orders: mpsc::Receiver<Order>) -> String 
         // The child was not waited for yet, so its pid is still its own.
         let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         if let Some(Err(error)) = pid.map(|pid| kill_process(pid, signal)) {
-            say(format_args!("{order:?} did not reach the process: {error}"));
+            say(format_args!("cannot signal the process ({order:?}): {error}"));
         }
     }
 }
@@ -145,7 +145,7 @@ impl Log {
             fs::create_dir_all(folder)?;
         }
         let file = OpenOptions::new().append(true).create(true).open(path);
-        let file = file.with_context(|| format!("the log {} cannot be opened", path.display()))?;
+        let file = file.with_context(|| format!("cannot open log file {}", path.display()))?;
         let bytes = file.metadata()?.len();
         Ok(Self {
             name: name.to_owned(),
@@ -160,7 +160,7 @@ impl Log {
 
     fn line(&mut self, line: String) {
         if let Err(error) = self.write(&line) {
-            say(format_args!("[{}] the log cannot be written: {error}", self.name));
+            say(format_args!("[{}] cannot write the log file: {error}", self.name));
         }
         if is_for_the_operator(&line) {
             self.show(&line);
@@ -189,7 +189,7 @@ impl Log {
         if self.shown <= SHOWN_LINES {
             say(format_args!("[{}] {line}", self.name));
         } else if self.shown == SHOWN_LINES + 1 {
-            say(format_args!("[{}] more lines are in {}", self.name, self.path.display()));
+            say(format_args!("[{}] output suppressed; see {}", self.name, self.path.display()));
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn status(status: &Status, output: Output) -> Result<(), Failure> {
     if let Some(most) = resident.iter().max() {
         let total = resident.iter().sum::<u64>();
         output.line(format_args!(
-            "memory: {} MB resident in all, {} MB at most in a node",
+            "memory: {} MB resident in total, {} MB in the largest node",
             total >> 20,
             most >> 20
         ))?;
@@ -36,7 +36,7 @@ pub(super) fn status(status: &Status, output: Output) -> Result<(), Failure> {
     }
     let wan = if status.wan { "with" } else { "without" };
     let folder = status.folder.display();
-    output.line(format_args!("shape {} in {folder}, {wan} --wan latencies", status.shape))
+    output.line(format_args!("topology {} in {folder}, {wan} --wan latencies", status.shape))
 }
 
 fn json(status: &Status) -> Result<String, Failure> {
@@ -62,13 +62,13 @@ fn nodes(nodes: &[NodeStatus]) -> String {
 }
 
 fn links(links: &[WayStatus]) -> String {
-    let mut rows = table(["from", "to", "state", "latency", "passed", "under way"]);
+    let mut rows = table(["from", "to", "state", "latency", "delivered", "in flight"]);
     for way in links {
         let latency = way.conditions.latency.as_millis();
         rows.add_row([
             way.from.clone(),
             way.to.clone(),
-            if way.conditions.cut { "CUT" } else { "open" }.to_owned(),
+            if way.conditions.cut { "PARTITIONED" } else { "up" }.to_owned(),
             format!("{latency} ± {} ms", way.conditions.jitter.as_millis()),
             format!("{} KiB", way.passed_bytes >> 10),
             format!("{} KiB", way.held_bytes >> 10),
@@ -89,26 +89,29 @@ fn try_next(status: &Status) -> String {
     };
     line(
         "meridian import examples/data/cities.jsonl --table geo.cities --key id".into(),
-        "34,006 cities",
+        "load 34,006 cities",
     );
-    line("meridian get geo.cities 2643743".into(), "one of them");
+    line("meridian get geo.cities 2643743".into(), "read one of them");
     if let Some(node) = status.nodes.first() {
-        line(format!("redis-cli -p {} set color blue", node.resp.port()), "any Redis client");
-        line(format!("curl http://{}/v1/kv/redis/db0/color", node.rest), "the same through REST");
+        line(
+            format!("redis-cli -p {} set color blue", node.resp.port()),
+            "write with a Redis client",
+        );
+        line(format!("curl http://{}/v1/kv/redis/db0/color", node.rest), "read it over REST");
     }
     if let Some(way) = status.links.first() {
         line(
-            format!("meridian dev cut {} {}{data}", way.from, way.to),
-            "cut two datacenters apart",
+            format!("meridian dev partition {} {}{data}", way.from, way.to),
+            "partition two datacenters",
         );
-        line(format!("meridian dev heal{data}"), "and join them again");
+        line(format!("meridian dev heal{data}"), "heal the partition");
     }
     if let (Some(node), true) = (status.nodes.first(), status.nodes.len() > 1) {
         line(format!("meridian dev kill {}{data}", node.name), "then: meridian dev start ...");
     }
     line(format!("meridian dev status{data}"), "nodes, memory, links");
     text.push_str(&format!(
-        "\nData, configuration and logs are in {}. Ctrl-C stops everything; the data stays.",
+        "\nData, configuration and logs are in {}. Ctrl-C stops the cluster and keeps the data.",
         status.folder.display()
     ));
     text

@@ -39,41 +39,43 @@ pub(super) struct ChaosArgs {
 
 #[derive(Debug, Subcommand)]
 enum ChaosCommand {
-    /// Runs a scenario in a simulated world, once for each seed. Exit codes: 0 all pass; 1 one
-    /// fails; 2 too many of them could not be decided.
+    /// Simulate a scenario once per seed and check its invariants.
+    ///
+    /// Exits with 1 if a seed fails, and with 2 if too many seeds are inconclusive.
     Sim(SimArgs),
-    /// Counts what healing costs: messages, bytes and simulated time. docs/repair.md has them.
+    /// Measure the cost of repair in messages, bytes and simulated time.
+    #[command(name = "measure", visible_alias = "figures")]
     Figures(FiguresArgs),
 }
 
 #[derive(Debug, Args)]
 struct SimArgs {
-    /// A scenario that comes with the program (--list), or the path of a file.
+    /// Built-in scenario (see --list) or path of a .toml file.
     #[arg(long, default_value = DEFAULT_SCENARIO, value_name = "NAME|FILE")]
     scenario: String,
-    /// The seeds: a number, or like 1..1000 with both ends included. Default: the scenario's own.
+    /// One seed, or an inclusive range such as 1..1000. Default: the scenario's CI seeds.
     #[arg(long)]
     seeds: Option<Seeds>,
-    /// Only these faults of the schedule, each with the longest time that it may last if less than
-    /// planned: `3,17:500ms`; or `none`.
+    /// Inject only these faults of the schedule, each with an optional maximum duration, such as
+    /// `3,17:500ms`; or `none`.
     #[arg(long)]
     faults: Option<Kept>,
-    /// Only so many of the clients.
+    /// Limit the number of clients.
     #[arg(long)]
     clients: Option<u32>,
-    /// Clients stop, and no fault begins, after this time: `12s`.
+    /// Stop clients and new faults after this simulated time, such as 12s.
     #[arg(long)]
     until: Option<Micros>,
-    /// Seeds that run beside each other. Default: one for each core.
+    /// Number of seeds to run in parallel. Default: one per core.
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Writes everything that happens to a file. For a single seed.
+    /// Write the event trace to a file. Requires a single seed.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Prints the faults of each seed, and runs nothing.
+    /// Print the fault schedule of each seed without running it.
     #[arg(long)]
     schedule: bool,
-    /// Lists the scenarios that come with the program.
+    /// List the built-in scenarios.
     #[arg(long)]
     list: bool,
 }
@@ -89,7 +91,7 @@ pub(super) fn run(args: ChaosArgs, output: Output) -> Result<(), Failure> {
 fn list(output: Output) -> Result<(), Failure> {
     let scenarios =
         scenario::shipped().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::new)?;
-    let mut rows = table(["scenario", "what", "simulated", "seeds in CI"]);
+    let mut rows = table(["scenario", "description", "simulated time", "seeds in CI"]);
     for Scenario { name, about, sim, heal, seeds_ci, .. } in &scenarios {
         rows.add_row([name, about, &format!("{sim} + {heal}"), &seeds_ci.to_string()]);
     }
@@ -101,7 +103,7 @@ fn read_scenario(named: &str) -> Result<Scenario, Failure> {
     let path = Path::new(named);
     let read = if path.extension().is_some_and(|extension| extension == "toml") {
         let text = std::fs::read_to_string(path);
-        Scenario::parse(&text.with_context(|| format!("reading {named}"))?)
+        Scenario::parse(&text.with_context(|| format!("cannot read {named}"))?)
     } else {
         scenario::named(named)
     };
@@ -124,7 +126,7 @@ fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {
         return show_schedules(&whole, seeds, output);
     }
     if args.trace.is_some() && seeds.count() > 1 {
-        return Err(Failure::No("--trace is for a single seed".to_owned()));
+        return Err(Failure::No("--trace requires a single seed".to_owned()));
     }
     let tally = run_all(&whole, seeds, args, output)?;
     if let Some(rest) = tally.rest(seeds) {
@@ -133,7 +135,7 @@ fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {
     let smallest = match tally.failed.first_key_value() {
         None => None,
         Some((&seed, (violation, _))) => {
-            output.note(format_args!("seed {seed} fails; looking for a smaller history like it"));
+            output.note(format_args!("seed {seed} failed; shrinking the failing case"));
             let run = |case: &Case| judged(case, Trace::default()).verdict;
             let small = shrunk(&Case { seed, ..whole }, violation.clone(), run);
             Some(small.map_err(|error| Failure::Other(error.into()))?)

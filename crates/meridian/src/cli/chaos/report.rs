@@ -45,7 +45,7 @@ pub(super) fn interrupted(whole: &Case, tally: &Tally, rest: Seeds, output: Outp
     let replay = Case { seed: rest.first, ..whole.clone() }.replay();
     let of_one = format!("--seeds {}", rest.first);
     let go_on = replay.replace(&of_one, &format!("{of_one}..{}", rest.last));
-    Failure::Undecided(format!("interrupted; the other {} seeds: {go_on}", rest.count()))
+    Failure::Undecided(format!("interrupted; to run the remaining {} seeds: {go_on}", rest.count()))
 }
 
 fn as_json(scenario: &Scenario, tally: &Tally, smallest: Option<&Shrunk>) -> Value {
@@ -102,12 +102,12 @@ fn as_text(
     }
     let Some(small) = smallest else { return Ok(()) };
     if let Some((_, (_, outcome))) = tally.failed.first_key_value() {
-        output.line(format_args!("\nthe end of its trace:\n{}", outcome.last_lines.join("\n")))?;
+        output.line(format_args!("\nend of the trace:\n{}", outcome.last_lines.join("\n")))?;
     }
     let schedule = small.case.schedule().map_err(anyhow::Error::new)?;
     let faults = schedule.text(scenario.shape.topology());
     output.line(format_args!(
-        "\nthe smallest history like it ({} runs): {}\n{faults}\n{}",
+        "\nsmallest failing case ({} runs): {}\n{faults}\n{}",
         small.runs,
         small.violation,
         small.case.replay()

@@ -52,10 +52,10 @@ impl Tally {
         let wanted = |violation: &Violation| Some(violation.invariant) == scenario.expect.violation;
         let others = self.failed.values().filter(|(violation, _)| !wanted(violation)).count();
         if others > 0 {
-            return Err(Failure::Partial(format!("{others} of {} seeds fail", seeds.count())));
+            return Err(Failure::Partial(format!("{others} of {} seeds failed", seeds.count())));
         }
         if let Some(invariant) = scenario.expect.violation.filter(|_| self.failed.is_empty()) {
-            let what = format!("{invariant} was expected to fail, and holds for every seed");
+            let what = format!("{invariant} was expected to fail, but held for every seed");
             return Err(Failure::Partial(what));
         }
         for (invariant, checked) in &self.checked {
@@ -63,18 +63,18 @@ impl Tally {
             if excused * 1_000 > times * u64::from(scenario.expect.excused_max_permille) {
                 let excuses = checked.excuses.iter().map(|(why, times)| format!("{why} ({times})"));
                 let why = excuses.collect::<Vec<_>>().join(", ");
-                let what = format!("{invariant}: {excused} of {times} were excused: {why}");
+                let what = format!("{invariant}: {excused} of {times} checks were excused: {why}");
                 return Err(Failure::Partial(what));
             }
         }
         let unknown = self.unknown.len() as u64;
         if unknown * 100 > seeds.count() * u64::from(scenario.expect.unknown_max_percent) {
-            let what = format!("{unknown} of {} seeds could not be decided", seeds.count());
+            let what = format!("{unknown} of {} seeds were inconclusive", seeds.count());
             return Err(Failure::Undecided(what));
         }
         if let Some((fault, operation, tries)) = self.met.never() {
             let what = format!(
-                "none of {} tries of {operation} succeeded in the middle of a fault `{fault}`",
+                "none of {} attempts at {operation} succeeded during fault `{fault}`",
                 tries.asked
             );
             return Err(Failure::Undecided(what));

@@ -85,7 +85,7 @@ impl Watch {
         } else {
             let minutes = left / 60.0;
             say(format_args!(
-                "{run} of {of} seeds, {rate:.1} a second, {minutes:.0} minutes left; {failed} \
+                "{run} of {of} seeds, {rate:.1}/s, {minutes:.0} minutes left; {failed} \
                  failed, {unknown} unknown"
             ));
         }

@@ -27,22 +27,21 @@ const LISTED: usize = 20;
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
-    /// A file with one JSON object a line; `-` reads standard input.
+    /// File with one JSON object per line, or `-` for standard input.
     file: PathBuf,
-    /// The table, like geo.cities. It is created where it is not there.
+    /// Target table, such as geo.cities. The table and its keyspace are created if needed.
     #[arg(long)]
     table: TableName,
-    /// The field that holds the key: a text or a number. The whole line is the value.
+    /// Field (string or number) to use as the key. The whole line becomes the value.
     #[arg(long, value_name = "FIELD")]
     key: String,
-    /// Policy of a table that is created: lww takes the last import of a row, siblings keeps
-    /// concurrent ones.
+    /// Conflict policy if the table is created: lww, siblings or typed.
     #[arg(long, default_value = "lww", value_name = "POLICY")]
     create_table: ConflictPolicy,
-    /// Batches in flight.
+    /// Number of batches in flight.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     concurrency: u16,
-    /// Rows of a batch.
+    /// Maximum rows per batch.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     batch: u16,
     #[command(flatten)]
@@ -72,7 +71,7 @@ pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Fail
     match (stopped, summary.failed.len()) {
         (Some(failure), _) => Err(failure),
         (None, 0) => Ok(()),
-        (None, failed) => Err(Failure::Partial(format!("{failed} rows were not stored"))),
+        (None, failed) => Err(Failure::Partial(format!("{failed} rows failed to import"))),
     }
 }
 
@@ -80,7 +79,7 @@ fn open(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
     if path == Path::new("-") {
         return Ok((Box::new(std::io::stdin()), None));
     }
-    let file = File::open(path).with_context(|| format!("{} cannot be read", path.display()))?;
+    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
     let bytes = file.metadata().map_err(anyhow::Error::from)?.len();
     Ok((Box::new(file), Some(bytes)))
 }
@@ -164,7 +163,7 @@ fn report(
         say(format_args!("... and {} more", failed.len() - LISTED));
     }
     output.line(format_args!(
-        "{rows} rows into {} in {seconds:.1} s ({rate:.0} rows/s) at {}, {} errors",
+        "imported {rows} rows into {} in {seconds:.1} s ({rate:.0} rows/s) at {}, {} errors",
         args.table,
         args.level.consistency,
         failed.len()

@@ -64,7 +64,7 @@ impl<R: BufRead> Reader<R> {
                 Ok(None) => break,
                 Err(error) => {
                     self.ended = true;
-                    let why = format!("the input cannot be read further: {error}");
+                    let why = format!("cannot read the rest of the input: {error}");
                     piece.failed.push(Failed { line: self.line, why });
                     break;
                 }
@@ -120,12 +120,12 @@ impl<R: BufRead> Reader<R> {
         };
         let text = line.trim_ascii();
         let object: Value =
-            serde_json::from_slice(text).map_err(|error| format!("no JSON: {error}"))?;
+            serde_json::from_slice(text).map_err(|error| format!("invalid JSON: {error}"))?;
         let key = match object.get(&self.field) {
             Some(Value::String(text)) => text.clone(),
             Some(Value::Number(number)) => number.to_string(),
-            Some(_) => return Err(format!("`{}` is neither a text nor a number", self.field)),
-            None => return Err(format!("there is no field `{}`", self.field)),
+            Some(_) => return Err(format!("`{}` must be a string or a number", self.field)),
+            None => return Err(format!("missing field `{}`", self.field)),
         };
         self.limits.check_key(key.as_bytes()).map_err(|error| error.to_string())?;
         Ok(Row { line: self.line, key: Bytes::from(key), value: Bytes::copy_from_slice(text) })
@@ -164,9 +164,9 @@ mod tests {
         assert_eq!(
             failed,
             [
-                "2: no JSON: expected ident at line 1 column 2",
-                "3: there is no field `id`",
-                "4: `id` is neither a text nor a number",
+                "2: invalid JSON: expected ident at line 1 column 2",
+                "3: missing field `id`",
+                "4: `id` must be a string or a number",
                 "5: the key is empty; a key must have at least one byte",
             ]
         );

@@ -30,8 +30,9 @@ impl Function {
                 "`{name}` is neither a file nor a built-in function (`meridian merge builtins`)"
             )));
         }
-        let read = std::fs::read(path).with_context(|| format!("reading {name}"))?;
-        let wasm = wat::parse_bytes(&read).with_context(|| format!("{name} is no module"))?;
+        let read = std::fs::read(path).with_context(|| format!("cannot read {name}"))?;
+        let wasm = wat::parse_bytes(&read)
+            .with_context(|| format!("{name} is not a WebAssembly module"))?;
         let module = MergeModule::new(&wasm, Limits::default());
         let module = Box::new(module.map_err(|why| Failure::No(format!("{name}: {why}")))?);
         Ok(Self::Module { module, wasm: wasm.into_owned() })

@@ -28,43 +28,45 @@ pub(super) struct MergeArgs {
 
 #[derive(Debug, Subcommand)]
 enum MergeCommand {
-    /// Looks for values that break the laws which a merge function must keep.
+    /// Property-test a merge function against the merge laws. Needs no cluster.
     Test(TestArgs),
-    /// Merges values that are given here, in this order.
+    /// Merge the given values in order and print the result. Needs no cluster.
     Run {
-        /// A module (`.wasm`, or `.wat` as text), or the name of a built-in function.
+        /// WebAssembly module (`.wasm` or `.wat`) or name of a built-in function.
         function: String,
-        /// The concurrent values.
+        /// Sibling values to merge.
         #[arg(required = true)]
         values: Vec<String>,
     },
-    /// Says what a module is: its identity, what it exports, what its merges cost.
+    /// Show a module's hash, exports and fuel cost, or the versions of a registered function.
     Inspect {
-        /// The module, or the name of a registered function.
+        /// Module file or name of a registered function.
         function: String,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Lists the functions that every node has.
+    /// List the built-in merge functions.
     Builtins,
-    /// Checks a module and gives it to all nodes of a cluster, for tables with the policy merge:NAME. The
-    /// first module of a name answers readers at once, each later one when it is promoted.
+    /// Test a module and distribute it to all nodes, for tables with the policy `merge:NAME`.
+    ///
+    /// The first module registered under a name is active immediately. Activate later versions with
+    /// `merge promote`.
     Register(RegisterArgs),
-    /// Lists the functions that were registered with a cluster.
+    /// List the registered merge functions.
     List(ConnectArgs),
-    /// Has another module of a function answer readers.
+    /// Activate another registered version of a function.
     Promote {
-        /// The function.
+        /// Function name.
         name: String,
-        /// The beginning of the module's BLAKE3. Default: the last one that was registered.
-        #[arg(default_value = "")]
+        /// Prefix of the module's BLAKE3 hash. Default: the most recently registered module.
+        #[arg(default_value = "", hide_default_value = true)]
         module: String,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Has the module that answered readers before do so again.
+    /// Reactivate the previous version of a function.
     Rollback {
-        /// The function.
+        /// Function name.
         name: String,
         #[command(flatten)]
         connect: ConnectArgs,
@@ -73,7 +75,7 @@ enum MergeCommand {
 
 #[derive(Debug, Args)]
 struct RegisterArgs {
-    /// What tables call the function.
+    /// Function name, as used in `--policy merge:NAME`.
     name: String,
     #[command(flatten)]
     test: TestArgs,
@@ -83,22 +85,24 @@ struct RegisterArgs {
 
 #[derive(Debug, Args)]
 struct TestArgs {
-    /// A module (`.wasm`, or `.wat` as text), or the name of a built-in function.
+    /// WebAssembly module (`.wasm` or `.wat`) or name of a built-in function.
     function: String,
-    /// What it must be. A lattice may shrink what is stored; a resolver only answers readers.
+    /// Laws to check: a `lattice` may also collapse stored siblings; a `resolver` only combines
+    /// them on reads.
     #[arg(long = "as", value_name = "STRENGTH", default_value = "lattice")]
     strength: Strength,
-    /// A folder of own samples: each file is a value, each folder in it siblings. A file `merged` among
-    /// siblings says what must become of them.
+    /// Directory of samples; required unless the function provides its own. Each file is a value
+    /// and each subdirectory a set of siblings, with the expected result in an optional file
+    /// `merged`.
     #[arg(long, value_name = "DIR")]
     samples: Option<PathBuf>,
-    /// How many groups of siblings are tried.
+    /// Number of sibling sets to test.
     #[arg(long, default_value_t = Effort::default().cases)]
     cases: u32,
-    /// Decides which ones.
+    /// Random seed.
     #[arg(long, default_value_t = Effort::default().seed)]
     seed: u64,
-    /// Tries the samples as they are, and no edits of them.
+    /// Test only the samples, without mutating them.
     #[arg(long)]
     only_samples: bool,
 }
@@ -136,11 +140,27 @@ fn test(args: &TestArgs, output: Output) -> Result<(), Failure> {
                 && args.strength == Strength::Lattice
                 && check(function.merge_fn(), Strength::Resolver, &samples, effort).is_ok();
             let hint = match may_resolve {
-                true => "; it may still answer readers (--as resolver)",
+                true => "; it passes with --as resolver, which merges only on reads",
                 false => "",
             };
-            Err(Failure::No(format!("{name} does not pass as a {}{hint}", args.strength)))
+            Err(Failure::No(format!("{}{hint}", verdict(args, &refusal))))
         }
+    }
+}
+
+/// Summarizes a failed check. Only a counterexample shows that the function breaks a law.
+fn verdict(args: &TestArgs, refusal: &Refusal) -> String {
+    let TestArgs { function, strength, .. } = args;
+    match refusal {
+        Refusal::NoSamples => format!(
+            "cannot test {function} without sample values; pass --samples DIR (one value per \
+             file), or export `samples` from the module"
+        ),
+        Refusal::SampleRefused { .. } => format!("{function} rejected a sample value"),
+        Refusal::Golden { name, .. } => {
+            format!("{function} did not produce the expected result for sample `{name}`")
+        }
+        Refusal::Broken(_) => format!("{function} violates the {strength} laws"),
     }
 }
 
@@ -150,7 +170,7 @@ fn told(name: &str, passed: &Passed) -> String {
         golden => format!(", {golden} golden samples reproduced"),
     };
     format!(
-        "{name} passes as a {}: {} groups of siblings out of {} values{golden}",
+        "{name} passes as a {}: tested {} sibling sets from {} values{golden}",
         passed.strength, passed.cases, passed.values
     )
 }
@@ -214,7 +234,7 @@ fn try_out(function: &str, values: &[String], output: Output) -> Result<(), Fail
 
 fn inspect(name: &str, output: Output) -> Result<(), Failure> {
     let Function::Module { module, wasm } = Function::open(name)? else {
-        return Err(Failure::No(format!("`{name}` is part of the program: see `merge builtins`")));
+        return Err(Failure::No(format!("`{name}` is a built-in function; see `merge builtins`")));
     };
     let samples = meridian_merge::MergeFn::samples(&*module);
     let cost = match samples.as_slice() {
@@ -225,14 +245,14 @@ fn inspect(name: &str, output: Output) -> Result<(), Failure> {
     };
     let exports: Vec<&str> = module.exports().collect();
     let limits = module.limits();
-    let mut told = table(["what", "is"]);
-    told.add_row(["identity (BLAKE3)", &module.id().to_string()]);
+    let mut told = table(["property", "value"]);
+    told.add_row(["hash (BLAKE3)", &module.id().to_string()]);
     told.add_row(["bytes", &wasm.len().to_string()]);
     told.add_row(["exports", &exports.join(", ")]);
-    told.add_row(["samples of its own", &samples.len().to_string()]);
+    told.add_row(["embedded samples", &samples.len().to_string()]);
     if let Some(cost) = cost {
         let cost = format!("{cost} of {} units of fuel", limits.fuel);
-        told.add_row(["merging those takes", &cost]);
+        told.add_row(["cost of merging them", &cost]);
     }
     output.answer(
         &json!({
@@ -245,7 +265,7 @@ fn inspect(name: &str, output: Output) -> Result<(), Failure> {
 }
 
 fn builtins(output: Output) -> Result<(), Failure> {
-    let mut told = table(["name", "is a", "does"]);
+    let mut told = table(["name", "kind", "description"]);
     for builtin in &BUILTINS {
         told.add_row([builtin.name, builtin.strength.name(), builtin.about]);
     }

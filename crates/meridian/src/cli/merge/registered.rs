@@ -10,7 +10,7 @@ use meridian_service::{
 use serde_json::{Value, json};
 
 use super::function::Function;
-use super::{RegisterArgs, refusal_json, samples};
+use super::{RegisterArgs, refusal_json, samples, verdict};
 use crate::cli::connect::ConnectArgs;
 use crate::cli::output::{Failure, Output, table};
 
@@ -26,7 +26,7 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
     let RegisterArgs { name, test, connect } = args;
     let Function::Module { module, wasm } = Function::open(&test.function)? else {
         return Err(Failure::No(format!(
-            "`{}` is part of every node: create a table with --policy merge:{0}",
+            "`{}` is built in and needs no registration; use --policy merge:{0}",
             test.function
         )));
     };
@@ -34,7 +34,7 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
     let effort = Effort { cases: test.cases, seed: test.seed, edits: !test.only_samples };
     if let Err(refusal) = check(&*module, test.strength, &samples, effort) {
         output.answer(&refusal_json(&test.function, test.strength, &refusal), &refusal)?;
-        let why = format!("{} is no {}: nothing was registered", test.function, test.strength);
+        let why = format!("{}; nothing was registered", verdict(&test, &refusal));
         return Err(Failure::No(why));
     }
     let golden = samples.golden.into_iter().map(|golden| {
@@ -56,8 +56,8 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         states(ModuleState::Active).is_some_and(|active| active.id == module.id())
     };
     let told = match function.filter(this) {
-        Some(_) => format!("{name} answers readers of tables with --policy merge:{name}"),
-        None => format!("registered; `meridian merge promote {name}` has it answer readers"),
+        Some(_) => format!("{name} is active for tables with --policy merge:{name}"),
+        None => format!("registered; activate it with `meridian merge promote {name}`"),
     };
     output.answer(&functions_json(&functions), told)
 }
@@ -102,10 +102,12 @@ async fn ask(request: MergeFunctions, connect: &ConnectArgs) -> Result<Vec<Funct
 
 fn show(functions: &[FunctionView], output: Output) -> Result<(), Failure> {
     if functions.is_empty() {
-        return output
-            .answer(&functions_json(functions), "none; `meridian merge register` adds one");
+        return output.answer(
+            &functions_json(functions),
+            "no functions registered; see `meridian merge register`",
+        );
     }
-    let mut rows = table(["function", "module", "is a", "bytes", "state"]);
+    let mut rows = table(["function", "module", "kind", "bytes", "state"]);
     let mut missing = Vec::new();
     for function in functions {
         for module in &function.modules {
@@ -114,9 +116,7 @@ fn show(functions: &[FunctionView], output: Output) -> Result<(), Failure> {
             rows.add_row([&function.name, id, is, &bytes, module.state.name()]);
             let lacks = module.missing.iter();
             missing.extend(
-                lacks.map(|(node, why)| {
-                    format!("{node} does not merge with {}: {why}", function.name)
-                }),
+                lacks.map(|(node, why)| format!("{node} cannot run {}: {why}", function.name)),
             );
         }
     }

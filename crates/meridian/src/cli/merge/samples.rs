@@ -31,7 +31,7 @@ fn read_case(folder: &Path, samples: &mut Samples) -> anyhow::Result<()> {
         let value = value(&path)?;
         if is_merged { merged = Some(value) } else { siblings.push(value) }
     }
-    ensure!(!siblings.is_empty(), "{} holds no siblings", folder.display());
+    ensure!(!siblings.is_empty(), "sample directory {} contains no siblings", folder.display());
     match merged {
         None => samples.values.extend(siblings),
         Some(merged) => {
@@ -46,20 +46,20 @@ fn read_case(folder: &Path, samples: &mut Samples) -> anyhow::Result<()> {
 /// What a folder holds, by name. Hidden files are not the user's samples.
 fn list(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries =
-        std::fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))?;
+        std::fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
     let mut paths = Vec::new();
     for entry in entries.take(MAX_FILES + 1) {
-        let entry = entry.with_context(|| format!("reading {}", folder.display()))?;
+        let entry = entry.with_context(|| format!("cannot read {}", folder.display()))?;
         if !entry.file_name().to_string_lossy().starts_with('.') {
             paths.push(entry.path());
         }
     }
-    ensure!(paths.len() <= MAX_FILES, "{} holds more than {MAX_FILES} files", folder.display());
+    ensure!(paths.len() <= MAX_FILES, "{} contains more than {MAX_FILES} files", folder.display());
     paths.sort();
     Ok(paths)
 }
 
 fn value(path: &Path) -> anyhow::Result<Bytes> {
-    let read = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
+    let read = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     Ok(read.into())
 }

@@ -75,7 +75,7 @@ impl Cluster {
                 Ok(()) => return self.answer_when_up(&node, reply),
                 Err(why) => Err(why),
             },
-            Command::Stop => Err("stopping is the supervisor's own".to_owned()),
+            Command::Stop => Err("only the supervisor can stop the cluster".to_owned()),
         };
         // A caller that left does not read the answer.
         let _ = reply.send(result.unwrap_or_else(Reply::Refused));
@@ -88,16 +88,16 @@ impl Cluster {
         };
         cut.map_err(|error| error.to_string())?;
         let ways = if one_way { "→" } else { "↔" };
-        Ok(format!("{from} {ways} {to} is cut; `meridian dev heal` joins them again"))
+        Ok(format!("{from} {ways} {to} is partitioned; undo with `meridian dev heal`"))
     }
 
     fn heal(&self, between: Option<(String, String)>) -> Result<String, String> {
         let Some((a, b)) = between else {
             self.links.heal();
-            return Ok("all links are open".to_owned());
+            return Ok("all partitions healed".to_owned());
         };
         self.links.heal_between(&a, &b).map_err(|error| error.to_string())?;
-        Ok(format!("{a} ↔ {b} is open"))
+        Ok(format!("{a} ↔ {b} healed"))
     }
 
     /// For each pair of datacenters: the running nodes of the first, and what they call the running
@@ -129,9 +129,9 @@ impl Cluster {
                     *end_expected = true;
                     return killers.push(reply);
                 }
-                format!("{name} takes no orders at the moment")
+                format!("{name} cannot be signalled right now; try again")
             }
-            Ok(_) => format!("{name} does not run"),
+            Ok(_) => format!("{name} is not running"),
             Err(why) => why,
         };
         // A caller that left does not read the answer.
@@ -141,13 +141,13 @@ impl Cluster {
     fn pause(&mut self, name: &str, pause: bool) -> Result<Reply, String> {
         let node = self.node(name)?;
         let State::Running { process, paused, .. } = &mut node.state else {
-            return Err(format!("{name} does not run"));
+            return Err(format!("{name} is not running"));
         };
         if !process.order(if pause { Order::Pause } else { Order::Resume }) {
-            return Err(format!("{name} takes no orders at the moment"));
+            return Err(format!("{name} cannot be signalled right now; try again"));
         }
         *paused = pause;
-        let now = if pause { "is paused" } else { "goes on" };
+        let now = if pause { "paused" } else { "resumed" };
         Ok(Reply::Done(format!("{name} {now}")))
     }
 
@@ -155,7 +155,7 @@ impl Cluster {
         let ended = self.ended.clone();
         let node = self.node(name)?;
         if matches!(node.state, State::Running { .. }) {
-            return Err(format!("{name} runs already"));
+            return Err(format!("{name} is already running"));
         }
         let process = Process::start(&node.plan, ended).map_err(|error| format!("{error:#}"))?;
         node.state = State::running(process);
@@ -170,7 +170,7 @@ impl Cluster {
         tokio::spawn(async move {
             let answer = match wait_for_life(rest, ended).await {
                 true => Reply::Done(format!("{name} is up")),
-                false => Reply::Refused(format!("{name} did not come up; see its log")),
+                false => Reply::Refused(format!("{name} failed to start; see its log")),
             };
             let _ = reply.send(answer);
         });
@@ -179,7 +179,7 @@ impl Cluster {
     fn node(&mut self, name: &str) -> Result<&mut Node, String> {
         let names: Vec<_> = self.nodes.iter().map(|node| node.plan.name.clone()).collect();
         let node = self.nodes.iter_mut().find(|node| node.plan.name == name);
-        node.ok_or_else(|| format!("there is no node `{name}`; there are {}", names.join(", ")))
+        node.ok_or_else(|| format!("unknown node `{name}`; available: {}", names.join(", ")))
     }
 
     /// Takes note of a node's end; whether somebody had asked for it.
@@ -189,7 +189,7 @@ impl Cluster {
         let before = std::mem::replace(&mut node.state, State::Ended(ended.how.clone()));
         if let State::Running { killers, .. } = before {
             let name = &ended.name;
-            let text = format!("{name} is killed; `meridian dev start {name}` starts it again");
+            let text = format!("{name} killed; restart it with `meridian dev start {name}`");
             for killer in killers {
                 // A caller that left does not read the answer.
                 let _ = killer.send(Reply::Done(text.clone()));

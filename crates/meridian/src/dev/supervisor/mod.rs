@@ -46,11 +46,11 @@ pub(super) async fn run(args: &DevArgs, output: Output) -> Result<(), Failure> {
         Ok(asked) => asked.is_some(),
         Err(_) => false,
     };
-    output.note(if asked { "stopping, as `meridian dev stop` says ..." } else { "stopping ..." });
+    output.note(if asked { "stopping (`meridian dev stop`) ..." } else { "stopping ..." });
     let killed = stop(&mut cluster, &mut inbox).await;
     let stopped = match killed.as_slice() {
         [] => "all nodes stopped cleanly".to_owned(),
-        names => format!("stopped; killed because they did not stop: {}", names.join(", ")),
+        names => format!("stopped; killed after the shutdown timeout: {}", names.join(", ")),
     };
     output.note(&stopped);
     // The folder is free before anybody hears that the cluster has stopped.
@@ -83,17 +83,17 @@ async fn serve(
                 if !expected {
                     report_death(&ended);
                     if !cluster.ready {
-                        let context = format!("{} did not start: {}", ended.name, ended.how);
+                        let context = format!("{} failed to start: {}", ended.name, ended.how);
                         return Err(anyhow::anyhow!(context).into());
                     }
                 }
             }
             readiness = &mut inbox.ready, if !cluster.ready => {
-                let readiness = readiness.context("nobody watched the start")?;
+                let readiness = readiness.context("the startup monitor failed")?;
                 if !readiness.silent.is_empty() {
                     let names = readiness.silent.join(", ");
                     return Err(Failure::Other(anyhow::anyhow!(
-                        "no answer from {names} within {} s; their logs are in {}",
+                        "no response from {names} within {} s; their logs are in {}",
                         start::START_PATIENCE.as_secs(),
                         cluster.folder.path().display()
                     )));
@@ -101,7 +101,7 @@ async fn serve(
                 cluster.ready = true;
                 report::up(&cluster.status(), output)?;
                 for (name, why) in readiness.unwell {
-                    say(format_args!("{name} is up, but not well: {}", why.trim()));
+                    say(format_args!("{name} is up but degraded: {}", why.trim()));
                 }
                 output.note(format_args!("up in {:.1} s", begun.elapsed().as_secs_f64()));
             }
@@ -116,11 +116,11 @@ async fn serve(
 }
 
 fn report_death(ended: &Ended) {
-    say(format_args!("{} died: {}; its last lines:", ended.name, ended.how));
+    say(format_args!("{} exited: {}; last log lines:", ended.name, ended.how));
     for line in &ended.tail {
         say(format_args!("  [{}] {line}", ended.name));
     }
-    say(format_args!("start it again with: meridian dev start {}", ended.name));
+    say(format_args!("restart it with: meridian dev start {}", ended.name));
 }
 
 /// Terminates every node, and kills those that do not end; their names.

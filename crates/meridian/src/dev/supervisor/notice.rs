@@ -48,7 +48,7 @@ pub(super) fn answer(
         let answer = match late.as_slice() {
             [] => Reply::Done(said),
             late => Reply::Refused(format!(
-                "{said}; but after {} s these have not noticed: {}",
+                "{said}; but after {} s these nodes have not detected the change: {}",
                 PATIENCE.as_secs(),
                 late.join(", ")
             )),

@@ -70,7 +70,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
         arguments.extend(args.set.iter().flat_map(|set| ["--set".to_owned(), set.clone()]));
         let plan = Plan {
             name: node.name.clone(),
-            program: std::env::current_exe().context("this program does not find itself")?,
+            program: std::env::current_exe().context("cannot locate the meridian executable")?,
             arguments,
             log: folder.node(&node.name).join("log"),
         };
@@ -115,7 +115,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
 fn use_small_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::warn!(%error, "huge pages stay on: nodes take more memory");
+        tracing::warn!(%error, "cannot disable transparent huge pages; nodes will use more memory");
     }
 }
 
@@ -195,7 +195,7 @@ async fn readiness(
     progress: &ProgressBar,
 ) -> Readiness {
     let mut readiness = Readiness::default();
-    progress.set_message("nodes start");
+    progress.set_message("starting nodes");
     let lives = join_all(nodes.iter().map(|(_, rest, ended)| wait_for_life(*rest, ended.clone())));
     for ((name, ..), lives) in nodes.iter().zip(lives.await) {
         if !lives {
@@ -235,7 +235,7 @@ async fn wait_for_health(name: String, rest: SocketAddr, progress: ProgressBar) 
     loop {
         let (complaint, may_pass) = match health::ask(rest, "/health").await {
             Some(health) => (health.complaint()?, health.may_pass()),
-            None => ("no answer".to_owned(), true),
+            None => ("no response".to_owned(), true),
         };
         if !may_pass || Instant::now() >= deadline {
             return Some(complaint);
