@@ -93,6 +93,7 @@ impl Inner {
         if let Some(session) = session {
             self.follow_session(&budget, &tables, &mut planned, level, session).await?;
         }
+        self.cap_batch(&budget.left(self.host.now()), &tables, &mut planned).await?;
         let context = &budget.left(self.host.now());
         let stamp = self.store.tick(self.host.wall()).map_err(|error| RequestError::Storage {
             why: error.to_string(),

@@ -185,8 +185,8 @@ impl Inner {
             return Ok(PutOutcome { applied: false, existed, ..PutOutcome::default() });
         }
         let mut resolved = self.resolve(table, item, before.as_ref())?;
-        if let Some(name) = self.wants_look(table, &resolved) {
-            resolved = Box::pin(self.uncrowded(table, resolved, name)).await?;
+        if self.needs_cap_check(table, &resolved.key, resolved.write.value.as_ref()) {
+            Box::pin(self.cap_put(table, &mut resolved)).await?;
         }
         let ResolvedWrite { key, mut write } = resolved;
         write.must_win = session.is_some();
@@ -252,6 +252,7 @@ impl Inner {
         item: PutItem,
     ) -> Result<PutOutcome, RequestError> {
         let ResolvedWrite { key, write } = self.resolve(table, item, None)?;
+        self.cap_pending(table, &key, &write)?;
         let row = self.store.row_key(&table.def, key);
         let stamp = crate::intents::keep(self, row, write).await?;
         Ok(PutOutcome { applied: true, existed: None, context: None, stamp })

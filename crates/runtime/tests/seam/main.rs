@@ -19,6 +19,7 @@ mod serial;
 mod serial_owners;
 mod sessions;
 mod shards;
+mod sibling_caps;
 mod stalled;
 mod world;
 
