@@ -13,7 +13,7 @@ use crate::codec::Encoded;
 use crate::durable::AcceptorAction;
 use crate::key::{
     Founding, FoundingReply, FoundingRequest, KeyAcceptor, KeyReply, KeyRequest, KeyState,
-    Membership,
+    Membership, Seat,
 };
 use crate::votes::Votes;
 
@@ -35,8 +35,20 @@ pub fn answer_for_key(
     if !membership.is_among(among) {
         return Ok((None, KeyReply::NotReady));
     }
+    answer_in_seat(membership.seat, votes, request)
+}
+
+/// Answers for a register whose acceptors the caller determines.
+///
+/// # Errors
+/// The votes are damaged.
+pub fn answer_in_seat(
+    seat: Seat,
+    votes: Option<&Bytes>,
+    request: KeyRequest,
+) -> Result<Answer<KeyReply>, DecodeError> {
     let mut out = Vec::new();
-    KeyAcceptor::new(membership.seat, read::<Votes<_>>(votes)?).step(request, &mut out);
+    KeyAcceptor::new(seat, read::<Votes<_>>(votes)?).step(request, &mut out);
     // There is an answer to every request.
     Ok(in_one(out, KeyReply::NotReady))
 }

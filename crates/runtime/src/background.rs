@@ -29,6 +29,7 @@ pub(crate) fn start(inner: &Arc<Inner>, tasks: &mut Tasks) {
     tasks.spawn(&*inner.host, wake_requests(Arc::clone(inner)));
     tasks.spawn(&*inner.host, watch_load(Arc::clone(inner)));
     tasks.spawn(&*inner.host, compare_catalogs(Arc::clone(inner)));
+    tasks.spawn(&*inner.host, Arc::clone(inner).finish_catalog_changes());
     tasks.spawn(&*inner.host, crate::layouts::spread(Arc::clone(inner)));
     tasks.spawn(&*inner.host, crate::layouts::keep_up(Arc::clone(inner)));
     tasks.spawn(&*inner.host, crate::replication::run(Arc::clone(inner)));

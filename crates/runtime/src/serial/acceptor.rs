@@ -54,6 +54,9 @@ impl Inner {
     ) -> Result<RegisterReply, RegisterError> {
         let me = (self.id, self.registers.life());
         match request {
+            RegisterRequest::Key { row, request, .. } if row == super::catalog::ROW => {
+                super::catalog::vote(&self.registers, request).map(RegisterReply::Key)
+            }
             RegisterRequest::Key { row, scope, among, request } => {
                 let answer = |membership: Option<_>, votes: Option<_>| {
                     answer_for_key(membership.as_ref(), votes.as_ref(), &among, request)

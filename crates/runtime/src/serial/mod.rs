@@ -5,6 +5,7 @@
 //! alone: rows of the table do not know of it, and ordinary reads do not show it.
 
 mod acceptor;
+pub(crate) mod catalog;
 mod cell;
 mod operation;
 mod passing;

@@ -40,6 +40,8 @@ pub(crate) struct Proposers {
     /// Drawn when it is needed first.
     incarnation: OnceLock<Incarnation>,
     calls: AtomicU64,
+    /// Keeps this node's catalog changes from outbidding each other.
+    pub(super) catalog_turn: tokio::sync::Mutex<()>,
     stragglers_sought: AtomicU64,
     /// Of vnodes that something was decided for.
     epochs: Mutex<BTreeMap<RegistersOf, Epoch>>,
@@ -165,7 +167,7 @@ impl Inner {
                         asked.push(self.ask_acceptor(Some(context.id), to, request, deadline));
                     }
                     KeyAction::Finish(result) => {
-                        if !not_ready.is_empty() {
+                        if !not_ready.is_empty() && key.row != super::catalog::ROW {
                             self.seek_stragglers(context, key);
                         }
                         return Ended::Decided(result);

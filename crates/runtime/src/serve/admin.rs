@@ -18,8 +18,10 @@ use meridian_types::{
 };
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
+use super::Budget;
 use crate::node::Inner;
 use crate::put::millis;
+use crate::serial::catalog::{CatalogProposer, Decision, last_vote};
 
 /// Definitions are asked of a majority of the nodes in every datacenter.
 const LEVEL: ConsistencyLevel = ConsistencyLevel::EachQuorum;
@@ -30,6 +32,9 @@ const MAJORITIES_WITHIN_MS: u64 = 2_000;
 
 /// How often it is looked.
 const LOOK_MS: u64 = 50;
+
+/// How long a vote may stay unpublished before the acceptor takes over from the coordinator.
+const UNFINISHED_AFTER_MS: u64 = 5_000;
 
 impl Inner {
     pub(crate) async fn create_keyspace(
@@ -107,23 +112,100 @@ impl Inner {
         context: &CallContext,
         if_not_exists: bool,
         removed: Option<DcId>,
-        define: impl Fn(&mut Catalog, Version) -> Result<Option<KeyspaceId>, CatalogError>,
+        define: impl Fn(&mut Catalog, Version) -> Result<Option<KeyspaceId>, CatalogError> + Send + Sync,
     ) -> Result<Outcome, RequestError> {
+        let budget = Budget::new(context, self.host.now());
+        let left = || budget.left(self.host.now());
         let version = Version { stamp: super::write::stamp_at(self.host.wall()), node: self.id };
-        let mut catalog = (*self.store.catalog()).clone();
-        let created = match define(&mut catalog, version) {
-            Ok(created) => created,
-            Err(CatalogError::Exists(_)) if if_not_exists => {
-                return Ok(Outcome::Created { new: false });
+        // A refused proposal teaches this node the change that won, and the next pass reports it.
+        loop {
+            let mut catalog = (*self.store.catalog()).clone();
+            let created = match define(&mut catalog, version) {
+                Ok(created) => created,
+                Err(CatalogError::Exists(_)) if if_not_exists => {
+                    return Ok(Outcome::Created { new: false });
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if let Some(def) = catalog.keyspaces().find(|def| Some(def.id) == created) {
+                self.check_placeable(def)?;
             }
-            Err(error) => return Err(error.into()),
-        };
-        self.await_majorities(context, removed).await?;
-        if let Some(def) = catalog.keyspaces().find(|def| Some(def.id) == created) {
-            self.begin_layouts_of(def).await?;
+            self.await_majorities(&left(), removed).await?;
+            self.check_time(&left(), LEVEL)?;
+            // A publication announces one new keyspace, so an earlier one is published first.
+            let change = |catalog: &mut Catalog| {
+                self.unknown_keyspace(catalog).is_none() && define(catalog, version).is_ok()
+            };
+            if self.commit_catalog(&budget, removed, change).await? {
+                return Ok(Outcome::Created { new: true });
+            }
         }
-        self.publish(context, catalog, created).await?;
-        Ok(Outcome::Created { new: true })
+    }
+
+    /// Decides the next catalog and publishes it. Returns whether it contains `change`.
+    async fn commit_catalog(
+        self: &Arc<Self>,
+        budget: &Budget,
+        removed: Option<DcId>,
+        change: impl Fn(&mut Catalog) -> bool + Send + Sync,
+    ) -> Result<bool, RequestError> {
+        let proposer = CatalogProposer::new(self, budget.left(self.host.now()), removed).await;
+        let Decision { catalog, applied } = proposer.propose(change).await?;
+        let mut created = None;
+        if let Some(mut def) = self.unknown_keyspace(&catalog).cloned() {
+            def.replication.retain(|dc, _| self.topology().dc_id(dc) != removed);
+            self.begin_layouts_of(&def).await.map_err(|mut error| {
+                if let RequestError::Failed { write, .. } = &mut error {
+                    *write = applied;
+                }
+                error
+            })?;
+            // A node that has not caught up could mistake an old keyspace for an empty one.
+            created = (applied || proposer.caught_up).then_some(def.id);
+        }
+        if applied || catalog != *self.store.catalog() {
+            self.publish(&budget.left(self.host.now()), catalog, created).await?;
+        }
+        Ok(applied)
+    }
+
+    /// Completes or discards a change whose coordinator failed after this node voted for it.
+    /// Otherwise an unrelated change could bring a timed-out drop into effect days later.
+    pub(crate) async fn finish_catalog_changes(self: Arc<Self>) {
+        let mut before = None;
+        loop {
+            self.host.pause(UNFINISHED_AFTER_MS).await;
+            let vote = self.off_thread(|node| last_vote(&node.registers)).await.ok().flatten();
+            let unpublished = vote.filter(|vote| Catalog::clone(&self.store.catalog()).join(vote));
+            let is_stuck = unpublished.is_some() && unpublished == before;
+            if is_stuck && self.refuse_without_majorities(None).is_ok() {
+                let (id, timeout) = (self.fresh_request_id(), self.options.request_timeout);
+                let budget = Budget::new(&CallContext { id, timeout }, self.host.now());
+                if let Err(error) = self.commit_catalog(&budget, None, |_| false).await {
+                    tracing::warn!(%error, "cannot finish an interrupted catalog change; retrying");
+                }
+            }
+            before = unpublished;
+        }
+    }
+
+    fn unknown_keyspace<'a>(&self, catalog: &'a Catalog) -> Option<&'a KeyspaceDef> {
+        let known = self.store.catalog();
+        catalog.keyspaces().find(|def| known.keyspace(&def.name).is_none())
+    }
+
+    /// Refuses a keyspace that has no valid layout, because a decided one cannot be withdrawn.
+    fn check_placeable(&self, def: &KeyspaceDef) -> Result<(), RequestError> {
+        let layouts = self.layouts.load();
+        for (name, &replicas) in &def.replication {
+            if let Some(known) = self.topology().dc_id(name).and_then(|dc| layouts.of(dc))
+                && let Err(error) = known.layouts.begun(self.founders(), def.id, replicas)
+            {
+                let why = error.to_string();
+                return Err(RequestError::InvalidArgument { what: "replication", why });
+            }
+        }
+        Ok(())
     }
 
     /// Gives nodes that have just come a moment to find each other.

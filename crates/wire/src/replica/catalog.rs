@@ -21,7 +21,21 @@ use crate::v1::catalog_reply::Reply;
 /// about it, which costs an exchange of catalogs and nothing else.
 #[must_use]
 pub fn catalog_digest(catalog: &Catalog) -> u128 {
-    xxh3_128(&v1::Catalog::from(catalog).encode_to_vec())
+    xxh3_128(&encode_catalog(catalog))
+}
+
+/// Encodes a catalog as a `meridian.v1.Catalog` message.
+#[must_use]
+pub fn encode_catalog(catalog: &Catalog) -> Bytes {
+    v1::Catalog::from(catalog).encode_to_vec().into()
+}
+
+/// Decodes the output of [`encode_catalog`].
+///
+/// # Errors
+/// The bytes are not a valid catalog.
+pub fn decode_catalog(bytes: Bytes) -> Result<Catalog, WireFault> {
+    v1::Catalog::decode(bytes)?.try_into()
 }
 
 impl From<&Catalog> for v1::Catalog {

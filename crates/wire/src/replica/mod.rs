@@ -22,7 +22,7 @@ mod squeezed;
 mod tests;
 mod verify;
 
-pub use catalog::catalog_digest;
+pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
 pub use guard::MAX_PARTS;
 
 use bytes::Bytes;
