@@ -18,11 +18,12 @@ use meridian_wire::v1::{self, LinkDown, LinkUp};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::{Service, http};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::activity::Activity;
 use crate::links::Shared;
 use crate::peer::{AcceptedStream, PeerLink};
 use crate::silence::Silence;
@@ -30,9 +31,6 @@ use crate::{Class, LinkOptions, Listener, Socket};
 
 /// Answers that wait for a node that does not read them; further pongs are left out.
 const ANSWERS: usize = 16;
-
-/// Bytes after which a pong is sent unasked: a slow link that carries much is not a silent one.
-const PROGRESS_BYTES: usize = 256 << 10;
 
 /// Connections that are served for each peer: one a class, and as many that end while new ones
 /// begin.
@@ -76,7 +74,7 @@ impl Door {
             let socket = match listener.accept().await {
                 Ok(socket) => socket,
                 Err(why) => {
-                    tracing::warn!("a connection from another node was not accepted: {why}");
+                    tracing::warn!("cannot accept an internode connection: {why}");
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -135,7 +133,7 @@ async fn connection(
     options: Arc<LinkOptions>,
 ) {
     let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-        service.clone().call(request)
+        service.clone().call(Activity::watch(request))
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -143,7 +141,9 @@ async fn connection(
         .initial_stream_window_size(options.window_bytes)
         .initial_connection_window_size(options.window_bytes)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .keep_alive_interval(options.keep_alive * 2)
+        // HTTP/2 pings only close abandoned connections. If they were sent while a stream is alive,
+        // their answers could time out behind its data.
+        .keep_alive_interval(options.patience(Class::Background))
         .keep_alive_timeout(options.patience(Class::Background));
     // What broke it is seen by the streams that run on it.
     let _ = builder.serve_connection(TokioIo::new(socket), service).await;
@@ -157,10 +157,13 @@ impl links_server::Links for Door {
         &self,
         request: Request<Streaming<LinkUp>>,
     ) -> Result<Response<Self::OpenStream>, Status> {
+        let activity: Activity = request.extensions().get().cloned().unwrap_or_default();
         let mut items = request.into_inner();
         let first = timeout(self.shared.options.dial_timeout, items.message()).await;
         let first =
-            first.map_err(|_elapsed| Status::deadline_exceeded("no handshake in time"))??;
+            first.map_err(|_elapsed| Status::deadline_exceeded("the handshake timed out"))??;
+        // The bytes of the handshake need no pong.
+        activity.take();
         let (answers, stream) = mpsc::channel(ANSWERS);
         let hello = match first {
             Some(LinkUp { item: Some(Item::Hello(hello)) }) => hello,
@@ -170,7 +173,9 @@ impl links_server::Links for Door {
             Err(reason) => self.refusal(&hello, reason),
             // The streams end one after another: a peer that dials in between would see a link that
             // is up again, for a moment, with a node that is going away.
-            Ok((peer, _)) if peer.is_stopped() => return Err(Status::unavailable("closing")),
+            Ok((peer, _)) if peer.is_stopped() => {
+                return Err(Status::unavailable("the node is shutting down"));
+            }
             Ok((peer, class)) => {
                 let accepted = peer.accepted(class, Incarnation(hello.incarnation));
                 let reader = Reader {
@@ -179,7 +184,7 @@ impl links_server::Links for Door {
                     answers: answers.clone(),
                     ping: 0,
                     messages: 0,
-                    unanswered: 0,
+                    activity,
                 };
                 self.shared.options.threads(class).spawn(reader.run(items));
                 let ours = &self.shared.options.handshake;
@@ -189,7 +194,9 @@ impl links_server::Links for Door {
         };
         // The reader answers nothing before it has read something, and the far side sends nothing
         // before it has this.
-        answers.try_send(Ok(welcome)).map_err(|_full| Status::internal("no room for a welcome"))?;
+        answers
+            .try_send(Ok(welcome))
+            .map_err(|_full| Status::internal("cannot queue the handshake reply"))?;
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
@@ -202,8 +209,8 @@ struct Reader {
     /// Number of the last ping.
     ping: u64,
     messages: u64,
-    /// Bytes since the last pong.
-    unanswered: usize,
+    /// Whether bytes have arrived since the last pong.
+    activity: Activity,
 }
 
 impl Reader {
@@ -216,6 +223,8 @@ impl Reader {
         let replaced = Arc::clone(&self.accepted.replaced);
         let mut replaced = pin!(replaced.notified());
         let mut stopped = pin!(peer.stopped());
+        let mut progress = interval(options.keep_alive);
+        progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut proven = false;
         loop {
             // A stream that always has something must leave the thread to others now and then.
@@ -224,6 +233,13 @@ impl Reader {
                 biased;
                 () = &mut stopped => return,
                 () = &mut replaced => return,
+                // Pings may be queued behind a lot of data, whose arrival proves the same.
+                _ = progress.tick() => {
+                    if self.activity.take() {
+                        silence.heard(Instant::now());
+                        self.pong();
+                    }
+                }
                 item = items.message() => {
                     let Ok(Some(LinkUp { item: Some(item) })) = item else { return };
                     silence.heard(Instant::now());
@@ -254,19 +270,15 @@ impl Reader {
             }
             Item::Frame(frame) if frame.excess == 0 => {
                 self.messages += frame.messages.len() as u64;
-                self.unanswered += frame.messages.iter().map(|m| m.len()).sum::<usize>();
                 self.accepted.peer.received(self.accepted.class, frame.messages);
-                if self.unanswered >= PROGRESS_BYTES {
-                    self.pong();
-                }
             }
             Item::Frame(_) | Item::Hello(_) => return None,
         }
         Some(())
     }
 
-    fn pong(&mut self) {
-        self.unanswered = 0;
+    fn pong(&self) {
+        self.activity.take();
         let pong = v1::Pong { ping: self.ping, messages: self.messages };
         // No room: pongs wait already, and each says the same.
         let _ = self.answers.try_send(Ok(answer(Answer::Pong(pong))));

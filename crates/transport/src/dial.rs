@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_types::{Incarnation, NodeId};
 use meridian_wire::v1::link_down::Item;
 use meridian_wire::v1::link_refused::Reason;
@@ -23,6 +23,7 @@ use tonic::{Status, Streaming};
 use crate::backoff::Backoff;
 use crate::peer::PeerLink;
 use crate::queue::Attached;
+use crate::resolve::Resolver;
 use crate::silence::Silence;
 use crate::{Class, HandshakeRefusal, LinkOptions, LinkProblem, Sockets};
 
@@ -36,6 +37,7 @@ const ORIGIN: &str = "http://peer.meridian";
 pub(crate) struct Dialer {
     pub(crate) options: Arc<LinkOptions>,
     pub(crate) sockets: Arc<dyn Sockets>,
+    pub(crate) resolver: Arc<Resolver>,
     pub(crate) peer: Arc<PeerLink>,
     pub(crate) class: Class,
 }
@@ -76,28 +78,49 @@ impl Dialer {
 
     /// One stream from its beginning to its end: whether there was one, and what ended it.
     async fn live(&self) -> (bool, LinkProblem) {
-        let protocols = &self.options.handshake.protocols;
-        let mut established = self.establish_in_time(*protocols.end()).await;
-        // Who refuses one says which is its newest.
-        if let Err(LinkProblem::Refused(HandshakeRefusal::OtherProtocol { theirs, .. })) =
-            established
-            && protocols.contains(&theirs)
-        {
-            established = self.establish_in_time(theirs).await;
-        }
-        match established {
+        match self.dial().await {
             Err(problem) => (false, problem),
             Ok(established) => (true, self.keep(established).await),
         }
     }
 
-    async fn establish_in_time(&self, protocol: u32) -> Result<Established, LinkProblem> {
-        let established = timeout(self.options.dial_timeout, self.establish(protocol)).await;
-        established.unwrap_or_else(|_| Err(LinkProblem::NotReached("no answer in time".into())))
+    /// Tries the peer's addresses in order, until one of them answers.
+    async fn dial(&self) -> Result<Established, LinkProblem> {
+        let mut problem = LinkProblem::NotReached("name resolution found no address".into());
+        for address in self.resolver.resolve(self.peer.address()).await? {
+            match self.negotiate(&address).await {
+                Err(failed @ LinkProblem::NotReached(_)) => problem = failed,
+                answered => return answered,
+            }
+        }
+        Err(problem)
     }
 
-    async fn establish(&self, protocol: u32) -> Result<Established, LinkProblem> {
-        let (sender, connection) = self.connect().await?;
+    /// Offers the newest protocol version, and then the one that the peer names in its refusal.
+    async fn negotiate(&self, address: &str) -> Result<Established, LinkProblem> {
+        let protocols = &self.options.handshake.protocols;
+        match self.establish_in_time(address, *protocols.end()).await {
+            Err(LinkProblem::Refused(HandshakeRefusal::OtherProtocol { theirs, .. }))
+                if protocols.contains(&theirs) =>
+            {
+                self.establish_in_time(address, theirs).await
+            }
+            established => established,
+        }
+    }
+
+    async fn establish_in_time(
+        &self,
+        address: &str,
+        protocol: u32,
+    ) -> Result<Established, LinkProblem> {
+        let limit = self.options.dial_timeout;
+        let late = |_| Err(LinkProblem::NotReached(format!("no handshake within {limit:?}")));
+        timeout(limit, self.establish(address, protocol)).await.unwrap_or_else(late)
+    }
+
+    async fn establish(&self, address: &str, protocol: u32) -> Result<Established, LinkProblem> {
+        let (sender, connection) = self.connect(address).await?;
         let (attached, items) = self.peer.queue(self.class).attach(self.hello(protocol));
         let mut client = LinksClient::with_origin(sender, http::Uri::from_static(ORIGIN))
             .max_decoding_message_size(MAX_ANSWER_BYTES)
@@ -114,19 +137,13 @@ impl Dialer {
         Ok(Established { attached, answers, incarnation, protocol, _connection: connection })
     }
 
-    async fn connect(&self) -> Result<(Sender, Connection), LinkProblem> {
+    async fn connect(&self, address: &str) -> Result<(Sender, Connection), LinkProblem> {
         let not_reached = |why: &dyn Error| LinkProblem::NotReached(causes(why));
-        let address = self.peer.address();
-        let socket = self.sockets.connect(&address).await.map_err(|why| not_reached(&why))?;
+        let socket = self.sockets.connect(address).await.map_err(|why| not_reached(&why))?;
         let window = self.options.window_bytes;
         let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder
-            .timer(TokioTimer::new())
-            .initial_stream_window_size(window)
-            .initial_connection_window_size(window)
-            .keep_alive_interval(self.options.keep_alive * 2)
-            .keep_alive_timeout(self.options.patience(self.class))
-            .keep_alive_while_idle(true);
+        // No HTTP/2 keep-alive: on a slow link its pings time out behind the queued data.
+        builder.initial_stream_window_size(window).initial_connection_window_size(window);
         let io = TokioIo::new(socket);
         let (sender, connection) = builder.handshake(io).await.map_err(|why| not_reached(&why))?;
         let task = tokio::spawn(async move {
@@ -188,6 +205,7 @@ impl Dialer {
         let mut pace = interval(self.options.keep_alive);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last = (0, Instant::now());
+        let mut answered = 0;
         loop {
             tokio::select! {
                 biased;
@@ -195,7 +213,9 @@ impl Dialer {
                     Ok(Some(LinkDown { item: Some(Item::Pong(pong)) })) => {
                         let now = Instant::now();
                         silence.heard(now);
-                        if self.class == Class::Control && pong.ping == last.0 {
+                        // A pong that only reports progress repeats the previous number.
+                        let is_first = std::mem::replace(&mut answered, pong.ping) < pong.ping;
+                        if self.class == Class::Control && is_first && pong.ping == last.0 {
                             self.peer.set_round_trip(now - last.1);
                         }
                     }

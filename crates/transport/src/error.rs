@@ -9,7 +9,7 @@ use meridian_types::NodeId;
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
     /// The address cannot be listened on.
-    #[error("cannot listen for other nodes on {address}: {cause}")]
+    #[error("cannot listen for internode connections on {address}: {cause}")]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -34,13 +34,13 @@ pub enum SendRefused {
     Down,
     /// The queue to the peer is full: it takes messages more slowly than they come. Later ones may
     /// be taken.
-    #[error("the link's queue is full")]
+    #[error("the link's send queue is full")]
     Full,
     /// The node is not among the peers.
-    #[error("the node is not among the peers")]
+    #[error("the node is not a known peer")]
     UnknownPeer,
     /// The message is larger than any node reads. It must not be retried.
-    #[error("the message has {bytes} bytes; at most {limit} are allowed")]
+    #[error("the message has {bytes} bytes, but the peer accepts at most {limit}")]
     TooLarge {
         /// The message's length.
         bytes: usize,
@@ -53,16 +53,16 @@ pub enum SendRefused {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkProblem {
     /// No connection could be made.
-    #[error("cannot be reached: {0}")]
+    #[error("cannot connect: {0}")]
     NotReached(String),
     /// Somebody answered who is not the peer as this node knows it.
     #[error(transparent)]
     Refused(HandshakeRefusal),
     /// Nothing was heard for too long.
-    #[error("silent")]
+    #[error("the peer stopped answering pings")]
     Silent,
     /// The connection broke, or the peer closed it.
-    #[error("broken: {0}")]
+    #[error("the connection was lost: {0}")]
     Broken(String),
 }
 
@@ -78,7 +78,7 @@ impl LinkProblem {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeRefusal {
     /// The peer speaks no version of the protocol that this node speaks.
-    #[error("speaks protocol {theirs}, this node {ours}")]
+    #[error("the peer uses internode protocol {theirs}, but this node uses protocol {ours}")]
     OtherProtocol {
         /// This node's newest version.
         ours: u32,
@@ -86,7 +86,7 @@ pub enum HandshakeRefusal {
         theirs: u32,
     },
     /// The peer belongs to another cluster.
-    #[error("belongs to cluster `{theirs}`, this node to `{ours}`")]
+    #[error("the peer belongs to cluster `{theirs}`, but this node belongs to cluster `{ours}`")]
     OtherCluster {
         /// This node's cluster.
         ours: String,
@@ -94,7 +94,7 @@ pub enum HandshakeRefusal {
         theirs: String,
     },
     /// Another node is at the peer's address.
-    #[error("node {found} is at the address of node {wanted}")]
+    #[error("the address of node {wanted} leads to node {found}")]
     OtherNode {
         /// The node that should be there.
         wanted: NodeId,
@@ -102,9 +102,21 @@ pub enum HandshakeRefusal {
         found: NodeId,
     },
     /// The peer does not know this node.
-    #[error("does not know this node")]
+    #[error("the peer does not list this node as a cluster member")]
     UnknownPeer,
     /// The peer did not understand the handshake, or answered with something else.
-    #[error("has another idea of a handshake")]
+    #[error("the handshake was not understood")]
     Malformed,
+}
+
+impl HandshakeRefusal {
+    /// The error message, with nodes shown by name.
+    pub(crate) fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
+        match self {
+            Self::OtherNode { wanted, found } => {
+                format!("the address of {} leads to {}", name(*wanted), name(*found))
+            }
+            other => other.to_string(),
+        }
+    }
 }

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! A peer is *up* while, for every class, its pongs arrive on the stream that was dialed to it, and
-//! its pings or frames arrive on the stream that it dialed. So a link that is cut in one direction
+//! any bytes arrive on the stream that it dialed. So a link that is cut in one direction
 //! only is down, on both sides. Whatever breaks a stream, [`Inbound::link_changed`] says `Down`
 //! before it says `Up` again: messages may have been lost in between, and only then.
 //!
@@ -25,18 +25,21 @@
 //! - Nothing waits without a bound: see [`LinkOptions`].
 //! - `send` never blocks, and takes no lock that is held during I/O.
 //!
-//! TLS comes with a later issue: [`Sockets`] is the one place where connections begin.
+//! Links are not encrypted. [`Sockets`] is the one place where connections begin.
 #![deny(missing_docs)]
 
 mod accept;
+mod activity;
 mod backoff;
 mod class;
 mod dial;
 mod error;
 mod links;
 mod options;
+mod outage;
 mod peer;
 mod queue;
+mod resolve;
 mod silence;
 mod socket;
 mod state;

@@ -7,12 +7,14 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use meridian_types::NodeId;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::accept::Door;
 use crate::dial::Dialer;
 use crate::peer::PeerLink;
+use crate::resolve::Resolver;
 use crate::{
     Class, LinkOptions, LinkState, Peer, PeerState, PeerStats, SendRefused, Sockets, Tcp,
     TransportError,
@@ -31,6 +33,17 @@ pub trait Inbound: Send + Sync + 'static {
     /// [`Links::send`], [`Links::is_up`] and [`Links::states`] may be called from here,
     /// [`Links::set_peers`] and [`Links::close`] may not.
     fn link_changed(&self, peer: NodeId, state: LinkState);
+
+    /// A node's name, for logs and errors. Nodes without one are shown by their ID.
+    fn node_name(&self, _node: NodeId) -> Option<String> {
+        None
+    }
+}
+
+impl dyn Inbound {
+    pub(crate) fn label(&self, node: NodeId) -> String {
+        self.node_name(node).unwrap_or_else(|| format!("node {node}"))
+    }
 }
 
 /// The links of a node to all its peers. Dropped, they end without waiting; see [`Self::close`].
@@ -39,6 +52,8 @@ pub struct Links {
     local: SocketAddr,
     dialers: Mutex<JoinSet<()>>,
     door: Listening,
+    /// The runtime that the links were started on.
+    runtime: Handle,
 }
 
 /// Takes connections until it is dropped; they are closed with it.
@@ -54,7 +69,7 @@ impl Drop for Listening {
 pub(crate) struct Shared {
     pub(crate) options: Arc<LinkOptions>,
     sockets: Arc<dyn Sockets>,
-    inbound: Arc<dyn Inbound>,
+    pub(crate) inbound: Arc<dyn Inbound>,
     /// By id.
     peers: ArcSwap<Vec<Arc<PeerLink>>>,
     /// Whether anybody said who the peers are.
@@ -111,7 +126,7 @@ impl Links {
             waits.told.wait().await;
             Door::new(waits).serve(listener).await;
         }));
-        Ok(Self { shared, local, dialers: Mutex::default(), door })
+        Ok(Self { shared, local, dialers: Mutex::default(), door, runtime: Handle::current() })
     }
 
     /// Where other nodes reach this one.
@@ -188,10 +203,13 @@ impl Links {
             gone.stop();
         }
         for peer in added {
+            let (sockets, limit) = (Arc::clone(&shared.sockets), shared.options.resolve_timeout());
+            let resolver = Arc::new(Resolver::new(sockets, limit, self.runtime.clone()));
             for class in Class::EVERY {
                 let options = Arc::clone(&shared.options);
                 let sockets = Arc::clone(&shared.sockets);
-                let dialer = Dialer { options, sockets, peer: Arc::clone(&peer), class };
+                let resolver = Arc::clone(&resolver);
+                let dialer = Dialer { options, sockets, resolver, peer: Arc::clone(&peer), class };
                 dialers.spawn_on(dialer.run(), &shared.options.threads(class));
             }
         }

@@ -48,11 +48,11 @@ pub struct LinkOptions {
     pub handshake: Handshake,
     /// Time between two pings on a stream. Default 500 ms.
     pub keep_alive: Duration,
-    /// Silence after which a link is down. Default 3 s: six pings. A message must cross the link
-    /// within this time, so that a large one on a slow link does not look like a cut.
+    /// Silence after which a link is down. Default 3 s: six pings. Any received bytes end
+    /// the silence, so a large message on a slow link may take longer.
     pub down_after: Duration,
     /// Longest time from the start of dialing to the end of the handshake: three round trips.
-    /// Default 1.5 s.
+    /// Default 1.5 s. Name resolution comes before that, and may take ten times as long.
     pub dial_timeout: Duration,
     /// Least time between two attempts to dial. Default 50 ms.
     pub backoff_min: Duration,
@@ -87,6 +87,10 @@ pub struct LinkOptions {
 /// only after this many times `down_after`. A cut is noticed by the other classes.
 const BACKGROUND_PATIENCE: u32 = 4;
 
+/// Name resolution gets this many times `dial_timeout`. The default of 15 s lets the system's
+/// resolver pass over two dead name servers.
+const RESOLVE_PATIENCE: u32 = 10;
+
 /// What a frame's messages take besides their own bytes, at most.
 const FRAME_OVERHEAD: usize = 16 * Frame::MAX_MESSAGES;
 
@@ -120,7 +124,7 @@ impl LinkOptions {
             (
                 "down_after",
                 self.down_after < self.keep_alive * 2,
-                "it must be at least twice keep_alive, or a single late pong is a cut",
+                "it must be at least twice keep_alive, or one late pong takes the link down",
             ),
             ("dial_timeout", self.dial_timeout.is_zero(), "it must be above 0"),
             ("backoff_min", self.backoff_min.is_zero(), "it must be above 0"),
@@ -160,6 +164,10 @@ impl LinkOptions {
             Class::Foreground | Class::Control => self.down_after,
             Class::Background => self.down_after * BACKGROUND_PATIENCE,
         }
+    }
+
+    pub(crate) fn resolve_timeout(&self) -> Duration {
+        self.dial_timeout.saturating_mul(RESOLVE_PATIENCE)
     }
 
     /// The largest frame that a peer with the same options sends.

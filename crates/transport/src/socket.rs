@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 
 /// Both directions of a connection: bytes, in order, or an end.
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -16,6 +16,15 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for T {}
 /// Where connections come from. Whatever it is must behave as TCP does: a connection that is open
 /// delivers every byte, in order, once.
 pub trait Sockets: Send + Sync + 'static {
+    /// The addresses to try for a peer's `host:port`, in order. By default the address is passed to
+    /// [`Self::connect`] unchanged.
+    ///
+    /// # Errors
+    /// The name cannot be resolved. The lookup may be retried.
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
+        Box::pin(async move { Ok(vec![address.to_owned()]) })
+    }
+
     /// A connection to a peer.
     ///
     /// # Errors
@@ -49,6 +58,10 @@ pub trait Listener: Send + Sync + 'static {
 pub struct Tcp;
 
 impl Sockets for Tcp {
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
+        Box::pin(async move { Ok(lookup_host(address).await?.map(|it| it.to_string()).collect()) })
+    }
+
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
         Box::pin(async move { without_delay(TcpStream::connect(address).await?) })
     }

@@ -13,7 +13,9 @@ use meridian_types::{DcId, Incarnation, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use tracing::Level;
 
+use crate::outage::Outage;
 use crate::queue::{Queue, QueueBounds};
 use crate::{
     Class, ClassStats, Inbound, LinkOptions, LinkProblem, LinkState, Peer, PeerState, PeerStats,
@@ -23,6 +25,7 @@ use crate::{
 /// A peer and its streams.
 pub(crate) struct PeerLink {
     pub(crate) id: NodeId,
+    name: String,
     dc: DcId,
     address: Mutex<Arc<str>>,
     lanes: [Lane; 3],
@@ -70,6 +73,7 @@ struct Shown {
     since: Instant,
     ups: u64,
     problem: Option<LinkProblem>,
+    outage: Outage,
 }
 
 /// A stream that the peer dialed; dropped, it has ended.
@@ -92,6 +96,7 @@ impl PeerLink {
         let bounds = QueueBounds::from(options);
         Arc::new(Self {
             id: peer.id,
+            name: inbound.label(peer.id),
             dc: peer.dc,
             address: Mutex::new(peer.address.into()),
             lanes: Class::EVERY.map(|_| Lane {
@@ -115,6 +120,7 @@ impl PeerLink {
                 since: Instant::now(),
                 ups: 0,
                 problem: None,
+                outage: Outage::default(),
             }),
             stop: watch::Sender::new(false),
         })
@@ -194,7 +200,7 @@ impl PeerLink {
     /// Notes in which version this node talks to the peer.
     pub(crate) fn speaks(&self, protocol: u32) {
         if self.protocol.swap(protocol, Ordering::Relaxed) != protocol {
-            tracing::debug!({ span::PEER } = %self.id, protocol, "agreed on a version");
+            tracing::debug!({ span::PEER } = %self.name, protocol, "negotiated the internode protocol");
         }
     }
 
@@ -253,29 +259,35 @@ impl PeerLink {
             let mut shown = self.shown.lock();
             shown.state = state;
             shown.since = Instant::now();
-            shown.ups += u64::from(up);
+            if up {
+                shown.ups += 1;
+                shown.outage = Outage::default();
+            }
         }
         match state {
             LinkState::Up { incarnation } => tracing::info!(
-                { span::PEER } = %self.id,
+                { span::PEER } = %self.name,
                 incarnation = format_args!("{:016x}", incarnation.0),
                 "link is up"
             ),
-            LinkState::Down => tracing::info!({ span::PEER } = %self.id, "link is down"),
+            LinkState::Down => tracing::info!({ span::PEER } = %self.name, "link is down"),
         }
         self.inbound.link_changed(self.id, state);
     }
 
-    /// Notes why the peer cannot be dialed. What an operator must see to is logged once, until
-    /// something else is wrong or nothing is.
+    /// Records why the peer cannot be dialed, and logs it as often as [`Outage`] allows.
     pub(crate) fn note(&self, problem: LinkProblem) {
         let mut shown = self.shown.lock();
-        if shown.problem.as_ref() != Some(&problem) {
-            let (peer, address) = (self.id, self.address());
-            if problem.needs_operator() {
-                tracing::warn!({ span::PEER } = %peer, %address, "no link: the peer {problem}");
+        if let Some(level) = shown.outage.failed(&problem, Instant::now()) {
+            let (peer, address) = (&self.name, self.address());
+            let why = match &problem {
+                LinkProblem::Refused(refusal) => refusal.describe(|node| self.inbound.label(node)),
+                other => other.to_string(),
+            };
+            if level == Level::WARN {
+                tracing::warn!({ span::PEER } = %peer, %address, "no link to the peer: {why}");
             } else {
-                tracing::debug!({ span::PEER } = %peer, %address, "no link: {problem}");
+                tracing::info!({ span::PEER } = %peer, %address, "no link to the peer: {why}");
             }
         }
         shown.problem = Some(problem);

@@ -1,5 +1,7 @@
 //! Messages, cuts, and peers that come and go.
 
+use std::time::Duration;
+
 use crate::support::*;
 use bytes::Bytes;
 use meridian_transport::{Class, LinkProblem, LinkState, SendRefused};
@@ -59,6 +61,22 @@ async fn the_largest_message_arrives_and_a_larger_one_is_refused() {
     let larger = Bytes::from(vec![7; (16 << 20) + 1]);
     let refused = SendRefused::TooLarge { bytes: larger.len(), limit: largest.len() };
     assert_eq!(one.links.send(two.id, Class::Foreground, larger), Err(refused));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_takes_longer_than_the_silence_limit_keeps_the_link_up() {
+    let (one, two) = (start(options(1)).await, start(options(2)).await);
+    let slow = Proxy::throttled(two.addr(), Duration::from_millis(1)).await;
+    one.links.set_peers(vec![peer(2, slow.addr)]);
+    two.links.set_peers(vec![peer(1, one.addr())]);
+    one.up(two.id).await;
+    two.up(one.id).await;
+    one.send(two.id, Class::Foreground, vec![7; 2 << 20]).await;
+    let is_over = |record: &Record| !record.messages.is_empty() || record.changes.len() > 1;
+    two.recorder.until("the message arrives or the link drops", is_over).await;
+    for (node, peer) in [(&one, two.id), (&two, one.id)] {
+        assert_eq!(node.recorder.look(|record| record.changes.clone()), [(peer, UP)]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

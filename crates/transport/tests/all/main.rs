@@ -3,4 +3,5 @@
 
 mod handshake;
 mod links;
+mod resolution;
 mod support;

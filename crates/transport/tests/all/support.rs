@@ -200,6 +200,11 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     pub(crate) async fn to(target: SocketAddr) -> Self {
+        Self::throttled(target, Duration::ZERO).await
+    }
+
+    /// A proxy that takes `per_kib` to forward each KiB to the target.
+    pub(crate) async fn throttled(target: SocketAddr, per_kib: Duration) -> Self {
         let listener = TcpListener::bind(any_port()).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (there, back) = (watch::Sender::new(true), watch::Sender::new(true));
@@ -211,8 +216,8 @@ impl Proxy {
                 let Ok(far) = TcpStream::connect(target).await else { continue };
                 let (near_read, near_write) = near.into_split();
                 let (far_read, far_write) = far.into_split();
-                pipes.spawn(pipe(near_read, far_write, gate_there.clone()));
-                pipes.spawn(pipe(far_read, near_write, gate_back.clone()));
+                pipes.spawn(pipe(near_read, far_write, gate_there.clone(), per_kib));
+                pipes.spawn(pipe(far_read, near_write, gate_back.clone(), Duration::ZERO));
             }
         });
         Self { addr, there, back, task }
@@ -235,7 +240,12 @@ impl Drop for Proxy {
     }
 }
 
-async fn pipe(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gate: watch::Receiver<bool>) {
+async fn pipe(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    mut gate: watch::Receiver<bool>,
+    per_kib: Duration,
+) {
     let mut buf = vec![0; 64 << 10];
     loop {
         if gate.wait_for(|open| *open).await.is_err() {
@@ -244,6 +254,9 @@ async fn pipe(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gate: watch::
         let Ok(n) = from.read(&mut buf).await else { return };
         if n == 0 || gate.wait_for(|open| *open).await.is_err() {
             return;
+        }
+        if !per_kib.is_zero() {
+            tokio::time::sleep(per_kib * u32::try_from(n >> 10).unwrap()).await;
         }
         if to.write_all(&buf[..n]).await.is_err() {
             return;
