@@ -1,6 +1,5 @@
 //! The side of a stream that is dialed: answers the handshake and the pings, and hands messages on.
 
-use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,6 @@ use meridian_wire::v1::link_refused::Reason;
 use meridian_wire::v1::link_up::Item;
 use meridian_wire::v1::links_server::{self, LinksServer};
 use meridian_wire::v1::{self, LinkDown, LinkUp};
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
@@ -26,8 +24,9 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::activity::Activity;
 use crate::links::Shared;
 use crate::peer::{AcceptedStream, PeerLink};
+use crate::profile::read_profile;
 use crate::silence::Silence;
-use crate::{Class, LinkOptions, Listener, Socket};
+use crate::{Class, HandshakeRefusal, LinkOptions, Listener, Socket};
 
 /// Answers that wait for a node that does not read them; further pongs are left out.
 const ANSWERS: usize = 16;
@@ -46,20 +45,19 @@ const STREAMS_PER_CONNECTION: u32 = 4;
 /// would try again in a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Kinds of refusal that are remembered, so that each is logged once.
-const LOGGED_REFUSALS: usize = 256;
+/// Characters of a foreign cluster's name that are kept for logs and diagnostics.
+const MAX_CLUSTER_NAME: usize = 128;
 
 /// Serves the streams that other nodes dial.
 pub(crate) struct Door {
     shared: Arc<Shared>,
-    logged: Mutex<BTreeSet<(u32, Reason)>>,
 }
 
 type Answers = mpsc::Sender<Result<LinkDown, Status>>;
 
 impl Door {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, logged: Mutex::default() }
+        Self { shared }
     }
 
     /// Serves what comes to a listener. Dropped, it closes every connection.
@@ -87,36 +85,50 @@ impl Door {
         }
     }
 
-    /// Who dials, if it may.
-    fn judge(&self, hello: &v1::Hello) -> Result<(Arc<PeerLink>, Class), Reason> {
+    /// Decides whether to admit the dialing node.
+    fn judge(
+        &self,
+        hello: &v1::Hello,
+        theirs: Option<&v1::LinkProfile>,
+    ) -> Result<(Arc<PeerLink>, Class), HandshakeRefusal> {
         let ours = &self.shared.options.handshake;
         if !ours.protocols.contains(&hello.protocol) {
-            return Err(Reason::OtherProtocol);
+            let (ours, theirs) = (*ours.protocols.end(), hello.protocol);
+            return Err(HandshakeRefusal::OtherProtocol { ours, theirs });
         }
         if hello.cluster != ours.cluster {
-            return Err(Reason::OtherCluster);
+            let theirs = hello.cluster.escape_debug().take(MAX_CLUSTER_NAME).collect();
+            return Err(HandshakeRefusal::OtherCluster { ours: ours.cluster.clone(), theirs });
+        }
+        // Before the node IDs, because another topology file may assign other IDs.
+        if let Some(difference) = theirs.and_then(|it| self.shared.profile.as_ref()?.difference(it))
+        {
+            return Err(HandshakeRefusal::OtherConfiguration { difference });
         }
         if hello.to != ours.node.0 {
-            return Err(Reason::OtherNode);
+            return Err(HandshakeRefusal::OtherNode { wanted: NodeId(hello.to), found: ours.node });
         }
-        let class = Class::from_wire(hello.class()).ok_or(Reason::Malformed)?;
-        let peer = self.shared.peer(NodeId(hello.from)).ok_or(Reason::UnknownPeer)?;
+        let class = Class::from_wire(hello.class()).ok_or(HandshakeRefusal::Malformed)?;
+        let peer = self.shared.peer(NodeId(hello.from)).ok_or(HandshakeRefusal::UnknownPeer)?;
         Ok((peer, class))
     }
 
-    fn refusal(&self, hello: &v1::Hello, reason: Reason) -> LinkDown {
+    /// Records a refusal, and builds the reply.
+    fn refuse(&self, node: NodeId, refusal: &HandshakeRefusal) -> LinkDown {
         let ours = &self.shared.options.handshake;
-        let mut logged = self.logged.lock();
-        if logged.len() < LOGGED_REFUSALS && logged.insert((hello.from, reason)) {
-            tracing::warn!(
-                { span::PEER } = hello.from,
-                cluster = hello.cluster,
-                protocol = hello.protocol,
-                to = hello.to,
-                reason = reason.as_str_name(),
-                "refused a node that dialed"
-            );
+        if self.shared.refusals.lock().record(node, refusal, Instant::now()) {
+            let name = |node| self.shared.inbound.label(node);
+            let why = refusal.describe(name);
+            tracing::warn!({ span::PEER } = %name(node), "refused a handshake: {why}");
         }
+        let reason = match refusal {
+            HandshakeRefusal::OtherProtocol { .. } => Reason::OtherProtocol,
+            HandshakeRefusal::OtherCluster { .. } => Reason::OtherCluster,
+            HandshakeRefusal::OtherConfiguration { .. } => Reason::OtherConfiguration,
+            HandshakeRefusal::OtherNode { .. } => Reason::OtherNode,
+            HandshakeRefusal::UnknownPeer => Reason::UnknownPeer,
+            HandshakeRefusal::Malformed => Reason::Malformed,
+        };
         answer(Answer::Refused(v1::LinkRefused {
             reason: reason.into(),
             protocol: *ours.protocols.end(),
@@ -158,6 +170,7 @@ impl links_server::Links for Door {
         request: Request<Streaming<LinkUp>>,
     ) -> Result<Response<Self::OpenStream>, Status> {
         let activity: Activity = request.extensions().get().cloned().unwrap_or_default();
+        let theirs = read_profile(request.metadata());
         let mut items = request.into_inner();
         let first = timeout(self.shared.options.dial_timeout, items.message()).await;
         let first =
@@ -169,14 +182,15 @@ impl links_server::Links for Door {
             Some(LinkUp { item: Some(Item::Hello(hello)) }) => hello,
             _ => v1::Hello::default(),
         };
-        let welcome = match self.judge(&hello) {
-            Err(reason) => self.refusal(&hello, reason),
+        let welcome = match self.judge(&hello, theirs.as_ref()) {
+            Err(refusal) => self.refuse(NodeId(hello.from), &refusal),
             // The streams end one after another: a peer that dials in between would see a link that
             // is up again, for a moment, with a node that is going away.
             Ok((peer, _)) if peer.is_stopped() => {
                 return Err(Status::unavailable("the node is shutting down"));
             }
             Ok((peer, class)) => {
+                self.shared.refusals.lock().admitted(peer.id);
                 let accepted = peer.accepted(class, Incarnation(hello.incarnation));
                 let reader = Reader {
                     shared: Arc::clone(&self.shared),
@@ -197,7 +211,11 @@ impl links_server::Links for Door {
         answers
             .try_send(Ok(welcome))
             .map_err(|_full| Status::internal("cannot queue the handshake reply"))?;
-        Ok(Response::new(ReceiverStream::new(stream)))
+        let mut response = Response::new(ReceiverStream::new(stream));
+        if let Some(profile) = &self.shared.profile {
+            profile.write_to(response.metadata_mut());
+        }
+        Ok(response)
     }
 }
 

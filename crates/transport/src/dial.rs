@@ -18,14 +18,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use crate::backoff::Backoff;
 use crate::peer::PeerLink;
+use crate::profile::read_profile;
 use crate::queue::Attached;
 use crate::resolve::Resolver;
 use crate::silence::Silence;
-use crate::{Class, HandshakeRefusal, LinkOptions, LinkProblem, Sockets};
+use crate::{Class, HandshakeRefusal, LinkOptions, LinkProblem, NodeProfile, Sockets};
 
 /// Largest item that comes back on a stream that was dialed: handshakes and pongs.
 const MAX_ANSWER_BYTES: usize = 4 << 10;
@@ -36,6 +37,7 @@ const ORIGIN: &str = "http://peer.meridian";
 /// Keeps the stream of one class to one peer, until the peer is stopped.
 pub(crate) struct Dialer {
     pub(crate) options: Arc<LinkOptions>,
+    pub(crate) profile: Option<Arc<NodeProfile>>,
     pub(crate) sockets: Arc<dyn Sockets>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) peer: Arc<PeerLink>,
@@ -125,12 +127,17 @@ impl Dialer {
         let mut client = LinksClient::with_origin(sender, http::Uri::from_static(ORIGIN))
             .max_decoding_message_size(MAX_ANSWER_BYTES)
             .max_encoding_message_size(self.options.largest_frame());
-        let answers = client.open(items).await.map_err(|status| broken(&status))?;
+        let mut request = Request::new(items);
+        if let Some(profile) = &self.profile {
+            profile.write_to(request.metadata_mut());
+        }
+        let answers = client.open(request).await.map_err(|status| broken(&status))?;
+        let theirs = read_profile(answers.metadata());
         let mut answers = answers.into_inner();
         let incarnation = match answers.message().await.map_err(|status| broken(&status))? {
             Some(LinkDown { item: Some(Item::Welcome(welcome)) }) => self.welcomed(&welcome)?,
             Some(LinkDown { item: Some(Item::Refused(refused)) }) => {
-                return Err(LinkProblem::Refused(self.refused(refused)));
+                return Err(LinkProblem::Refused(self.refused(refused, theirs.as_ref())));
             }
             _ => return Err(LinkProblem::Refused(HandshakeRefusal::Malformed)),
         };
@@ -173,7 +180,11 @@ impl Dialer {
         Ok(Incarnation(welcome.incarnation))
     }
 
-    fn refused(&self, refused: v1::LinkRefused) -> HandshakeRefusal {
+    fn refused(
+        &self,
+        refused: v1::LinkRefused,
+        theirs: Option<&v1::LinkProfile>,
+    ) -> HandshakeRefusal {
         let ours = &self.options.handshake;
         match refused.reason() {
             Reason::OtherProtocol => {
@@ -186,6 +197,12 @@ impl Dialer {
             },
             Reason::OtherNode => {
                 HandshakeRefusal::OtherNode { wanted: self.peer.id, found: NodeId(refused.node) }
+            }
+            Reason::OtherConfiguration => {
+                match theirs.and_then(|theirs| self.profile.as_ref()?.difference(theirs)) {
+                    Some(difference) => HandshakeRefusal::OtherConfiguration { difference },
+                    None => HandshakeRefusal::Malformed,
+                }
             }
             Reason::UnknownPeer => HandshakeRefusal::UnknownPeer,
             Reason::Malformed | Reason::Unspecified => HandshakeRefusal::Malformed,

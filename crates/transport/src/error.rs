@@ -102,16 +102,22 @@ pub enum HandshakeRefusal {
         found: NodeId,
     },
     /// The peer does not know this node.
-    #[error("the peer does not list this node as a cluster member")]
+    #[error("the answering node does not list the dialing node as a cluster member")]
     UnknownPeer,
     /// The peer did not understand the handshake, or answered with something else.
     #[error("the handshake was not understood")]
     Malformed,
+    /// The two nodes' [`NodeProfile`](crate::NodeProfile)s differ.
+    #[error("the configuration differs: {difference}")]
+    OtherConfiguration {
+        /// The settings that differ, with both values. It never contains a secret.
+        difference: String,
+    },
 }
 
 impl HandshakeRefusal {
     /// The error message, with nodes shown by name.
-    pub(crate) fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
+    pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
         match self {
             Self::OtherNode { wanted, found } => {
                 format!("the address of {} leads to {}", name(*wanted), name(*found))

@@ -10,14 +10,16 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::Instant;
 
 use crate::accept::Door;
 use crate::dial::Dialer;
 use crate::peer::PeerLink;
+use crate::refusals::Refusals;
 use crate::resolve::Resolver;
 use crate::{
-    Class, LinkOptions, LinkState, Peer, PeerState, PeerStats, SendRefused, Sockets, Tcp,
-    TransportError,
+    Class, HandshakeRefusal, LinkOptions, LinkState, NodeProfile, Peer, PeerState, PeerStats,
+    SendRefused, Sockets, Tcp, TransportError,
 };
 
 /// What the links tell. Called on the transport's own tasks: whatever takes long belongs elsewhere.
@@ -36,6 +38,12 @@ pub trait Inbound: Send + Sync + 'static {
 
     /// A node's name, for logs and errors. Nodes without one are shown by their ID.
     fn node_name(&self, _node: NodeId) -> Option<String> {
+        None
+    }
+
+    /// What this node presents in handshakes. Called once, when the links start. Without a profile
+    /// the node compares only its [`Handshake`](crate::Handshake).
+    fn profile(&self) -> Option<NodeProfile> {
         None
     }
 }
@@ -68,6 +76,8 @@ impl Drop for Listening {
 /// What every task of the transport needs.
 pub(crate) struct Shared {
     pub(crate) options: Arc<LinkOptions>,
+    pub(crate) profile: Option<Arc<NodeProfile>>,
+    pub(crate) refusals: Mutex<Refusals>,
     sockets: Arc<dyn Sockets>,
     pub(crate) inbound: Arc<dyn Inbound>,
     /// By id.
@@ -120,7 +130,8 @@ impl Links {
         let listener = sockets.listen(address).await.map_err(not_taken)?;
         let local = listener.local_addr().map_err(not_taken)?;
         let (options, peers, told) = (Arc::new(options), ArcSwap::default(), SetOnce::new());
-        let shared = Arc::new(Shared { options, sockets, inbound, peers, told });
+        let (profile, refusals) = (inbound.profile().map(Arc::new), Mutex::default());
+        let shared = Arc::new(Shared { options, profile, refusals, sockets, inbound, peers, told });
         let waits = Arc::clone(&shared);
         let door = Listening(tokio::spawn(async move {
             waits.told.wait().await;
@@ -166,6 +177,12 @@ impl Links {
         self.shared.peers.load().iter().map(|peer| peer.stats()).collect()
     }
 
+    /// The nodes that this node refused in the last five minutes and has not admitted since.
+    #[must_use]
+    pub fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {
+        self.shared.refusals.lock().recent(Instant::now())
+    }
+
     /// Changes the peers: new ones are dialed, missing ones are dropped, moved ones are dialed at
     /// their new address as soon as the old one does not answer.
     ///
@@ -208,8 +225,9 @@ impl Links {
             for class in Class::EVERY {
                 let options = Arc::clone(&shared.options);
                 let sockets = Arc::clone(&shared.sockets);
-                let resolver = Arc::clone(&resolver);
-                let dialer = Dialer { options, sockets, resolver, peer: Arc::clone(&peer), class };
+                let (profile, resolver) = (shared.profile.clone(), Arc::clone(&resolver));
+                let dialer =
+                    Dialer { options, profile, sockets, resolver, peer: Arc::clone(&peer), class };
                 dialers.spawn_on(dialer.run(), &shared.options.threads(class));
             }
         }

@@ -3,5 +3,6 @@
 
 mod handshake;
 mod links;
+mod profiles;
 mod resolution;
 mod support;

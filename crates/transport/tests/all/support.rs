@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_transport::{
-    Class, Handshake, Inbound, LinkOptions, LinkState, Links, Peer, SendRefused,
+    Class, Handshake, HandshakeRefusal, Inbound, LinkOptions, LinkProblem, LinkState, Links,
+    NodeProfile, Peer, SendRefused,
 };
 use meridian_types::{DcId, Incarnation, NodeId};
 use parking_lot::Mutex;
@@ -46,13 +47,18 @@ impl Record {
 }
 
 pub(crate) struct Recorder {
+    profile: Option<NodeProfile>,
     record: Mutex<Record>,
     version: watch::Sender<u64>,
 }
 
 impl Recorder {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { record: Mutex::default(), version: watch::Sender::new(0) })
+        Self::with(None)
+    }
+
+    fn with(profile: Option<NodeProfile>) -> Arc<Self> {
+        Arc::new(Self { profile, record: Mutex::default(), version: watch::Sender::new(0) })
     }
 
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Record) -> T) -> T {
@@ -79,6 +85,10 @@ impl Recorder {
 }
 
 impl Inbound for Recorder {
+    fn profile(&self) -> Option<NodeProfile> {
+        self.profile.clone()
+    }
+
     fn received(&self, from: NodeId, class: Class, message: Bytes) {
         self.note(|record| record.messages.push((from, class, message)));
     }
@@ -112,6 +122,17 @@ impl Node {
 
     pub(crate) async fn down(&self, peer: NodeId) {
         self.recorder.until("down", |record| !record.is_up(peer)).await;
+    }
+
+    /// Waits until the first peer refuses this node.
+    pub(crate) async fn refused(&self) -> HandshakeRefusal {
+        let seen = std::cell::OnceCell::new();
+        eventually("refused", || match self.links.states().remove(0).problem {
+            Some(LinkProblem::Refused(refusal)) => seen.set(refusal).is_ok(),
+            _ => false,
+        })
+        .await;
+        seen.into_inner().unwrap()
     }
 
     /// Sends, waiting for room.
@@ -157,7 +178,15 @@ pub(crate) fn options(id: u32) -> LinkOptions {
 }
 
 pub(crate) async fn start(options: LinkOptions) -> Node {
-    let recorder = Recorder::new();
+    start_as(options, None).await
+}
+
+pub(crate) fn profile(process: u64) -> NodeProfile {
+    NodeProfile::new(process, b"secret")
+}
+
+pub(crate) async fn start_as(options: LinkOptions, profile: Option<NodeProfile>) -> Node {
+    let recorder = Recorder::with(profile);
     let id = options.handshake.node;
     let links = Links::start(options, Arc::clone(&recorder) as Arc<dyn Inbound>).await.unwrap();
     Node { id, links, recorder }
