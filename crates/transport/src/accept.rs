@@ -22,6 +22,7 @@ use tonic::codegen::{Service, http};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::activity::Activity;
+use crate::incumbent::Process;
 use crate::links::Shared;
 use crate::peer::{AcceptedStream, PeerLink};
 use crate::profile::read_profile;
@@ -86,7 +87,7 @@ impl Door {
     }
 
     /// Decides whether to admit the dialing node.
-    fn judge(
+    async fn judge(
         &self,
         hello: &v1::Hello,
         theirs: Option<&v1::LinkProfile>,
@@ -110,6 +111,10 @@ impl Door {
         }
         let class = Class::from_wire(hello.class()).ok_or(HandshakeRefusal::Malformed)?;
         let peer = self.shared.peer(NodeId(hello.from)).ok_or(HandshakeRefusal::UnknownPeer)?;
+        if peer.incumbent.conflicts_with(Process::new(Incarnation(hello.incarnation), theirs)).await
+        {
+            return Err(HandshakeRefusal::DuplicateNode);
+        }
         Ok((peer, class))
     }
 
@@ -127,6 +132,7 @@ impl Door {
             HandshakeRefusal::OtherConfiguration { .. } => Reason::OtherConfiguration,
             HandshakeRefusal::OtherNode { .. } => Reason::OtherNode,
             HandshakeRefusal::UnknownPeer => Reason::UnknownPeer,
+            HandshakeRefusal::DuplicateNode => Reason::DuplicateNode,
             HandshakeRefusal::Malformed => Reason::Malformed,
         };
         answer(Answer::Refused(v1::LinkRefused {
@@ -182,7 +188,7 @@ impl links_server::Links for Door {
             Some(LinkUp { item: Some(Item::Hello(hello)) }) => hello,
             _ => v1::Hello::default(),
         };
-        let welcome = match self.judge(&hello, theirs.as_ref()) {
+        let welcome = match self.judge(&hello, theirs.as_ref()).await {
             Err(refusal) => self.refuse(NodeId(hello.from), &refusal),
             // The streams end one after another: a peer that dials in between would see a link that
             // is up again, for a moment, with a node that is going away.

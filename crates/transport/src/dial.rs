@@ -14,6 +14,7 @@ use meridian_wire::v1::link_refused::Reason;
 use meridian_wire::v1::links_client::LinksClient;
 use meridian_wire::v1::{self, LinkDown};
 use meridian_wire::{causes, why};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tonic::body::Body;
@@ -21,6 +22,7 @@ use tonic::codegen::{Service, http};
 use tonic::{Request, Status, Streaming};
 
 use crate::backoff::Backoff;
+use crate::incumbent::{Pings, Process};
 use crate::peer::PeerLink;
 use crate::profile::read_profile;
 use crate::queue::Attached;
@@ -52,6 +54,7 @@ struct Established {
     answers: Streaming<LinkDown>,
     incarnation: Incarnation,
     protocol: u32,
+    theirs: Option<v1::LinkProfile>,
     _connection: Connection,
 }
 
@@ -141,7 +144,14 @@ impl Dialer {
             }
             _ => return Err(LinkProblem::Refused(HandshakeRefusal::Malformed)),
         };
-        Ok(Established { attached, answers, incarnation, protocol, _connection: connection })
+        Ok(Established {
+            attached,
+            answers,
+            incarnation,
+            protocol,
+            theirs,
+            _connection: connection,
+        })
     }
 
     async fn connect(&self, address: &str) -> Result<(Sender, Connection), LinkProblem> {
@@ -204,6 +214,7 @@ impl Dialer {
                     None => HandshakeRefusal::Malformed,
                 }
             }
+            Reason::DuplicateNode => HandshakeRefusal::DuplicateNode,
             Reason::UnknownPeer => HandshakeRefusal::UnknownPeer,
             Reason::Malformed | Reason::Unspecified => HandshakeRefusal::Malformed,
         }
@@ -211,7 +222,14 @@ impl Dialer {
 
     /// Pings until nothing answers any more.
     async fn keep(&self, established: Established) -> LinkProblem {
-        let Established { attached, mut answers, incarnation, protocol, _connection } = established;
+        let Established { attached, mut answers, incarnation, protocol, theirs, _connection } =
+            established;
+        let to = Process::new(incarnation, theirs.as_ref());
+        let pings = watch::Sender::new(Pings { to, sent: 0, answered: 0 });
+        let is_control = self.class == Class::Control;
+        if is_control {
+            self.peer.incumbent.follow(pings.subscribe());
+        }
         // Messages are taken from before the first ping: once the peer has that, it counts on
         // answers.
         attached.open();
@@ -221,8 +239,7 @@ impl Dialer {
         let mut silence = Silence::new(patience, self.options.keep_alive, Instant::now());
         let mut pace = interval(self.options.keep_alive);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut last = (0, Instant::now());
-        let mut answered = 0;
+        let mut pinged = Instant::now();
         loop {
             tokio::select! {
                 biased;
@@ -231,10 +248,11 @@ impl Dialer {
                         let now = Instant::now();
                         silence.heard(now);
                         // A pong that only reports progress repeats the previous number.
-                        let is_first = std::mem::replace(&mut answered, pong.ping) < pong.ping;
-                        if self.class == Class::Control && is_first && pong.ping == last.0 {
-                            self.peer.set_round_trip(now - last.1);
+                        let Pings { sent, answered, .. } = *pings.borrow();
+                        if is_control && pong.ping > answered && pong.ping == sent {
+                            self.peer.set_round_trip(now - pinged);
                         }
+                        pings.send_modify(|pings| pings.answered = pong.ping);
                     }
                     Ok(Some(_)) => silence.heard(Instant::now()),
                     Ok(None) => return LinkProblem::Broken("closed by the peer".into()),
@@ -246,9 +264,11 @@ impl Dialer {
                     }
                 }
                 _ = pace.tick() => {
-                    last = (last.0 + 1, Instant::now());
-                    attached.ping(last.0);
+                    pinged = Instant::now();
+                    pings.send_modify(|pings| pings.sent += 1);
+                    attached.ping(pings.borrow().sent);
                 }
+                () = self.peer.incumbent.probe_wanted(), if is_control => pace.reset_immediately(),
             }
         }
     }

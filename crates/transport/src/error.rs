@@ -113,6 +113,9 @@ pub enum HandshakeRefusal {
         /// The settings that differ, with both values. It never contains a secret.
         difference: String,
     },
+    /// Another process with the dialing node's ID is connected and still answers.
+    #[error("another process with the same node identity is already running")]
+    DuplicateNode,
 }
 
 impl HandshakeRefusal {

@@ -34,6 +34,7 @@ mod backoff;
 mod class;
 mod dial;
 mod error;
+mod incumbent;
 mod links;
 mod options;
 mod outage;

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::Level;
 
+use crate::incumbent::Incumbent;
 use crate::outage::Outage;
 use crate::queue::{Queue, QueueBounds};
 use crate::{
@@ -25,6 +26,7 @@ use crate::{
 /// A peer and its streams.
 pub(crate) struct PeerLink {
     pub(crate) id: NodeId,
+    pub(crate) incumbent: Incumbent,
     name: String,
     dc: DcId,
     address: Mutex<Arc<str>>,
@@ -96,6 +98,7 @@ impl PeerLink {
         let bounds = QueueBounds::from(options);
         Arc::new(Self {
             id: peer.id,
+            incumbent: Incumbent::default(),
             name: inbound.label(peer.id),
             dc: peer.dc,
             address: Mutex::new(peer.address.into()),

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod handshake;
+mod identity;
 mod links;
 mod profiles;
 mod resolution;

@@ -26,9 +26,7 @@ async fn both_sides_name_the_setting_that_differs_until_it_is_corrected() {
     assert_eq!(one.links.refusals(), [(two.id, by_one)]);
 
     let two = start_as(options(2), Some(with(3, "murmur3"))).await;
-    one.links.set_peers(vec![peer(2, two.addr())]);
-    two.links.set_peers(vec![peer(1, one.addr())]);
-    one.up(two.id).await;
+    link(&one, &two).await;
     assert_eq!(one.links.refusals(), []);
 }
 

@@ -195,11 +195,16 @@ pub(crate) async fn start_as(options: LinkOptions, profile: Option<NodeProfile>)
 /// Nodes 1 and 2 that know each other.
 pub(crate) async fn two() -> (Node, Node) {
     let (one, two) = (start(options(1)).await, start(options(2)).await);
+    link(&one, &two).await;
+    (one, two)
+}
+
+/// Introduces nodes 1 and 2 to each other, and waits for their link.
+pub(crate) async fn link(one: &Node, two: &Node) {
     one.links.set_peers(vec![peer(2, two.addr())]);
     two.links.set_peers(vec![peer(1, one.addr())]);
     one.up(two.id).await;
     two.up(one.id).await;
-    (one, two)
 }
 
 /// Nodes 1 and 2 with a proxy in each one's way to the other.
