@@ -14,7 +14,7 @@ use meridian_wire::v1::link_refused::Reason;
 use meridian_wire::v1::link_up::Item;
 use meridian_wire::v1::links_server::{self, LinksServer};
 use meridian_wire::v1::{self, LinkDown, LinkUp};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -22,6 +22,7 @@ use tonic::codegen::{Service, http};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::activity::Activity;
+use crate::fragments::{MAX_FRAGMENTED_BYTES, Reassembly, message_size};
 use crate::incumbent::Process;
 use crate::links::Shared;
 use crate::peer::{AcceptedStream, PeerLink};
@@ -52,13 +53,15 @@ const MAX_CLUSTER_NAME: usize = 128;
 /// Serves the streams that other nodes dial.
 pub(crate) struct Door {
     shared: Arc<Shared>,
+    /// One permit for each byte that all streams together may spend on oversized messages.
+    memory: Arc<Semaphore>,
 }
 
 type Answers = mpsc::Sender<Result<LinkDown, Status>>;
 
 impl Door {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+        Self { shared, memory: Arc::new(Semaphore::new(MAX_FRAGMENTED_BYTES)) }
     }
 
     /// Serves what comes to a listener. Dropped, it closes every connection.
@@ -205,6 +208,8 @@ impl links_server::Links for Door {
                     ping: 0,
                     messages: 0,
                     activity,
+                    memory: Arc::clone(&self.memory),
+                    partial: None,
                 };
                 self.shared.options.threads(class).spawn(reader.run(items));
                 let ours = &self.shared.options.handshake;
@@ -235,6 +240,8 @@ struct Reader {
     messages: u64,
     /// Whether bytes have arrived since the last pong.
     activity: Activity,
+    memory: Arc<Semaphore>,
+    partial: Option<Reassembly>,
 }
 
 impl Reader {
@@ -271,6 +278,15 @@ impl Reader {
                         self.accepted.prove();
                         proven = true;
                     }
+                    if let (Item::Fragment(first), None) = (&item, &self.partial) {
+                        self.partial = tokio::select! {
+                            biased;
+                            () = &mut stopped => return,
+                            () = &mut replaced => return,
+                            begun = self.begin_message(first) => begun,
+                        };
+                        silence.heard(Instant::now());
+                    }
                     if self.handle(item).is_none() {
                         return;
                     }
@@ -285,6 +301,27 @@ impl Reader {
         }
     }
 
+    /// Prepares for the message that starts with this fragment, unless it is too large.
+    async fn begin_message(&self, first: &v1::Fragment) -> Option<Reassembly> {
+        let size = message_size(first)?;
+        let is_oversized = size > self.shared.options.message_bytes;
+        let memory = if is_oversized { Some(self.reserve(size).await?) } else { None };
+        Some(Reassembly::new(size, memory))
+    }
+
+    /// Waits for memory. Flow control holds the sender back meanwhile, and pongs keep the link up.
+    async fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let bytes = u32::try_from(bytes).ok()?;
+        let mut permit = pin!(Arc::clone(&self.memory).acquire_many_owned(bytes));
+        while !self.answers.is_closed() {
+            match timeout(self.shared.options.keep_alive, &mut permit).await {
+                Ok(permit) => return permit.ok(),
+                Err(_elapsed) => self.pong(),
+            }
+        }
+        None
+    }
+
     /// Handles one item; `None` where the stream must end.
     fn handle(&mut self, item: Item) -> Option<()> {
         match item {
@@ -292,9 +329,18 @@ impl Reader {
                 self.ping = ping.number;
                 self.pong();
             }
-            Item::Frame(frame) if frame.excess == 0 => {
+            Item::Frame(frame) if frame.excess == 0 && self.partial.is_none() => {
                 self.messages += frame.messages.len() as u64;
                 self.accepted.peer.received(self.accepted.class, frame.messages);
+            }
+            Item::Fragment(fragment) => {
+                let AcceptedStream { peer, class, .. } = &self.accepted;
+                self.partial.as_mut()?.append(&fragment)?;
+                peer.received_fragment(*class);
+                if fragment.remaining == 0 {
+                    self.messages += 1;
+                    peer.received(*class, vec![self.partial.take()?.finish()]);
+                }
             }
             Item::Frame(_) | Item::Hello(_) => return None,
         }

@@ -232,6 +232,8 @@ impl Dialer {
         }
         // Messages are taken from before the first ping: once the peer has that, it counts on
         // answers.
+        let limit = theirs.map_or(0, |theirs| theirs.max_fragmented_bytes);
+        attached.allow_fragments(usize::try_from(limit).unwrap_or(usize::MAX));
         attached.open();
         let _dialed = self.peer.dialed(self.class, incarnation);
         self.peer.speaks(protocol);

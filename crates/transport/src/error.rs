@@ -39,7 +39,7 @@ pub enum SendRefused {
     /// The node is not among the peers.
     #[error("the node is not a known peer")]
     UnknownPeer,
-    /// The message is larger than any node reads. It must not be retried.
+    /// The message is larger than the peer accepts. It must not be retried.
     #[error("the message has {bytes} bytes, but the peer accepts at most {limit}")]
     TooLarge {
         /// The message's length.

@@ -34,6 +34,7 @@ mod backoff;
 mod class;
 mod dial;
 mod error;
+mod fragments;
 mod incumbent;
 mod links;
 mod options;
@@ -50,6 +51,7 @@ mod together;
 
 pub use class::Class;
 pub use error::{HandshakeRefusal, LinkProblem, SendRefused, TransportError};
+pub use fragments::MAX_FRAGMENTED_BYTES;
 pub use links::{Inbound, Links};
 pub use options::{Handshake, LinkOptions, Peer};
 pub use profile::NodeProfile;

@@ -177,6 +177,13 @@ impl Links {
         self.shared.peers.load().iter().map(|peer| peer.stats()).collect()
     }
 
+    /// How many fragments were sent to a peer or received from it. While this number grows, a large
+    /// message is in transit, and later messages of the class wait behind it.
+    #[must_use]
+    pub fn fragments_moved(&self, peer: NodeId, class: Class) -> u64 {
+        self.shared.with_peer(peer, |peer| peer.fragments_moved(class)).unwrap_or(0)
+    }
+
     /// The nodes that this node refused in the last five minutes and has not admitted since.
     #[must_use]
     pub fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {

@@ -39,7 +39,8 @@ pub struct Peer {
 ///
 /// Worst case of memory, for each peer: 3 × ([`Self::queue_bytes`] + [`Self::window_bytes`] + one
 /// message) to send and 3 × ([`Self::window_bytes`] + one message) to receive. An idle link takes a
-/// few tens of kilobytes.
+/// few tens of kilobytes. Messages above [`Self::message_bytes`] add 8 × [`Self::queue_bytes`] (or one
+/// message) to each queue, and [`MAX_FRAGMENTED_BYTES`](crate::MAX_FRAGMENTED_BYTES) to the receiving node.
 #[derive(Clone, Debug)]
 pub struct LinkOptions {
     /// Where other nodes reach this one. Port 0 takes a free one.
@@ -69,8 +70,8 @@ pub struct LinkOptions {
     pub frame_messages: usize,
     /// Bytes above which no further message joins a frame. Default 256 KiB.
     pub frame_bytes: usize,
-    /// Largest message. Default 16 MiB: a value of the largest size with room for the rest. The
-    /// same on all nodes: a larger one breaks the link of the node that gets it.
+    /// Largest message in one frame. Default 16 MiB. It must be the same on all nodes. Larger messages
+    /// can be sent, in fragments, only to a peer with a [`NodeProfile`](crate::NodeProfile).
     pub message_bytes: usize,
     /// Bytes that may be on their way on one stream: its throughput is this much a round trip.
     /// Default 4 MiB, which is 40 MB/s over 100 ms.

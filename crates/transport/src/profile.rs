@@ -6,6 +6,8 @@ use meridian_wire::v1;
 use prost::Message;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use crate::MAX_FRAGMENTED_BYTES;
+
 /// The gRPC metadata key of a [`v1::LinkProfile`]. Nodes that predate it ignore it.
 const METADATA_KEY: &str = "meridian-profile-bin";
 
@@ -27,7 +29,15 @@ impl NodeProfile {
     pub fn new(process: u64, secret: &[u8]) -> Self {
         let key = blake3::derive_key("meridian 2026 link handshake v1", secret);
         let secret_check = secret_check(&key, process);
-        Self { key, public: v1::LinkProfile { process, secret_check, ..Default::default() } }
+        Self {
+            key,
+            public: v1::LinkProfile {
+                process,
+                secret_check,
+                settings: Vec::new(),
+                max_fragmented_bytes: MAX_FRAGMENTED_BYTES as u64,
+            },
+        }
     }
 
     /// Adds a setting. A peer with another value under the same name is refused.

@@ -17,8 +17,13 @@ use meridian_wire::v1;
 use meridian_wire::v1::link_up::Item;
 use parking_lot::Mutex;
 
+use crate::fragments::{FRAGMENT_ABOVE, split};
 use crate::together::wakes_later;
 use crate::{ClassStats, LinkOptions, SendRefused};
+
+/// Messages above the limit of a frame have a byte budget of their own, this many times that of the
+/// others. With one budget, either kind could keep the other out of the queue.
+const OVERSIZED_SHARE: usize = 8;
 
 /// Bounds of one queue and its frames.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +63,14 @@ struct Inner {
     hello: Option<v1::Hello>,
     ping: Option<u64>,
     messages: VecDeque<Bytes>,
+    /// Queued bytes, without those of oversized messages.
     bytes: usize,
+    oversized_bytes: usize,
+    /// The largest message that the peer accepts in fragments.
+    max_fragmented: usize,
+    /// The unsent rest of the first message, once its first fragment has been sent.
+    rest: Option<Bytes>,
+    sent_fragments: u64,
     waker: Option<Waker>,
     stats: ClassStats,
 }
@@ -70,22 +82,22 @@ impl Queue {
 
     /// Takes a message, if there is room for it.
     pub(crate) fn push(&self, message: Bytes) -> Result<(), SendRefused> {
-        let (bytes, limit) = (message.len(), self.bounds.message_bytes);
+        let mut inner = self.inner.lock();
+        let (bytes, limit) = (message.len(), self.bounds.message_bytes.max(inner.max_fragmented));
         if bytes > limit {
             return Err(SendRefused::TooLarge { bytes, limit });
         }
-        let mut inner = self.inner.lock();
         if !inner.open {
             inner.stats.refused_down += 1;
             return Err(SendRefused::Down);
         }
-        let full = inner.messages.len() >= self.bounds.messages
-            || inner.bytes.saturating_add(bytes) > self.bounds.bytes;
-        if full && !inner.messages.is_empty() {
+        let is_too_many = inner.messages.len() >= self.bounds.messages;
+        let (used, budget) = inner.budget_for(bytes, &self.bounds);
+        if is_too_many || (*used > 0 && used.saturating_add(bytes) > budget) {
             inner.stats.refused_full += 1;
             return Err(SendRefused::Full);
         }
-        inner.bytes += bytes;
+        *used += bytes;
         inner.messages.push_back(message);
         // Whoever came first wakes the stream for all that come until then.
         let is_first = inner.messages.len() == 1;
@@ -119,9 +131,13 @@ impl Queue {
         let inner = self.inner.lock();
         ClassStats {
             queued_messages: inner.messages.len(),
-            queued_bytes: inner.bytes,
+            queued_bytes: inner.bytes + inner.oversized_bytes,
             ..inner.stats
         }
+    }
+
+    pub(crate) fn sent_fragments(&self) -> u64 {
+        self.inner.lock().sent_fragments
     }
 
     /// Changes something that the stream has to look at.
@@ -142,9 +158,46 @@ impl Inner {
     fn end(&mut self) -> VecDeque<Bytes> {
         self.attached += 1;
         self.open = false;
-        self.bytes = 0;
+        (self.bytes, self.oversized_bytes, self.rest) = (0, 0, None);
         self.stats.dropped_messages += self.messages.len() as u64;
         take(&mut self.messages)
+    }
+
+    /// The bytes in use and the bytes allowed, for messages of this size.
+    fn budget_for(&mut self, bytes: usize, bounds: &QueueBounds) -> (&mut usize, usize) {
+        match bytes > bounds.message_bytes {
+            true => (&mut self.oversized_bytes, bounds.bytes.saturating_mul(OVERSIZED_SHARE)),
+            false => (&mut self.bytes, bounds.bytes),
+        }
+    }
+
+    fn is_fragmented(&self, message: &Bytes, bounds: &QueueBounds) -> bool {
+        message.len() > FRAGMENT_ABOVE.min(bounds.message_bytes)
+            && message.len() <= self.max_fragmented
+    }
+
+    /// The next fragment of the first message, if that message is sent in fragments.
+    fn fragment(&mut self, bounds: &QueueBounds) -> Option<v1::Fragment> {
+        let message = self.messages.front().filter(|it| self.is_fragmented(it, bounds))?.clone();
+        let bytes = message.len();
+        let is_first = self.rest.is_none();
+        let fragment = split(self.rest.get_or_insert(message), bounds.frame_bytes);
+        let is_last = fragment.remaining == 0;
+        // An ordinary message frees its place when sending starts, as it does in a frame. An oversized
+        // one keeps it to the end, so that a queue never holds two of the largest size.
+        let frees_its_place = if bytes > bounds.message_bytes { is_last } else { is_first };
+        if frees_its_place {
+            *self.budget_for(bytes, bounds).0 -= bytes;
+        }
+        if is_last {
+            self.rest = None;
+            self.messages.pop_front();
+            self.stats.sent_messages += 1;
+        }
+        self.sent_fragments += 1;
+        self.stats.sent_frames += 1;
+        self.stats.sent_bytes += fragment.data.len() as u64;
+        Some(fragment)
     }
 
     /// The next frame of what waits; something must.
@@ -153,7 +206,10 @@ impl Inner {
         let mut bytes = 0;
         while let Some(message) = self.messages.front() {
             let joins = messages.is_empty() || bytes + message.len() <= bounds.frame_bytes;
-            if !joins || messages.len() >= bounds.frame_messages {
+            if !joins
+                || self.is_fragmented(message, bounds)
+                || messages.len() >= bounds.frame_messages
+            {
                 break;
             }
             bytes += message.len();
@@ -181,6 +237,11 @@ impl Attached {
             inner.open = true;
             inner.stats.opened += 1;
         });
+    }
+
+    /// Sets the size up to which the peer accepts messages in fragments.
+    pub(crate) fn allow_fragments(&self, limit: usize) {
+        self.change(|inner| inner.max_fragmented = limit);
     }
 
     /// Sends a ping, before what waits.
@@ -229,6 +290,8 @@ impl Stream for QueueStream {
                 inner.waker = Some(waker.clone());
             }
             return Poll::Pending;
+        } else if let Some(fragment) = inner.fragment(&self.queue.bounds) {
+            Item::Fragment(fragment)
         } else {
             Item::Frame(inner.frame(&self.queue.bounds))
         };

@@ -49,6 +49,7 @@ struct Lane {
     redial: Notify,
     received_messages: AtomicU64,
     received_bytes: AtomicU64,
+    received_fragments: AtomicU64,
 }
 
 /// The streams that live.
@@ -107,6 +108,7 @@ impl PeerLink {
                 redial: Notify::new(),
                 received_messages: AtomicU64::new(0),
                 received_bytes: AtomicU64::new(0),
+                received_fragments: AtomicU64::new(0),
             }),
             inbound,
             up: AtomicBool::new(false),
@@ -193,6 +195,15 @@ impl PeerLink {
         crate::together(|| {
             messages.into_iter().for_each(|one| self.inbound.received(self.id, class, one));
         });
+    }
+
+    pub(crate) fn received_fragment(&self, class: Class) {
+        self.lanes[class.index()].received_fragments.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn fragments_moved(&self, class: Class) -> u64 {
+        let lane = &self.lanes[class.index()];
+        lane.queue.sent_fragments() + lane.received_fragments.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_round_trip(&self, time: Duration) {
