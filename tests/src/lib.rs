@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "black-box tests run processes and wait for them")]
 
 mod newcomer;
+pub mod release;
 pub mod sockets;
 
 use std::future::Future;

@@ -8,6 +8,8 @@ mod house;
 mod lost_nodes;
 mod membership;
 mod redis;
+mod release_data;
+mod release_surface;
 mod serial;
 mod sessions;
 mod story;

@@ -1,0 +1,272 @@
+//! One write for every table policy, data type and write path, with the read that verifies it.
+//!
+//! The release fixture contains these items, so a change to one needs a new fixture.
+
+use anyhow::{Context, Result, bail, ensure};
+use meridian_client::{self as sdk, Client, ClientOptions, Element, Operation};
+use serde_json::json;
+
+use self::Request::{AtomicBatch, Change, Delete, Elements, Get, GetBatch, Put, PutLarge, Redis};
+use super::{rest, values};
+use crate::sockets::Resp;
+use crate::{Node, PATIENCE, eventually};
+
+/// Large enough for sled to store the value in a blob file.
+const LARGE_BYTES: usize = 200_000;
+
+/// The tables that an atomic batch writes to.
+const BATCH_TABLES: [&str; 2] = ["lww", "siblings"];
+
+#[derive(Clone, Copy)]
+enum Request {
+    Put(&'static str),
+    PutLarge,
+    Delete,
+    Get,
+    AtomicBatch,
+    GetBatch,
+    /// A Redis command in which `K` stands for the key.
+    Redis(&'static str),
+    /// An operation on a data type that only gRPC offers.
+    Change(fn() -> Operation),
+    Elements,
+}
+
+/// A single write request and the result that it must have.
+pub struct Item {
+    /// Its name, which is also part of its key.
+    pub name: &'static str,
+    table: &'static str,
+    /// Creates the state that the write modifies.
+    before: Option<Request>,
+    write: Request,
+    read: Request,
+    expected: &'static str,
+}
+
+const fn item(
+    name: &'static str,
+    table: &'static str,
+    before: Option<Request>,
+    write: Request,
+    read: Request,
+    expected: &'static str,
+) -> Item {
+    Item { name, table, before, write, read, expected }
+}
+
+/// All items. The tables `any`, `serial` and `local_serial` are written at those levels.
+#[rustfmt::skip]
+pub static ITEMS: &[Item] = &[
+    item("put", "lww", None, Put("a"), Get, "a"),
+    item("overwrite", "lww", Some(Put("a")), Put("b"), Get, "b"),
+    item("delete", "lww", Some(Put("a")), Delete, Get, ""),
+    item("large", "lww", None, PutLarge, Get, "<large>"),
+    item("ttl", "lww", None, Redis("SET K a EXAT 4102444800"), Redis("EXPIRETIME K"), ":4102444800"),
+    item("siblings", "siblings", Some(Put("a")), Put("b"), Get, "a b"),
+    item("sibling-delete", "siblings", Some(Put("a")), Delete, Get, ""),
+    item("builtin-merge", "union", Some(Put("[1]")), Put("[2]"), Get, "[1,2]"),
+    item("wasm-merge", "ledger", Some(Put("a +5\n")), Put("b -2\n"), Get, "a +5\nb -2\n"),
+    item("any", "any", None, Put("a"), Get, "a"),
+    item("atomic-batch", "lww", None, AtomicBatch, GetBatch, "lww siblings"),
+    item("serial", "serial", Some(Put("a")), Put("b"), Get, "b"),
+    item("serial-delete", "serial", Some(Put("a")), Delete, Get, ""),
+    item("serial-large", "serial", Some(Put("a")), PutLarge, Get, "<large>"),
+    item("local-serial", "local_serial", Some(Put("a")), Put("b"), Get, "b"),
+    item("string", "typed", None, Redis("SET K a"), Redis("GET K"), "a"),
+    item("counter", "typed", Some(Redis("INCRBY K 50")), Redis("DECRBY K 8"), Redis("GET K"), "42"),
+    item("set", "typed", None, Redis("SADD K a b"), Redis("SMEMBERS K"), "a b"),
+    item("set-remove", "typed", Some(Redis("SADD K a b c")), Redis("SREM K b"), Redis("SMEMBERS K"), "a c"),
+    item("set-delete", "typed", Some(Redis("SADD K a b")), Redis("DEL K"), Redis("SCARD K"), ":0"),
+    item("set-ttl", "typed", Some(Redis("SADD K a")), Redis("EXPIREAT K 4102444800"), Redis("EXPIRETIME K"), ":4102444800"),
+    item("hash", "typed", Some(Redis("HSET K a x n 1")), Redis("HINCRBY K n 2"), Redis("HGETALL K"), "a x n 3"),
+    item("nested-set", "typed", None, Redis("MERIDIAN.FIELD f SADD K a b"), Redis("MERIDIAN.FIELD f SMEMBERS K"), "a b"),
+    item("sorted-set", "typed", Some(Redis("ZADD K 1 a 2 b")), Redis("ZINCRBY K 1.5 a"), Redis("ZRANGE K 0 -1 WITHSCORES"), "b 2 a 2.5"),
+    item("hyperloglog", "typed", None, Redis("PFADD K a b c"), Redis("PFCOUNT K"), ":3"),
+    item("mv-register", "typed", None, Change(|| Operation::Assign("a".into())), Elements, "versions a"),
+    item("flag", "typed", None, Change(|| Operation::Switch(true)), Elements, "on"),
+    item("g-counter", "typed", None, Change(|| Operation::Grow(7)), Elements, "value 7"),
+    item("g-set", "typed", None, Change(|| Operation::InsertForGood("a".into())), Elements, "member a"),
+];
+
+/// Where an item is written or read.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    /// The node that receives the request.
+    pub node: &'a Node,
+    /// A keyspace from [`create_schema`].
+    pub keyspace: &'a str,
+    /// The key prefix, which distinguishes copies of an item.
+    pub prefix: &'a str,
+}
+
+impl Item {
+    /// Stores the state that [`Self::write`] modifies, on all replicas.
+    ///
+    /// # Errors
+    /// The request is not acknowledged.
+    pub async fn prepare(&self, target: Target<'_>) -> Result<()> {
+        let Some(before) = self.before else { return Ok(()) };
+        self.send(before, target, "ALL").await.map(drop)
+    }
+
+    /// Sends the write.
+    ///
+    /// # Errors
+    /// The request is not acknowledged.
+    pub async fn write(&self, target: Target<'_>) -> Result<()> {
+        let level = if self.table == "any" { "ANY" } else { "LOCAL_QUORUM" };
+        self.send(self.write, target, level).await.map(drop)
+    }
+
+    /// Reads the item at a consistency level.
+    ///
+    /// # Errors
+    /// The read fails or does not show the write.
+    pub async fn check(&self, target: Target<'_>, level: &str) -> Result<()> {
+        let (Self { name, expected, .. }, Target { node, keyspace, prefix }) = (self, target);
+        let what = format!("{prefix}-{name} in {keyspace}, read through {}", node.name);
+        let found = self.send(self.read, target, level).await.context(what.clone())?;
+        ensure!(found == *expected, "{what}: expected {expected:?}, found {found:?}");
+        Ok(())
+    }
+
+    async fn send(&self, request: Request, target: Target<'_>, level: &str) -> Result<String> {
+        let Target { node, keyspace, prefix } = target;
+        let level = match self.table {
+            "serial" => "SERIAL",
+            "local_serial" => "LOCAL_SERIAL",
+            _ => level,
+        };
+        let (table, key) =
+            (format!("{keyspace}.{}", self.table), format!("{prefix}-{}", self.name));
+        let path = |table| format!("/v1/kv/{keyspace}/{table}/{key}?consistency={level}");
+        let get = |table| values(node, &format!("GET {}", path(table)));
+        let write = |method: &str, body: &str| {
+            rest(node, &format!("{method} {}", path(self.table)), body).map(|it| it.to_string())
+        };
+        match request {
+            Put(value) => write("PUT", value),
+            PutLarge => write("PUT", &"x".repeat(LARGE_BYTES)),
+            Delete => write("DELETE", ""),
+            Get => {
+                let found = get(self.table)?;
+                Ok(if found == "x".repeat(LARGE_BYTES) { "<large>".to_owned() } else { found })
+            }
+            AtomicBatch => {
+                let items = BATCH_TABLES.map(|it| json!({"table": it, "key": key, "value": it}));
+                let post = format!("POST /v1/kv/{keyspace}/lww:batch?consistency={level}");
+                let body = json!({"atomic": true, "items": items}).to_string();
+                Ok(rest(node, &post, &body)?.to_string())
+            }
+            GetBatch => Ok([get(BATCH_TABLES[0])?, get(BATCH_TABLES[1])?].join(" ")),
+            Redis(command) => redis(node, &table, &key, level, command),
+            Change(operation) => change(node, &table, &key, level, operation()).await,
+            Elements => elements(node, &table, &key, level).await,
+        }
+    }
+}
+
+fn redis(node: &Node, table: &str, key: &str, level: &str, command: &str) -> Result<String> {
+    let mut connection = Resp::connect(&node.resp)?;
+    for setup in [["SELECT", table], ["CONSISTENCY", level]] {
+        let reply = connection.tell(&setup)?;
+        ensure!(reply == "+OK", "{setup:?}: {reply}");
+    }
+    let words: Vec<_> = command.split(' ').map(|it| if it == "K" { key } else { it }).collect();
+    let reply = connection.list(&words)?.join(" ");
+    // A closed connection gives an empty reply.
+    ensure!(!reply.is_empty() && !reply.starts_with('-'), "{words:?}: {reply:?}");
+    Ok(reply)
+}
+
+async fn connect(node: &Node) -> Result<Client> {
+    let mut options = ClientOptions::new([node.grpc.clone()]);
+    options.timeout = PATIENCE;
+    Ok(Client::connect(options).await?)
+}
+
+async fn change(
+    node: &Node,
+    table: &str,
+    key: &str,
+    level: &str,
+    operation: Operation,
+) -> Result<String> {
+    let change = sdk::Change {
+        table: table.parse()?,
+        key: key.to_owned().into(),
+        kind: None,
+        replaces: false,
+        condition: None,
+        steps: vec![sdk::Step::new(operation)],
+        pop: None,
+        shows: sdk::Shows::Nothing,
+        consistency: level.parse()?,
+        write_id: None,
+    };
+    connect(node).await?.change(change).await?;
+    Ok(String::new())
+}
+
+async fn elements(node: &Node, table: &str, key: &str, level: &str) -> Result<String> {
+    let key = connect(node).await?.table(table)?.at(level.parse()?).key(key.to_owned());
+    let mut words = Vec::new();
+    for found in key.elements().await? {
+        let (kind, content) = match found.element {
+            Element::Value(value) => ("value", vec![value]),
+            Element::Member(member) => ("member", vec![member]),
+            Element::Versions(versions) => ("versions", versions),
+            Element::On => ("on", Vec::new()),
+            other => bail!("unexpected element {other:?}"),
+        };
+        words.push(kind.to_owned());
+        words.extend(content.iter().map(|it| String::from_utf8_lossy(it).into_owned()));
+    }
+    Ok(words.join(" "))
+}
+
+/// Registers the WebAssembly merge function that [`create_schema`] uses.
+///
+/// # Errors
+/// The cluster refuses the module.
+pub fn register_function(binary: &std::path::Path, node: &Node) -> Result<()> {
+    let module = tempfile::Builder::new().suffix(".wat").tempfile()?;
+    std::fs::write(&module, include_str!("../../../examples/merge/ledger.wat"))?;
+    let output = std::process::Command::new(binary)
+        .args(["merge", "register", "--timeout", "1m", "--address", &node.grpc, "ledger"])
+        .arg(module.path())
+        .output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+/// Creates a keyspace with the items' tables, which cover every compression and compaction setting,
+/// and waits until all nodes have them.
+///
+/// # Errors
+/// The cluster refuses the keyspace or a table.
+pub async fn create_schema(nodes: &[Node], keyspace: &str, replicas: u8) -> Result<()> {
+    let definition = json!({"name": keyspace, "replication": {"local": replicas}});
+    rest(&nodes[0], "POST /v1/keyspaces", &definition.to_string())?;
+    let merge = |function| json!({"function": function, "on_fault": "error"});
+    let fifty_years_ms = 50 * 365 * 86_400_000_u64;
+    for (table, options) in [
+        ("lww", json!({"policy": "lww", "compression": "zstd", "compaction": "size_tiered"})),
+        ("siblings", json!({"policy": "siblings", "compression": "snappy"})),
+        ("union", json!({"merge": merge("union-json"), "compression": "none"})),
+        ("ledger", json!({"merge": merge("ledger"), "compaction": "hybrid"})),
+        ("any", json!({"default_ttl_ms": fifty_years_ms, "compaction": "time_window"})),
+        ("serial", json!({"policy": "siblings"})),
+        ("local_serial", json!({"policy": "lww"})),
+        ("typed", json!({"policy": "typed"})),
+    ] {
+        let name = format!("{keyspace}.{table}");
+        let definition = json!({"name": name, "options": options});
+        rest(&nodes[0], "POST /v1/tables", &definition.to_string())?;
+        let probe = format!("GET /v1/kv/{keyspace}/{table}?consistency=ALL");
+        let readable = async || nodes.iter().all(|node| rest(node, &probe, "").is_ok());
+        eventually(&format!("all nodes serve {name}"), readable).await?;
+    }
+    Ok(())
+}

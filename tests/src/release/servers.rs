@@ -1,0 +1,188 @@
+//! Three `meridian server` processes, each of which can run a different binary.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
+
+use super::rest;
+use crate::{Node, eventually};
+
+/// A wall clock that libfaketime shifts by a fixed offset.
+pub struct FakeClock {
+    library: String,
+    offset_seconds: i128,
+}
+
+impl FakeClock {
+    /// A clock that reads `unix_seconds` now, or `None` if `faketime` is not installed.
+    #[must_use]
+    pub fn starting_at(unix_seconds: u64) -> Option<Self> {
+        // The wrapper forks, so signals would miss the node. Only its library is used.
+        let arguments = ["-m", "-f", "+0", "printenv", "LD_PRELOAD"];
+        let output = Command::new("faketime").args(arguments).output().ok()?;
+        let library = String::from_utf8(output.stdout).ok()?.trim().to_owned();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_secs();
+        let offset_seconds = i128::from(unix_seconds) - i128::from(now);
+        output.status.success().then_some(Self { library, offset_seconds })
+    }
+}
+
+/// A three-node cluster that is configured with the release's key names.
+pub struct Servers {
+    /// The nodes, whether they are running or not.
+    pub nodes: Vec<Node>,
+    processes: [Option<Child>; 3],
+    clock: Option<FakeClock>,
+    folder: TempDir,
+}
+
+impl Servers {
+    /// Configures the nodes on free ports without starting them. `settings` are TOML lines with dotted
+    /// keys. A node's data directory is `data/<name>` in [`Self::folder`].
+    ///
+    /// # Errors
+    /// No port is free, or the files cannot be written.
+    pub fn configure(settings: &str, clock: Option<FakeClock>) -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let links = [free_address()?, free_address()?, free_address()?];
+        let [one, two, three] = &links;
+        let mut nodes = Vec::new();
+        for (listen, number) in links.iter().zip(1..) {
+            let name = format!("local-{number}");
+            let (resp, rest, grpc) = (free_address()?, free_address()?, free_address()?);
+            let config = format!(
+                "node = {{ name = '{name}', data_dir = 'data/{name}' }}\n\
+                 cluster = {{ shape = 'three-node', secret = 'release compatibility tests' }}\n\
+                 doors = {{ resp = '{resp}', rest = '{rest}', grpc = '{grpc}' }}\n\
+                 peers = {{ local-1 = '{one}', local-2 = '{two}', local-3 = '{three}' }}\n\
+                 links.listen = '{listen}'\n\
+                 replication.request_timeout_ms = 30000\n\
+                 {settings}\n"
+            );
+            fs::write(folder.path().join(format!("{name}.toml")), config)?;
+            nodes.push(Node { name, datacenter: "local".to_owned(), resp, rest, grpc });
+        }
+        Ok(Self { nodes, processes: Default::default(), clock, folder })
+    }
+
+    /// The temporary directory with the configuration files, logs and data.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Starts every stopped node with `binary`, and waits until all nodes see each other and none is
+    /// rebuilding.
+    ///
+    /// # Errors
+    /// A node exits or the cluster does not become ready. The error includes the logs.
+    pub async fn start(&mut self, binary: &Path) -> Result<()> {
+        for index in 0..self.nodes.len() {
+            if self.processes[index].is_none() {
+                self.processes[index] = Some(self.spawn(binary, &self.nodes[index].name)?);
+            }
+        }
+        let mut exited = false;
+        let ready = eventually("the cluster is ready", || {
+            exited = self.processes.iter_mut().flatten().any(has_exited);
+            std::future::ready(exited || self.nodes.iter().all(is_ready))
+        });
+        ready.await.with_context(|| self.logs())?;
+        ensure!(!exited, "a node exited:\n{}", self.logs());
+        Ok(())
+    }
+
+    fn spawn(&self, binary: &Path, name: &str) -> Result<Child> {
+        let log = self.folder().join(format!("{name}.log"));
+        let log = File::options().create(true).append(true).open(log)?;
+        let mut command = Command::new(fs::canonicalize(binary)?);
+        command.args(["server", "--stop-with-input", "--config", &format!("{name}.toml")]);
+        if let Some(FakeClock { library, offset_seconds }) = &self.clock {
+            command.env("LD_PRELOAD", library).env("FAKETIME", format!("{offset_seconds:+}"));
+            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("NO_FAKE_STAT", "1");
+        }
+        command.current_dir(self.folder()).stdin(Stdio::piped());
+        Ok(command.stdout(log.try_clone()?).stderr(log).spawn()?)
+    }
+
+    /// Shuts a node down cleanly.
+    ///
+    /// # Errors
+    /// The node is not running, does not exit, or exits with a failure.
+    pub async fn stop(&mut self, index: usize) -> Result<()> {
+        let process = self.processes[index].as_mut().context("the node is not running")?;
+        drop(process.stdin.take());
+        eventually("the node exits", || std::future::ready(has_exited(process))).await?;
+        let status = process.wait()?;
+        self.processes[index] = None;
+        ensure!(status.success(), "the node ended with {status}:\n{}", self.logs());
+        Ok(())
+    }
+
+    /// Sends a signal such as `STOP` to a node.
+    ///
+    /// # Errors
+    /// The node is not running.
+    pub fn signal(&self, index: usize, signal: &str) -> Result<()> {
+        let pid = self.processes[index].as_ref().context("the node is not running")?.id();
+        let status = Command::new("sh").arg("-c").arg(format!("kill -{signal} {pid}")).status()?;
+        ensure!(status.success(), "cannot send {signal} to process {pid}");
+        Ok(())
+    }
+
+    /// Kills every running node with SIGKILL.
+    pub fn kill(&mut self) {
+        for mut process in self.processes.iter_mut().filter_map(Option::take) {
+            // These calls fail only if the process has already ended.
+            drop(process.kill());
+            drop(process.wait());
+        }
+    }
+
+    /// The logs of all nodes, for failure messages.
+    #[must_use]
+    pub fn logs(&self) -> String {
+        let log = |Node { name, .. }: &Node| {
+            let text = fs::read_to_string(self.folder().join(format!("{name}.log")));
+            format!("--- {name}\n{}", text.unwrap_or_default())
+        };
+        self.nodes.iter().map(log).collect()
+    }
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+fn has_exited(process: &mut Child) -> bool {
+    !matches!(process.try_wait(), Ok(None))
+}
+
+fn is_ready(node: &Node) -> bool {
+    let view = rest(node, "GET /v1/cluster", "").unwrap_or_default();
+    view["nodes"].as_array().is_some_and(|nodes| {
+        nodes.iter().all(|node| node["alive"] == true && node["unsound_vnodes"] == 0)
+    })
+}
+
+/// Picks a port below the ephemeral range and the ranges of `meridian dev`, so that neither takes it
+/// while its node is stopped.
+fn free_address() -> Result<String> {
+    const FIRST: u32 = 2_000;
+    const COUNT: u32 = 3_000;
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let start = std::process::id() % 30 * 100;
+    (0..COUNT)
+        .map(|_| FIRST + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT)
+        .map(|port| format!("127.0.0.1:{port}"))
+        .find(|address| TcpListener::bind(address).is_ok())
+        .context("no free port")
+}
