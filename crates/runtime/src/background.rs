@@ -37,6 +37,7 @@ pub(crate) fn start(inner: &Arc<Inner>, tasks: &mut Tasks) {
     tasks.spawn(&*inner.host, crate::heat::watch(Arc::clone(inner)));
     tasks.spawn(&*inner.host, crate::functions::keep_up(Arc::clone(inner)));
     tasks.spawn(&*inner.host, crate::batches::finish(Arc::clone(inner)));
+    tasks.spawn(&*inner.host, crate::hints::maintain(Arc::clone(inner)));
     inner.behind(|| start_behind(inner, tasks));
 }
 
@@ -144,7 +145,7 @@ async fn expire_hints(inner: Arc<Inner>) {
                     );
                 }
             }
-            Ok(Err(error)) => inner.note_failure(error.to_string()),
+            Ok(Err(error)) => inner.note_storage_failure(&error),
             Err(_) => {}
         }
         tokio::select! {

@@ -305,7 +305,7 @@ impl Inner {
     pub(crate) fn forget_own_batches(&self, ids: &[BatchId]) {
         if let Err(error) = self.batches.log.forget(ids) {
             tracing::error!(%error, "cannot remove batchlog records");
-            self.note_failure(error.to_string());
+            self.note_storage_failure(&error);
         }
     }
 
@@ -359,7 +359,7 @@ impl Inner {
                 inner.batches.log.flush()
             });
             if let Ok(Err(error)) = replaced.await {
-                self.note_failure(error.to_string());
+                self.note_storage_failure(&error);
             }
         }
     }
@@ -487,7 +487,7 @@ pub(crate) async fn replay(inner: Arc<Inner>) {
         }
         if let Err(error) = replay_all(&inner).await {
             tracing::error!(%error, "cannot read the batchlog");
-            inner.note_failure(error.to_string());
+            inner.note_storage_failure(&error);
         }
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn load(inner: &Arc<Inner>, target: NodeId, after: Option<HintId>, li
             }
             Ok(Err(error)) => {
                 tracing::error!(%error, "cannot read hints");
-                inner.note_failure(error.to_string());
+                inner.note_storage_failure(&error);
                 ControlEvent::Node(NodeEvent::Handoff(HandoffEvent::LoadFailed { target }))
             }
             Err(_given_up) => {
@@ -118,7 +118,7 @@ pub(crate) fn remove(
             .and_then(|()| log.remove(target, &superseded, Fulfilment::Superseded));
         if let Err(error) = removed {
             tracing::error!(%error, "cannot remove delivered hints; they will be delivered again");
-            inner.note_failure(error.to_string());
+            inner.note_storage_failure(&error);
         }
     });
 }

@@ -22,8 +22,8 @@ use crate::node::Inner;
 /// its write, and user writes are never refused because hints are many.
 pub(crate) const MAX_QUEUED: usize = 16_384;
 
-/// Most bytes of them: an eighth of what the log keeps on disk.
-pub(crate) const MAX_QUEUED_BYTES: usize = 128 << 20;
+/// How often the log frees the space of delivered hints.
+const MAINTAIN_EVERY_MS: u64 = 1_000;
 
 /// What a hint weighs beside its key and value.
 const HINT_WEIGHT: usize = 256;
@@ -54,7 +54,7 @@ pub(crate) struct HintKeeper {
 #[derive(Default)]
 struct Queue {
     orders: VecDeque<Order>,
-    /// What the orders weigh.
+    /// The size of the orders, including those that are being appended.
     bytes: usize,
     /// Whether a work is on its way that will look here again.
     running: bool,
@@ -84,7 +84,9 @@ impl HintKeeper {
         let value = hint.delta.entry.value.as_ref().map_or(0, Bytes::len);
         let bytes = HINT_WEIGHT + hint.row.key.len() + value;
         let mut queue = self.queue.lock();
-        let full = queue.orders.len() == MAX_QUEUED || queue.bytes + bytes > MAX_QUEUED_BYTES;
+        let fits =
+            queue.orders.is_empty() || queue.bytes + bytes <= self.log.memory().queue_bytes();
+        let full = queue.orders.len() == MAX_QUEUED || !fits;
         if queue.stopped || full {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             // Told by the work that makes room.
@@ -173,21 +175,28 @@ impl HintKeeper {
         let batch: Vec<Order> = {
             let mut queue = self.queue.lock();
             let most = queue.orders.len().min(BATCH);
-            let batch: Vec<Order> = queue.orders.drain(..most).collect();
-            queue.bytes -= batch.iter().map(|order| order.bytes).sum::<usize>();
-            batch
+            queue.orders.drain(..most).collect()
         };
         let mut waiting: Vec<(Call, NodeId)> = Vec::new();
         let mut targets = BTreeMap::<NodeId, usize>::new();
-        for Order { target, hint, call, durable, bytes: _ } in batch {
-            match self.log.append(target, &hint) {
+        for Order { target, hint, call, durable, bytes } in batch {
+            let appended = match durable {
+                true => self.log.append(target, &hint),
+                false => self.log.append_best_effort(target, &hint),
+            };
+            self.queue.lock().bytes -= bytes;
+            match appended {
                 Ok(_) => {
                     *targets.entry(target).or_insert(0) += 1;
                     if durable {
                         waiting.push((call, target));
                     }
                 }
-                Err(error) => failed(node, &error),
+                Err(error) => {
+                    let keyspace = Some(hint.row.keyspace);
+                    self.queue.lock().given_up.entry(target).or_default().insert(keyspace);
+                    failed(node, &error);
+                }
             }
         }
         if !waiting.is_empty()
@@ -205,6 +214,17 @@ impl HintKeeper {
             node.step_put(call, PutEvent::HintStored { target });
         }
         !self.queue.lock().orders.is_empty()
+    }
+}
+
+/// Runs [`HintLog::maintain`] for as long as the node runs.
+pub(crate) async fn maintain(node: Arc<Inner>) {
+    loop {
+        node.host.pause(MAINTAIN_EVERY_MS).await;
+        if let Ok(Err(error)) = node.off_thread(|node| node.hints.log.maintain()).await {
+            node.note_storage_failure(&error);
+        }
+        node.tell_given_up();
     }
 }
 
@@ -257,5 +277,5 @@ impl Inner {
 
 fn failed(node: &Inner, error: &HintError) {
     tracing::error!(%error, "cannot store a hint");
-    node.note_failure(error.to_string());
+    node.note_storage_failure(error);
 }

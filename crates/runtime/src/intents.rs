@@ -113,7 +113,7 @@ pub(crate) async fn keep(
             Err(RequestError::Overloaded { queue: "intents", limit: inner.intent_limit() })
         }
         Ok(Err(error)) => {
-            inner.note_failure(error.to_string());
+            inner.note_storage_failure(&error);
             Err(failed(error.to_string()))
         }
         Err(given_up) => Err(failed(given_up.to_string())),
@@ -127,7 +127,7 @@ pub(crate) async fn deliver(inner: Arc<Inner>) {
             && let Err(error) = deliver_all(&inner).await
         {
             tracing::error!(%error, "cannot read or update pending ANY writes");
-            inner.note_failure(error.to_string());
+            inner.note_storage_failure(&error);
         }
         inner.host.pause(TRY_EVERY_MS).await;
     }
@@ -213,7 +213,7 @@ async fn ask_for_dot(inner: &Arc<Inner>, id: HintId, intent: Intent) -> Option<I
     match taken.await {
         Ok(Ok(named)) => named,
         Ok(Err(error)) => {
-            inner.note_failure(error.to_string());
+            inner.note_storage_failure(&error);
             None
         }
         Err(_) => None,

@@ -12,7 +12,9 @@ use meridian_coordinator::HedgeBudget;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::TokenKey;
 use meridian_node::{AliveView, LinkEvent, NodeEvent, Outlook};
-use meridian_store::{Commit, HintLog, Identity, Metadata, Opened, Registers, Store, StoreError};
+use meridian_store::{
+    Commit, HintLog, HintMemory, Identity, Metadata, Opened, Registers, Store, StoreError,
+};
 use meridian_telemetry::Metrics;
 use meridian_transport::{Class, Handshake, LinkState, SendRefused};
 use meridian_types::{Catalog, DcId, Incarnation, KeyspaceId, Millis, NodeId};
@@ -30,6 +32,7 @@ use crate::cluster::KnownCluster;
 use crate::control::{ControlEvent, ControlSender};
 use crate::credit::HintCredit;
 use crate::crowded::Crowded;
+use crate::disk_reserve::DiskReserve;
 use crate::error::{StartError, StopError};
 use crate::exchange::Exchange;
 use crate::figures::Strain;
@@ -54,6 +57,7 @@ use crate::serial::Proposers;
 use crate::serve::KeyTurns;
 use crate::shards::ShardDoors;
 use crate::shares::Shares;
+use crate::storage_failure::StorageFailure;
 use crate::tasks::Tasks;
 use crate::verification::Board;
 
@@ -146,9 +150,26 @@ impl Node {
     /// # Errors
     /// See [`StartError`]. The data is as it was.
     pub async fn start(options: NodeOptions, metrics: Arc<Metrics>) -> Result<Self, StartError> {
+        Self::start_with_hint_memory(options, HintMemory::default(), metrics).await
+    }
+
+    /// As [`Self::start`], with a memory budget for hints.
+    ///
+    /// # Errors
+    /// See [`StartError`]. No data is lost.
+    pub async fn start_with_hint_memory(
+        options: NodeOptions,
+        memory: HintMemory,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, StartError> {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
-        let parts = Parts::of_process(&options)?;
-        Self::start_on(parts, options, metrics).await
+        let reserve = DiskReserve::new(&options.data_dir);
+        let start =
+            async { Self::start_on(Parts::of_process(&options, memory)?, options, metrics).await };
+        let node = reserve.lend_to(start).await?;
+        let host = &node.inner.host;
+        node.tasks.lock().spawn(&**host, reserve.keep_filled(Arc::clone(host)));
+        Ok(node)
     }
 
     /// Opens the store, begins a new incarnation where one is needed, and links up.
@@ -499,6 +520,14 @@ impl Inner {
         self.note_failure(error.to_string());
         if let Err(why) = self.store.note_damage(error) {
             tracing::error!(%why, "cannot record the corruption for recovery at the next start");
+        }
+    }
+
+    /// As [`Self::note_storage_error`], for hints, the batchlog and Paxos state.
+    pub(crate) fn note_storage_failure(&self, error: &impl StorageFailure) {
+        match error.is_disk_full() {
+            true => *self.full.lock() = Some((self.host.now(), error.to_string())),
+            false => self.note_failure(error.to_string()),
         }
     }
 

@@ -8,7 +8,8 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_store::{
-    Batches, HintLog, Hints, MAX_BATCH_BYTES, Metadata, Registers, SledMetadata, StoreError,
+    Batches, HintLog, HintMemory, Hints, MAX_BATCH_BYTES, Metadata, Registers, SledMetadata,
+    StoreError,
 };
 use meridian_transport::{
     Class, Handshake, Inbound, LinkOptions, LinkState, Links, Peer, PeerState, PeerStats,
@@ -43,11 +44,15 @@ pub struct Parts {
 
 impl Parts {
     /// A process of its own: tokio, files, sockets.
-    pub(crate) fn of_process(options: &NodeOptions) -> Result<Self, StartError> {
+    pub(crate) fn of_process(
+        options: &NodeOptions,
+        memory: HintMemory,
+    ) -> Result<Self, StartError> {
         let path = &options.data_dir;
         let unusable = |cause| StartError::DataDir { path: path.clone(), cause };
         std::fs::create_dir_all(path).map_err(unusable)?;
-        let metadata = SledMetadata::open(&path.join("meta")).map_err(StoreError::from)?;
+        let metadata =
+            SledMetadata::open_with(&path.join("meta"), memory).map_err(StoreError::from)?;
         let hints = Hints::on_sled(&metadata, options.hints)?;
         let batches = Batches::on_sled(&metadata, MAX_BATCH_BYTES)?;
         let host = TokioHost::new()?;

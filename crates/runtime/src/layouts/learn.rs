@@ -90,7 +90,7 @@ impl Inner {
         let learned = self
             .registers
             .answer_for_chain(&chain_of(dc), |state| answer(me, state.as_ref(), request));
-        let learned = learned.inspect_err(|error| self.note_failure(error.to_string()))?;
+        let learned = learned.inspect_err(|error| self.note_storage_failure(error))?;
         if learned == ChainReply::Contradicted {
             self.note_failure(LearnError::Contradiction.to_string());
             return Err(LearnError::Contradiction);
@@ -125,10 +125,16 @@ impl Inner {
         dc: DcId,
     ) -> Result<Option<Decree>, LearnError> {
         let read = self.off_thread(move |inner| {
-            let _acts_by_it = inner.layouts.learning.lock();
-            latest(&inner.registers, dc)
+            let acts_by_it = inner.layouts.learning.lock();
+            let stored = latest(&inner.registers, dc)?;
+            let applied = inner.layouts.load().version(dc);
+            drop(acts_by_it);
+            // A full disk can interrupt learning between storing a decree and applying it.
+            if let Some(decree) = stored.as_ref().filter(|decree| decree.version() > applied) {
+                inner.learn_layouts(dc, decree.clone())?;
+            }
+            Ok(stored)
         });
-        let read = read.await;
-        read.map_or(Err(LearnError::Stopping), |read| read.map_err(Into::into))
+        read.await.unwrap_or(Err(LearnError::Stopping))
     }
 }

@@ -100,7 +100,7 @@ impl Inner {
             Err(KeepError::GivenUp) => Err(Refusal::GivenUp),
             Err(KeepError::Log(BatchError::Full { .. })) => Err(Refusal::Overloaded),
             Err(KeepError::Log(error)) => {
-                self.note_failure(error.to_string());
+                self.note_storage_failure(&error);
                 Err(Refusal::Storage(error.to_string()))
             }
         }

@@ -43,7 +43,7 @@ impl Inner {
     /// This node's answer. Blocks for a sync.
     pub(crate) fn answer_as_acceptor(self: &Arc<Self>, request: RegisterRequest) -> RegisterReply {
         self.try_answer(request).unwrap_or_else(|error| {
-            self.note_failure(error.to_string());
+            self.note_storage_failure(&error);
             RegisterReply::Failed(error.to_string())
         })
     }

@@ -88,7 +88,7 @@ impl Inner {
         match noted.await {
             Ok(Ok(())) => true,
             Ok(Err(error)) => {
-                self.note_failure(error.to_string());
+                self.note_storage_failure(&error);
                 false
             }
             Err(_given_up) => false,
@@ -173,7 +173,7 @@ impl Inner {
             }
             let forgotten = self.off_thread(move |inner| inner.registers.forget(of.kept())).await;
             if let Ok(Err(error)) = forgotten {
-                self.note_failure(error.to_string());
+                self.note_storage_failure(&error);
             }
         }
         true

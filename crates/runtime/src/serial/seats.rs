@@ -54,7 +54,7 @@ impl Inner {
         match seated {
             Ok(Ok(membership)) => RegisterReply::Founding(FoundingReply { life, membership }),
             Ok(Err(error)) => {
-                self.note_failure(error.to_string());
+                self.note_storage_failure(&error);
                 RegisterReply::Failed(error.to_string())
             }
             Err(given_up) => RegisterReply::Failed(given_up.to_string()),
@@ -104,7 +104,7 @@ impl Inner {
             match joined.await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
-                    self.note_failure(error.to_string());
+                    self.note_storage_failure(&error);
                     return None;
                 }
                 Err(_given_up) => return None,
