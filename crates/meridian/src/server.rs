@@ -11,7 +11,7 @@ use meridian_runtime::{ForgettingSettings, Node, NodeOptions, OwnFunctions, Veri
 use meridian_server::{
     DoorLimits, Doors, DoorsOptions, Health, HealthSource, Password, RespTransactions,
 };
-use meridian_store::{HintLimits, StoreOptions};
+use meridian_store::{HintLimits, HintMemory, StoreOptions};
 use meridian_telemetry::Metrics;
 use meridian_types::catalog::Version;
 use meridian_types::{Catalog, ConflictPolicy, Hlc, NodeId, TableName, TableOptions};
@@ -33,7 +33,9 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install signal handler")?;
     ensure_not_in_use(&options.node.data_dir)?;
     let metrics = Arc::new(Metrics::new());
-    let node = Node::start(node_options(&options)?, Arc::clone(&metrics)).await?;
+    let memory = HintMemory::new(options.replication.hint_memory_bytes);
+    let node =
+        Node::start_with_hint_memory(node_options(&options)?, memory, Arc::clone(&metrics)).await?;
     let opened = node.opened();
     tracing::info!(
         node = options.node.name,

@@ -313,6 +313,13 @@ pub const KEYS: &[Key] = &[
          repairs longer outages. 0 disables hints.",
     ),
     number(
+        "replication.hint_memory_mb",
+        [64, 128, 1_024],
+        "MiB",
+        "Memory budget for hints, however many are on disk. Half is for hints that wait to be \
+         written; a burst beyond that is left to anti-entropy.",
+    ),
+    number(
         "replication.anti_entropy_interval_ms",
         [100, 3_000, 3_600_000],
         "milliseconds",

@@ -165,6 +165,8 @@ pub struct ReplicationOptions {
     pub request_timeout: Duration,
     /// How long hints are kept.
     pub hint_window: Duration,
+    /// Memory budget for hints, in bytes.
+    pub hint_memory_bytes: usize,
     /// How often replicas compare their clocks.
     pub anti_entropy_interval: Duration,
 }

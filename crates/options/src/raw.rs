@@ -61,6 +61,7 @@ section!(Replication {
     default_consistency: String,
     request_timeout_ms: u64,
     hint_window_s: u64,
+    hint_memory_mb: u64,
     anti_entropy_interval_ms: u64,
 });
 section!(Forgetting { enabled: bool, interval_s: u64, max_skew_s: u64 });

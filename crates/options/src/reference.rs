@@ -53,6 +53,7 @@ A node ignores its own entry, so all nodes can share one table.
 A node uses up to roughly the sum of the following. An idle node uses much less, because memtables grow on demand.
 
 - `storage.memtables_mb` and `storage.block_cache_mb`
+- `replication.hint_memory_mb`
 - 64 MiB of WAL buffers
 - About 1.7 bytes per stored key for filters and indexes
 - A few KiB per client connection, plus internode messages in flight

@@ -299,6 +299,7 @@ impl<'a> Validation<'a> {
             request_timeout: self
                 .millis("replication.request_timeout_ms", raw.request_timeout_ms)?,
             hint_window: Duration::from_secs(hint_window),
+            hint_memory_bytes: self.size("replication.hint_memory_mb", raw.hint_memory_mb)? << 20,
             anti_entropy_interval: self
                 .millis("replication.anti_entropy_interval_ms", raw.anti_entropy_interval_ms)?,
         })
