@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod datacenters;
+mod disk_faults;
 mod doors;
+mod hint_backlog;
 mod house;
 mod lost_nodes;
 mod membership;
