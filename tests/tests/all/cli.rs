@@ -1,0 +1,102 @@
+//! Common command-line mistakes get an error that names the real cause.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use meridian_tests::{Cluster, binary, eventually};
+use meridian_types::ConsistencyLevel;
+use serde_json::Value;
+
+/// Returns the exit code and everything that was printed.
+fn run(arguments: &[&str]) -> (i32, String) {
+    let output =
+        Command::new(binary().unwrap()).args(arguments).stdin(Stdio::null()).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+#[tokio::test]
+async fn a_rest_or_resp_address_is_reported_as_the_wrong_port() {
+    let cluster = Cluster::start("one-node").await.unwrap();
+    let node = cluster.nodes().unwrap().remove(0);
+    for (address, protocol) in [(&node.rest, "REST"), (&node.resp, "Redis (RESP)")] {
+        for command in [&["status"][..], &["put", "redis.db0", "k", "v"]] {
+            let (code, text) = run(&[command, &["--address", address]].concat());
+            assert!(text.contains(&format!("{address} is a {protocol} listener")), "{text}");
+            assert!(text.contains("listen.grpc"), "{text}");
+            assert_eq!(code, 3, "{text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_may_have_reached_another_address_stays_unknown() {
+    let cluster = Cluster::start("one-node").await.unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let both = format!("{},{}", silent.local_addr().unwrap(), cluster.nodes().unwrap()[0].resp);
+    let (code, text) = run(&["put", "redis.db0", "k", "v", "--address", &both, "--timeout", "2s"]);
+    assert_eq!(code, 4, "{text}");
+}
+
+#[tokio::test]
+async fn starting_a_node_twice_names_the_directory_and_leaves_the_first_running() {
+    let cluster = Cluster::start("one-node").await.unwrap();
+    let config = cluster.folder().join("local-1/node.toml");
+    let (code, text) = run(&["server", "--config", config.to_str().unwrap()]);
+    assert_eq!(code, 1, "{text}");
+    assert!(text.contains("local-1/data is in use by another process"), "{text}");
+    assert!(!text.contains("Os {"), "{text}");
+    cluster.meridian(&["put", "redis.db0", "k", "v"]).unwrap();
+}
+
+#[tokio::test]
+async fn a_merge_module_without_samples_is_not_accused_of_breaking_a_law() {
+    let cluster = Cluster::start("one-node").await.unwrap();
+    let module = cluster.folder().join("newest.wat");
+    let source = include_str!("../../../examples/merge/newest.wat");
+    fs::write(&module, source.replace("(export \"samples\")", "")).unwrap();
+    let grpc = cluster.nodes().unwrap().remove(0).grpc;
+    for command in [&["merge", "register", "--address", &grpc, "newest"][..], &["merge", "test"]] {
+        let (code, text) = run(&[command, &[module.to_str().unwrap()]].concat());
+        assert_eq!(code, 1, "{text}");
+        assert!(text.contains("--samples DIR") && !text.contains("lattice"), "{text}");
+    }
+}
+
+#[test]
+fn help_lists_every_policy_and_consistency_level() {
+    let lists = |help: &str, name: &str| {
+        let name = name.to_lowercase().replace('_', "-");
+        help.split(|c: char| !c.is_alphabetic() && c != '-').any(|word| word == name)
+    };
+    let (_, help) = run(&["table", "create", "--help"]);
+    assert!(["siblings", "lww", "typed", "merge"].iter().all(|name| lists(&help, name)), "{help}");
+    let (_, help) = run(&["put", "--help"]);
+    assert!(ConsistencyLevel::EVERY.iter().all(|level| lists(&help, level.name())), "{help}");
+}
+
+#[test]
+fn config_check_lists_a_key_under_both_names_in_json() {
+    let secret = "--set=cluster.secret=0123456789abcdef";
+    let (_, text) = run(&["config", "check", "--json", secret, "--set=doors.grpc=off"]);
+    let listing: Value = serde_json::from_str(&text).unwrap();
+    for key in ["doors.grpc", "listen.grpc"] {
+        let mut rows = listing["effective"].as_array().unwrap().iter();
+        assert!(rows.any(|row| row["key"] == key && row["value"] == "\"off\""), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn the_configured_wal_segment_size_is_used() {
+    let cluster = Cluster::start_with("one-node", &["storage.wal_segment_mb=1"]).await.unwrap();
+    let newest_segment = || {
+        let files = fs::read_dir(cluster.folder().join("local-1/data/data")).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.starts_with("wal-")).max().unwrap()
+    };
+    let first = newest_segment();
+    for key in 0..30 {
+        cluster.meridian(&["put", "redis.db0", &key.to_string(), &"v".repeat(100_000)]).unwrap();
+    }
+    eventually("a new WAL segment", || async { newest_segment() != first }).await.unwrap();
+}
