@@ -11,7 +11,7 @@ use super::items::{ITEMS, Target};
 use crate::{Node, eventually};
 
 /// The minimum time between two writes of a client, which limits how much must be read back.
-const WRITE_INTERVAL: Duration = Duration::from_millis(20);
+const WRITE_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Keys that a client prepares ahead for each item. Preparing needs all replicas, so the client uses
 /// this reserve while a node is down.
@@ -29,6 +29,7 @@ struct History {
     acknowledged: Vec<Acknowledged>,
     /// The latest error of each node and item that has not succeeded since.
     errors: BTreeMap<(String, &'static str), String>,
+    paused: bool,
     stopping: bool,
 }
 
@@ -90,12 +91,15 @@ impl Load {
         waited.await.with_context(|| format!("{:#?}", self.shared.history().errors))
     }
 
-    /// Reads back the writes since the previous call while the load continues; returns their number.
+    /// Reads back the writes since the previous call and returns their number.
     ///
     /// # Errors
     /// An acknowledged write is missing or wrong.
     pub async fn check_recent(&mut self) -> Result<usize> {
+        // Three writers outpace one reader, so each check would take longer than the last.
+        self.shared.history().paused = true;
         let count = self.shared.check(self.checked, 1).await?;
+        self.shared.history().paused = false;
         self.checked += count;
         Ok(count)
     }
@@ -134,6 +138,11 @@ impl Shared {
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for (step, item) in (0..ITEMS.len()).cycle().enumerate() {
             pace.tick().await;
+            match *self.history() {
+                History { stopping: true, .. } => return,
+                History { paused: true, .. } => continue,
+                History { .. } => {}
+            }
             let written = self.write(node, item, step, &mut prepared[item]).await;
             let mut history = self.history();
             let source = (self.nodes[node].name.clone(), ITEMS[item].name);
@@ -143,9 +152,6 @@ impl Shared {
                     history.acknowledged.push(Acknowledged { node, item, prefix });
                 }
                 Err(error) => drop(history.errors.insert(source, format!("{error:#}"))),
-            }
-            if history.stopping {
-                return;
             }
         }
     }

@@ -3,8 +3,10 @@
 
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use meridian_client::{Client, ClientOptions, Table};
+use meridian_tests::release::items::{create_schema, register_function};
+use meridian_tests::release::{Load, Servers};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
 use meridian_types::ConsistencyLevel::Quorum;
 
@@ -53,11 +55,15 @@ async fn works(writer: &[&Node], reader: &[&Node], stage: usize) -> Result<()> {
     Ok(())
 }
 
-async fn sees_all(node: &Node) -> bool {
+/// A killed node of the release may have lost writes, so it must rebuild before the next one goes down.
+async fn is_ready(node: &Node) -> bool {
     let Ok(client) = Client::connect(ClientOptions::new([node.grpc.clone()])).await else {
         return false;
     };
-    client.cluster().await.is_ok_and(|view| view.nodes.iter().all(|other| other.alive))
+    client
+        .cluster()
+        .await
+        .is_ok_and(|view| view.nodes.iter().all(|other| other.alive && other.unsound_vnodes == 0))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,9 +79,38 @@ async fn nodes_are_upgraded_one_by_one() -> Result<()> {
         works(&others, &others, 2 * at + 1).await?;
         newer.push(Upgraded::start(&cluster, node)?);
         for node in &nodes {
-            eventually(&format!("{} sees all", node.name), || sees_all(node)).await?;
+            eventually(&format!("{} is ready", node.name), || is_ready(node)).await?;
         }
         works(&[node], &others[..1], 2 * at + 2).await?;
     }
+    Ok(())
+}
+
+/// `tests/release/upgrade` runs this test with the release as the older binary.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolling_upgrade_under_load_keeps_every_acknowledged_write() -> Result<()> {
+    let mut servers = Servers::configure("", None)?;
+    upgrade_under_load(&mut servers).await.with_context(|| servers.logs())
+}
+
+async fn upgrade_under_load(servers: &mut Servers) -> Result<()> {
+    let (older, newer, nodes) = (older_binary()?, binary()?, servers.nodes.clone());
+    servers.start(&older).await?;
+    register_function(&older, &nodes[0])?;
+    create_schema(&nodes, "load", 3).await?;
+    let mut load = Load::start(&nodes, "load");
+    load.wait_for_every_item().await?;
+    for (index, node) in nodes.iter().enumerate() {
+        servers.stop(index).await?;
+        load.wait_for_writes_without(index).await?;
+        servers.start(&newer).await?;
+        load.wait_for_every_item().await?;
+        // Schema changes must work between versions, from an old node and from a new one.
+        let mut rotated = nodes.clone();
+        rotated.rotate_left(1);
+        create_schema(&rotated, &format!("stage{index}"), 3).await?;
+        println!("upgraded {}; verified {} new writes", node.name, load.check_recent().await?);
+    }
+    println!("verified all {} acknowledged writes", load.stop_and_check_all().await?);
     Ok(())
 }
