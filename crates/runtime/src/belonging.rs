@@ -1,55 +1,48 @@
-//! Whether the others take this node for who it says it is.
+//! Decides from refused handshakes whether this node must stop.
 //!
-//! Its data directory says so first: one of another cluster or node is refused before anything is
-//! opened. What a directory cannot say is asked of the other nodes, by the handshakes of their links,
-//! and only as long as none of them ever took this node in:
-//!
-//! * a **new** directory knows no cluster yet. If a node of another cluster answers, the name or the
-//!   addresses are wrong, and the first writes would go to the wrong place. A directory that is not
-//!   new has been in its cluster: then it is the other one that is lost, and starting goes on;
-//! * an **address** that is another node's and leads to this one: nobody will ever find either of them;
-//! * a node that was **removed** while it was away still believes that it owns something. The others of its
-//!   datacenter do not know it any more, and it would answer clients by what once was.
+//! A refusal does not say which side is wrong, and a misconfigured node must never stop a healthy
+//! one. So a node that has had a link since it started stops only when another process holds its
+//! identity, and a configuration difference counts only when most peers report one.
 
 use std::path::PathBuf;
 
-use meridian_transport::{HandshakeRefusal, LinkProblem, LinkState, PeerState};
+use meridian_transport::{HandshakeRefusal, LinkState, PeerState};
 use meridian_types::NodeId;
 
+use crate::handshake::refusal_by;
 use crate::node::{Inner, Node};
 
-/// How long a node with a new directory waits for the first word of the others, in milliseconds:
-/// longer than a link takes to say that nobody is there.
+/// How long a starting node waits for its first handshakes: longer than the dial timeout.
 const FIRST_WORD_MS: u64 = 2_000;
 
-/// How often it looks.
+/// How often it checks them.
 const LOOK_MS: u64 = 20;
 
-/// This node is not who or where the others expect. It must stop; nothing was written by a client.
+/// Why the cluster does not accept this node. The node must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misplaced {
-    /// The cluster that it was pointed to is another one.
+    /// The data directory is new, and the peers belong to another cluster.
     #[error(
-        "{peer} at {address} belongs to cluster `{theirs}`, and this node to `{ours}`: set \
-         cluster.name = \"{theirs}\" if it is to join that one, or correct the addresses under \
-         [peers]; then remove {}, which this start has made", data_dir.display()
+        "{peer} at {address} belongs to cluster `{theirs}`, but this node is configured for `{ours}`. \
+         Set cluster.name = \"{theirs}\" to join that cluster, or correct the addresses in [peers]. \
+         Then delete the data directory {}, which this start created", data_dir.display()
     )]
     OtherCluster {
         /// The name of the node that answered.
         peer: String,
-        /// Where it did.
+        /// Its address.
         address: String,
         /// The cluster that this node was configured for.
         ours: String,
-        /// The other's.
+        /// The peer's cluster.
         theirs: String,
-        /// The directory, which is marked as one of `ours` by now.
+        /// The data directory, which now belongs to cluster `ours`.
         data_dir: PathBuf,
     },
     /// The address of another node leads here.
     #[error(
-        "{address} is the address of {owner}, and {me} answers there: start {owner} at it, or give \
-         {me} an address of its own (links.listen), and write it under [peers] of all other nodes"
+        "{address} is the address of {owner}, but this node ({me}) is listening on it. Start {owner} \
+         there, or give {me} its own address in internode.listen and in [peers] on all other nodes"
     )]
     OthersAddress {
         /// The address.
@@ -59,57 +52,115 @@ pub enum Misplaced {
         /// This node.
         me: String,
     },
-    /// The cluster has forgotten this node while it was away.
+    /// This node was removed from the cluster while it was down.
     #[error(
-        "{me} was removed from the cluster while it was away: {peer} does not know it any more. Nothing \
-         here is needed. To have it back, `meridian layout join {me} --commit` at another node comes \
-         first (`--help` says what a node needs that the cluster began without), then start it again"
+        "{me} was removed from the cluster while it was down: {peer} no longer lists it as a member. \
+         Its data is no longer needed. To add it again, run `meridian layout join {me} --commit` \
+         against another node (see `meridian layout join --help`), and then start it"
     )]
     Removed {
         /// This node.
         me: String,
-        /// One of those who say so.
+        /// One of the peers that no longer know it.
+        peer: String,
+    },
+    /// Most peers have another topology file or secret.
+    #[error(
+        "{peer} refused this node because the configuration differs: {difference}. Every node needs \
+         the cluster's original topology file and the same cluster.secret. If the data directory {} \
+         was created with the wrong topology file, delete it before the next start", data_dir.display()
+    )]
+    OtherConfiguration {
+        /// One of the peers that refused.
+        peer: String,
+        /// The settings that differ.
+        difference: String,
+        /// This node's data directory.
+        data_dir: PathBuf,
+    },
+    /// Another running process has this node's identity.
+    #[error(
+        "another process is already running as {me} and is connected to {peer}. To replace it, stop \
+         it first. To add a node, use a new node.name and an empty data directory"
+    )]
+    Duplicate {
+        /// This node.
+        me: String,
+        /// One of the peers that refused.
         peer: String,
     },
 }
 
 impl Node {
-    /// Waits until the other nodes have said whether this one belongs to them, if its data directory
-    /// is new: to be called before clients are let in. It goes on once one has taken it in, when none
-    /// can be reached, or after two seconds.
+    /// Waits for the first handshakes. Call it before accepting clients. It returns when a link is
+    /// up, when every peer has refused or is unreachable, or after two seconds.
     ///
     /// # Errors
     /// See [`Misplaced`].
     pub async fn first_contact(&self) -> Result<(), Misplaced> {
         let host = &self.inner.host;
         let until = host.now().plus(FIRST_WORD_MS);
-        while self.opened().first && host.now() < until {
-            if let Some(why) = self.misplaced() {
-                return Err(why);
-            }
+        loop {
             let peers = self.inner.link_states();
-            let has_word = |peer: &PeerState| peer.problem.is_some();
-            if was_taken_in(&peers) || peers.iter().all(has_word) {
-                break;
+            let is_decided =
+                was_taken_in(&peers) || peers.iter().all(|peer| peer.problem.is_some());
+            if is_decided || host.now() >= until {
+                // This node has no vote yet, so that the later of two nodes gives way.
+                return self.verdict(&peers, peers.len()).map_or(Ok(()), Err);
             }
             host.pause(LOOK_MS).await;
         }
-        Ok(())
     }
 
-    /// What speaks against this node being where it belongs, as long as nobody took it in.
+    /// Why this node must stop, if it must.
     #[must_use]
     pub fn misplaced(&self) -> Option<Misplaced> {
         let peers = self.inner.link_states();
-        if was_taken_in(&peers) || self.inner.was_ever_linked() {
-            return None;
-        }
-        let misplaced = |peer| self.inner.misplaced_by(peer, self.opened().first);
-        let removed = || {
-            // Should it be taken in again.
-            self.inner.removed(&peers).inspect(|_| self.inner.store.end_life())
+        self.verdict(&peers, peers.len() + 1)
+    }
+
+    /// A configuration difference counts when more than half of `voters` report one.
+    fn verdict(&self, peers: &[PeerState], voters: usize) -> Option<Misplaced> {
+        let inner = &self.inner;
+        let verdict = if was_taken_in(peers) || inner.was_ever_linked() {
+            self.duplicate(peers)
+        } else {
+            let misplaced =
+                peers.iter().find_map(|peer| inner.misplaced_by(peer, self.opened().first));
+            misplaced
+                .or_else(|| self.misconfigured(peers, voters))
+                .or_else(|| self.duplicate(peers))
+                .or_else(|| inner.removed(peers))
         };
-        peers.iter().find_map(misplaced).or_else(removed)
+        if matches!(verdict, Some(Misplaced::Removed { .. } | Misplaced::Duplicate { .. })) {
+            // The cluster has moved on without this data directory: its incarnation must not resume.
+            inner.store.end_life();
+        }
+        verdict
+    }
+
+    fn misconfigured(&self, peers: &[PeerState], voters: usize) -> Option<Misplaced> {
+        let mut refusals = peers.iter().filter_map(|peer| match refusal_by(peer)? {
+            HandshakeRefusal::OtherConfiguration { difference } => Some((peer.id, difference)),
+            _ => None,
+        });
+        let (peer, difference) = refusals.next()?;
+        (2 * (1 + refusals.count()) > voters).then(|| Misplaced::OtherConfiguration {
+            peer: self.inner.name_of(peer).to_owned(),
+            difference: difference.clone(),
+            data_dir: self.inner.options.data_dir.clone(),
+        })
+    }
+
+    /// If the peers are split between two processes, the one with fewer links stops.
+    fn duplicate(&self, peers: &[PeerState]) -> Option<Misplaced> {
+        let refuses =
+            |peer: &&PeerState| refusal_by(peer) == Some(&HandshakeRefusal::DuplicateNode);
+        let first = peers.iter().find(refuses)?;
+        let linked = peers.iter().filter(|peer| peer.state != LinkState::Down).count();
+        let name = |node| self.inner.name_of(node).to_owned();
+        (peers.iter().filter(refuses).count() > linked)
+            .then(|| Misplaced::Duplicate { me: name(self.inner.id), peer: name(first.id) })
     }
 }
 
@@ -126,12 +177,11 @@ impl Inner {
         self.links.get().is_some_and(|links| links.stats().iter().any(|peer| peer.ups > 0))
     }
 
-    /// Most others of the datacenter must say so: one that was away as well may not have heard of a node that has
-    /// joined.
+    /// Most peers in the datacenter must agree: a single one may have missed that this node joined.
     fn removed(&self, peers: &[PeerState]) -> Option<Misplaced> {
         let near = || self.topology().nodes_in(self.dc).filter(|node| node.id != self.id);
         let says_so = |peer: &&PeerState| {
-            peer.problem == Some(LinkProblem::Refused(HandshakeRefusal::UnknownPeer))
+            refusal_by(peer) == Some(&HandshakeRefusal::UnknownPeer)
                 && near().any(|node| node.id == peer.id)
         };
         let first = peers.iter().find(says_so)?;
@@ -144,7 +194,7 @@ impl Inner {
     }
 
     fn misplaced_by(&self, peer: &PeerState, is_new: bool) -> Option<Misplaced> {
-        let Some(LinkProblem::Refused(refusal)) = &peer.problem else { return None };
+        let refusal = refusal_by(peer)?;
         let name = |node: NodeId| self.name_of(node).to_owned();
         let address = peer.address.clone();
         match refusal {

@@ -64,7 +64,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use meridian_transport::{Class, Handshake, Inbound, Peer, PeerState, PeerStats, SendRefused};
+use meridian_transport::{
+    Class, Handshake, HandshakeRefusal, Inbound, Peer, PeerState, PeerStats, SendRefused,
+};
 use meridian_types::{Incarnation, Millis, NodeId};
 
 use crate::error::StartError;
@@ -136,6 +138,11 @@ pub trait Network: Send + Sync + 'static {
 
     /// All peers and their links.
     fn states(&self) -> Vec<PeerState>;
+
+    /// The nodes that this node refused recently; see `meridian_transport::Links::refusals`.
+    fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {
+        Vec::new()
+    }
 
     /// Where other nodes reach this one, where that is an address.
     fn local_addr(&self) -> Option<SocketAddr>;

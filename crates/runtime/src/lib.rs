@@ -45,6 +45,7 @@ mod gate;
 mod get;
 mod grown;
 mod handoff;
+mod handshake;
 mod heat;
 mod hints;
 mod host;

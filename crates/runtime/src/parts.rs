@@ -12,8 +12,8 @@ use meridian_store::{
     StoreError,
 };
 use meridian_transport::{
-    Class, Handshake, Inbound, LinkOptions, LinkState, Links, Peer, PeerState, PeerStats,
-    SendRefused,
+    Class, Handshake, HandshakeRefusal, Inbound, LinkOptions, LinkState, Links, Peer, PeerState,
+    PeerStats, SendRefused,
 };
 use meridian_types::{Incarnation, NodeId};
 use meridian_vfs::{Fs, StdFs};
@@ -144,6 +144,10 @@ impl Network for Sockets {
 
     fn states(&self) -> Vec<PeerState> {
         self.0.load().as_ref().map_or_else(Vec::new, |links| links.states())
+    }
+
+    fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {
+        self.0.load().as_ref().map_or_else(Vec::new, |links| links.refusals())
     }
 
     fn local_addr(&self) -> Option<SocketAddr> {

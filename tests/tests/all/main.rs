@@ -8,6 +8,7 @@ mod disk_faults;
 mod doors;
 mod hint_backlog;
 mod house;
+mod internode;
 mod lost_nodes;
 mod membership;
 mod redis;

@@ -21,7 +21,7 @@ use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_repair::message::RepairReply;
 use meridian_service::{CallContext, Request};
 use meridian_store::Commit;
-use meridian_transport::{Class, Inbound, LinkState, SendRefused};
+use meridian_transport::{Class, Inbound, LinkState, NodeProfile, SendRefused};
 use meridian_types::{Millis, Mutation, NodeId, RequestId, TableId, broken};
 use meridian_wire::replica::{PeerBody, PeerMessage};
 use tokio::sync::Semaphore;
@@ -111,6 +111,15 @@ impl Inbound for PeerDoor {
                 }
             }
         }
+    }
+
+    fn node_name(&self, node: NodeId) -> Option<String> {
+        Some(self.0.upgrade()?.topology().node(node)?.name.clone())
+    }
+
+    fn profile(&self) -> Option<NodeProfile> {
+        let inner = self.0.upgrade()?;
+        Some(crate::handshake::profile(&inner.options, inner.host.random()))
     }
 
     fn link_changed(&self, peer: NodeId, state: LinkState) {

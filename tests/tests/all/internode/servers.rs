@@ -1,0 +1,167 @@
+//! Nodes that are configured and started one by one, without `meridian dev`.
+
+use std::cell::RefCell;
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use anyhow::{Context, Result, ensure};
+use meridian_client::{Client, ClientOptions, Table};
+use meridian_tests::{PATIENCE, binary, eventually};
+use meridian_types::ConsistencyLevel;
+use tempfile::{NamedTempFile, TempDir};
+
+pub(super) const SECRET: &str = "the secret of the test cluster";
+pub(super) const TABLE: &str = "app.files";
+
+/// The configuration of one datacenter with the nodes `n0`, `n1`, … and a replica on each.
+pub(super) struct Deployment {
+    folder: TempDir,
+    pub(super) topology: String,
+    /// The internode address of each node.
+    pub(super) addresses: Vec<String>,
+}
+
+impl Deployment {
+    pub(super) fn new(nodes: usize) -> Result<Self> {
+        let mut topology = format!(
+            "name = 'test'\nabout = 'test'\nvnodes_per_node = 8\n[replication]\ndc = {nodes}\n\
+             [[datacenters]]\nname = 'dc'\n"
+        );
+        for n in 0..nodes {
+            topology += &format!("[[datacenters.nodes]]\nname = 'n{n}'\nrack = 'r{n}'\n");
+        }
+        let addresses = (0..nodes).map(|_| free_address()).collect::<Result<_>>()?;
+        Ok(Self { folder: tempfile::tempdir()?, topology, addresses })
+    }
+
+    pub(super) fn data_dir(&self, node: usize) -> PathBuf {
+        self.folder.path().join(format!("n{node}"))
+    }
+
+    /// Starts a node's process. `overrides` are `KEY=VALUE` settings.
+    pub(super) fn spawn(&self, node: usize, overrides: &[String]) -> Result<Server> {
+        let (grpc, rest, resp) = (free_address()?, free_address()?, free_address()?);
+        let mut settings = vec![
+            format!("node.name=n{node}"),
+            format!("node.data_dir={}", self.data_dir(node).display()),
+            format!("cluster.secret={SECRET}"),
+            format!("cluster.shape={}", self.topology),
+            format!("doors.grpc={grpc}"),
+            format!("doors.rest={rest}"),
+            format!("doors.resp={resp}"),
+            // Unoptimised builds move large values slowly.
+            "replication.request_timeout_ms=60000".to_owned(),
+        ];
+        settings.extend(self.addresses.iter().enumerate().map(|(n, address)| match n == node {
+            true => format!("links.listen={address}"),
+            false => format!("peers.n{n}={address}"),
+        }));
+        let log = NamedTempFile::new()?;
+        let process = Command::new(binary()?)
+            .args(["server", "--stop-with-input"])
+            .args(settings.iter().chain(overrides).flat_map(|setting| ["--set", setting]))
+            .stdin(Stdio::piped())
+            .stdout(log.as_file().try_clone()?)
+            .stderr(log.as_file().try_clone()?)
+            .spawn()?;
+        Ok(Server { process: RefCell::new(process), log, grpc, rest, resp })
+    }
+
+    /// Starts the first `N` nodes, and waits for the links between them.
+    pub(super) async fn start<const N: usize>(&self) -> Result<[Server; N]> {
+        let servers = (0..N).map(|node| self.spawn(node, &[])).collect::<Result<Vec<_>>>()?;
+        for server in &servers {
+            server.sees(N).await?;
+        }
+        servers.try_into().ok().context("N servers were started")
+    }
+}
+
+/// A node's process. Dropping it kills the process.
+pub(super) struct Server {
+    process: RefCell<Child>,
+    log: NamedTempFile,
+    pub(super) grpc: String,
+    pub(super) rest: String,
+    pub(super) resp: String,
+}
+
+impl Server {
+    pub(super) fn log(&self) -> String {
+        std::fs::read_to_string(self.log.path()).unwrap_or_default()
+    }
+
+    fn has_exited(&self) -> bool {
+        self.process.borrow_mut().try_wait().is_ok_and(|status| status.is_some())
+    }
+
+    async fn client(&self) -> Result<Client> {
+        let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::new([&self.grpc]) };
+        Ok(Client::connect(options).await?)
+    }
+
+    pub(super) async fn table(&self, level: ConsistencyLevel) -> Result<Table> {
+        Ok(self.client().await?.table(TABLE)?.at(level))
+    }
+
+    /// Creates [`TABLE`], and waits until every replica serves it.
+    pub(super) async fn create_table(&self) -> Result<Table> {
+        let output = self.cli(&["table", "create", TABLE, "--policy", "siblings"])?;
+        let table = self.table(ConsistencyLevel::All).await?;
+        eventually("the table exists", async || table.get("probe").await.is_ok())
+            .await
+            .context(output)?;
+        Ok(table)
+    }
+
+    /// Waits until the node counts this many live nodes, itself included.
+    pub(super) async fn sees(&self, nodes: usize) -> Result<()> {
+        let alive = async || {
+            let view = self.client().await.ok()?.cluster().await.ok()?;
+            Some(view.nodes.iter().filter(|node| node.alive).count())
+        };
+        let is_over = async || self.has_exited() || alive().await == Some(nodes);
+        eventually("the links are up", is_over).await.with_context(|| self.log())?;
+        ensure!(!self.has_exited(), "{}", self.log());
+        Ok(())
+    }
+
+    /// Waits until the process exits with an error, and returns its log.
+    pub(super) async fn fails(self) -> Result<String> {
+        eventually("the node exits", async || self.has_exited()).await?;
+        ensure!(!self.process.borrow_mut().wait()?.success(), "{}", self.log());
+        Ok(self.log())
+    }
+
+    /// Shuts the node down cleanly.
+    pub(super) async fn stop(self) -> Result<()> {
+        drop(self.process.borrow_mut().stdin.take());
+        eventually("the node exits", async || self.has_exited()).await
+    }
+
+    /// Runs a command against this node, and returns its output whatever its exit code is.
+    pub(super) fn cli(&self, arguments: &[&str]) -> Result<String> {
+        let options = ["--json", "--timeout", "1m", "--address", &self.grpc];
+        let output = Command::new(binary()?).args(arguments).args(options).output()?;
+        Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let process = self.process.get_mut();
+        // An error means that the process has already exited.
+        drop(process.kill().and_then(|()| process.wait()));
+    }
+}
+
+/// An address that stays free while its node is down: the port is below the ephemeral range, and
+/// this process hands it out only once.
+pub(super) fn free_address() -> Result<String> {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let first = 10_000 + std::process::id() % 40 * 200;
+    let next = |_| format!("127.0.0.1:{}", first + NEXT.fetch_add(1, Ordering::Relaxed));
+    (0..1_000).map(next).find(|address| TcpListener::bind(address).is_ok()).context("no free port")
+}
