@@ -27,7 +27,8 @@ pub struct ClientOptions {
     /// How long an unreachable endpoint is tried last, since each try can take
     /// [`Self::connect_timeout`]. Default 10 s.
     pub avoid: Duration,
-    /// The maximum response size in bytes. Default 64 MiB.
+    /// The maximum response size in bytes. Default 1 GiB, the size of the largest row: a client must
+    /// read all siblings of a key to resolve them.
     pub answer_bytes: usize,
     /// The cluster's password, if it requires one.
     pub password: Option<Password>,
@@ -45,7 +46,7 @@ impl ClientOptions {
             attempts: 3,
             pause: Duration::from_millis(20),
             avoid: Duration::from_secs(10),
-            answer_bytes: 64 << 20,
+            answer_bytes: 1 << 30,
             password: None,
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use meridian_coordinator::{GetMachine, PutMachine};
 use meridian_service::RequestError;
+use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, Millis, NodeId, RequestId};
 use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
@@ -14,6 +15,12 @@ use crate::in_flight::Call;
 use crate::node::Inner;
 use crate::page::PageExchange;
 use crate::put::PutAnswer;
+
+/// How much longer a background request waits each time its link is found moving a large message.
+const EXTENSION_MS: u64 = 10_000;
+
+/// The limit of all extensions together: enough for the largest message at 2.4 Mbit/s.
+const MAX_EXTENSION_MS: u64 = 3_600_000;
 
 /// One waiting request.
 #[expect(
@@ -117,6 +124,23 @@ pub(crate) struct Ask {
     pub(crate) to: NodeId,
     pub(crate) reply: Option<oneshot::Sender<Result<PeerBody, Lost>>>,
     pub(crate) deadline: Millis,
+    /// Only background requests have one: no client waits for them.
+    extension: Option<Extension>,
+}
+
+/// Extends a deadline while large messages move over the link. With a fixed timeout, a row above
+/// some size would never be repaired over a slow link.
+struct Extension {
+    fragments: u64,
+    until: Millis,
+}
+
+impl Extension {
+    /// The new deadline, if the link's fragment count has changed since the last call.
+    fn grant(&mut self, fragments: u64, now: Millis) -> Option<Millis> {
+        let has_moved = std::mem::replace(&mut self.fragments, fragments) != fragments;
+        (has_moved && now < self.until).then(|| now.plus(EXTENSION_MS))
+    }
 }
 
 /// A question that was not answered.
@@ -189,8 +213,22 @@ impl Inner {
                 self.get_time_passed(call, get, row);
             }
             Exchange::Page(page) => self.page_time_passed(call, page),
-            Exchange::Ask(ask) => self.end_ask(call, ask, Err(Lost::Late)),
+            Exchange::Ask(ask) => {
+                let (fragments, now) = (self.background_fragments(ask.to), self.host.now());
+                let extension = ask.extension.as_mut().filter(|_| ask.reply.is_some());
+                match extension.and_then(|extension| extension.grant(fragments, now)) {
+                    Some(later) => {
+                        self.exchanges.timers().reschedule(call, Some(ask.deadline), Some(later));
+                        ask.deadline = later;
+                    }
+                    None => self.end_ask(call, ask, Err(Lost::Late)),
+                }
+            }
         }
+    }
+
+    fn background_fragments(&self, peer: NodeId) -> u64 {
+        self.links.get().map_or(0, |links| links.fragments_moved(peer, Class::Background))
     }
 
     pub(crate) fn end_ask(&self, call: Call, ask: &mut Ask, answer: Result<PeerBody, Lost>) {
@@ -202,11 +240,11 @@ impl Inner {
         }
     }
 
-    /// Asks one node and waits for its answer, at most `timeout_ms`.
+    /// Asks one node and waits for its answer, at most `timeout_ms` plus any [`Extension`].
     pub(crate) async fn ask(
         self: &Arc<Self>,
         to: NodeId,
-        class: meridian_transport::Class,
+        class: Class,
         trace: Option<RequestId>,
         body: PeerBody,
         timeout_ms: u64,
@@ -214,7 +252,11 @@ impl Inner {
         let call = self.exchanges.next_call();
         let (sender, receiver) = oneshot::channel();
         let deadline = self.host.now().plus(timeout_ms);
-        self.register(call, Exchange::Ask(Ask { to, reply: Some(sender), deadline }), 0);
+        let extension = (class == Class::Background).then(|| Extension {
+            fragments: self.background_fragments(to),
+            until: deadline.plus(MAX_EXTENSION_MS),
+        });
+        self.register(call, Exchange::Ask(Ask { to, reply: Some(sender), deadline, extension }), 0);
         self.exchanges.timers().reschedule(call, None, Some(deadline));
         let message = crate::peer::encode_by(call, trace, timeout_ms, body);
         if self.send(to, class, message).is_err() {

@@ -139,6 +139,11 @@ pub trait Network: Send + Sync + 'static {
     /// All peers and their links.
     fn states(&self) -> Vec<PeerState>;
 
+    /// The progress of large messages; see `meridian_transport::Links::fragments_moved`.
+    fn fragments_moved(&self, _peer: NodeId, _class: Class) -> u64 {
+        0
+    }
+
     /// The nodes that this node refused recently; see `meridian_transport::Links::refusals`.
     fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {
         Vec::new()

@@ -146,6 +146,10 @@ impl Network for Sockets {
         self.0.load().as_ref().map_or_else(Vec::new, |links| links.states())
     }
 
+    fn fragments_moved(&self, peer: NodeId, class: Class) -> u64 {
+        self.0.load().as_ref().map_or(0, |links| links.fragments_moved(peer, class))
+    }
+
     fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {
         self.0.load().as_ref().map_or_else(Vec::new, |links| links.refusals())
     }

@@ -15,11 +15,13 @@ use parking_lot::Mutex;
 
 use crate::grown::Grown;
 use crate::membership::Standing;
+use crate::repair::WarningLimit;
 
 /// One other node.
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     pub(crate) metrics: PeerMetrics,
+    pub(crate) repair_warnings: WarningLimit,
     differing_vnodes: AtomicU64,
     /// The reads that it is good for in vnodes that it is not sound for, by its own word.
     unsound: ArcSwapOption<Unsound>,
@@ -106,6 +108,7 @@ impl Peers {
             Peer {
                 id: node.id,
                 metrics,
+                repair_warnings: WarningLimit::default(),
                 differing_vnodes,
                 unsound,
                 half_round_trip_ms: AtomicU64::new(0),

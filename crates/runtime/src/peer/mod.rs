@@ -304,15 +304,24 @@ impl Inner {
         let refusal = match why {
             SendRefused::Full => Refusal::Overloaded,
             SendRefused::TooLarge { bytes, limit } => Refusal::Storage(format!(
-                "the row is {bytes} bytes, which exceeds the internode message limit of \
-                     {limit}"
+                "the reply has {bytes} bytes, but {} accepts at most {limit}; upgrade that node, or \
+                 resolve the siblings of the oversized key",
+                self.name_of(node)
             )),
             SendRefused::Down | SendRefused::UnknownPeer => return,
         };
-        if matches!(message.body, PeerBody::Reply(_)) {
-            let refused = PeerBody::Reply(ReplicaReply::Refused(refusal));
-            // It is small: where there is no room even for that, the link is stuck.
-            let _ = self.send(node, class, encode(call, trace, refused));
-        }
+        let refused = match message.body {
+            PeerBody::Reply(_) => PeerBody::Reply(ReplicaReply::Refused(refusal)),
+            PeerBody::RepairReply(_) => {
+                if matches!(why, SendRefused::TooLarge { .. }) {
+                    // An older peer logs the refusal only at debug level.
+                    crate::repair::log_failure(self, node, &refusal);
+                }
+                PeerBody::RepairReply(RepairReply::Refused(refusal.to_string()))
+            }
+            _ => return,
+        };
+        // The refusal is small: if even that does not fit, the link is stuck.
+        let _ = self.send(node, class, encode(call, trace, refused));
     }
 }

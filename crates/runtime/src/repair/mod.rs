@@ -3,6 +3,7 @@
 mod clocks;
 mod compare;
 mod evidence;
+mod failures;
 mod pull;
 mod rests;
 mod serve;
@@ -20,6 +21,7 @@ use crate::node::Inner;
 
 pub(crate) use clocks::SoundDigests;
 pub(crate) use compare::{Comparison, compare};
+pub(crate) use failures::{WarningLimit, log_failure};
 pub(crate) use pull::{pull_each, pull_many};
 pub(crate) use rests::Rests;
 
@@ -62,8 +64,7 @@ pub(crate) fn perform(inner: &Arc<Inner>, action: AntiEntropyAction) {
         AntiEntropyAction::Pull { peer, keyspace, vnodes } => {
             inner.spawn(move |inner| async move {
                 if let Err(error) = pull_many(&inner, peer, keyspace, &vnodes).await {
-                    inner.peers.exchange_failed(peer);
-                    tracing::debug!(peer = inner.name_of(peer), %error, "anti-entropy pull failed");
+                    failures::pull_failed(&inner, peer, keyspace, &vnodes, &error);
                 }
                 let ended = AntiEntropyEvent::PullEnded { keyspace, vnodes };
                 inner.control.tell(ControlEvent::Node(NodeEvent::AntiEntropy(ended)));

@@ -19,6 +19,7 @@ use meridian_types::{KeyspaceId, Mutation, NodeId, VnodeId, broken};
 use meridian_wire::replica::PeerBody;
 
 use super::PAGE_BYTES;
+use super::failures::pull_failed;
 use super::session::{Before, Session, held};
 use crate::exchange::Lost;
 use crate::node::Inner;
@@ -87,10 +88,7 @@ pub(crate) fn pull_each(
         };
         match &ended {
             Ok(pulled) => inner.peers.pulled(peer, pulled.rows),
-            Err(error) => {
-                inner.peers.exchange_failed(peer);
-                tracing::debug!(peer = inner.name_of(peer), %vnode, ?kind, %error, "vnode pull failed");
-            }
+            Err(error) => pull_failed(inner, peer, keyspace, &[vnode], error),
         }
         (vnode, ended.ok())
     };

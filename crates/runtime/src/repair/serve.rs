@@ -20,6 +20,10 @@ use crate::control::ControlEvent;
 use crate::node::Inner;
 use crate::peer::Asker;
 
+/// The longest that throttling delays a page. One very large row would otherwise wait beyond the
+/// puller's timeout at every attempt. The remaining delay is charged to later pages.
+const MAX_THROTTLE_MS: u64 = 5_000;
+
 impl Inner {
     pub(crate) fn repair_asked(self: &Arc<Self>, asker: Asker, request: RepairRequest) {
         let Ok(permit) = Arc::clone(&self.served.repairs).try_acquire_owned() else {
@@ -89,7 +93,7 @@ impl Inner {
         let rate = self.rows_a_second(peer).filter(|_| bytes > 0 && self.is_near(peer));
         let pause = rate.map_or(0, |rate| {
             self.paces.outgoing.came(peer, bytes, rate, now);
-            self.paces.outgoing.pause(peer, now)
+            self.paces.outgoing.pause(peer, now).min(MAX_THROTTLE_MS)
         });
         if pause == 0 {
             return self.send_back(asker, PeerBody::RepairReply(reply));

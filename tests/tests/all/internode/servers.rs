@@ -157,11 +157,11 @@ impl Drop for Server {
     }
 }
 
-/// An address that stays free while its node is down: the port is below the ephemeral range, and
-/// this process hands it out only once.
+/// An address that stays free while its node is down: the port is below the ephemeral range and
+/// the ranges of `meridian dev`, and this process hands it out only once.
 pub(super) fn free_address() -> Result<String> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    let first = 10_000 + std::process::id() % 40 * 200;
+    let first = 2_000 + std::process::id() % 14 * 200;
     let next = |_| format!("127.0.0.1:{}", first + NEXT.fetch_add(1, Ordering::Relaxed));
     (0..1_000).map(next).find(|address| TcpListener::bind(address).is_ok()).context("no free port")
 }
