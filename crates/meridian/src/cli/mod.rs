@@ -29,7 +29,7 @@ mod session;
 pub(crate) mod show;
 mod verify;
 
-pub(crate) use serve::raise_limits;
+pub(crate) use serve::{SourceArgs, key_and_value, raise_limits};
 
 use std::process::ExitCode;
 
@@ -50,7 +50,7 @@ Exit codes:
 #[command(name = "meridian", version, after_help = AFTER_HELP)]
 struct Cli {
     /// Print machine-readable JSON.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, display_order = 100)]
     json: bool,
     #[command(subcommand)]
     command: Command,

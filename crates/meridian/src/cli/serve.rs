@@ -35,7 +35,7 @@ impl SourceArgs {
     }
 }
 
-fn key_and_value(text: &str) -> Result<(String, String), String> {
+pub(crate) fn key_and_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected section.key=value")?;
     Ok((key.to_owned(), value.to_owned()))
 }

@@ -36,8 +36,8 @@ pub(crate) struct DevArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=60_000))]
     pub(super) base_port: Option<u16>,
     /// Set a configuration key on all nodes, such as `storage.sync=always`. Can be repeated.
-    #[arg(long, value_name = "KEY=VALUE")]
-    pub(super) set: Vec<String>,
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::cli::key_and_value)]
+    pub(super) set: Vec<(String, String)>,
 }
 
 /// Commands to a running cluster.

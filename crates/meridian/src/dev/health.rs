@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use meridian_options::Secret;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -52,13 +53,20 @@ impl Health {
 }
 
 /// A page of a REST door; `None` where nobody answers.
-pub(super) async fn ask(address: SocketAddr, page: &str) -> Option<Health> {
-    timeout(PATIENCE, get(address, page)).await.ok()?
+pub(super) async fn ask(
+    address: SocketAddr,
+    page: &str,
+    password: Option<&Secret>,
+) -> Option<Health> {
+    timeout(PATIENCE, get(address, page, password)).await.ok()?
 }
 
-async fn get(address: SocketAddr, page: &str) -> Option<Health> {
+async fn get(address: SocketAddr, page: &str, password: Option<&Secret>) -> Option<Health> {
     let mut stream = TcpStream::connect(address).await.ok()?;
-    let request = format!("GET {page} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let bearer = |password: &Secret| format!("Authorization: Bearer {}\r\n", password.expose());
+    let auth = password.map(bearer).unwrap_or_default();
+    let request =
+        format!("GET {page} HTTP/1.1\r\nHost: {address}\r\n{auth}Connection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut answer = Vec::new();
     stream.take(MAX_ANSWER).read_to_end(&mut answer).await.ok()?;

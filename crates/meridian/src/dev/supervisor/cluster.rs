@@ -3,6 +3,7 @@
 use std::fs;
 
 use meridian_chaos::LinkProxies;
+use meridian_options::Secret;
 use tokio::sync::{mpsc, oneshot};
 
 use super::notice;
@@ -42,6 +43,7 @@ pub(super) struct Cluster {
     pub(super) folder: Folder,
     pub(super) shape: String,
     pub(super) wan: bool,
+    pub(super) password: Option<Secret>,
     pub(super) ready: bool,
     pub(super) nodes: Vec<Node>,
     pub(super) links: LinkProxies,
@@ -110,6 +112,7 @@ impl Cluster {
             views.extend(self.running_in(from).map(|node| notice::View {
                 node: node.plan.name.clone(),
                 rest: local(node.ports.rest),
+                password: self.password.clone(),
                 others: others.clone(),
             }));
         }

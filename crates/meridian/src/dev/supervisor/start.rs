@@ -9,12 +9,14 @@ use anyhow::{Context, Result};
 use futures::future::join_all;
 use indicatif::ProgressBar;
 use meridian_chaos::{Conditions, LinkProxies, ProxySpec};
+use meridian_options::Secret;
 use meridian_topology::{Shape, Topology};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use super::Inbox;
 use super::cluster::{Cluster, Node, State};
+use crate::cli::SourceArgs;
 use crate::cli::output::Output;
 use crate::dev::args::DevArgs;
 use crate::dev::control::{self, Contact, WAITING_COMMANDS};
@@ -61,13 +63,17 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
     if names.len() > 1 {
         use_small_pages();
     }
-    let mut nodes = Vec::new();
+    let (mut nodes, mut password) = (Vec::new(), None);
     for node in topology.nodes() {
         let peers = peers(topology, &node.name, &ports, &links);
         let config = folder.write_config(&node.name, ports[&node.name], &peers)?;
         let mut arguments = vec!["server".to_owned(), "--stop-with-input".to_owned()];
         arguments.extend(["--config".to_owned(), config.display().to_string()]);
-        arguments.extend(args.set.iter().flat_map(|set| ["--set".to_owned(), set.clone()]));
+        arguments.extend(
+            args.set.iter().flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]),
+        );
+        let sources = SourceArgs { config: Some(config), set: args.set.clone() };
+        password = sources.load()?.options.doors.password;
         let plan = Plan {
             name: node.name.clone(),
             program: std::env::current_exe().context("cannot locate the meridian executable")?,
@@ -96,11 +102,12 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
         let process = Process::start(&node.plan, ended_sender.clone())?;
         node.state = State::running(process);
     }
-    let ready = watch_start(&nodes, progress(output));
+    let ready = watch_start(&nodes, password.clone(), progress(output));
     let cluster = Cluster {
         folder,
         shape: shape.name().to_owned(),
         wan: args.wan,
+        password,
         ready: false,
         nodes,
         links,
@@ -170,7 +177,11 @@ fn progress(output: Output) -> ProgressBar {
     ProgressBar::new_spinner()
 }
 
-fn watch_start(nodes: &[Node], progress: ProgressBar) -> oneshot::Receiver<Readiness> {
+fn watch_start(
+    nodes: &[Node],
+    password: Option<Secret>,
+    progress: ProgressBar,
+) -> oneshot::Receiver<Readiness> {
     let watched: Vec<_> = nodes
         .iter()
         .filter_map(|node| match &node.state {
@@ -182,7 +193,7 @@ fn watch_start(nodes: &[Node], progress: ProgressBar) -> oneshot::Receiver<Readi
         .collect();
     let (sender, receiver) = oneshot::channel();
     tokio::spawn(async move {
-        let readiness = readiness(watched, &progress).await;
+        let readiness = readiness(watched, password.as_ref(), &progress).await;
         progress.finish_and_clear();
         // Nobody receives where the supervisor gave up already.
         let _ = sender.send(readiness);
@@ -192,6 +203,7 @@ fn watch_start(nodes: &[Node], progress: ProgressBar) -> oneshot::Receiver<Readi
 
 async fn readiness(
     nodes: Vec<(String, SocketAddr, watch::Receiver<bool>)>,
+    password: Option<&Secret>,
     progress: &ProgressBar,
 ) -> Readiness {
     let mut readiness = Readiness::default();
@@ -204,7 +216,7 @@ async fn readiness(
     }
     if readiness.silent.is_empty() {
         let waits = |(name, rest, _): &(String, SocketAddr, _)| {
-            wait_for_health(name.clone(), *rest, progress.clone())
+            wait_for_health(name.clone(), *rest, password, progress.clone())
         };
         let well = join_all(nodes.iter().map(waits));
         for ((name, ..), why) in nodes.iter().zip(well.await) {
@@ -218,7 +230,7 @@ async fn readiness(
 pub(super) async fn wait_for_life(rest: SocketAddr, mut ended: watch::Receiver<bool>) -> bool {
     let deadline = Instant::now() + START_PATIENCE;
     while Instant::now() < deadline && !*ended.borrow() {
-        if health::ask(rest, "/health/live").await.is_some_and(|health| health.lives()) {
+        if health::ask(rest, "/health/live", None).await.is_some_and(|health| health.lives()) {
             return true;
         }
         tokio::select! {
@@ -230,10 +242,15 @@ pub(super) async fn wait_for_life(rest: SocketAddr, mut ended: watch::Receiver<b
 }
 
 /// Until the node says that all is well (none), or what it says when it took too long.
-async fn wait_for_health(name: String, rest: SocketAddr, progress: ProgressBar) -> Option<String> {
+async fn wait_for_health(
+    name: String,
+    rest: SocketAddr,
+    password: Option<&Secret>,
+    progress: ProgressBar,
+) -> Option<String> {
     let deadline = Instant::now() + WELL_PATIENCE;
     loop {
-        let (complaint, may_pass) = match health::ask(rest, "/health").await {
+        let (complaint, may_pass) = match health::ask(rest, "/health", password).await {
             Some(health) => (health.complaint()?, health.may_pass()),
             None => ("no response".to_owned(), true),
         };
