@@ -236,6 +236,11 @@ pub(crate) fn error_from(failure: Failure, request: &Request, endpoint: &str) ->
     }
     let why = why(&status);
     match status.code() {
+        Code::Unimplemented if status.message().is_empty() => {
+            let why = "unknown gRPC method; the address is not a client listener (`listen.grpc`), \
+                       or the node is too old for this request";
+            ClientError::Refused { endpoint, why: why.to_owned() }
+        }
         // What a node's door, or a gRPC library on the way, says before anybody serves the request.
         Code::Unauthenticated
         | Code::PermissionDenied

@@ -67,8 +67,12 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     let doors = Doors::open(node.clone(), metrics, health, doors_options(&options)).await?;
     let addresses = doors.addresses();
     tracing::info!(
-        resp = ?addresses.resp, resp_cluster = ?addresses.resp_cluster, rest = ?addresses.rest, grpc = ?addresses.grpc,
-        links = ?node.link_address(), "listening for clients"
+        resp = addresses.resp.map(tracing::field::display),
+        resp_cluster = addresses.resp_cluster.map(tracing::field::display),
+        rest = addresses.rest.map(tracing::field::display),
+        grpc = addresses.grpc.map(tracing::field::display),
+        links = node.link_address().map(tracing::field::display),
+        "listening for clients"
     );
     let failed = tokio::select! {
         _ = terminate.recv() => None,

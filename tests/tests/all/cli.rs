@@ -100,3 +100,39 @@ async fn the_configured_wal_segment_size_is_used() {
     }
     eventually("a new WAL segment", || async { newest_segment() != first }).await.unwrap();
 }
+
+#[tokio::test]
+async fn the_internode_address_is_reported_as_the_wrong_port() {
+    let cluster = Cluster::start("one-node").await.unwrap();
+    let status = cluster.meridian(&["dev", "status"]).unwrap();
+    let (_, text) = run(&["status", "--address", status["nodes"][0]["links"].as_str().unwrap()]);
+    assert!(text.contains("not a client listener (`listen.grpc`)"), "{text}");
+}
+
+#[test]
+fn the_cause_of_an_error_is_printed_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, text) =
+        run(&["lsm", "wal", folder.path().join("wal-0000000000000002.log").to_str().unwrap()]);
+    assert_eq!(text.matches("os error 2").count(), 1, "{text}");
+}
+
+#[tokio::test]
+async fn dev_reads_the_health_of_nodes_that_require_a_password() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, log) = (format!("--data={}", folder.path().display()), folder.path().join("out"));
+    let mut dev = Command::new(binary().unwrap())
+        .args(["dev", &data, "--shape=two-dc-uneven", "--ports=auto", "--set=doors.password=p"])
+        .stdout(Stdio::null())
+        .stderr(fs::File::create(&log).unwrap())
+        .spawn()
+        .unwrap();
+    let is_up = || async { fs::read_to_string(&log).unwrap().contains("up in") };
+    let started = eventually("the cluster is up", is_up).await;
+    let (code, text) = run(&["dev", "cut", "main", "spare", "--wait", &data]);
+    run(&["dev", "stop", &data]);
+    dev.kill().unwrap();
+    dev.wait().unwrap();
+    started.unwrap();
+    assert_eq!(code, 0, "{text}");
+}

@@ -103,9 +103,17 @@ impl Failure {
             Self::Partial(message) => json!({ "name": "partial", "message": message }),
             Self::Undecided(message) => json!({ "name": "undecided", "message": message }),
             Self::Quiet => Value::Null,
-            Self::Other(error) => json!({ "name": "failed", "message": format!("{error:#}") }),
+            Self::Other(error) => json!({ "name": "failed", "message": with_causes(error) }),
         }
     }
+}
+
+/// Joins an error with its causes, skipping any that its message already ends with.
+fn with_causes(error: &anyhow::Error) -> String {
+    let causes = error.chain().skip(1).map(ToString::to_string);
+    causes.fold(error.to_string(), |text, cause| {
+        if text.ends_with(&cause) { text } else { format!("{text}: {cause}") }
+    })
 }
 
 /// An error of a node for programs.
@@ -136,7 +144,7 @@ impl Display for Failure {
             | Self::Undecided(message)
             | Self::Partial(message) => f.write_str(message),
             Self::Quiet => Ok(()),
-            Self::Other(error) => write!(f, "{error:#}"),
+            Self::Other(error) => f.write_str(&with_causes(error)),
         }
     }
 }
