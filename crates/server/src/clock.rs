@@ -1,4 +1,4 @@
-//! The wall clock, for expiries that are given relative to now.
+//! The system clock. Expiry uses `Front::now`, because the system clock may be wrong.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -9,7 +9,7 @@ use meridian_service::{
     RequestError, Service, SessionOutcome, Shard, Step,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
-use meridian_types::{ConsistencyLevel, KeyError, RequestId, TableName};
+use meridian_types::{ConsistencyLevel, KeyError, Millis, RequestId, TableName};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 use uuid::Uuid;
@@ -42,6 +42,11 @@ impl Front {
         options: Arc<DoorsOptions>,
     ) -> Self {
         Self { service, requests, options, tasks: TaskTracker::new() }
+    }
+
+    /// See [`Service::time`].
+    pub(crate) fn now(&self) -> Millis {
+        self.service.time().unwrap_or_else(crate::clock::now)
     }
 
     pub(crate) fn limits(&self) -> &DoorLimits {

@@ -48,7 +48,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use meridian_types::TableName;
+use meridian_types::{Millis, TableName};
 
 /// A request that is being served.
 pub type Serving<'a> = Pin<Box<dyn Future<Output = Result<Outcome, RequestError>> + Send + 'a>>;
@@ -64,6 +64,12 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     /// See [`RequestError`]; each says whether anything may have changed.
     fn call(&self, context: CallContext, request: Request) -> Serving<'_>;
+
+    /// The time by which the service expires values. Listeners convert TTLs with it, or with the
+    /// system clock if it is `None`.
+    fn time(&self) -> Option<Millis> {
+        None
+    }
 
     /// Forwards a published message to the other nodes of the datacenter, in call order.
     /// Unreachable nodes miss the message. The default does nothing.

@@ -60,6 +60,10 @@ impl Service for Node {
         })
     }
 
+    fn time(&self) -> Option<Millis> {
+        Some(self.inner.host.wall())
+    }
+
     fn publish(&self, said: &Publication) {
         self.inner.tell_nearby(said);
     }

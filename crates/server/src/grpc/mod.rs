@@ -17,8 +17,8 @@ use tonic::metadata::MetadataMap;
 
 use crate::doors::DoorError;
 use crate::front::Front;
+use crate::http;
 use crate::listener::Hall;
-use crate::{clock, http};
 
 /// The deadline's own metadata, as gRPC names it.
 const TIMEOUT: &str = "grpc-timeout";
@@ -48,7 +48,7 @@ struct Desk {
 
 impl Desk {
     fn defaults(&self) -> Defaults {
-        let now: Millis = clock::now();
+        let now: Millis = self.front.now();
         let options = &self.front.options;
         Defaults {
             consistency: options.default_consistency,

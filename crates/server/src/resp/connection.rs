@@ -383,6 +383,7 @@ impl<'a> Connection<'a> {
                 channels: &self.executor.channels,
                 listener: &mut self.listener,
                 slow: &self.executor.slow,
+                now: &|| self.executor.front.now(),
                 transaction: &mut self.transaction,
             },
             args,

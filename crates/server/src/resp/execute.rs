@@ -28,7 +28,6 @@ use super::reply::Reply;
 use super::shards;
 use super::slow::{SLOWER_THAN, Said, SlowLog};
 use super::transaction::Together;
-use crate::clock;
 use crate::front::Front;
 use crate::token::token;
 
@@ -321,7 +320,7 @@ impl Executor {
         if !allowed {
             return Ok(Reply::Integer(0));
         }
-        if wanted <= clock::now() {
+        if wanted <= self.front.now() {
             let (table, keys) = (touch.table, vec![touch.key]);
             return self.delete(by, table, keys, touch.consistency).await;
         }

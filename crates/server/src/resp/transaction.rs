@@ -25,7 +25,7 @@ use super::execute::Executor;
 use super::keys::{Changed, KeyWork, Place};
 use super::reply::Reply;
 use super::watch::Watched;
-use crate::{DoorLimits, RespTransactions, clock};
+use crate::{DoorLimits, RespTransactions};
 
 /// Commands of one transaction that run at the same time.
 const COMMANDS_AT_ONCE: usize = 64;
@@ -373,7 +373,7 @@ impl Asking<'_> {
     /// When a key ends that is written now without an end of its own.
     async fn default_end(&self, table: TableName) -> Result<Option<Millis>, CommandError> {
         match self.call(Request::DescribeTable(table)).await {
-            Ok(Outcome::Table(table)) => Ok(table.def.options.default_end(clock::now())),
+            Ok(Outcome::Table(table)) => Ok(table.def.options.default_end(self.front.now())),
             // A database that nobody has used yet.
             Err(RequestError::UnknownTable(_)) => Ok(None),
             Ok(_) => Err(CommandError::OtherOutcome),

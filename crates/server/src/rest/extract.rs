@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use super::Desk;
 use super::problem::{Problem, invalid};
 use super::text::percent_decode;
+use crate::codes;
 use crate::token::{parse_session, parse_token};
-use crate::{clock, codes};
 
 /// The causal context, both ways.
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("meridian-context");
@@ -68,6 +68,8 @@ pub(super) struct Call {
     pub(super) consistency: ConsistencyLevel,
     pub(super) query: Query,
     pub(super) headers: HeaderMap,
+    /// The base of relative TTLs.
+    pub(super) now: Millis,
     path: String,
 }
 
@@ -101,6 +103,7 @@ impl Call {
             consistency,
             query,
             headers: parts.headers.clone(),
+            now: desk.front.now(),
             path: parts.uri.path().to_owned(),
         })
     }
@@ -162,7 +165,7 @@ impl Call {
             (None, Some(millis)) => Ok(Expiry::At(Millis(millis))),
             (Some("never"), None) => Ok(Expiry::Never),
             (Some("keep"), None) => Ok(Expiry::Keep),
-            (Some(text), None) => Ok(Expiry::At(after(duration("ttl", text)?))),
+            (Some(text), None) => Ok(Expiry::At(after(self.now, duration("ttl", text)?))),
             (Some(_), Some(_)) => Err(invalid("ttl", "cannot be combined with expires".to_owned())),
         }
     }
@@ -175,8 +178,8 @@ impl Call {
 }
 
 /// The time that is `ttl` from now.
-pub(super) fn after(ttl: Duration) -> Millis {
-    clock::now().plus(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
+pub(super) fn after(now: Millis, ttl: Duration) -> Millis {
+    now.plus(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// The session's tokens, of one header or of several.

@@ -77,26 +77,31 @@ struct Touched {
 }
 
 /// Neither is `or`; both are refused.
-fn expiry(ttl_ms: Option<u64>, expires: Option<u64>, or: Expiry) -> Result<Expiry, RequestError> {
+fn expiry(
+    now: Millis,
+    ttl_ms: Option<u64>,
+    expires: Option<u64>,
+    or: Expiry,
+) -> Result<Expiry, RequestError> {
     match (ttl_ms, expires) {
         (None, None) => Ok(or),
-        (Some(ttl), None) => Ok(Expiry::At(after(Duration::from_millis(ttl)))),
+        (Some(ttl), None) => Ok(Expiry::At(after(now, Duration::from_millis(ttl)))),
         (None, Some(at)) => Ok(Expiry::At(Millis(at))),
         (Some(_), Some(_)) => Err(invalid("ttl_ms", "cannot be combined with expires".to_owned())),
     }
 }
 
 impl Item {
-    fn into_write(mut self, table: &TableName) -> Result<TableWrite, RequestError> {
+    fn into_write(mut self, table: &TableName, now: Millis) -> Result<TableWrite, RequestError> {
         let table = match self.table.take() {
             Some(name) => TableName::new(table.keyspace(), &name)
                 .map_err(|why| invalid("table", why.to_string()))?,
             None => table.clone(),
         };
-        Ok(TableWrite { table, item: self.into_item()? })
+        Ok(TableWrite { table, item: self.into_item(now)? })
     }
 
-    fn into_item(self) -> Result<PutItem, RequestError> {
+    fn into_item(self, now: Millis) -> Result<PutItem, RequestError> {
         let parse = |text: String| {
             text.parse().map_err(|why| invalid("write_id", format!("not a valid UUID: {why}")))
         };
@@ -104,7 +109,7 @@ impl Item {
         Ok(PutItem {
             key: self.key.into_bytes("key")?,
             value: self.value.map(|value| value.into_bytes("value")).transpose()?,
-            expiry: expiry(self.ttl_ms, self.expires, Expiry::TableDefault)?,
+            expiry: expiry(now, self.ttl_ms, self.expires, Expiry::TableDefault)?,
             context: context.transpose()?,
             write_id: self.write_id.map(parse).transpose()?,
         })
@@ -123,20 +128,20 @@ fn understand(call: &Call, table: TableName, verb: &str, body: &Body) -> Result<
         "batch" => {
             let Items { items, atomic } = json(body)?;
             if atomic {
-                let writes = items.into_iter().map(|item| item.into_write(&table));
+                let writes = items.into_iter().map(|item| item.into_write(&table, call.now));
                 let writes = writes.collect::<Result<_, _>>()?;
                 return Ok(Request::AtomicBatch(AtomicBatch { writes, consistency }));
             }
             let items = items.into_iter().map(|item| match &item.table {
                 Some(_) => Err(invalid("table", "only allowed in an atomic batch".to_owned())),
-                None => item.into_item(),
+                None => item.into_item(call.now),
             });
             let items = items.collect::<Result<_, _>>()?;
             Ok(Request::Batch(Batch { table, items, consistency }))
         }
         "touch" => {
             let Touched { key, ttl_ms, expires } = json(body)?;
-            let expiry = expiry(ttl_ms, expires, Expiry::Never)?;
+            let expiry = expiry(call.now, ttl_ms, expires, Expiry::Never)?;
             let key = key.into_bytes("key")?;
             Ok(Request::Touch(Touch { table, key, expiry, consistency }))
         }

@@ -29,7 +29,7 @@ fn context(args: Args<'_>, n: usize) -> Result<(Option<Bytes>, usize), CommandEr
 
 pub(super) fn set(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let (context, next) = context(args, 3)?;
-    let SetOptions { expiry, condition, get } = set_options(args, next)?;
+    let SetOptions { expiry, condition, get } = set_options(desk, args, next)?;
     if get {
         return Err(CommandError::Syntax);
     }

@@ -92,7 +92,7 @@ pub(super) fn getex(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let ends = match args.len() {
         2 => return strings::get(desk, args),
         3 if args.is(2, "PERSIST") => None,
-        4 => match strings::expiry(args, 2, "getex")? {
+        4 => match strings::expiry(desk, args, 2, "getex")? {
             Some(Expiry::At(at)) => Some(at),
             _ => return Err(CommandError::Syntax),
         },

@@ -5,7 +5,6 @@ use meridian_types::Millis;
 
 use super::counters::read;
 use super::{Desk, Understood, integer};
-use crate::clock;
 use crate::resp::action::{Action, ExpiryShape, Shape, TouchRule, Work};
 use crate::resp::args::Args;
 use crate::resp::error::CommandError;
@@ -36,7 +35,7 @@ fn change(
     command: &'static str,
 ) -> Understood {
     let invalid = || CommandError::Expiry(command);
-    let now = clock::now();
+    let now = (desk.now)();
     let base = if absolute { 0 } else { i64::try_from(now.0).unwrap_or(i64::MAX) };
     let at = integer(args, 2)?
         .checked_mul(unit)

@@ -44,6 +44,8 @@ pub(super) struct Desk<'a> {
     pub(super) clients: &'a Clients,
     pub(super) channels: &'a Channels,
     pub(super) slow: &'a SlowLog,
+    /// Reads the service's clock, which most commands do not need.
+    pub(super) now: &'a dyn Fn() -> meridian_types::Millis,
     /// What the connection listens to, if it does.
     pub(super) listener: &'a mut Option<Listener>,
     /// The commands behind a `MULTI`.

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use meridian_service::{ChangeTable, Request, TableChange};
 
 use super::{COMMANDS, Command, Desk, Understood, integer, table, unknown_part};
-use crate::clock;
 use crate::resp::action::{Action, Shape, Work};
 use crate::resp::args::Args;
 use crate::resp::error::CommandError;
@@ -54,8 +53,8 @@ pub(super) fn wait_for_disks(_: &mut Desk<'_>, _: Args<'_>) -> Understood {
     ))
 }
 
-pub(super) fn time(_: &mut Desk<'_>, _: Args<'_>) -> Understood {
-    let millis = clock::now().0;
+pub(super) fn time(desk: &mut Desk<'_>, _: Args<'_>) -> Understood {
+    let millis = (desk.now)().0;
     let parts = [millis / 1_000, millis % 1_000 * 1_000];
     Ok(Action::Reply(Reply::Array(parts.map(|n| Reply::Text(n.to_string())).into())))
 }

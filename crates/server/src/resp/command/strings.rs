@@ -5,7 +5,6 @@ use meridian_service::{Batch, Condition, Expiry, Get, MultiGet, Put, PutItem, Re
 use meridian_types::Millis;
 
 use super::{Desk, Understood, integer};
-use crate::clock;
 use crate::resp::action::{Action, Shape, Work};
 use crate::resp::args::Args;
 use crate::resp::error::CommandError;
@@ -64,19 +63,25 @@ const EXAT: Unit = Unit { millis: 1_000, absolute: true };
 const PXAT: Unit = Unit { millis: 1, absolute: true };
 
 /// An expiry that must be positive, as for `SET`.
-fn positive(n: i64, unit: Unit, command: &'static str) -> Result<Expiry, CommandError> {
+fn positive(
+    desk: &Desk<'_>,
+    n: i64,
+    unit: Unit,
+    command: &'static str,
+) -> Result<Expiry, CommandError> {
     let invalid = || CommandError::Expiry(command);
     if n <= 0 {
         return Err(invalid());
     }
     let millis = n.checked_mul(unit.millis).ok_or_else(invalid)?;
-    let base = if unit.absolute { 0 } else { i64::try_from(clock::now().0).unwrap_or(i64::MAX) };
+    let base = if unit.absolute { 0 } else { i64::try_from((desk.now)().0).unwrap_or(i64::MAX) };
     let at = base.checked_add(millis).ok_or_else(invalid)?;
     Ok(Expiry::At(Millis(at.unsigned_abs())))
 }
 
 /// The expiry that an option and the number behind it give, if it is one.
 pub(super) fn expiry(
+    desk: &Desk<'_>,
     args: Args<'_>,
     n: usize,
     command: &'static str,
@@ -88,14 +93,18 @@ pub(super) fn expiry(
     if n + 1 == args.len() {
         return Err(CommandError::Syntax);
     }
-    positive(integer(args, n + 1)?, unit, command).map(Some)
+    positive(desk, integer(args, n + 1)?, unit, command).map(Some)
 }
 
 /// Reads them from the `n`th argument on.
-pub(super) fn set_options(args: Args<'_>, mut n: usize) -> Result<SetOptions, CommandError> {
+pub(super) fn set_options(
+    desk: &Desk<'_>,
+    args: Args<'_>,
+    mut n: usize,
+) -> Result<SetOptions, CommandError> {
     let mut options = SetOptions::default();
     while n < args.len() {
-        if let Some(expiry) = expiry(args, n, "set")? {
+        if let Some(expiry) = expiry(desk, args, n, "set")? {
             if options.expiry.replace(expiry).is_some() {
                 return Err(CommandError::Syntax);
             }
@@ -117,7 +126,7 @@ pub(super) fn set_options(args: Args<'_>, mut n: usize) -> Result<SetOptions, Co
 }
 
 pub(super) fn set(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
-    let SetOptions { expiry, condition, get } = set_options(args, 3)?;
+    let SetOptions { expiry, condition, get } = set_options(desk, args, 3)?;
     let item = item(args.bytes(1), args.bytes(2), expiry.unwrap_or_default());
     let put = write(desk, item, condition);
     Ok(Action::Run(match (get, condition) {
@@ -134,11 +143,11 @@ pub(super) fn setnx(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
 }
 
 pub(super) fn setex(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
-    set_with(desk, args, positive(integer(args, 2)?, EX, "setex")?)
+    set_with(desk, args, positive(desk, integer(args, 2)?, EX, "setex")?)
 }
 
 pub(super) fn psetex(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
-    set_with(desk, args, positive(integer(args, 2)?, PX, "psetex")?)
+    set_with(desk, args, positive(desk, integer(args, 2)?, PX, "psetex")?)
 }
 
 fn set_with(desk: &Desk<'_>, args: Args<'_>, expiry: Expiry) -> Understood {

@@ -47,6 +47,7 @@ impl Bench {
             clients: &self.clients,
             channels: &self.channels,
             slow: &self.slow,
+            now: &clock::now,
             listener: &mut self.listener,
             transaction: &mut self.transaction,
         };

@@ -7,8 +7,8 @@ use meridian_crdt::typed::{Element, Kind, estimate};
 use meridian_service::{
     ChangeOutcome, KeyElement, KeyOutcome, Mistyped, RequestError, StepOutcome,
 };
+use meridian_types::Millis;
 
-use crate::clock;
 use crate::resp::action::ExpiryShape;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
@@ -95,13 +95,17 @@ pub(in crate::resp) enum Found {
 }
 
 impl Found {
-    pub(in crate::resp) fn reply(self, key: KeyOutcome) -> Result<Reply, CommandError> {
+    pub(in crate::resp) fn reply(
+        self,
+        key: KeyOutcome,
+        now: Millis,
+    ) -> Result<Reply, CommandError> {
         Ok(match self {
             Self::Type => Reply::Simple(key.kind.map_or("none", type_name)),
             Self::Expiry(shape) => Reply::Integer(match (key.kind, key.expires) {
                 (None, _) => -2,
                 (Some(_), None) => -1,
-                (Some(_), Some(at)) => shape.show(at, clock::now()),
+                (Some(_), Some(at)) => shape.show(at, now),
             }),
             Self::Count(kind) if key.kind.is_some_and(|is| is != kind) => {
                 return Err(RequestError::from(Mistyped::OtherKind).into());

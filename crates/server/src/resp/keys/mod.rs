@@ -179,7 +179,7 @@ impl KeyWork {
     pub(super) async fn run(self, by: &Asking<'_>) -> Result<Reply, CommandError> {
         match self {
             Self::Change(change, answer) => answer.reply(by.change(change).await?),
-            Self::Read(read, answer) => answer.reply(by.read_key(read).await?),
+            Self::Read(read, answer) => answer.reply(by.read_key(read).await?, by.front.now()),
             Self::Exists(place, keys) => by.exists(&place, keys).await,
             Self::Whole(whole) => whole.run(by).await,
             Self::Page(page) => page.run(by).await,
