@@ -233,6 +233,10 @@ impl Inner {
                         reasons.lock().behind = true;
                         BatchEvent::NotReserved { write, from }
                     }
+                    Ok(ReplicaReply::Refused(Refusal::Stamp(_))) => {
+                        reasons.lock().future_row = true;
+                        BatchEvent::NotReserved { write, from }
+                    }
                     Ok(_) | Err(_) => BatchEvent::NotReserved { write, from },
                 }
             }
@@ -428,11 +432,20 @@ struct Reasons {
     overloaded: bool,
     /// A replica lacks what the batch's session has seen.
     behind: bool,
+    /// An LWW row has a timestamp that the batch cannot supersede.
+    future_row: bool,
 }
 
 fn error_of(failure: BatchFailure, level: ConsistencyLevel, reasons: Reasons) -> RequestError {
     if reasons.behind && matches!(failure, BatchFailure::NotReserved(_)) {
         return RequestError::SessionBehind { level };
+    }
+    if let (true, BatchFailure::NotReserved(at)) = (reasons.future_row, failure) {
+        let why = format!(
+            "a wrong clock gave the key of write {at} a timestamp in the future; nothing was \
+             written; write that key outside an atomic batch"
+        );
+        return RequestError::Failed { level, acks: Vec::new(), why, write: false };
     }
     if reasons.overloaded && !failure.is_unknown() {
         let limit = usize::try_from(MAX_BATCH_BYTES).unwrap_or(usize::MAX);

@@ -51,6 +51,11 @@ impl Forgetting {
         self.promised
     }
 
+    /// Stops reporting promises that were made before the HLC was rewound.
+    pub(crate) fn withdraw_promises(&mut self) {
+        self.said = None;
+    }
+
     pub(crate) fn has_debris(&self) -> bool {
         self.debris
     }

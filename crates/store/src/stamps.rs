@@ -26,6 +26,7 @@ pub(crate) const MARK_NEAR_MS: u64 = 500;
 #[derive(Debug)]
 pub(crate) struct Stamps {
     state: Mutex<State>,
+    max_ahead_ms: u64,
 }
 
 #[derive(Debug)]
@@ -73,7 +74,20 @@ impl Stamps {
         let (promised, promised_durably) = (Hlc::ZERO, Hlc::ZERO);
         let unsynced = Vec::new();
         let state = State { clock, stored: mark, now, promised, promised_durably, unsynced };
-        Self { state: Mutex::new(state) }
+        Self { state: Mutex::new(state), max_ahead_ms }
+    }
+
+    /// Records the time, and returns the HLC if it is more than `margin_ms` beyond the limit.
+    pub(crate) fn beyond_limit(&self, now: Millis, margin_ms: u64) -> Option<Hlc> {
+        let mut state = self.state.lock();
+        state.now = now;
+        let latest = now.plus(self.max_ahead_ms).plus(margin_ms);
+        Some(state.clock.last()).filter(|last| last.millis() > latest)
+    }
+
+    /// Restarts the HLC at `now`.
+    pub(crate) fn rewind(&self, now: Millis) {
+        *self.state.lock() = Self::new(Hlc::new(now, 0), self.max_ahead_ms, now).state.into_inner();
     }
 
     /// The next stamp.

@@ -188,8 +188,7 @@ impl Inner {
         if self.needs_cap_check(table, &resolved.key, resolved.write.value.as_ref()) {
             Box::pin(self.cap_put(table, &mut resolved)).await?;
         }
-        let ResolvedWrite { key, mut write } = resolved;
-        write.must_win = session.is_some();
+        let ResolvedWrite { key, write } = resolved;
         let waiting = self.put_row(&context, table, key.clone(), write, consistency)?;
         let written = waiting.written(consistency).await?;
         if let Some(session) = session {

@@ -85,7 +85,9 @@ impl Store {
         }
         let over = if over_what_is_here { WriteContext::WhatIsHere } else { WriteContext::None };
         let (context, _) = inner.context_of(&place, &vnode, over)?;
-        let mut not_below = inner.above_promises(&place, &vnode);
+        let is_batch = matches!(kept_as, KeptAs::Batch(_));
+        let above_row = inner.above_future_row(&place, &vnode, is_batch, now)?;
+        let mut not_below = inner.above_promises(&place, &vnode).max(above_row);
         if must_win && let Some(there) = inner.top_stamp(&place)? {
             // One that is too far ahead to be followed is in the way.
             inner.stamps.observe(there, now)?;

@@ -5,6 +5,9 @@
 //! is applied to the row that is there, stripped, and stored whole. Either way row, dot and mark go
 //! into one batch, so a power cut takes all of them or none.
 
+#[path = "future_stamps.rs"]
+mod future_stamps;
+
 use meridian_crdt::{Context, Delta, Dot, DotSet, Entry};
 use meridian_lsm::WriteBatch;
 use meridian_types::{Mutation, WriteId, broken};
@@ -40,8 +43,8 @@ pub struct LocalWrite {
     pub context: WriteContext,
     /// The write's name, so that a retry gets the same dot.
     pub write_id: Option<WriteId>,
-    /// On LWW tables: whether the write is refused where it would lose to what is here. It does so
-    /// only to a stamp that was too far ahead to be followed.
+    /// On LWW tables, when the stored row's timestamp is too far ahead for the HLC: whether the
+    /// write is refused. Otherwise it wins with a timestamp that is also in the future.
     pub must_win: bool,
     /// The layout that the write was planned with. `None`: it is nobody's acknowledgement.
     pub epoch: Option<Epoch>,
@@ -147,7 +150,7 @@ impl Inner {
         if !vnode.closings.is_open() {
             self.refuse_fenced(&vnode, &[delta.entry.dot].into_iter().collect())?;
         }
-        let carried = self.stamps.observe(delta.entry.stamp, now)?;
+        let carried = self.admit_stamp(&place, &vnode, delta.entry.stamp, now)?;
         let commit = self.store_delta(&place, &mut vnode, delta, None, carried)?;
         if delta.entry.dot.actor == self.actor {
             self.reservations.remove((row.keyspace, row.vnode, delta.entry.dot.counter));
@@ -178,10 +181,7 @@ impl Inner {
             return Err(StoreError::ForgottenDot { keyspace, vnode, dot });
         }
         // Under the vnode's lock, so that stamps rise with counters (rule 12).
-        let (stamp, carried) = match write.must_win {
-            true => self.winning_stamp(&place, &vnode, now)?,
-            false => self.stamps.tick(now),
-        };
+        let (stamp, carried) = self.winning_stamp(&place, &vnode, write.must_win, now)?;
         let entry = Entry { dot, stamp, expires: write.expires, value: write.value };
         let delta = Delta { entry, context };
         let commit = self.store_delta(&place, &mut vnode, &delta, found, carried)?;
@@ -189,26 +189,6 @@ impl Inner {
             self.write_ids.note(id, row.table, place.token, &delta, now);
         }
         Ok(Minted { delta, retried: false, commit })
-    }
-
-    /// A stamp above those of the row that is there.
-    fn winning_stamp(
-        &self,
-        place: &Place,
-        vnode: &Vnode,
-        now: Millis,
-    ) -> Result<(Hlc, Carried), StoreError> {
-        let (stamp, carried) = self.stamps.tick(now);
-        if place.table.policy() != ConflictPolicy::Lww || vnode.is_above_all(stamp) {
-            return Ok((stamp, carried));
-        }
-        match self.top_stamp(place)? {
-            Some(there) if there >= stamp => {
-                self.stamps.observe(there, now)?;
-                Ok(self.stamps.tick(now))
-            }
-            _ => Ok((stamp, carried)),
-        }
     }
 
     /// The highest stamp of the row that is there, on an LWW table. To be called under the vnode's
@@ -229,6 +209,8 @@ impl Inner {
             return Hlc::ZERO;
         }
         let promised = vnode.forgetting.promised().max(self.promised_before);
+        // A rewind of the HLC withdraws the promises above it.
+        let promised = promised.min(self.stamps.last());
         if promised == Hlc::ZERO { promised } else { promised.next() }
     }
 
