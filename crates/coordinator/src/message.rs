@@ -66,6 +66,8 @@ pub enum ReplicaRequest {
     KeepBatch(LoggedBatch),
     /// These batches are whole. Not answered.
     ForgetBatches(Vec<BatchId>),
+    /// Asks for the node's clock. Older releases answer [`Refusal::Malformed`].
+    ReadClock,
 }
 
 /// Asks for a dot before its delta exists.
@@ -260,6 +262,13 @@ pub enum ReplicaReply {
     BatchKept,
     /// Another try of the same writes is, which has a lower name, and the batch is not kept beside it.
     KeptBefore(LoggedBatch),
+    /// The node's clock.
+    Clock {
+        /// Its system clock, without a recent step.
+        vote: Millis,
+        /// The time that it uses, if that has been confirmed.
+        confirmed: Option<Millis>,
+    },
 }
 
 /// What a replica says of a delta that it has applied.

@@ -58,9 +58,9 @@ pub(crate) async fn run(options: Options) -> Result<()> {
             "some stored data is unreadable; rebuilding it from other replicas"
         );
     }
-    if let Err(why) = node.first_contact().await {
+    if let Err(why) = check_against_peers(&node).await {
         node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
-        return Err(why.into());
+        return Err(why);
     }
     let node = Arc::new(node);
     let health = Arc::new(NodeHealth(Arc::clone(&node)));
@@ -104,6 +104,11 @@ fn ensure_not_in_use(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
+async fn check_against_peers(node: &Node) -> Result<()> {
+    node.first_contact().await?;
+    Ok(node.check_clock().await?)
+}
+
 /// Waits until the node must not go on: its storage has failed (a log that cannot be synced takes no
 /// promise any more), or it is not where it belongs.
 async fn broken(node: &Node) -> Error {
@@ -112,6 +117,9 @@ async fn broken(node: &Node) -> Error {
         every.tick().await;
         if let Some(why) = node.poisoned() {
             return anyhow!("storage failed: {why}; check the disk and restart the node");
+        }
+        if let Some(why) = node.clock_fault() {
+            return why.into();
         }
         if let Some(why) = node.misplaced() {
             return why.into();
@@ -124,7 +132,7 @@ struct NodeHealth(Arc<Node>);
 
 impl HealthSource for NodeHealth {
     fn health(&self) -> Health {
-        Health::of(&self.0.condition().findings())
+        Health::of(&self.0.findings())
     }
 }
 

@@ -17,6 +17,7 @@
 #![deny(missing_docs)]
 
 pub mod anti_entropy;
+pub mod clock;
 pub mod closing;
 pub mod forgetting;
 pub mod handoff;

@@ -28,6 +28,7 @@ const EXPIRE_EVERY_MS: u64 = 60_000;
 pub(crate) fn start(inner: &Arc<Inner>, tasks: &mut Tasks) {
     tasks.spawn(&*inner.host, wake_requests(Arc::clone(inner)));
     tasks.spawn(&*inner.host, watch_load(Arc::clone(inner)));
+    tasks.spawn(&*inner.host, crate::clock::run(Arc::clone(inner)));
     tasks.spawn(&*inner.host, compare_catalogs(Arc::clone(inner)));
     tasks.spawn(&*inner.host, Arc::clone(inner).finish_catalog_changes());
     tasks.spawn(&*inner.host, crate::layouts::spread(Arc::clone(inner)));
@@ -127,6 +128,7 @@ async fn show_figures(inner: Arc<Inner>) {
 }
 
 async fn expire_hints(inner: Arc<Inner>) {
+    inner.clock.confirmed().await;
     loop {
         let expired = inner.off_thread(|inner| {
             // Whoever holds nothing any more needs nothing that was written before.

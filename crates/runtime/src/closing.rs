@@ -116,6 +116,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     if !settings.enabled || broken(Mutation::KeepEndedLives) {
         return;
     }
+    inner.clock.confirmed().await;
     let options = ClosingOptions {
         // The next life begins behind this one as long as clocks are no further off than this.
         first_ms: 2 * millis(settings.max_skew),

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use meridian_lsm::TreeStats;
 use meridian_node::Outlook;
+use meridian_service::Finding;
 use meridian_store::{StoreStats, TableStats};
 use meridian_telemetry::{HintFate, StorageGauge};
 use meridian_transport::ClassStats;
@@ -114,9 +115,21 @@ impl Node {
     pub fn condition(&self) -> Condition {
         self.inner.condition()
     }
+
+    /// Everything that the health page and `doctor` report about this node.
+    #[must_use]
+    pub fn findings(&self) -> Vec<Finding> {
+        self.inner.findings()
+    }
 }
 
 impl Inner {
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let mut findings = self.condition().findings();
+        findings.extend(self.clock.finding(self.name_of(self.id)));
+        findings
+    }
+
     pub(crate) fn condition(&self) -> Condition {
         let unreachable = self.others().filter(|peer| !self.is_alive(peer.id));
         let (stall_permille, disk) = {

@@ -49,6 +49,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     if !settings.enabled {
         return;
     }
+    inner.clock.confirmed().await;
     let options = ForgettingOptions {
         interval_ms: millis(settings.every),
         part_pause_ms: PART_PAUSE_MS,

@@ -29,6 +29,7 @@ mod batches;
 mod belonging;
 mod catalog;
 mod channels;
+mod clock;
 mod closing;
 mod cluster;
 mod control;
@@ -82,6 +83,7 @@ mod tokio_host;
 mod verification;
 
 pub use belonging::Misplaced;
+pub use clock::ClockBehind;
 pub use error::{StartError, StopError};
 pub use figures::{Condition, Lost};
 pub use forgetting::ForgettingSettings;

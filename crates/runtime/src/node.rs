@@ -28,6 +28,7 @@ use crate::admission::Admission;
 use crate::batches::BatchKeeper;
 use crate::catalog::{CatalogView, Ground, KeyspaceView};
 use crate::channels::Ears;
+use crate::clock::Clock;
 use crate::cluster::KnownCluster;
 use crate::control::{ControlEvent, ControlSender};
 use crate::credit::HintCredit;
@@ -79,7 +80,9 @@ pub(crate) struct Inner {
     pub(crate) cluster: KnownCluster,
     /// What requests that run were planned with.
     pub(crate) planned: Planned,
+    /// Its wall clock is that of `clock`.
     pub(crate) host: Arc<dyn Host>,
+    pub(crate) clock: Arc<Clock>,
     pub(crate) store: Store,
     pub(crate) catalog: ArcSwap<CatalogView>,
     pub(crate) exchanges: InFlight<Exchange>,
@@ -193,6 +196,8 @@ impl Node {
         let info = options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let (id, dc) = (info.id, info.dc);
         let Parts { host, fs, metadata, hints, batches, registers, links } = parts;
+        let clock = Arc::new(Clock::new(host));
+        let host: Arc<dyn Host> = clock.clone();
         let (store, opened) = open_store(&options, &*host, fs, metadata)?;
         let (cluster, layouts) = KnownCluster::open(&options, &store, &registers, &opened)?;
         let peers = Peers::new(id, cluster.now(), &metrics, host.now());
@@ -246,6 +251,7 @@ impl Node {
             full: Mutex::new(None),
             started: host.now(),
             host,
+            clock,
             options,
         });
         inner.show_catalog();
@@ -426,7 +432,10 @@ impl Inner {
     /// The control plane decides what a link's change means, and publishes who is alive.
     pub(crate) fn link_changed(&self, peer: NodeId, state: LinkState) {
         let event = match state {
-            LinkState::Up { incarnation } => LinkEvent::Up { peer, incarnation },
+            LinkState::Up { incarnation } => {
+                self.clock.link_came_up();
+                LinkEvent::Up { peer, incarnation }
+            }
             LinkState::Down => LinkEvent::Down { peer },
         };
         self.control.tell(ControlEvent::Node(NodeEvent::Link(event)));

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cli;
+mod clocks;
 mod datacenters;
 mod disk_faults;
 mod doors;

@@ -229,6 +229,10 @@ impl Inner {
                 self.answer_page(asker, request);
             }
             ReplicaRequest::Page(request) => self.read_page_in_session(asker, request),
+            ReplicaRequest::ReadClock => self.answer(asker, self.clock.reply()),
+            ReplicaRequest::Count(request) if !self.clock.is_confirmed() => {
+                self.once_clock_is_usable(asker, move |node| node.count_asked(asker, request));
+            }
             ReplicaRequest::Count(request) => self.count_asked(asker, request),
             ReplicaRequest::Coordinate(request) => self.coordinate(asker, request),
             request @ (ReplicaRequest::Reserve(_)
@@ -239,6 +243,24 @@ impl Inner {
                 self.block(move |inner| inner.forget_own_batches(&ids));
             }
         }
+    }
+
+    /// Defers a request for which this replica, and not the coordinator, decides what has expired.
+    fn once_clock_is_usable(
+        self: &Arc<Self>,
+        asker: Asker,
+        serve: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let Ok(permit) = Arc::clone(&self.served.handed).try_acquire_owned() else {
+            return self.answer(asker, ReplicaReply::Refused(Refusal::Overloaded));
+        };
+        self.spawn(move |node| async move {
+            match node.clock.usable(true, node.options.request_timeout).await {
+                Ok(()) => serve(&node),
+                Err(_) => node.answer(asker, ReplicaReply::Refused(Refusal::Rebuilding)),
+            }
+            drop(permit);
+        });
     }
 
     /// Does something that has to wait for the disk. What comes over the same link does not wait with it, unless too much of that

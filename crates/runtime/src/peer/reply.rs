@@ -19,7 +19,9 @@ impl Inner {
         call: Call,
         reply: ReplicaReply,
     ) {
-        if let Some(peer) = self.peers.get(from) {
+        if let Some(peer) = self.peers.get(from)
+            && !matches!(reply, ReplicaReply::Clock { .. })
+        {
             match &reply {
                 ReplicaReply::Refused(_) => peer.metrics.failures.inc(),
                 _ => peer.metrics.acks.inc(),
@@ -71,6 +73,7 @@ fn get_events(from: NodeId, reply: ReplicaReply) -> impl Iterator<Item = GetEven
         | ReplicaReply::Named(_)
         | ReplicaReply::Needed(_)
         | ReplicaReply::Held(_)
+        | ReplicaReply::Clock { .. }
         | ReplicaReply::BatchKept
         | ReplicaReply::KeptBefore(_) => (None, None),
     };

@@ -14,6 +14,9 @@ impl Inner {
 
     /// No more of them than anybody asks of at once.
     pub(super) fn say_evidence(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> RepairReply {
+        if !self.clock.is_confirmed() {
+            return RepairReply::Refused("the node's clock is not confirmed yet".to_owned());
+        }
         let vnodes = &vnodes[..vnodes.len().min(FORGETTING_ROUND)];
         let Some(layout) = self.layout_of(keyspace) else {
             return RepairReply::Refused(format!(

@@ -18,7 +18,7 @@ use meridian_types::{
 };
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
-use super::Budget;
+use super::{Budget, Handed};
 use crate::node::Inner;
 use crate::put::millis;
 use crate::serial::catalog::{CatalogProposer, Decision, last_vote};
@@ -116,11 +116,11 @@ impl Inner {
     ) -> Result<Outcome, RequestError> {
         let budget = Budget::new(context, self.host.now());
         let left = || budget.left(self.host.now());
-        let version = Version { stamp: super::write::stamp_at(self.host.wall()), node: self.id };
+        let version = || Version { stamp: super::write::stamp_at(self.host.wall()), node: self.id };
         // A refused proposal teaches this node the change that won, and the next pass reports it.
         loop {
             let mut catalog = (*self.store.catalog()).clone();
-            let created = match define(&mut catalog, version) {
+            let created = match define(&mut catalog, version()) {
                 Ok(created) => created,
                 Err(CatalogError::Exists(_)) if if_not_exists => {
                     return Ok(Outcome::Created { new: false });
@@ -131,7 +131,9 @@ impl Inner {
                 self.check_placeable(def)?;
             }
             self.await_majorities(&left(), removed).await?;
+            self.await_clock(&left(), Handed::No).await?;
             self.check_time(&left(), LEVEL)?;
+            let version = version();
             // A publication announces one new keyspace, so an earlier one is published first.
             let change = |catalog: &mut Catalog| {
                 self.unknown_keyspace(catalog).is_none() && define(catalog, version).is_ok()

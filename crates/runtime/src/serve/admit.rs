@@ -32,7 +32,7 @@ impl Inner {
     /// asks about the cluster always gets in: those who look after an overloaded node need it.
     pub(crate) async fn admit_and_serve(
         self: &Arc<Self>,
-        context: CallContext,
+        mut context: CallContext,
         request: Request,
         handed: Handed,
     ) -> Result<Outcome, RequestError> {
@@ -40,6 +40,9 @@ impl Inner {
             return self.serve(context, request, handed).await;
         }
         let _permit = self.admit(&context, &request)?;
+        if !self.clock.is_confirmed() {
+            context = Box::pin(self.await_clock(&context, handed)).await?;
+        }
         if self.catalog.load().has_changed || !self.cluster.is_informed() {
             return Box::pin(self.serve_again(context, request, handed)).await;
         }
@@ -78,6 +81,21 @@ impl Inner {
             self.host.pause(pause).await;
             pause *= 2;
         }
+    }
+
+    /// Waits for the clock check of a starting node, and returns the time that is left.
+    pub(super) async fn await_clock(
+        &self,
+        context: &CallContext,
+        handed: Handed,
+    ) -> Result<CallContext, RequestError> {
+        let budget = Budget::new(context, self.host.now());
+        self.clock.usable(handed == Handed::On, context.timeout).await.map_err(|why| {
+            let why = format!("{}: {why}; nothing was written", self.name_of(self.id));
+            let level = self.options.default_consistency;
+            RequestError::Failed { level, acks: Vec::new(), why, write: false }
+        })?;
+        Ok(budget.left(self.host.now()))
     }
 
     fn admit(&self, context: &CallContext, request: &Request) -> Result<Permit<'_>, RequestError> {

@@ -75,7 +75,7 @@ impl Inner {
             NodeFacts { version: env!("CARGO_PKG_VERSION").to_owned(), wall: self.host.wall() };
         let nodes = BTreeMap::from([(me.to_owned(), facts)]);
         let mut diagnosis = Diagnosis { nodes, ..Diagnosis::default() };
-        self.condition().findings().into_iter().for_each(|finding| diagnosis.find(me, finding));
+        self.findings().into_iter().for_each(|finding| diagnosis.find(me, finding));
         // Not part of `/health`: refusing another process does not make this node unhealthy.
         let refused = self.links.get().map(|it| crate::handshake::findings(&**it, self.topology()));
         refused.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));

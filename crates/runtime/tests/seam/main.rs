@@ -3,6 +3,7 @@
 
 mod catalog_races;
 mod channels;
+mod clocks;
 mod counts;
 mod dropped;
 mod fields;
@@ -125,7 +126,7 @@ impl Cluster {
     }
 
     fn start(&mut self, id: NodeId, life: u64) {
-        let host = TestHost::new(&self.world, u64::from(id.0) * 1_000 + life);
+        let host = TestHost::new(&self.world, id, u64::from(id.0) * 1_000 + life);
         let (disk, metadata) = &self.disks[&id];
         let hints = Hints::in_memory(metadata, HintLimits::default()).unwrap();
         let memory = Incarnation(u64::from(id.0) << 32 | life);

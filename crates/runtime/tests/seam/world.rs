@@ -56,6 +56,8 @@ pub(crate) struct World {
     pub(crate) has_threads: AtomicBool,
     /// What does not arrive, whoever sends it.
     pub(crate) lost: Mutex<Option<Choice>>,
+    /// How far each node's system clock is ahead, in milliseconds.
+    pub(crate) clocks_ahead: Mutex<BTreeMap<NodeId, i64>>,
 }
 
 struct Task {
@@ -94,6 +96,11 @@ impl World {
             assert!(self.next_event(), "nothing will ever happen");
             assert!(self.now.load(Ordering::Relaxed) < patience, "it takes for ever");
         }
+    }
+
+    /// The true wall-clock time.
+    pub(crate) fn wall(&self) -> Millis {
+        Millis(EPOCH_MS + self.now.load(Ordering::Relaxed))
     }
 
     /// Lets time pass.
@@ -178,15 +185,16 @@ impl Future for Sleep {
 /// What one life of a node runs on.
 pub(crate) struct TestHost {
     world: Arc<World>,
+    node: NodeId,
     random: AtomicU64,
     /// Tasks that are not dropped yet.
     pub(crate) tasks: Arc<AtomicUsize>,
 }
 
 impl TestHost {
-    pub(crate) fn new(world: &Arc<World>, seed: u64) -> Arc<Self> {
+    pub(crate) fn new(world: &Arc<World>, node: NodeId, seed: u64) -> Arc<Self> {
         let (world, random) = (Arc::clone(world), AtomicU64::new(seed << 32));
-        Arc::new(Self { world, random, tasks: Arc::default() })
+        Arc::new(Self { world, node, random, tasks: Arc::default() })
     }
 }
 
@@ -201,7 +209,8 @@ impl Drop for Counted {
 
 impl Host for TestHost {
     fn wall(&self) -> Millis {
-        Millis(EPOCH_MS + self.now().0)
+        let ahead = self.world.clocks_ahead.lock().get(&self.node).copied().unwrap_or(0);
+        Millis(self.world.wall().0.saturating_add_signed(ahead))
     }
 
     fn now(&self) -> Millis {

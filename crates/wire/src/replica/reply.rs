@@ -39,6 +39,10 @@ impl From<&ReplicaReply> for v1::ReplicaReply {
             ReplicaReply::Held(held) => {
                 Kind::Held(held.iter().map(|&held| u8::from(held)).collect::<Vec<_>>().into())
             }
+            ReplicaReply::Clock { vote, confirmed } => Kind::Clock(v1::ClockReading {
+                vote_ms: vote.0,
+                confirmed_ms: confirmed.map(|time| time.0),
+            }),
             ReplicaReply::BatchKept => Kind::BatchKept(v1::Nothing {}),
             ReplicaReply::KeptBefore(batch) => Kind::KeptBefore(batch.into()),
         };
@@ -72,6 +76,9 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
             Kind::Named(bytes) => Self::Named(delta(&bytes)?),
             Kind::Needed(needed) => Self::Needed(needed),
             Kind::Held(held) => Self::Held(held.iter().map(|&held| held == 1).collect()),
+            Kind::Clock(v1::ClockReading { vote_ms, confirmed_ms }) => {
+                Self::Clock { vote: Millis(vote_ms), confirmed: confirmed_ms.map(Millis) }
+            }
             Kind::BatchKept(v1::Nothing {}) => Self::BatchKept,
             Kind::KeptBefore(batch) => Self::KeptBefore(batch.try_into()?),
         })

@@ -46,6 +46,7 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
             ReplicaRequest::Holds(dots) => {
                 Kind::Holds(v1::DotList { dots: dots.iter().map(|dot| (*dot).into()).collect() })
             }
+            ReplicaRequest::ReadClock => Kind::ReadClock(v1::Nothing {}),
             ReplicaRequest::KeepBatch(batch) => Kind::KeepBatch(batch.into()),
             ReplicaRequest::ForgetBatches(ids) => {
                 let ids = ids.iter().map(|id| (*id).into()).collect();
@@ -92,6 +93,7 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 let dots = list.dots.into_iter().map(|dot| vnode_dot(Some(dot)));
                 Self::Holds(dots.collect::<Result<_, _>>()?)
             }
+            Kind::ReadClock(v1::Nothing {}) => Self::ReadClock,
             Kind::KeepBatch(batch) => Self::KeepBatch(batch.try_into()?),
             Kind::ForgetBatches(list) => {
                 Self::ForgetBatches(list.ids.into_iter().map(Into::into).collect())
