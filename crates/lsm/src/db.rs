@@ -205,11 +205,13 @@ impl Db {
     }
 
     /// Blocks until the sync policy's promise holds for a commit: with `Always` until its bytes
-    /// are durable (together with those of everybody else who waits), otherwise not at all.
+    /// are durable (together with those of everybody else who waits), otherwise until the
+    /// operating system has them.
     ///
     /// # Errors
     /// [`Error::Poisoned`]: whether it is durable is unknown until the database is opened again.
-    /// [`Error::WouldWait`]: the log has a driver.
+    /// [`Error::Full`]: the commit stays queued until the disk has room.
+    /// [`Error::WouldWait`]: the policy is `Always` and the log has a driver.
     pub fn wait(&self, commit: &Commit) -> Result<(), Error> {
         self.core.log.wait(commit.seqno())
     }
@@ -221,10 +223,32 @@ impl Db {
     }
 
     /// Calls `call` when [`Db::wait`] would return: at once on this thread if it holds already,
-    /// otherwise on the WAL thread (or that of [`crate::LogDriver`]), all of a group together.
+    /// otherwise on the thread that writes or syncs the log, all of a group together.
     /// `call` must be quick and must not call the database.
     pub fn on_settled(&self, commit: &Commit, call: Box<dyn FnOnce(Result<(), Error>) + Send>) {
         self.core.log.on_settled(commit.seqno(), call);
+    }
+
+    /// Settles queued commits without the WAL thread's delay of about a millisecond. Call it once
+    /// after a series of [`Db::on_settled`]; their callbacks may run on this thread.
+    ///
+    /// It makes at most one `write` call and never waits for a sync.
+    pub fn expedite(&self) {
+        self.core.log.expedite();
+    }
+
+    /// Calls `observer` with each new highest seqno just before that seqno counts as settled.
+    /// `observer` must be quick and must not call the database.
+    ///
+    /// Returns false, and changes nothing, if the database already has an observer.
+    pub fn before_settled(&self, observer: Box<dyn Fn(Seqno) + Send + Sync>) -> bool {
+        self.core.log.before_settled(observer)
+    }
+
+    /// Whether queued commits cannot be written because the disk is full.
+    #[must_use]
+    pub fn is_log_full(&self) -> bool {
+        self.core.log.is_full()
     }
 
     /// Settled when everything is that is visible now.
@@ -472,13 +496,13 @@ impl Core {
 
 pub(crate) fn check_config(config: &TreeConfig) -> Result<(), Error> {
     if config.name.is_empty() || config.name.len() > 255 {
-        return Err(Error::invalid("a tree's name has 1 to 255 bytes"));
+        return Err(Error::invalid("a tree's name must have 1 to 255 bytes"));
     }
     if !(1 << 10..=64 << 10).contains(&config.block_bytes) {
-        return Err(Error::invalid("block_bytes is 1 KiB to 64 KiB"));
+        return Err(Error::invalid("block_bytes must be 1 KiB to 64 KiB"));
     }
     if config.memtable_bytes < 64 << 10 {
-        return Err(Error::invalid("memtable_bytes is at least 64 KiB"));
+        return Err(Error::invalid("memtable_bytes must be at least 64 KiB"));
     }
     check_compaction(config.compaction)
 }
@@ -487,7 +511,7 @@ fn check_compaction(compaction: Compaction) -> Result<(), Error> {
     let tiers = match compaction {
         Compaction::Leveled { l0_files, l1_bytes, factor } => {
             if l0_files == 0 || l1_bytes == 0 || factor < 2 {
-                let what = "l0_files and l1_bytes are at least 1, factor at least 2";
+                let what = "l0_files and l1_bytes must be at least 1, and factor at least 2";
                 return Err(Error::invalid(what));
             }
             return Ok(());
@@ -495,20 +519,20 @@ fn check_compaction(compaction: Compaction) -> Result<(), Error> {
         Compaction::SizeTiered(tiers) => tiers,
         Compaction::TimeWindow { window_ms, tiers } => {
             if window_ms == 0 {
-                return Err(Error::invalid("window_ms is at least 1"));
+                return Err(Error::invalid("window_ms must be at least 1"));
             }
             tiers
         }
         Compaction::Hybrid { tiers, run_bytes, factor } => {
             if run_bytes == 0 || factor < 2 {
-                return Err(Error::invalid("run_bytes is at least 1, factor at least 2"));
+                return Err(Error::invalid("run_bytes must be at least 1, and factor at least 2"));
             }
             tiers
         }
     };
     let Tiers { min_runs, max_runs, low_percent, high_percent, .. } = tiers;
     if min_runs < 2 || max_runs < min_runs || low_percent > 100 || high_percent < 100 {
-        let what = "min_runs is at least 2, max_runs at least that, 100 % between the shares";
+        let what = "tiers need 2 <= min_runs <= max_runs and low_percent <= 100 <= high_percent";
         return Err(Error::invalid(what));
     }
     Ok(())
@@ -516,13 +540,13 @@ fn check_compaction(compaction: Compaction) -> Result<(), Error> {
 
 pub(crate) fn check_options(options: &DbOptions) -> Result<(), Error> {
     if options.memtable_total_bytes < 1 << 20 {
-        return Err(Error::invalid("memtable_total_bytes is at least 1 MiB"));
+        return Err(Error::invalid("memtable_total_bytes must be at least 1 MiB"));
     }
     if options.wal_segment_bytes == 0 || options.table_bytes == 0 {
-        return Err(Error::invalid("wal_segment_bytes and table_bytes are at least 1"));
+        return Err(Error::invalid("wal_segment_bytes and table_bytes must be at least 1"));
     }
     if matches!(options.rate_limit, RateLimit::BytesPerSecond(rate) if rate < 1 << 20) {
-        return Err(Error::invalid("rate_limit is at least 1 MiB a second"));
+        return Err(Error::invalid("rate_limit must be at least 1 MiB/s"));
     }
     Ok(())
 }

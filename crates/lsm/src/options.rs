@@ -54,17 +54,18 @@ pub const LEVELS: usize = 7;
 /// When a write is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncPolicy {
-    /// Written to the operating system at once, synced after `interval` or `writes` batches,
-    /// whichever is first. A killed process loses next to nothing, a power cut at most that.
+    /// [`crate::Db::wait`] returns once the operating system has the write, which then survives the
+    /// death of the process. The WAL is synced after `interval` or `writes` batches, whichever is
+    /// first, and a power cut loses at most that.
     Every {
-        /// Longest time between a write and its sync (kept by the WAL thread).
+        /// Longest time between a write and its sync (kept by [`crate::Workers`]).
         interval: Duration,
         /// Most batches between two syncs.
         writes: u32,
     },
     /// [`crate::Db::wait`] returns after the sync; concurrent writers share one.
     Always,
-    /// Written to the operating system at once; it decides when to sync.
+    /// As `Every`, but the operating system decides when to sync.
     Os,
 }
 

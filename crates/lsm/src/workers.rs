@@ -1,6 +1,6 @@
-//! The threads of a database, for those who want it to have some: one that writes and syncs the
-//! log, one that has memory ready for memtables, and some that flush and compact. Everything they do
-//! is a method of the database; only the clock is here.
+//! The optional threads of a database: one writes the WAL, one syncs it, one prepares memory for
+//! memtables, and the rest flush and compact. Everything they do is a method of the database; only
+//! the clock is here.
 
 #![allow(
     clippy::disallowed_methods,
@@ -15,8 +15,8 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::db::{Core, Db};
 use crate::options::SyncPolicy;
 
-/// How long writes may gather before they are handed to the operating system: a killed process
-/// loses at most this. Long enough that a busy writer does not pay a wake-up for each batch.
+/// How long writes that no caller waits for may stay in the WAL buffer. Long enough that a busy
+/// writer does not pay a wake-up for each batch.
 const NAP: Duration = Duration::from_millis(1);
 /// With [`SyncPolicy::Always`], how long a write that nobody waits for may stay in memory.
 const UNWAITED_TICK: Duration = Duration::from_millis(100);
@@ -59,6 +59,11 @@ impl Workers {
                 let _nothing_pending = core.log.thread_ends();
             })?;
             workers.threads.push(handle);
+            if let SyncPolicy::Every { interval, .. } = core.log.policy() {
+                let thread = std::thread::Builder::new().name("lsm-sync".to_owned());
+                let sync_core = core.clone();
+                workers.threads.push(thread.spawn(move || sync_log(&sync_core, interval))?);
+            }
             core.shared.supply.start();
             let thread = std::thread::Builder::new().name("lsm-memory".to_owned());
             let memory_core = core.clone();
@@ -156,49 +161,34 @@ impl Drop for Counted<'_> {
 fn write_log(core: &Core) {
     let log = &core.log;
     let _ends = Ends { core };
-    let mut unsynced_since: Option<Instant> = None;
+    let always_syncs = log.policy() == SyncPolicy::Always;
     let mut segment = (log.segment(), Instant::now());
     while !log.is_stopping() && log.poisoned().is_none() {
-        let most = match (log.policy(), unsynced_since) {
-            (SyncPolicy::Every { interval, .. }, Some(since)) => {
-                interval.saturating_sub(since.elapsed())
-            }
-            (SyncPolicy::Always, _) => UNWAITED_TICK,
-            _ => IDLE_TICK,
-        };
-        log.sleep_until_work(most);
+        log.sleep_until_work(if always_syncs { UNWAITED_TICK } else { IDLE_TICK });
         // A failure has poisoned the log, which ends the loop and is told to every writer.
-        let _poisoned = write_and_sync(core, &mut unsynced_since);
+        let _poisoned = if always_syncs { log.lead() } else { log.write_pending() };
         if log.segment() != segment.0 {
             segment = (log.segment(), Instant::now());
         } else if segment.1.elapsed() >= core.options.wal_segment_age {
             let _poisoned = log.rotate();
             segment = (log.segment(), Instant::now());
         }
-        if log.policy() != SyncPolicy::Always {
+        if !always_syncs {
             log.nap(NAP);
         }
     }
 }
 
-fn write_and_sync(core: &Core, unsynced_since: &mut Option<Instant>) -> Result<(), crate::Error> {
+/// The sync thread. It is not the WAL thread, because acknowledgements wait for that one.
+fn sync_log(core: &Core, interval: Duration) {
     let log = &core.log;
-    if log.policy() == SyncPolicy::Always {
-        return log.lead();
+    let mut last_began = Instant::now();
+    while !log.is_stopping() && log.poisoned().is_none() {
+        log.sync_timer.wait(interval.saturating_sub(last_began.elapsed()).max(NAP));
+        last_began = Instant::now();
+        // A full disk is retried; any other failure has poisoned the log.
+        let _told_to_writers = log.sync();
     }
-    log.write_pending()?;
-    let Some((batches, _bytes)) = log.unsynced() else {
-        *unsynced_since = None;
-        return Ok(());
-    };
-    if let SyncPolicy::Every { interval, writes } = log.policy() {
-        let since = unsynced_since.get_or_insert_with(Instant::now);
-        if batches >= writes || since.elapsed() >= interval {
-            log.sync()?;
-            *unsynced_since = None;
-        }
-    }
-    Ok(())
 }
 
 /// Hands the log back to the writers however the thread ends.

@@ -2,7 +2,7 @@
 //! it is synced.
 //!
 //! Writers queue, as with the WAL thread: a write is numbered and visible when its call returns, is
-//! in the file after a `write`, and settled after a `sync`. So a simulation has what a power cut is
+//! in the file after a `write`, and durable after a `sync`. So a simulation has what a power cut is
 //! about, the time between them, and has it at the same moment each time.
 
 use std::sync::Arc;
@@ -22,8 +22,8 @@ pub struct Unsynced {
 
 /// Keeps the log of one database: see [`Db::log_driver`].
 ///
-/// Nothing waits for it: [`Db::wait`] is refused with [`Error::WouldWait`] while a commit is not
-/// settled, and so is a write that finds [`crate::WAL_BUFFER_BYTES`] queued. What was registered
+/// Nothing waits for it: [`Db::wait`] is refused with [`Error::WouldWait`] while a commit needs a
+/// sync, and so is a write that finds [`crate::WAL_BUFFER_BYTES`] queued. What was registered
 /// with [`Db::on_settled`] is called inside [`LogDriver::write`] and [`LogDriver::sync`], on their
 /// thread; as with the WAL thread, whatever else makes the log durable ([`Db::sync`], a flush, a
 /// close) calls it as well.

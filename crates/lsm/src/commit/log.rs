@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use super::queue::{CommitQueue, Group, Taken};
 use super::settle::Waiters;
+use super::sync_timer::SyncTimer;
+use super::tail::{Length, Tail};
 use crate::error::Error;
 use crate::key::Seqno;
 use crate::options::{SyncPolicy, WAL_BUFFER_BYTES, WAL_SEGMENT_SEALED_BYTES};
@@ -35,31 +37,6 @@ pub(super) enum Keeper {
     Driver = 2,
 }
 
-/// The end of the file. Exclusive: whoever has it writes.
-pub(super) struct Tail {
-    wal: WalWriter,
-    spare: Vec<u8>,
-    batches_unsynced: u32,
-    /// The last group in the file, and the last durable one.
-    written: Group,
-    synced: Group,
-}
-
-/// How long the last segment was when somebody left the end of the log. Whoever asks for figures must not wait there: a
-/// sync may take seconds.
-#[derive(Default)]
-struct Length {
-    bytes: AtomicU64,
-    unsynced: AtomicU64,
-}
-
-impl Length {
-    fn show(&self, wal: &WalWriter) {
-        self.bytes.store(wal.bytes(), Ordering::Relaxed);
-        self.unsynced.store(wal.unsynced_bytes(), Ordering::Relaxed);
-    }
-}
-
 /// The end of the log and everybody who waits for it.
 pub(crate) struct Log {
     policy: SyncPolicy,
@@ -71,6 +48,9 @@ pub(crate) struct Log {
     space: Condvar,
     gathered: Condvar,
     tail: Mutex<Tail>,
+    /// Held throughout [`Self::sync`], so that concurrent callers share one sync.
+    syncing: Mutex<()>,
+    pub(crate) sync_timer: SyncTimer,
     segment: AtomicU64,
     length: Length,
     /// The segment ends as soon as it is large enough.
@@ -113,16 +93,12 @@ impl Log {
             gathered: Condvar::new(),
             segment: AtomicU64::new(wal.segment()),
             ends_soon: AtomicBool::new(false),
-            tail: Mutex::new(Tail {
-                wal,
-                spare: vec![0; CHUNK_HEADER],
-                batches_unsynced: 0,
-                written: 0,
-                synced: 0,
-            }),
+            tail: Mutex::new(Tail::new(wal)),
+            syncing: Mutex::new(()),
+            sync_timer: SyncTimer::new(),
             durable: AtomicU64::new(last),
             keeper: AtomicU8::new(Keeper::Writers as u8),
-            waiters: Waiters::default(),
+            waiters: Waiters::new(last),
             poison: OnceLock::new(),
             is_full: AtomicBool::new(false),
         }
@@ -165,7 +141,7 @@ impl Log {
         self.queue.lock().full.clone().map_or(Ok(()), Err)
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Acquire)
     }
 
@@ -236,7 +212,7 @@ impl Log {
     }
 
     /// Does something at the end of the log, then, without any lock held, wakes those whose
-    /// commits it made durable.
+    /// commits it settled.
     fn at_the_tail<T>(&self, act: impl FnOnce(&mut Tail) -> Result<T, Error>) -> Result<T, Error> {
         self.with_tail(self.tail.lock(), act)
     }
@@ -246,9 +222,10 @@ impl Log {
         mut tail: MutexGuard<'_, Tail>,
         act: impl FnOnce(&mut Tail) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let before = tail.synced;
+        let (before, _) = tail.settled(self.policy);
         let done = act(&mut tail);
-        let now = tail.synced;
+        let (now, last) = tail.settled(self.policy);
+        self.waiters.advance(last);
         self.length.show(&tail.wal);
         drop(tail);
         if matches!(done, Err(Error::Full { .. })) {
@@ -331,6 +308,27 @@ impl Log {
         self.at_the_tail(|tail| self.write_locked(tail))
     }
 
+    /// Writes the buffer on the caller's thread if that takes only one `write` call. Otherwise
+    /// wakes the WAL thread, so that the caller never waits for a sync, a rotation or an allocation.
+    pub(crate) fn expedite(&self) {
+        if self.keeper() != Keeper::Thread
+            || self.policy == SyncPolicy::Always
+            || !self.is_pending()
+        {
+            return;
+        }
+        let bytes = self.queue.lock().bytes() as u64;
+        let is_quick = |tail: &MutexGuard<'_, Tail>| {
+            tail.wal.has_room(bytes) && !tail.wal.is_spoilt() && !self.is_due(tail)
+        };
+        if let Some(tail) = self.tail.try_lock().filter(is_quick) {
+            let _told_to_waiters = self.with_tail(tail, |tail| self.write_locked(tail));
+        } else {
+            self.queue.lock().urgent = true;
+            self.work.notify_one();
+        }
+    }
+
     fn write_locked(&self, tail: &mut Tail) -> Result<(), Error> {
         self.check()?;
         let Some(mut taken) = self.take(tail) else { return Ok(()) };
@@ -348,6 +346,10 @@ impl Log {
         self.has_room();
         // After the rotation, whose sync covers what was written before and not this chunk.
         tail.batches_unsynced = tail.batches_unsynced.saturating_add(taken.batches);
+        if matches!(self.policy, SyncPolicy::Every { writes, .. } if tail.batches_unsynced >= writes)
+        {
+            self.sync_timer.request();
+        }
         tail.written = taken.group;
         taken.chunk.truncate(CHUNK_HEADER);
         taken.chunk.shrink_to(SPARE_BYTES);
@@ -370,6 +372,7 @@ impl Log {
 
     fn take(&self, tail: &mut Tail) -> Option<Taken> {
         let mut queue = self.queue.lock();
+        queue.urgent = false;
         let taken = queue.take(&mut tail.spare);
         self.pending.store(0, Ordering::Release);
         taken
@@ -419,16 +422,31 @@ impl Log {
         self.poison(Error::Poisoned { file, cause: cause.to_string() })
     }
 
-    /// Makes everything pushed so far durable.
+    /// Makes everything pushed so far durable. The end of the log stays free while the disk syncs.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         let last = self.queue.lock().last();
-        self.at_the_tail(|tail| {
-            // Of many that ask at the same time few have to wait for the disk themselves.
-            if self.durable() >= last {
-                return self.check();
-            }
+        let _syncing = self.syncing.lock();
+        if self.durable() >= last {
+            return self.check();
+        }
+        let (sync, group) = self.at_the_tail(|tail| {
             self.write_locked(tail)?;
-            self.sync_locked(tail)
+            tail.batches_unsynced = 0;
+            let sync = tail.wal.begin_sync();
+            if sync.is_none() {
+                self.synced_up_to(tail);
+            }
+            Ok((sync, tail.written))
+        })?;
+        let Some(sync) = sync else { return Ok(()) };
+        let synced = sync.run();
+        self.at_the_tail(|tail| {
+            synced.map_err(|cause| self.poison_by(tail, &cause))?;
+            if tail.wal.finish_sync(&sync) {
+                tail.synced = group;
+            }
+            self.durable.store(tail.wal.synced(), Ordering::Release);
+            Ok(())
         })
     }
 
@@ -509,6 +527,7 @@ impl Log {
     pub(crate) fn ask_thread_to_stop(&self) {
         self.queue.lock().stopping = true;
         self.work.notify_all();
+        self.sync_timer.request();
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -530,7 +549,7 @@ impl Log {
     /// Lets a group gather: sleeps `nap`, or until much waits.
     pub(crate) fn nap(&self, nap: Duration) {
         let mut queue = self.queue.lock();
-        if queue.bytes() <= NAP_BYTES && !queue.stopping {
+        if queue.bytes() <= NAP_BYTES && !queue.stopping && !queue.urgent {
             self.work.wait_for(&mut queue, nap);
         }
     }

@@ -5,9 +5,10 @@
 //! 2. Outside the lock the operations go into the memtables, from many threads at once.
 //! 3. Batches become visible in seqno order: each waits for those before it, which are in step 2
 //!    on other threads or done. So a reader that sees a batch sees everything older.
-//! 4. The WAL thread swaps the buffer against an empty one and writes it as one chunk; the sync
-//!    policy says when that is followed by a sync. Without a WAL thread, steps 4 and 1 happen on
-//!    the writer's thread; with a driver, step 4 happens when that one is called.
+//! 4. The WAL thread, or a caller that wants to acknowledge, swaps the buffer against an empty one
+//!    and writes it as one chunk. Except with `Always`, that settles the chunk's batches, and a
+//!    second thread syncs the file while appends continue. Without a WAL thread, steps 4 and 1
+//!    happen on the writer's thread; with a driver, step 4 happens when the driver is called.
 //! 5. With `Always`, a waiter that finds the end of the log free writes and syncs what has
 //!    gathered itself: alone, it is spared two changes of threads, a third of the time of a sync.
 //!    Otherwise it sleeps; the group that gathered meanwhile is the WAL thread's, so that no
@@ -15,7 +16,7 @@
 //!    call.
 //!
 //! INVARIANT: the buffer holds batches in seqno order and is written whole, so the file is always
-//! a prefix of the history. Lock order: WAL writer, then commit queue, then the waiting list.
+//! a prefix of the history. Lock order: syncing, WAL writer, commit queue, waiting list.
 //!
 //! Rejected: only leaders and followers (each leader hands on to one of the next group): while
 //! there are always more, a hand-over between writers costs what one to the WAL thread costs, and
@@ -40,6 +41,8 @@ pub(crate) mod driver;
 pub(crate) mod log;
 mod queue;
 pub(crate) mod settle;
+mod sync_timer;
+mod tail;
 pub(crate) mod visible;
 
 /// A written batch: what to wait for. The default one is of no batch, and settled.
@@ -97,7 +100,7 @@ impl Core {
         }
         for tree in batch.trees() {
             if !tree.belongs_to(&self.shared) {
-                return Err(Error::invalid(format!("{} is of another database", tree.name())));
+                return Err(Error::invalid(format!("{} belongs to another database", tree.name())));
             }
         }
         self.admit(batch.trees(), batch.bytes())?;

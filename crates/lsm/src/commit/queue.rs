@@ -24,6 +24,8 @@ pub(crate) struct CommitQueue {
     /// As many batches as somebody who wants to write them waits for; 0 if nobody does.
     pub(super) wanted: u32,
     pub(super) stopping: bool,
+    /// A caller waits for this group, so the WAL thread must not nap.
+    pub(super) urgent: bool,
     /// The disk is full: nothing is added to the buffer until it could be written.
     pub(super) full: Option<Error>,
 }
@@ -47,6 +49,7 @@ impl CommitQueue {
             idle: false,
             wanted: 0,
             stopping: false,
+            urgent: false,
             full: None,
         }
     }

@@ -4,20 +4,27 @@
 //! had it looks at the queue after letting go of it, and wakes the WAL thread if something is there;
 //! that one does not sleep while something is queued. So somebody always writes the sleeper's group.
 
+use std::sync::OnceLock;
+
 use super::log::{Keeper, Log};
 use super::queue::Group;
 use crate::error::Error;
 use crate::key::Seqno;
 use crate::options::SyncPolicy;
-use crate::sync::atomic::{AtomicU32, Ordering};
+use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use crate::sync::{Mutex, atomic_wait};
 
 /// Called with the outcome when a commit is settled.
 pub(crate) type OnSettled = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
+/// Called with a seqno just before it counts as settled.
+pub(crate) type BeforeSettled = Box<dyn Fn(Seqno) + Send + Sync>;
+
 /// Those who wait.
-#[derive(Default)]
 pub(super) struct Waiters {
+    /// The last seqno for which the sync policy's promise holds.
+    settled: AtomicU64,
+    before_settled: OnceLock<BeforeSettled>,
     calls: Mutex<Vec<(Seqno, OnSettled)>>,
     /// Where the waiters of a group sleep, by its number modulo two: one group gathers while the
     /// other is on its way. Counts the wake-ups.
@@ -28,6 +35,26 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
+    pub(super) fn new(settled: Seqno) -> Self {
+        Self {
+            settled: AtomicU64::new(settled),
+            before_settled: OnceLock::new(),
+            calls: Mutex::new(Vec::new()),
+            beds: Default::default(),
+            expected: AtomicU32::new(0),
+        }
+    }
+
+    /// Marks `last` as settled. The caller holds the end of the log.
+    pub(super) fn advance(&self, last: Seqno) {
+        if last > self.settled.load(Ordering::Relaxed) {
+            if let Some(observer) = self.before_settled.get() {
+                observer(last);
+            }
+            self.settled.store(last, Ordering::Release);
+        }
+    }
+
     fn bed(&self, group: Group) -> &AtomicU32 {
         &self.beds[usize::from(group & 1 == 1)]
     }
@@ -42,7 +69,20 @@ impl Waiters {
 impl Log {
     /// Whether the policy's promise holds for `seqno`.
     pub(crate) fn is_settled(&self, seqno: Seqno) -> bool {
-        self.policy() != SyncPolicy::Always || self.durable() >= seqno
+        self.waiters.settled.load(Ordering::Acquire) >= seqno
+    }
+
+    /// Installs the observer of settled seqnos. Returns false if there already is one.
+    pub(crate) fn before_settled(&self, observer: BeforeSettled) -> bool {
+        self.waiters.before_settled.set(observer).is_ok()
+    }
+
+    /// Settles `seqno` on the caller's thread.
+    fn settle_now(&self, seqno: Seqno) -> Result<(), Error> {
+        match self.policy() {
+            SyncPolicy::Always => self.sync_to(seqno),
+            SyncPolicy::Every { .. } | SyncPolicy::Os => self.write_pending(),
+        }
     }
 
     /// Waits until the policy's promise holds for `seqno`. Whoever finds the end of the log free
@@ -52,7 +92,8 @@ impl Log {
             self.check()?;
             self.check_full()?;
             match self.keeper() {
-                Keeper::Writers => return self.sync_to(seqno),
+                _ if self.policy() != SyncPolicy::Always => return self.settle_now(seqno),
+                Keeper::Writers => return self.settle_now(seqno),
                 Keeper::Driver => return Err(Error::WouldWait),
                 Keeper::Thread => {}
             }
@@ -75,7 +116,7 @@ impl Log {
 
     pub(crate) fn on_settled(&self, seqno: Seqno, call: OnSettled) {
         if !self.is_settled(seqno) && self.keeper() == Keeper::Writers {
-            return call(self.sync_to(seqno));
+            return call(self.settle_now(seqno));
         }
         let mut calls = self.waiters.calls.lock();
         if self.is_settled(seqno) {
@@ -87,7 +128,10 @@ impl Log {
         } else {
             calls.push((seqno, call));
             drop(calls);
-            self.wake_thread();
+            // Under the other policies the write itself has woken the WAL thread.
+            if self.policy() == SyncPolicy::Always {
+                self.wake_thread();
+            }
         }
     }
 
@@ -119,18 +163,14 @@ impl Log {
 
     /// Calls those whose commits are settled, without any lock held while they run.
     fn call(&self) {
+        let failure = self.check().and_then(|()| self.check_full()).err();
         let ready: Vec<_> = {
-            let mut calls = self.waiters.calls.lock();
-            if self.poisoned().is_some() || self.is_full() {
-                calls.drain(..).collect()
-            } else {
-                let durable = self.durable();
-                calls.extract_if(.., |(seqno, _)| *seqno <= durable).collect()
-            }
+            let is_over =
+                |(seqno, _): &mut (Seqno, _)| failure.is_some() || self.is_settled(*seqno);
+            self.waiters.calls.lock().extract_if(.., is_over).collect()
         };
         for (seqno, call) in ready {
-            let refused = || self.check().and_then(|()| self.check_full());
-            call(if self.is_settled(seqno) { Ok(()) } else { refused() });
+            call(failure.as_ref().filter(|_| !self.is_settled(seqno)).cloned().map_or(Ok(()), Err));
         }
     }
 }

@@ -163,7 +163,7 @@ fn load_state(fs: &dyn Fs, dir: &Path, recovery: &mut Recovery) -> Result<(State
         name.extension().is_some_and(|extension| data.iter().any(|data| extension == *data))
     };
     if let Some(name) = fs.list(dir)?.iter().find(|name| is_data(name)) {
-        let what = format!("it is missing, and {} is there", name.display());
+        let what = format!("the manifest is missing although {} exists", name.display());
         return Err(Error::corruption(crate::version::manifest::path(dir), 0, what));
     }
     Ok((State { next_tree: 1, next_table: 1, ..State::default() }, true))

@@ -195,7 +195,7 @@ impl Replay<'_> {
         if !follows && !backwards && self.on_damage != OnDamage::Refuse {
             let open_end = self.recovery.lost.iter().any(|lost| lost.before.is_none());
             if !open_end {
-                let what = "the writes before are missing";
+                let what = "earlier writes are missing";
                 self.damaged(Damage { path, from: offset, to: offset, what })?;
             }
         } else if !follows {
@@ -213,7 +213,7 @@ impl Sink for Replay<'_> {
     fn batch(&mut self, path: &Path, batch: BatchRecord<'_>, offset: u64) -> Result<(), Error> {
         let corrupt = |what: String| Error::corruption(path, offset, what);
         if batch.count == 0 {
-            return Err(corrupt("a batch holds nothing".to_owned()));
+            return Err(corrupt("a batch is empty".to_owned()));
         }
         self.follows(path, batch.first, offset)?;
         let mut decoder = Decoder::new(batch.ops);

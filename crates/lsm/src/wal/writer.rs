@@ -6,12 +6,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use meridian_vfs::{File, Fs, IoError};
+use meridian_vfs::{File, Fs, IoError, Op};
 
 use super::format::{CHUNK_HEADER, ChunkHeader, ChunkKind, SEGMENT_HEADER, SegmentHeader};
 use super::segment;
 use crate::coding::crc32c;
 use crate::key::Seqno;
+use crate::sync::Mutex;
 
 /// Least and most room that a segment is given at a time, in bytes; in between, as much as it has.
 /// But for one sync in thousands, a sync then writes data only, and a segment that is hardly used
@@ -44,6 +45,30 @@ pub(crate) struct WalWriter {
     /// Behind `offset` are bytes of a chunk that found no room: the log goes on in a new segment,
     /// whose header says where this one ends.
     spoilt: bool,
+    sync_failed: Arc<Mutex<bool>>,
+}
+
+/// A sync of the bytes that were in the segment when it began. Appends can continue while it runs.
+pub(crate) struct PendingSync {
+    file: Arc<dyn File>,
+    path: PathBuf,
+    segment: u64,
+    offset: u64,
+    last: Seqno,
+    failed: Arc<Mutex<bool>>,
+}
+
+impl PendingSync {
+    /// Waits for the disk.
+    pub(crate) fn run(&self) -> Result<(), IoError> {
+        // The kernel reports a write error once, so a concurrent or later sync would succeed.
+        let mut failed = self.failed.lock();
+        if *failed {
+            let cause = std::io::Error::other("an earlier sync failed");
+            return Err(IoError::new(Op::Sync, &self.path, cause));
+        }
+        self.file.sync_data().inspect_err(|_cause| *failed = true)
+    }
 }
 
 impl WalWriter {
@@ -58,10 +83,20 @@ impl WalWriter {
     ) -> Result<Self, IoError> {
         let (path, file) = create(&*fs, dir, id, previous_len)?;
         let offset = SEGMENT_HEADER as u64;
-        let dir = dir.to_path_buf();
-        let (written, synced, durable) = (last, last, offset);
-        let (room, spoilt) = (offset, false);
-        Ok(Self { fs, dir, path, file, id, offset, durable, written, synced, room, spoilt })
+        Ok(Self {
+            fs,
+            dir: dir.to_path_buf(),
+            path,
+            file,
+            id,
+            offset,
+            durable: offset,
+            written: last,
+            synced: last,
+            room: offset,
+            spoilt: false,
+            sync_failed: Arc::new(Mutex::new(false)),
+        })
     }
 
     pub(crate) const fn segment(&self) -> u64 {
@@ -93,6 +128,11 @@ impl WalWriter {
     /// Whether nothing more can be appended before [`WalWriter::rotate`].
     pub(crate) const fn is_spoilt(&self) -> bool {
         self.spoilt
+    }
+
+    /// Whether a chunk of this size fits into the preallocated part of the segment.
+    pub(crate) const fn has_room(&self, bytes: u64) -> bool {
+        self.offset + bytes <= self.room
     }
 
     /// Whether anything was written to this segment.
@@ -142,10 +182,10 @@ impl WalWriter {
     /// Sees to it that the next `bytes` bytes have room, and more behind them. On a full disk they
     /// go without: whether they fit is theirs to find out.
     fn make_room(&mut self, bytes: u64) -> Result<(), Refused> {
-        let end = self.offset + bytes;
-        if end <= self.room {
+        if self.has_room(bytes) {
             return Ok(());
         }
+        let end = self.offset + bytes;
         let more = end.clamp(ROOM[0], ROOM[1]);
         self.room = match self.file.reserve(bytes + more) {
             Ok(()) => end + more,
@@ -160,12 +200,32 @@ impl WalWriter {
 
     /// Makes everything written durable.
     pub(crate) fn sync(&mut self) -> Result<(), IoError> {
-        if self.durable < self.offset {
-            self.file.sync_data()?;
-            self.durable = self.offset;
+        if let Some(sync) = self.begin_sync() {
+            sync.run()?;
+            self.finish_sync(&sync);
         }
-        self.synced = self.written;
         Ok(())
+    }
+
+    /// Prepares a sync that runs without this writer; `None` if everything is durable.
+    pub(crate) fn begin_sync(&self) -> Option<PendingSync> {
+        (self.durable < self.offset).then(|| PendingSync {
+            file: self.file.clone(),
+            path: self.path.clone(),
+            segment: self.id,
+            offset: self.offset,
+            last: self.written,
+            failed: self.sync_failed.clone(),
+        })
+    }
+
+    /// Records a successful sync. Returns false if a later sync or a rotation has overtaken it.
+    pub(crate) fn finish_sync(&mut self, sync: &PendingSync) -> bool {
+        let advances = sync.segment == self.id && sync.offset > self.durable;
+        if advances {
+            (self.durable, self.synced) = (sync.offset, sync.last);
+        }
+        advances
     }
 
     /// Ends this segment and begins the next one.

@@ -85,7 +85,7 @@ fn a_write_is_visible_then_written_then_settled() {
 }
 
 #[test]
-fn where_nobody_waits_for_a_sync_nothing_is_refused() {
+fn without_always_a_commit_settles_when_it_is_in_the_file() {
     for sync in [SyncPolicy::default(), SyncPolicy::Os] {
         let disk = MemFs::new();
         let fs: Arc<dyn Fs> = Arc::new(disk.clone());
@@ -93,12 +93,16 @@ fn where_nobody_waits_for_a_sync_nothing_is_refused() {
         assert_eq!(driver.policy(), sync);
         let syncs = disk.sync_points();
         // More than what `Every` syncs after, where writers write themselves.
-        for number in 0..2000 {
+        for number in 0..1999 {
             let commit = write(&db, &number.to_string()).unwrap();
             db.wait(&commit).unwrap();
         }
-        assert!(driver.pending());
+        assert!(survives(&disk, CrashChoice::KeepEverything, "1998"));
+        let (last, told) = (write(&db, "1999").unwrap(), Told::default());
+        note(&db, &last, &told);
+        assert!(driver.pending() && !db.is_settled(&last) && told.lock().is_empty());
         driver.write().unwrap();
+        assert!(db.is_settled(&last) && matches!(told.lock()[..], [(_, None)]));
         assert_eq!(driver.unsynced().unwrap().batches, 2000);
         assert_eq!(disk.sync_points(), syncs);
         driver.sync().unwrap();

@@ -96,6 +96,7 @@ impl World {
             let left = self.disk.crash_clone(CrashChoice::LoseUnsynced);
             assert!(last_in(&left) >= commit.last, "told what a power cut undoes");
         }
+        assert!(self.in_the_log() >= commit.last, "acknowledged a write that is only in memory");
         Ok(commit)
     }
 
@@ -240,6 +241,31 @@ pub fn calls(writers: u32) {
         world.stop(running);
         tally.wait_for(u64::from(writers));
         assert_eq!(world.in_the_log(), u64::from(writers) + 1);
+    });
+}
+
+/// Writers append on their own threads while another thread syncs. Every callback runs once, and
+/// only synced writes are reported as durable.
+pub fn appends_during_syncs(writers: u32) {
+    check(move || {
+        let world = World::new(SyncPolicy::Os);
+        let running = world.start();
+        let tally = Arc::new(Tally::default());
+        let called = tally.clone();
+        let threads = spawn_all(&world, writers, move |world, number| {
+            push_with_a_call(world, &called);
+            world.log.expedite();
+            match number {
+                0 => world.log.rotate().unwrap(),
+                _ => world.log.sync().unwrap(),
+            }
+            let durable = world.log.durable();
+            assert!(last_in(&world.disk.crash_clone(CrashChoice::LoseUnsynced)) >= durable);
+        });
+        tally.wait_for(u64::from(writers));
+        join(threads);
+        world.stop(running);
+        assert_eq!(world.log.durable(), u64::from(writers));
     });
 }
 

@@ -2,7 +2,8 @@
 
 use meridian_lsm_commit_model::SyncPolicy;
 use meridian_lsm_commit_model::models::{
-    calls, full_disk, groups, sync_fails, thread_starts_and_stops, visible_in_order,
+    appends_during_syncs, calls, full_disk, groups, sync_fails, thread_starts_and_stops,
+    visible_in_order,
 };
 
 #[test]
@@ -48,4 +49,9 @@ fn visibility() {
 #[test]
 fn visibility_of_two() {
     visible_in_order(2);
+}
+
+#[test]
+fn appends_continue_during_syncs_and_rotations() {
+    appends_during_syncs(3);
 }

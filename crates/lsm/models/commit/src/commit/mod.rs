@@ -8,6 +8,10 @@ pub(crate) mod log;
 mod queue;
 #[path = "../../../../src/commit/settle.rs"]
 pub(crate) mod settle;
+#[path = "../../../../src/commit/sync_timer.rs"]
+mod sync_timer;
+#[path = "../../../../src/commit/tail.rs"]
+mod tail;
 #[path = "../../../../src/commit/visible.rs"]
 pub(crate) mod visible;
 
