@@ -73,6 +73,7 @@
 
 #![deny(missing_docs)]
 
+mod ack_mark;
 mod batches;
 mod closings;
 mod error;

@@ -84,6 +84,8 @@ pub enum Mutation {
     KeepEndedLives,
     /// Who rebuilds may bring back what was not reported (rule 13).
     KeepRoundOverFullPull,
+    /// A restart after a process kill proves that its WAL has every acknowledged write.
+    KillDropsCache,
     /// The clock that a pull joins is that of its first page (rule 7).
     JoinClockOfTheEnd,
     /// At a local level the replicas of other datacenters do not count.
@@ -130,6 +132,8 @@ pub enum Mutation {
     SkipNewLife,
     /// What replicas store is compared, and what one has lost unseen is given back.
     SkipVerification,
+    /// Paxos state, the batchlog and ANY writes are in the durable tier, not in sled.
+    SledOnly,
     /// That a vnode begins anew is durable before its clock is gone (rule 10).
     StateAfterReset,
     /// From a row's context goes what the clock's contiguous base covers, no more (rule 5).

@@ -232,6 +232,10 @@ impl Fs for FaultFs {
         self.below.room(dir)
     }
 
+    fn volatile_slot(&self, dir: &Path) -> Option<Arc<dyn crate::VolatileSlot>> {
+        self.below.volatile_slot(dir)
+    }
+
     fn hard_link(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         self.plan.check(Op::Link, from)?;
         self.below.hard_link(from, to)

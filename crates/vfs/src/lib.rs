@@ -26,12 +26,14 @@ mod error;
 mod fault_fs;
 mod mem_fs;
 mod std_fs;
+mod volatile;
 
 pub use at_once::at_once;
 pub use error::{IoError, Op};
 pub use fault_fs::{Fault, FaultFs, FaultRule};
 pub use mem_fs::{CrashChoice, MemFs, SyncMoment, SyncPoint};
 pub use std_fs::{Around, StdFs};
+pub use volatile::VolatileSlot;
 
 /// An open file. Files are written once, from front to back, and read anywhere.
 pub trait File: Send + Sync + Debug {
@@ -165,6 +167,11 @@ pub trait Fs: Send + Sync + Debug {
 
     /// How much room the disk of a directory has; `None` where that is not known.
     fn room(&self, _dir: &Path) -> Option<DiskRoom> {
+        None
+    }
+
+    /// Opens the volatile slot of an existing directory; `None` where the system offers none.
+    fn volatile_slot(&self, _dir: &Path) -> Option<Arc<dyn VolatileSlot>> {
         None
     }
 }

@@ -203,6 +203,11 @@ impl Fs for StdFs {
         Some(DiskRoom { free: bytes(disk.f_bavail), all: bytes(disk.f_blocks) })
     }
 
+    #[cfg(target_os = "linux")]
+    fn volatile_slot(&self, dir: &Path) -> Option<Arc<dyn crate::VolatileSlot>> {
+        Some(Arc::new(crate::volatile::shm::ShmSlot::open(dir)?))
+    }
+
     fn hard_link(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         fs::hard_link(from, to).map_err(|cause| IoError::new(Op::Link, from, cause))
     }

@@ -20,6 +20,7 @@ use meridian_types::{
 use meridian_vfs::Fs;
 use parking_lot::Mutex;
 
+use crate::ack_mark::AckMark;
 use crate::error::{CorruptRow, StoreError};
 use crate::heat::{Heat, TopKeys};
 use crate::identity::Life;
@@ -117,6 +118,7 @@ struct Inner {
     memtable_bytes: usize,
     actor: Actor,
     life: Life,
+    ack_mark: Arc<AckMark>,
     /// No entry that was there when the store was opened has a higher stamp.
     floor: Hlc,
     stamps: Stamps,
@@ -239,8 +241,8 @@ impl Store {
     }
 
     /// As [`Self::read`], and what settles all that it shows. Whoever answers for more than this
-    /// replica waits for that: with the policy `Always`, what is visible and not synced may be gone
-    /// after a power cut, and a reader that another replica's answer goes with would go back.
+    /// replica waits for that: a crash can undo an unsettled write, and a later quorum read would
+    /// then return an older value.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -260,7 +262,7 @@ impl Store {
         if may_have_loose {
             row = loose::proven(row, &clock);
         }
-        Ok(Read { version: RowVersion { row, clock }, commit })
+        Ok(Read { version: RowVersion { row, clock }, commit: self.inner.for_readers(commit) })
     }
 
     /// The clock of a vnode; empty where nothing was ever applied.
@@ -296,7 +298,7 @@ impl Store {
     ///
     /// # Errors
     /// The log cannot be written: whether the commit is durable is unknown, and the node must stop.
-    /// With [`crate::LogMode::Driven`], for a commit that is not settled,
+    /// With [`crate::LogMode::Driven`], for a commit that needs a sync,
     /// [`meridian_lsm::Error::WouldWait`].
     pub fn wait(&self, commit: &Commit) -> Result<(), StoreError> {
         Ok(self.inner.db.wait(commit)?)
@@ -305,7 +307,12 @@ impl Store {
     /// Settled when everything is that readers of any vnode see now.
     #[must_use]
     pub fn latest(&self) -> Commit {
-        self.inner.db.latest()
+        self.inner.for_readers(self.inner.db.latest())
+    }
+
+    /// Settles queued commits as soon as possible; see [`Db::expedite`].
+    pub fn expedite(&self) {
+        self.inner.db.expedite();
     }
 
     /// Whether [`Self::wait`] would return at once.
@@ -423,6 +430,18 @@ impl Store {
 impl Inner {
     fn view(&self) -> Guard<Arc<View>> {
         self.view.load()
+    }
+
+    /// Returns the commit that a reader of `commit` must wait for.
+    ///
+    /// On a full disk the last writes stay queued. Reads go on regardless, unless the policy is
+    /// `Always`. The raised mark makes the replica suspect if a crash then loses those writes.
+    fn for_readers(&self, commit: Commit) -> Commit {
+        if self.life.synced || !self.db.is_log_full() {
+            return commit;
+        }
+        self.ack_mark.raise(commit.seqno());
+        Commit::default()
     }
 
     fn locate(&self, row: &RowKey) -> Result<Place, StoreError> {

@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use meridian_lsm::{Recovery, SyncPolicy, TreeConfig, WriteBatch};
-use meridian_types::{Incarnation, NodeId};
+use meridian_types::{Incarnation, Mutation, NodeId, broken};
 
 use super::catalog::FoundCatalog;
 use super::found::FoundVnodes;
 use super::lost::{Losses, Room};
 use super::*;
+use crate::ack_mark::PreviousMark;
 use crate::identity::{self, Identity, Record};
 use crate::merge::RecordMerge;
 use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, LogMode, StoreOptions};
@@ -35,8 +36,8 @@ pub struct Opened {
     /// whoever put back a copy said so ([`crate::require_new_incarnation`]). Nothing says that the
     /// data are the newest that there were.
     pub unproven: bool,
-    /// Whether acknowledged writes may be missing at the end of the log: the last start was not
-    /// closed in order, and did not sync every write before it was acknowledged.
+    /// Whether acknowledged writes may be missing at the end of the WAL: the last process crashed,
+    /// did not sync before acknowledging, and left no proof that the WAL is complete.
     pub tail_lost: bool,
     /// What the disk had and cannot be read any more, for the operator. Those vnodes are rebuilt.
     pub lost: Vec<String>,
@@ -126,7 +127,9 @@ impl Store {
         inner.save_counts()?;
         inner.save_contexts()?;
         let closed = !inner.life_ends.load(Ordering::SeqCst);
-        Life { closed, reserved, ..inner.life }.save(&*inner.metadata)
+        Life { closed, reserved, ..inner.life }.save(&*inner.metadata)?;
+        inner.ack_mark.remove();
+        Ok(())
     }
 
     /// Has the next start begin another life, as after a crash, also when this one is closed in order: for a node that the
@@ -174,11 +177,15 @@ impl Start<'_> {
             synced: self.options.sync == SyncPolicy::Always,
             ..Life::next(last, found.life, recovery.clean_shutdown, fresh)
         };
+        let previous_mark = PreviousMark::open(&*self.fs, self.dir);
+        let same_start = found.life.filter(|life| last.is_some_and(|last| last.life == *life));
+        let has_all_acked = previous_mark.is_covered(same_start, recovery.last_seqno);
         let catalog = &found_catalog.all;
         dropped::remove(&db, catalog)?;
         let room = Room { db: &db, clocks: &clocks, catalog, count: self.count };
         let losses = Losses::of(recovery, catalog, self.count)?;
         let mut opened = opened(&life, last, &found, recovery, &losses);
+        opened.tail_lost &= !has_all_acked || broken(Mutation::KillDropsCache);
         let (vnodes, mark, ahead) = self.vnodes(&room, &losses, &mut found, &mut opened)?;
         let floor = mark.max(ahead);
         let options = &self.options;
@@ -214,21 +221,34 @@ impl Start<'_> {
             counters: Counters::default(),
             orders: Orders::default(),
             top_keys: Mutex::default(),
+            ack_mark: previous_mark.renew(life.life),
             db,
             clocks,
             metadata: self.metadata.clone(),
             count: self.count,
             life,
         };
-        let catalog = found_catalog.save(&*self.metadata, &*self.fs, self.dir)?;
+        self.activate(&inner, found_catalog, last, &opened)?;
+        Ok((Store { inner: Arc::new(inner) }, opened))
+    }
+
+    /// Installs the catalog, makes this start durable and starts the background threads.
+    fn activate(
+        &self,
+        inner: &Inner,
+        catalog: FoundCatalog,
+        last: Option<Life>,
+        opened: &Opened,
+    ) -> Result<(), StoreError> {
+        let catalog = catalog.save(&*self.metadata, &*self.fs, self.dir)?;
         inner.install(Arc::new(catalog))?;
         if let Some(last) = last.filter(|_| opened.clean && !opened.data_lost) {
             inner.take_up_counts(last)?;
             inner.take_up_contexts(last)?;
         }
         inner.begin_life(&self.record, last)?;
-        inner.begin_work(options)?;
-        Ok((Store { inner: Arc::new(inner) }, opened))
+        inner.ack_mark.follow(&inner.db);
+        inner.begin_work(&self.options)
     }
 
     /// What is there of each vnode, and the marks of stamps, when losses are dealt with.

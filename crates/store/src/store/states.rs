@@ -53,7 +53,7 @@ impl Store {
     pub fn mark(&self, keyspace: KeyspaceId) -> Option<Mark> {
         let view = self.inner.view();
         let published = view.keyspaces.get(&keyspace)?.published();
-        Some(Mark { written: self.latest().seqno(), published })
+        Some(Mark { written: self.inner.db.latest().seqno(), published })
     }
 
     /// What reads a vnode is good for; costs one look into memory. The vnode must be one of the

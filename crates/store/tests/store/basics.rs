@@ -142,7 +142,7 @@ fn a_late_write_with_an_older_stamp_loses_wherever_it_was_stored_before() {
 }
 
 #[test]
-fn a_stamp_too_far_ahead_that_came_with_a_pull_wins_also_after_a_restart() {
+fn a_put_supersedes_a_pulled_future_row_without_moving_the_hlc() {
     let (broken, node) = (Node::new(2), Node::new(1));
     let row = node.row("ks.lww", "k");
     // The wall clock of one node is a day ahead.
@@ -151,12 +151,12 @@ fn a_stamp_too_far_ahead_that_came_with_a_pull_wins_also_after_a_restart() {
     node.put("ks.lww", "k", "present", WriteContext::None);
     pulls::pull(&node, &broken);
     assert_eq!(values(&node.read("ks.lww", "k")), ["future"]);
-    let after = node.put("ks.lww", "k", "later", WriteContext::None).delta;
-    assert!(after.entry.stamp < Hlc::new(ahead, 0), "the stamp is not followed");
-    assert_eq!(values(&node.read("ks.lww", "k")), ["future"]);
+    node.put("ks.lww", "k", "later", WriteContext::None);
+    assert!(node.store.tick(NOW).unwrap() < Hlc::new(ahead, 0), "the stamp is not followed");
+    assert_eq!(values(&node.read("ks.lww", "k")), ["later"]);
     let node = node.restarted(9);
     node.put("ks.lww", "k", "later still", WriteContext::None);
-    assert_eq!(values(&node.read("ks.lww", "k")), ["future"]);
+    assert_eq!(values(&node.read("ks.lww", "k")), ["later still"]);
 }
 
 #[test]

@@ -154,11 +154,13 @@ fn a_read_says_what_settles_what_it_shows() {
 }
 
 #[test]
-fn where_nobody_waits_for_syncs_every_read_is_settled() {
+fn without_always_a_read_settles_when_its_rows_are_in_the_wal_file() {
     for sync in [SyncPolicy::default(), SyncPolicy::Os] {
-        let (node, _driver) = driven(sync);
+        let (node, driver) = driven(sync);
         node.put("ks.lww", "k", "a", WriteContext::None);
         let read = node.store.read_with_commit(&node.row("ks.lww", "k")).unwrap();
+        assert!(!node.store.is_settled(&read.commit));
+        driver.write().unwrap();
         assert!(node.store.is_settled(&read.commit));
     }
 }

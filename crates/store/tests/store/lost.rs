@@ -531,8 +531,8 @@ fn stamps_stay_above_all_that_is_found() {
         let (store, opened) = open_with(1, &copy, &metadata.crash_clone(), options(), 70).unwrap();
         if opened.lost.iter().any(|lost| lost.contains("of tree clocks,")) {
             store.accept_loss(keyspace(), &VNODES).unwrap();
-            store.mint(&row, write("late", WriteContext::None), NOW).unwrap();
-            assert_eq!(store.read(&row).unwrap().row.entries()[0].stamp, ahead.stamp);
+            let late = store.mint(&row, write("late", WriteContext::None), NOW).unwrap();
+            assert!(late.delta.entry.stamp > ahead.stamp);
         }
     }
 }

@@ -16,6 +16,7 @@ mod lives;
 mod lost;
 mod model;
 mod orders;
+mod process_crash;
 mod pulls;
 mod reservations;
 mod sessions;

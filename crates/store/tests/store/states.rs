@@ -245,14 +245,15 @@ fn a_suspicion_ends_when_all_others_were_pulled_from() {
     let progress = node.store.judge(keyspace(), V, &others()).unwrap();
     assert_eq!((progress.kind, progress.todo), (VnodeKind::Suspect, vec![NodeId(3)]));
     // Another crash, and it counts from the beginning.
-    let node = node.crashed(CrashChoice::KeepEverything, 40);
+    node.store.sync().unwrap();
+    let node = node.crashed(CrashChoice::LoseUnsynced, 40);
     assert_eq!(node.pulled(3, sound(), false).todo, [NodeId(2)]);
     assert_eq!(node.pulled(2, sound(), false).kind, VnodeKind::Sound);
     assert!(node.answers(ReadClass::All));
     let node = node.restarted(50);
     assert_eq!(node.kind(), VnodeKind::Sound);
     // Who has left need not be asked.
-    let node = node.crashed(CrashChoice::KeepEverything, 60);
+    let node = node.crashed(CrashChoice::LoseUnsynced, 60);
     node.pulled(3, sound(), false);
     let all = [NodeId(3)];
     let others = OtherReplicas { local: all.into_iter().collect(), all: all.into_iter().collect() };

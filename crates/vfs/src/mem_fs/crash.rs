@@ -73,7 +73,11 @@ pub(super) fn clone(fs: &MemFs, choice: CrashChoice) -> MemFs {
         live.insert(path, copy.clone());
     }
     let (durable, dirs) = (live.clone(), names.dirs.clone());
-    made(fs, Names { live, durable, dirs, ..Names::default() })
+    let clone = made(fs, Names { live, durable, dirs, ..Names::default() });
+    if choice == CrashChoice::KeepEverything {
+        clone.shared.slots.lock().clone_from(&fs.shared.slots.lock());
+    }
+    clone
 }
 
 /// A file system of its own, with the same number of syncs behind it and the same quota.
@@ -102,7 +106,10 @@ pub(super) fn fork(fs: &MemFs) -> MemFs {
         other => other.clone(),
     });
     let pending = pending.collect();
-    made(fs, Names { live, durable, pending, dirs: names.dirs.clone(), ..Names::default() })
+    let fork =
+        made(fs, Names { live, durable, pending, dirs: names.dirs.clone(), ..Names::default() });
+    fork.shared.slots.lock().clone_from(&fs.shared.slots.lock());
+    fork
 }
 
 /// A file as the disk has it after the cut; all of that is durable from now on.

@@ -12,9 +12,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::{File, Fs, IoError, LockGuard, Op};
+use crate::{File, Fs, IoError, LockGuard, Op, VolatileSlot};
 
 mod crash;
+mod slot;
 mod space;
 
 pub use crash::CrashChoice;
@@ -133,6 +134,8 @@ struct Shared {
     /// Most bytes of all files together.
     quota: Mutex<Option<u64>>,
     is_off: AtomicBool,
+    /// Volatile slots by directory. A power cut empties them.
+    slots: Mutex<BTreeMap<PathBuf, [u64; 2]>>,
 }
 
 /// A file system in memory. Clones share it; [`MemFs::crash_clone`] and [`MemFs::fork`] make another
@@ -314,6 +317,10 @@ impl Drop for MemLock {
 }
 
 impl Fs for MemFs {
+    fn volatile_slot(&self, dir: &Path) -> Option<Arc<dyn VolatileSlot>> {
+        Some(Arc::new(slot::MemSlot { fs: self.clone(), dir: dir.to_path_buf() }))
+    }
+
     fn create(&self, path: &Path) -> Result<Arc<dyn File>, IoError> {
         self.check_power(Op::Create, path)?;
         let inode = InodeRef::default();
