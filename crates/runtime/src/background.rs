@@ -27,6 +27,7 @@ const EXPIRE_EVERY_MS: u64 = 60_000;
 
 pub(crate) fn start(inner: &Arc<Inner>, tasks: &mut Tasks) {
     tasks.spawn(&*inner.host, wake_requests(Arc::clone(inner)));
+    tasks.spawn(&*inner.host, inner.wal_flusher.run(inner.store.clone()));
     tasks.spawn(&*inner.host, watch_load(Arc::clone(inner)));
     tasks.spawn(&*inner.host, crate::clock::run(Arc::clone(inner)));
     tasks.spawn(&*inner.host, compare_catalogs(Arc::clone(inner)));

@@ -39,7 +39,11 @@ impl Condition {
         if self.lost.vnodes > 0 {
             let help = match (self.lost.stuck, self.lost.waits_for.is_empty()) {
                 (0, true) => "",
-                (0, false) => "start the nodes that the rebuild is waiting for",
+                (0, false) => {
+                    "start the nodes that the rebuild is waiting for; if they cannot return, run \
+                     `meridian repair accept-loss` on this node to serve reads at the risk of \
+                     missing its last writes"
+                }
                 _ => {
                     "run `meridian repair accept-loss` to accept possible data loss and serve \
                      the remaining data"
@@ -169,7 +173,7 @@ mod tests {
 
         let away = Lost { vnodes: 3, stuck: 0, waits_for: vec!["eu-1".to_owned()] };
         let (_, _, text) = of(|condition| condition.lost = away);
-        assert!(text.contains("/ start the nodes"), "{text}");
+        assert!(text.contains("/ start the nodes") && text.contains("accept-loss"), "{text}");
 
         let (_, aspect, text) = of(|condition| condition.disk = room(99));
         assert_eq!(aspect, Aspect::Capacity);

@@ -81,6 +81,7 @@ mod storage_failure;
 mod tasks;
 mod tokio_host;
 mod verification;
+mod wal_flusher;
 
 pub use belonging::Misplaced;
 pub use clock::ClockBehind;

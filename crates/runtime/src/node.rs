@@ -61,6 +61,7 @@ use crate::shares::Shares;
 use crate::storage_failure::StorageFailure;
 use crate::tasks::Tasks;
 use crate::verification::Board;
+use crate::wal_flusher::WalFlusher;
 
 /// How long the health page shows a full disk after the last write that it refused.
 const FULL_SHOWN_MS: u64 = 10_000;
@@ -84,6 +85,7 @@ pub(crate) struct Inner {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) clock: Arc<Clock>,
     pub(crate) store: Store,
+    pub(crate) wal_flusher: WalFlusher,
     pub(crate) catalog: ArcSwap<CatalogView>,
     pub(crate) exchanges: InFlight<Exchange>,
     pub(crate) admission: Admission,
@@ -208,6 +210,7 @@ impl Node {
             cluster,
             planned: Planned::default(),
             store,
+            wal_flusher: WalFlusher::default(),
             catalog: ArcSwap::default(),
             exchanges: InFlight::new(host.random()),
             admission: Admission::default(),
@@ -254,6 +257,16 @@ impl Node {
             clock,
             options,
         });
+        Self::launch(inner, opened, links, events).await
+    }
+
+    /// Connects an assembled node to its peers and starts its tasks.
+    async fn launch(
+        inner: Arc<Inner>,
+        opened: Opened,
+        links: Box<dyn Linker>,
+        events: crate::control::Told,
+    ) -> Result<Self, StartError> {
         inner.show_catalog();
         inner.begin_functions()?;
         // Before anybody can ask: what may be lost answers no read.
@@ -517,6 +530,7 @@ impl Inner {
             }
         };
         self.store.on_settled(commit, Box::new(settled));
+        self.wal_flusher.request();
     }
 
     /// A full disk passes by itself, everything else is there to stay.

@@ -354,7 +354,11 @@ fn shortfalls(missing: &[DcShortfall]) -> String {
 fn makers_good(nodes: &[String]) -> String {
     match nodes {
         [] => String::new(),
-        some => format!("; still rebuilding: {}", some.join(", ")),
+        some => format!(
+            "; still rebuilding: {} (start the replicas that are down; if they cannot return, run \
+             `meridian repair accept-loss` on a rebuilding node)",
+            some.join(", ")
+        ),
     }
 }
 
@@ -412,7 +416,8 @@ mod tests {
         assert_eq!(
             error.to_string(),
             "LOCAL_QUORUM cannot be met: eu needs 2 of 3 replicas, 1 alive; still rebuilding: \
-             eu-1, eu-3"
+             eu-1, eu-3 (start the replicas that are down; if they cannot return, run \
+             `meridian repair accept-loss` on a rebuilding node)"
         );
     }
 

@@ -161,6 +161,31 @@ async fn any_writes_that_reached_no_replica_survive_a_power_cut() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_power_cut_beside_a_dead_node_refuses_reads_and_names_the_remedy() -> Result<()> {
+    // Without periodic syncs the cut is certain to lose the last write.
+    let cluster = Cluster::start_with("three-node", &["storage.sync=os"]).await?;
+    let Some(disk) = LoopDisk::attach(&cluster).await? else { return Ok(()) };
+    create_table(&cluster, "app.kv")?;
+    disk.put("key", "ALL", "value")?;
+    disk.reads("key", "ALL", "value").await?;
+    cluster.meridian(&["dev", "kill", &cluster.nodes()?[2].name])?;
+    disk.cut_power()?;
+    let names_remedy = async || {
+        let reply = http(&disk.node.rest, "GET /v1/kv/app/kv/key?consistency=QUORUM", "");
+        reply.is_ok_and(|(status, _, body)| status == 503 && body.contains("repair accept-loss"))
+    };
+    eventually("the error names the remedy", names_remedy).await?;
+    let doctor = async || {
+        let report = cluster.meridian(&["doctor", "--address", &disk.node.grpc]);
+        format!("{report:?}").contains("repair accept-loss")
+    };
+    eventually("doctor names the remedy", doctor).await?;
+    let accept = ["repair", "accept-loss", "--yes", "--keyspace", "app", "--address"];
+    cluster.meridian(&[&accept[..], &[&disk.node.grpc]].concat())?;
+    disk.reads("key", "QUORUM", "value").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_recovers_by_itself_when_a_full_disk_is_freed() -> Result<()> {
     let cluster = Cluster::start("one-node").await?;
     let Some(disk) = LoopDisk::attach(&cluster).await? else { return Ok(()) };
@@ -173,6 +198,7 @@ async fn a_node_recovers_by_itself_when_a_full_disk_is_freed() -> Result<()> {
             .await?;
     }
     assert!(create_table(&cluster, "app.later").is_err());
+    cluster.meridian(&["scan", "app.kv"])?;
     disk.free_and_recover("app.later").await?;
     disk.cut_power()?;
     disk.reads("before", "SERIAL", "kept").await?;
