@@ -1,4 +1,4 @@
-//! Concurrent writes that the application joins itself: shopping carts as sets of lines.
+//! Resolves siblings in the application: shopping carts as sets of lines.
 //!
 //! In one terminal `cargo run --release -- dev`, in another:
 //!
@@ -14,7 +14,7 @@ use meridian_client::{Client, ClientOptions, ReadValue, Table};
 use meridian_service::{CreateKeyspace, CreateTable};
 use meridian_types::TableOptions;
 
-/// The union of all carts: what two visits added at the same time is all there.
+/// The union of all carts, which keeps every concurrently added item.
 fn union(carts: &[ReadValue]) -> Vec<u8> {
     let texts = carts.iter().map(|cart| String::from_utf8_lossy(&cart.value).into_owned());
     let lines: BTreeSet<String> =
@@ -50,7 +50,7 @@ async fn main() -> Result<()> {
     client.create_table(CreateTable { name, options, if_not_exists: true }).await?;
     let carts = client.table("examples.carts")?;
 
-    // Two visits that have read nothing of each other: two siblings.
+    // Two writes without a context create two siblings.
     carts.put("ann", "tea").await?;
     carts.put("ann", "milk").await?;
     let both = carts.get("ann").await?;

@@ -1,4 +1,4 @@
-//! Two continents, no link between them, nothing lost: the story that Meridian exists for.
+//! Writes on both sides of a network partition, heals it and resolves the siblings.
 //!
 //! In one terminal `cargo run --release -- dev`, in another:
 //!
@@ -23,7 +23,7 @@ const KEY: &str = "greeting";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    // The gRPC doors of `meridian dev`, datacenter by datacenter.
+    // The gRPC ports of `meridian dev`, datacenter by datacenter.
     let us = connect([9001, 9002, 9003]).await?;
     let eu = connect([9004, 9005, 9006]).await?;
     let ap = connect([9007, 9008, 9009]).await?;
@@ -39,7 +39,7 @@ async fn main() -> Result<()> {
     replace(&eu, "good day").await?;
     println!("written in us, read in us: {}", values(&us.get(KEY).await?));
     println!("written in eu, read in eu: {}", values(&eu.get(KEY).await?));
-    // Until the nodes have noticed, such a write would go out, and its outcome would be unknown.
+    // Until the nodes detect the partition, such a write is sent and its outcome is unknown.
     dev(&["cut", "us", "eu", "--wait"])?;
     match us.clone().at(ConsistencyLevel::EachQuorum).put(KEY, "nobody").await {
         Ok(_) => println!("unexpected: EACH_QUORUM succeeded during the partition"),

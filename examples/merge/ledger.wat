@@ -1,11 +1,11 @@
-;; A ledger: what was paid in and out, one line each. Nothing is lost when two places write at once.
+;; A ledger with one payment per line. Concurrent writes lose no payment.
 ;;
-;; A value is lines in order, each once, each with an end:
+;; A value is a sorted list of unique lines, each ending in a newline:
 ;;
 ;;     2026-12-19 a41 +50
 ;;     2026-12-20 b07 -20
 ;;
-;; Merging unites the lines. The balance is their sum, and belongs to whoever reads: a stored balance
+;; Merging unites the lines. The reader sums them to get the balance: a stored balance
 ;; would be the last writer's, and the other payment would be gone.
 (module
   (memory (export "memory") 1)

@@ -8,7 +8,7 @@
 
   (func (export "meridian_abi") (result i32) (i32.const 1))
 
-  ;; Room for the siblings. Every merge has an instance of its own, so nothing is ever given back.
+  ;; Allocates the input buffer. Each merge gets a fresh instance, so nothing is freed.
   (func (export "alloc") (param $length i32) (result i32)
     (local $place i32) (local $missing i32)
     (local.set $place (global.get $free))
@@ -20,7 +20,7 @@
         (i32.add (i32.div_u (local.get $missing) (i32.const 65536)) (i32.const 1))))))
     (local.get $place))
 
-  ;; Two values that the law checker begins with: their number, then length and text of each.
+  ;; Samples for the law checker: a count, then each value's length and bytes.
   (data (i32.const 16) "\02\00\00\00" "\06\00\00\00" "7 Oslo" "\08\00\00\00" "12 Paris")
   (func (export "samples") (result i64) (call $answer (i32.const 16) (i32.const 26)))
 

@@ -70,7 +70,7 @@ pub const BUILTINS: [Builtin; 6] = [
     Builtin {
         name: "three-way-text",
         strength: Strength::Resolver,
-        about: r#"texts line by line against what they were made from: {"base": "...", "text": "..."}"#,
+        about: r#"a line-by-line three-way merge of values like {"base": "...", "text": "..."}"#,
         samples: &[
             r#"{"base":"a\nb\nc","text":"a\nB\nc"}"#,
             r#"{"base":"a\nb\nc","text":"a\nb\nc\nd"}"#,

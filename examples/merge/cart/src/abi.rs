@@ -1,7 +1,7 @@
-//! Between the node and the functions beside this file. Copy it as it is.
+//! The ABI between the node and the merge function. Copy this file unchanged.
 //!
-//! A list of values is their number and then, for each, its length and its bytes; numbers are 32 bits,
-//! little-endian. An answer is a place and a length in one 64-bit number, or -1: "I do not take these".
+//! A value list is a count, then each value's length and bytes. Counts and lengths are 32 bits,
+//! little-endian. A result packs an address and a length into 64 bits, or is -1 to reject the input.
 
 /// The version of the interface.
 #[unsafe(no_mangle)]
@@ -9,7 +9,7 @@ pub extern "C" fn meridian_abi() -> i32 {
     1
 }
 
-/// Room for the siblings. Every merge has a memory of its own, so nothing is ever given back.
+/// Allocates the input buffer. Each merge gets fresh memory, so nothing is freed.
 #[unsafe(no_mangle)]
 pub extern "C" fn alloc(length: usize) -> *mut u8 {
     vec![0; length].leak().as_mut_ptr()
