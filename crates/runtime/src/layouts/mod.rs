@@ -23,6 +23,7 @@ mod beginning;
 mod changed;
 mod decide;
 mod learn;
+mod naming;
 mod recovery;
 mod spread;
 mod upkeep;

@@ -91,7 +91,7 @@ impl Inner {
     ) -> Result<CallContext, RequestError> {
         let budget = Budget::new(context, self.host.now());
         self.clock.usable(handed == Handed::On, context.timeout).await.map_err(|why| {
-            let why = format!("{}: {why}; nothing was written", self.name_of(self.id));
+            let why = format!("{}: {why}; the request had no effect", self.name_of(self.id));
             let level = self.options.default_consistency;
             RequestError::Failed { level, acks: Vec::new(), why, write: false }
         })?;

@@ -79,7 +79,23 @@ impl Inner {
         // Not part of `/health`: refusing another process does not make this node unhealthy.
         let refused = self.links.get().map(|it| crate::handshake::findings(&**it, self.topology()));
         refused.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));
+        self.not_joined().into_iter().for_each(|finding| diagnosis.find(me, finding));
         diagnosis
+    }
+
+    /// Members refuse the links of a node that has not joined, so they all look unreachable to it.
+    fn not_joined(&self) -> Option<Finding> {
+        let me = self.name_of(self.id);
+        let is_waiting = !self.cluster.is_informed() && self.founders().node(self.id).is_none();
+        is_waiting.then(|| Finding {
+            severity: Severity::Failure,
+            aspect: Aspect::Cluster,
+            what: format!("{me} has not joined the cluster, or cannot reach any member"),
+            help: format!(
+                "if {me} is new, run `meridian layout join {me}` against a member; the other nodes \
+                 refuse it until then"
+            ),
+        })
     }
 
     fn diagnosis_of(&self, node: NodeId, answer: Result<Outcome, RequestError>) -> Diagnosis {

@@ -55,11 +55,12 @@ impl Inner {
             self.learn_sizes(&mut wanted.known).await;
         }
         let id = WriteId(self.fresh_uuid());
+        let plan = || self.plan_owners(&wanted.edits, &wanted.known).map_err(|it| self.unfit(&it));
         let plans = match change.step {
             LayoutStep::Plan if wanted.edits.is_empty() => Vec::new(),
-            LayoutStep::Plan => self.plan_owners(&wanted.edits, &wanted.known).map_err(unfit)?,
+            LayoutStep::Plan => plan()?,
             LayoutStep::Commit => {
-                let plans = self.plan_owners(&wanted.edits, &wanted.known).map_err(unfit)?;
+                let plans = plan()?;
                 let gone = &wanted.known.gone;
                 if let Some(done) = self.see_who_decides(context, &change, gone).await {
                     return done;
@@ -94,10 +95,17 @@ impl Inner {
         recovered.err().map(|error| Err(not_decided(error.to_string(), false)))
     }
 
+    pub(super) fn unfit(&self, error: &ChangeError) -> RequestError {
+        refused("layout", self.describe_change(error))
+    }
+
     fn undecided(&self, error: DecideError<ChangeError>) -> RequestError {
         let effect = error.effect();
         match error {
-            DecideError::Refused(error) => unfit(error),
+            DecideError::Refused(error) => self.unfit(&error),
+            DecideError::NotBegun(error) => {
+                not_decided(self.describe_begin(&error), effect == Effect::Unknown)
+            }
             DecideError::Unavailable => {
                 let acceptors = self.acceptors();
                 let acceptors = acceptors.iter().flat_map(|acceptors| acceptors.nodes());
@@ -393,10 +401,6 @@ pub(super) fn refused(what: &'static str, why: String) -> RequestError {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-pub(super) fn unfit(error: ChangeError) -> RequestError {
-    refused("layout", error.to_string())
-}
-
 /// `write`: it may have been decided all the same.
 fn not_decided(why: String, write: bool) -> RequestError {
     let (level, acks) = (ConsistencyLevel::LocalSerial, Vec::<DcTally>::new());

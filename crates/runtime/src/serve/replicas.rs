@@ -19,7 +19,7 @@ use meridian_types::{
 };
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
-use super::layout::{refused, unfit};
+use super::layout::refused;
 use crate::catalog::KeyspaceView;
 use crate::moves::ChangeError;
 use crate::node::Inner;
@@ -85,7 +85,7 @@ impl Inner {
         let keyspace = view.keyspaces().find(|keyspace| keyspace.def.name == name);
         let keyspace =
             keyspace.ok_or_else(|| refused("keyspace", format!("`{name}` does not exist")))?;
-        let plan = self.plan_replicas(keyspace, replicas).map_err(unfit)?;
+        let plan = self.plan_replicas(keyspace, replicas).map_err(|it| self.unfit(&it))?;
         if commits {
             let dc = self.topology().dc_name(self.dc).unwrap_or_default();
             let replicate = |catalog: &mut Catalog, version| {

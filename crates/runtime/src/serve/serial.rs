@@ -211,7 +211,10 @@ impl Inner {
             SerialError::Key(KeyError::StaleEpoch { .. }) | SerialError::Founding(_) => false,
             SerialError::Key(KeyError::Unknown { .. } | KeyError::Forgotten) => true,
         };
-        let why = error.to_string();
+        let why = match error {
+            SerialError::Founding(error) => self.describe_founding(error),
+            SerialError::Key(error) => error.to_string(),
+        };
         RequestError::Failed { level, acks: Vec::new(), why, write }
     }
 
