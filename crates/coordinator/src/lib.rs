@@ -49,8 +49,9 @@
 //! Reading ──as many pages as the level names──▶ merge: rows that agree, keys that differ ─▶ Done
 //! ```
 //!
-//! A count has no machine: [`count::together`] says what several replicas' counts are, or what must be
-//! asked again.
+//! A [`count::CountRound`] collects the counts of a level's replicas, and [`count::together`] says what
+//! they add up to, or what must be asked again. Pages and counts replace failed replicas and hedge as
+//! a get does.
 //!
 //! Knows: consistency levels, preference lists, who must answer, who gets a hint, who is stale.
 //! Must not know: how messages travel, how rows are stored, what time it is.
@@ -77,6 +78,7 @@ pub mod put;
 mod read_set;
 mod required;
 mod route;
+mod silence;
 pub mod tally;
 #[cfg(test)]
 mod testing;
@@ -92,4 +94,5 @@ pub use plan::{ReadPlan, Segment, Segments, WritePlan};
 pub use put::{PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite};
 pub use required::Access;
 pub use route::{Route, route};
+pub use silence::PeerSilence;
 pub use tally::{Tally, Verdict};

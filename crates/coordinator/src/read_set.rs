@@ -173,6 +173,12 @@ impl ReadSet {
         self.readers.iter().any(|reader| matches!(reader.state, ReaderState::Asked(_)))
     }
 
+    /// The replicas that were asked and have not answered.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let is_asked = |reader: &&Reader| matches!(reader.state, ReaderState::Asked(_));
+        self.readers.iter().filter(is_asked).map(|reader| reader.node)
+    }
+
     fn has(&self, state: ReaderState) -> bool {
         self.readers.iter().any(|reader| reader.state == state)
     }

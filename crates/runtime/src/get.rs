@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::message::{ReadKind, Refusal, ReplicaRequest};
 use meridian_coordinator::{
-    Failure, GetAction, GetActions, GetDone, GetEvent, GetMachine, GetOptions, ReadPlan,
+    Failure, GetAction, GetActions, GetDone, GetEvent, GetMachine, GetOptions,
 };
 use meridian_crdt::{Context, Row};
 use meridian_service::{CallContext, RequestError};
@@ -49,21 +49,16 @@ impl Inner {
         seen: Option<Arc<Context>>,
     ) -> Result<Waiting<GetAnswer>, RequestError> {
         let row = self.store.row_key(&table.def, key);
-        let replicas = self.readable(table, row.vnode);
-        let alive = |node| self.is_alive(node);
         let class = ReadClass::of(level);
-        let doubtful = |node| self.is_doubtful(node, row.keyspace, row.vnode, class);
-        let (me, topology) = (self.id, self.topology());
-        let plan = ReadPlan::new(level, self.dc, me, replicas, alive, doubtful, topology)?;
+        let plan = self.plan_read(table, row.vnode, level)?;
         self.check_time(call, level)?;
         self.check_room()?;
-        self.hedges.read_began();
         let now = self.host.now();
         let options = GetOptions {
             policy: table.def.options.policy,
             with_context,
             deadline: now.plus(millis(call.timeout)),
-            hedge_at: self.options.hedge_after.map(|after| now.plus(millis(after))),
+            hedge_at: self.schedule_hedge(now),
         };
         let mut actions = GetActions::new();
         let machine = GetMachine::start_in_session(&plan, options, seen.clone(), &mut actions);
@@ -203,7 +198,7 @@ impl Inner {
         event: GetEvent,
     ) {
         let now = self.host.now();
-        if get.machine.hedge_is_due(now) && !self.hedges.take() {
+        if get.machine.hedge_is_due(now) && !self.may_hedge(get.machine.awaited(), now) {
             get.machine.forgo_hedge();
         }
         let mut actions = GetActions::new();

@@ -31,19 +31,39 @@ impl Inner {
         request: PageRequest,
         level: ConsistencyLevel,
     ) -> PageAnswer {
-        let replicas = self.readable(table, segment.vnode);
-        let alive = |node| self.is_alive(node);
-        // Of the first vnode only: a segment has many, and what is refused goes on to another.
-        let (keyspace, vnode, class) = (request.keyspace, segment.vnode, request.class);
-        let doubtful = |node| self.is_doubtful(node, keyspace, vnode, class);
-        let (me, topology) = (self.id, self.topology());
-        let plan = ReadPlan::new(level, self.dc, me, replicas, alive, doubtful, topology)?;
+        // Planned for the first vnode only; a replica that refuses another one is replaced.
+        let mut plan = self.plan_read(table, segment.vnode, level)?;
         self.check_time(call, level)?;
         self.check_room()?;
+        let deadline = self.host.now().plus(millis(call.timeout));
+        let mut answer = self.run_page(call, &plan, request.clone(), deadline).await;
+        // A replica that is behind the session cannot send the rows, but its digests still count
+        // for the level. So each contact gets a turn at sending the rows.
+        for _ in 1..plan.contacts {
+            let is_behind = matches!(answer, Err(RequestError::SessionBehind { .. }));
+            if !is_behind || self.host.now() >= deadline {
+                break;
+            }
+            plan.replicas[..plan.contacts].rotate_left(1);
+            answer = self.run_page(call, &plan, request.clone(), deadline).await;
+        }
+        if matches!(answer, Err(RequestError::OwnersChanged { .. })) {
+            self.sealed.note(request.keyspace, segment.vnode);
+        }
+        answer
+    }
+
+    async fn run_page(
+        self: &Arc<Self>,
+        call: &CallContext,
+        plan: &ReadPlan,
+        request: PageRequest,
+        deadline: Millis,
+    ) -> PageAnswer {
         let now = self.host.now();
-        let timing = PageTiming { deadline: now.plus(millis(call.timeout)), hedge_at: None };
+        let timing = PageTiming { deadline, hedge_at: self.schedule_hedge(now) };
         let mut actions = PageActions::new();
-        let machine = PageMachine::start(&plan, request, timing, &mut actions);
+        let machine = PageMachine::start(plan, request, timing, &mut actions);
         let mut page = Running::new(machine, call.id, timing.deadline);
         let waiting = page.wait();
         let number = self.exchanges.next_call();
@@ -52,11 +72,7 @@ impl Inner {
             self.perform_page(number, page, actions, now);
             self.page_stepped(number, page);
         }
-        let answer = waiting.answer().await;
-        if matches!(answer, Err(RequestError::OwnersChanged { .. })) {
-            self.sealed.note(keyspace, vnode);
-        }
-        answer
+        waiting.answer().await
     }
 
     fn step_page(self: &Arc<Self>, call: Call, event: PageEvent) {
@@ -87,6 +103,9 @@ impl Inner {
         event: PageEvent,
     ) {
         let now = self.host.now();
+        if page.machine.hedge_is_due(now) && !self.may_hedge(page.machine.awaited(), now) {
+            page.machine.forgo_hedge();
+        }
         let mut actions = PageActions::new();
         page.machine.step(event, now, &mut actions);
         self.perform_page(call, page, actions, now);

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use meridian_coordinator::PeerSilence;
 use meridian_telemetry::{Metrics, PeerMetrics};
 use meridian_topology::Topology;
 use meridian_types::{
@@ -22,6 +23,7 @@ pub(crate) struct Peer {
     pub(crate) id: NodeId,
     pub(crate) metrics: PeerMetrics,
     pub(crate) repair_warnings: WarningLimit,
+    pub(crate) silence: PeerSilence,
     differing_vnodes: AtomicU64,
     /// The reads that it is good for in vnodes that it is not sound for, by its own word.
     unsound: ArcSwapOption<Unsound>,
@@ -109,6 +111,7 @@ impl Peers {
                 id: node.id,
                 metrics,
                 repair_warnings: WarningLimit::default(),
+                silence: PeerSilence::default(),
                 differing_vnodes,
                 unsound,
                 half_round_trip_ms: AtomicU64::new(0),

@@ -142,6 +142,11 @@ impl GetMachine {
         self.hedge_at.is_some_and(|at| now >= at)
     }
 
+    /// The replicas that were asked and have not answered.
+    pub fn awaited(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.readers.awaited()
+    }
+
     /// Waits for those who were asked: the budget of hedges is spent.
     pub fn forgo_hedge(&mut self) {
         self.hedge_at = None;

@@ -89,6 +89,22 @@ impl PageMachine {
         self.done
     }
 
+    /// Whether the next step hedges, unless it completes the page.
+    #[must_use]
+    pub fn hedge_is_due(&self, now: Millis) -> bool {
+        self.timing.hedge_at.is_some_and(|at| now >= at)
+    }
+
+    /// The replicas that were asked and have not answered.
+    pub fn awaited(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.readers.awaited()
+    }
+
+    /// Cancels the hedge, because the budget is spent.
+    pub fn forgo_hedge(&mut self) {
+        self.timing.hedge_at = None;
+    }
+
     fn page_arrived(&mut self, from: NodeId, page: PageReply, out: &mut PageActions) {
         let Some(kind) = self.readers.asked_for(from) else { return };
         self.request.kind = kind;
@@ -127,7 +143,7 @@ impl PageMachine {
     }
 
     fn hedge(&mut self, now: Millis, out: &mut PageActions) {
-        if self.timing.hedge_at.is_none_or(|at| now < at) {
+        if !self.hedge_is_due(now) {
             return;
         }
         self.timing.hedge_at = None;

@@ -94,6 +94,9 @@ pub(crate) struct PeerDoor(pub(crate) Weak<Inner>);
 impl Inbound for PeerDoor {
     fn received(&self, from: NodeId, class: Class, message: Bytes) {
         let Some(inner) = self.0.upgrade() else { return };
+        if let Some(peer) = inner.peers.get(from) {
+            peer.silence.heard(inner.host.now());
+        }
         if class == Class::Foreground {
             inner.foreground_bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
         }

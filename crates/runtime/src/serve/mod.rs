@@ -6,6 +6,7 @@ mod batch;
 mod cluster;
 mod diagnose;
 mod function;
+mod hedging;
 mod hot;
 mod layout;
 mod loss;

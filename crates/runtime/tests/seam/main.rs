@@ -13,6 +13,7 @@ mod layouts;
 mod many;
 mod merging;
 mod owners;
+mod paused_replica;
 mod pops;
 mod registered;
 mod replicas;

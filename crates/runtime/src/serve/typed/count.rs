@@ -1,15 +1,15 @@
 //! How many elements a key has, from counts that its replicas keep.
 
-use futures::future::join_all;
-use meridian_coordinator::ReadPlan;
-use meridian_coordinator::count::{Together, together};
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_coordinator::count::{CountRound, Together, together};
 use meridian_coordinator::message::{CountRequest, KeyCount, ReplicaReply, ReplicaRequest};
 use meridian_crdt::Context;
 use meridian_crdt::typed::{Element, Kind, Selected, Selection, Span, Subkey};
 use meridian_service::{KeyElement, KeyOutcome, Mistyped, RequestError};
 use meridian_store::Members;
 use meridian_transport::Class;
-use meridian_types::{Hlc, Millis, NodeId, ReadClass};
+use meridian_types::{Epoch, Hlc, Millis, NodeId, ReadClass};
 use meridian_wire::replica::PeerBody;
 
 use super::read::KeyReader;
@@ -20,7 +20,7 @@ use crate::serve::many::{MAX_ANSWER_BYTES, sent_together};
 const ROUNDS: usize = 4;
 
 impl KeyReader<'_> {
-    /// Asks those who count. Where one of them does not answer, or they do not come together, and in a
+    /// Asks those who count. Where too few of them answer, or they do not come together, and in a
     /// session, which must know what it was shown, the rows are read.
     pub(super) async fn count(&self) -> Result<KeyOutcome, RequestError> {
         let counted = match self.session {
@@ -96,20 +96,12 @@ impl KeyReader<'_> {
     ) -> Result<Option<KeyCount>, RequestError> {
         let (inner, table, level) = (self.inner, &self.table, self.level);
         let head = inner.store.row_key(&table.def, self.name_of(&Subkey::head(None)));
-        let (keyspace, vnode, class) = (head.keyspace, head.vnode, ReadClass::of(level));
-        let replicas = inner.readable(table, vnode);
-        let alive = |node| inner.is_alive(node);
-        let doubtful = |node| inner.is_doubtful(node, keyspace, vnode, class);
-        let (me, topology) = (inner.id, inner.topology());
-        let plan = ReadPlan::new(level, inner.dc, me, replicas, alive, doubtful, topology)?;
-        let (mut seen, mut held) = (None, None);
+        let class = ReadClass::of(level);
+        let mut request = CountRequest { head, class, epoch: Epoch(0), seen: None, select };
+        let mut held = None;
         for _ in 0..ROUNDS {
-            let asked = plan.contacts().iter().map(|replica| {
-                let epoch = plan.epochs.of(topology.dc_of(replica.node).unwrap_or(inner.dc));
-                let (head, seen, select) = (head.clone(), seen.clone(), select.clone());
-                self.count_at(replica.node, CountRequest { head, class, epoch, seen, select })
-            });
-            let counts: Option<Vec<_>> = sent_together(join_all(asked)).await.into_iter().collect();
+            let round = CountRound::start(&inner.plan_read(table, request.head.vnode, level)?);
+            let counts = sent_together(self.run_round(round, &request)).await;
             let Some(counts) = counts else { return Ok(None) };
             // Everybody has answered with all that it had.
             if held.is_some() {
@@ -128,9 +120,42 @@ impl KeyReader<'_> {
                 }
                 Some(Together::Apart(all)) => all,
             };
-            seen = Some(wanted);
+            request.seen = Some(wanted);
         }
         Ok(None)
+    }
+
+    /// The counts of the level's replicas, or `None` if too few of them answer.
+    async fn run_round(
+        &self,
+        mut round: CountRound,
+        request: &CountRequest,
+    ) -> Option<Vec<KeyCount>> {
+        let inner = self.inner;
+        let mut hedge = inner.schedule_hedge(inner.host.now()).map(|at| inner.host.sleep(at));
+        let mut asked = FuturesUnordered::new();
+        while round.is_pending() {
+            for (node, epoch) in round.take_requests() {
+                let request = CountRequest { epoch, ..request.clone() };
+                asked.push(async move { (node, self.count_at(node, request).await) });
+            }
+            let answer = match &mut hedge {
+                None => Some(asked.next().await?),
+                Some(timer) => match select(asked.next(), timer).await {
+                    Either::Left((answer, _)) => Some(answer?),
+                    Either::Right(_) => None,
+                },
+            };
+            if let Some((from, count)) = answer {
+                round.answered(from, count);
+                continue;
+            }
+            hedge = None;
+            if inner.may_hedge(round.awaited(), inner.host.now()) {
+                round.hedge();
+            }
+        }
+        round.finish()
     }
 
     async fn count_at(&self, node: NodeId, request: CountRequest) -> Option<KeyCount> {

@@ -1,0 +1,57 @@
+//! Detects a replica that has stopped, seconds before the failure detector does.
+//!
+//! An overloaded replica still sends messages; a paused one sends none. Hedging around the second
+//! kind adds no load, so it needs no [budget](crate::HedgeBudget).
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use meridian_types::Millis;
+
+/// When a peer last sent a message, and whether a read has waited for it in vain since.
+#[derive(Debug, Default)]
+pub struct PeerSilence {
+    heard_at: AtomicU64,
+    stalled: AtomicBool,
+}
+
+impl PeerSilence {
+    /// Records any message from the peer.
+    pub fn heard(&self, now: Millis) {
+        self.heard_at.store(now.0, Ordering::Relaxed);
+        self.stalled.store(false, Ordering::Relaxed);
+    }
+
+    /// Records that a read has waited `waited_ms` for the peer. Returns whether the peer is stalled.
+    ///
+    /// Only the second half of the wait must be silent: messages that the peer sent before it
+    /// stopped can still arrive during the first.
+    pub fn overdue(&self, now: Millis, waited_ms: u64) -> bool {
+        let heard_at = Millis(self.heard_at.load(Ordering::Relaxed));
+        let is_silent = now.since(heard_at) >= waited_ms / 2;
+        if is_silent {
+            self.stalled.store(true, Ordering::Relaxed);
+        }
+        is_silent
+    }
+
+    /// Whether reads should ask other replicas first.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.stalled.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_is_stalled_from_a_silent_wait_until_its_next_message() {
+        let peer = PeerSilence::default();
+        peer.heard(Millis(1_150));
+        assert!(!peer.overdue(Millis(1_200), 200) && !peer.is_stalled(), "it is only slow");
+        assert!(peer.overdue(Millis(1_250), 200) && peer.is_stalled());
+        peer.heard(Millis(5_000));
+        assert!(!peer.is_stalled());
+    }
+}
