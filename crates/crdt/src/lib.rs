@@ -64,6 +64,7 @@ mod evidence;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod quorums;
 mod row;
 mod session;
 mod token;
@@ -77,6 +78,7 @@ pub use counters::CounterSet;
 pub use dot::{Actor, Dot};
 pub use dotset::DotSet;
 pub use evidence::{Evidence, Promise};
+pub use quorums::Quorums;
 pub use row::{Coverage, Covers, Delta, Entry, Row, RowVersion};
 pub use session::{Demand, Session, SessionLimits, SessionToken, SessionTokenError};
 pub use token::{ContextToken, TokenError, TokenKey, TokenScope};

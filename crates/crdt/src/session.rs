@@ -6,16 +6,17 @@
 //! clock has them all shows that or what replaced it, because a delta brings its context along.
 //!
 //! INVARIANT: what leaves the list of exact vnodes is remembered in the fold, so a session may ask
-//! for more than it needs, and never for less.
+//! for more than it needs, and never for less. The token also records the [`Quorums`] that find
+//! everything the session has seen; a read of a folded vnode asks one of them.
 
 use meridian_types::varint::{DecodeError, Reader, put_u64};
 use meridian_types::{KeyspaceId, Mutation, VnodeId, broken};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::codec::check_version;
 use crate::dotset::DOTS;
 use crate::token::{MAC_BYTES, TokenKey, same};
-use crate::{Actor, Context, CounterSet, Dot, DotSet, VnodeClock};
+use crate::{Actor, Context, CounterSet, Dot, DotSet, Quorums, VnodeClock};
 
 /// Places of the fold: at three hundred folded vnodes one of seven others is taken for folded, too.
 const FOLD_BITS: usize = 2_048;
@@ -23,6 +24,8 @@ const FOLD_BYTES: usize = FOLD_BITS / 8;
 /// Ranges of one actor's counters from which on they are made one: reads of many rows of a vnode
 /// see single dots, and a set of them grows with the rows.
 const MAX_RANGES: usize = 4;
+/// Set in the vnode number of the quorum entry, so that it matches no real vnode.
+const QUORUM_ENTRY: u32 = 1 << 31;
 
 /// How much a session remembers exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +50,7 @@ pub enum Demand<'a> {
     Nothing,
     /// Whoever answers has these dots.
     Dots(&'a Context),
-    /// It has forgotten what it saw there, so what all replicas have is asked for.
+    /// It has forgotten what it saw there, so a read must use one of [`Session::quorums`].
     Everything,
 }
 
@@ -73,6 +76,8 @@ pub struct Session {
     /// The last one that was touched first. No vnode twice.
     vnodes: Vec<SeenVnode>,
     fold: Fold,
+    /// The default while the session is empty.
+    quorums: Quorums,
 }
 
 impl Session {
@@ -88,10 +93,29 @@ impl Session {
         self.vnodes.len()
     }
 
-    /// Whether vnodes were forgotten, so that reads of some ask all replicas.
+    /// Whether vnodes were forgotten, so that reads of some depend on [`Self::quorums`].
     #[must_use]
     pub fn is_folded(&self) -> bool {
         !self.fold.is_empty()
+    }
+
+    /// The read quorums that find everything that the session has seen.
+    #[must_use]
+    pub fn quorums(&self) -> Quorums {
+        self.quorums
+    }
+
+    /// The part of the session that concerns one vnode, or `None` if the vnode was folded.
+    #[must_use]
+    pub fn only(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Option<Self> {
+        match self.demand(keyspace, vnode) {
+            Demand::Nothing => Some(Self::default()),
+            Demand::Dots(dots) => {
+                let seen = SeenVnode { keyspace, vnode, dots: dots.clone(), partial: false };
+                Some(Self { vnodes: vec![seen], fold: Fold::default(), quorums: self.quorums })
+            }
+            Demand::Everything => None,
+        }
     }
 
     /// What must be met before the session is shown something of a vnode.
@@ -120,6 +144,22 @@ impl Session {
         dots: impl IntoIterator<Item = Dot>,
         known: Option<&Context>,
     ) {
+        self.note_in_quorums(keyspace, vnode, dots, known, Quorums::default());
+    }
+
+    /// As [`Self::note`], for dots that each of `quorums` is certain to find.
+    pub fn note_in_quorums(
+        &mut self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        dots: impl IntoIterator<Item = Dot>,
+        known: Option<&Context>,
+        quorums: Quorums,
+    ) {
+        let mut dots = dots.into_iter().peekable();
+        if dots.peek().is_some() {
+            self.restrict_to(quorums);
+        }
         let mut seen = match self.vnodes.iter().position(|seen| seen.is(keyspace, vnode)) {
             Some(at) => self.vnodes.remove(at),
             None => {
@@ -127,7 +167,7 @@ impl Session {
                 SeenVnode { keyspace, vnode, dots: Context::default(), partial }
             }
         };
-        dots.into_iter().for_each(|dot| seen.dots.insert(dot));
+        dots.for_each(|dot| seen.dots.insert(dot));
         if let Some(known) = known {
             seen.dots = filled(&seen.dots, known);
         }
@@ -136,9 +176,17 @@ impl Session {
         }
     }
 
+    /// Call before adding dots that only `quorums` are certain to find.
+    fn restrict_to(&mut self, quorums: Quorums) {
+        self.quorums = if self.is_empty() { quorums } else { self.quorums.intersection(quorums) };
+    }
+
     /// Adds what another branch of the same session has seen: requests of a session that ran beside
     /// each other each brought a token of their own.
     pub fn join(&mut self, other: &Self) {
+        if !other.is_empty() {
+            self.restrict_to(other.quorums);
+        }
         let mut joined: Vec<SeenVnode> = Vec::with_capacity(self.vnodes.len());
         for rank in 0..self.vnodes.len().max(other.vnodes.len()) {
             for (one, another) in [(&*self, other), (other, &*self)] {
@@ -181,7 +229,22 @@ impl Session {
     }
 
     /// Everything but the authentication code: version, the actors, the vnodes by them, the fold.
+    ///
+    /// Nodes of the first release must accept the token, so the quorums are encoded as a first vnode
+    /// without dots. Such a node keeps that entry although it may add dots at any level. The entry
+    /// therefore carries a checksum of the rest, and counts only while that matches.
     pub(crate) fn body(&self) -> Vec<u8> {
+        let (mut out, rest) = self.encode_parts();
+        let quorums = self.quorums.to_number();
+        let entry = quorums.map(|quorums| [quorums, checksum(&out, &rest), 0]);
+        put_u64(&mut out, self.vnodes.len() as u64 + u64::from(entry.is_some()));
+        entry.into_iter().flatten().for_each(|field| put_u64(&mut out, field.into()));
+        out.extend_from_slice(&rest);
+        out
+    }
+
+    /// The bytes before the number of vnodes, and those after the quorum entry.
+    fn encode_parts(&self) -> (Vec<u8>, Vec<u8>) {
         let mut actors: Vec<Actor> = Vec::new();
         let of_vnodes = || self.vnodes.iter().map(|seen| seen.dots.dots());
         for (actor, _) in of_vnodes().flat_map(DotSet::stored_actors) {
@@ -189,10 +252,10 @@ impl Session {
                 actors.insert(at, actor);
             }
         }
-        let mut out = vec![of_vnodes().map(DotSet::version).max().unwrap_or(DOTS)];
-        put_u64(&mut out, actors.len() as u64);
-        actors.iter().for_each(|actor| actor.encode(&mut out));
-        put_u64(&mut out, self.vnodes.len() as u64);
+        let mut head = vec![of_vnodes().map(DotSet::version).max().unwrap_or(DOTS)];
+        put_u64(&mut head, actors.len() as u64);
+        actors.iter().for_each(|actor| actor.encode(&mut head));
+        let mut out = Vec::new();
         for seen in &self.vnodes {
             put_u64(&mut out, u64::from(seen.keyspace.0));
             put_u64(&mut out, u64::from(seen.vnode.0));
@@ -206,7 +269,24 @@ impl Session {
             }
         }
         self.fold.encode(&mut out);
-        out
+        (head, out)
+    }
+
+    /// Reads the quorums from the first vnode if that is a valid quorum entry. An outdated entry
+    /// stays in the list, where it matches no vnode and ages out.
+    fn take_quorum_entry(&mut self) {
+        let is_entry = |it: &&SeenVnode| it.vnode.0 >= QUORUM_ENTRY && it.dots.is_empty();
+        let entry = self.vnodes.first().filter(is_entry).filter(|entry| !entry.partial);
+        let Some(quorums) = entry.and_then(|it| Quorums::from_number(it.keyspace.0)) else {
+            return;
+        };
+        let entry = self.vnodes.remove(0);
+        let (head, rest) = self.encode_parts();
+        if entry.vnode.0 == checksum(&head, &rest) && !self.is_empty() {
+            self.quorums = quorums;
+        } else {
+            self.vnodes.insert(0, entry);
+        }
     }
 
     pub(crate) fn decode(body: &[u8]) -> Result<Self, DecodeError> {
@@ -240,8 +320,15 @@ impl Session {
         }
         let fold = Fold::decode(&mut reader)?;
         reader.finish()?;
-        Ok(Self { vnodes, fold })
+        let mut session = Self { vnodes, fold, quorums: Quorums::default() };
+        session.take_quorum_entry();
+        Ok(session)
     }
+}
+
+/// The vnode number of the quorum entry of a token with these other bytes.
+fn checksum(head: &[u8], rest: &[u8]) -> u32 {
+    QUORUM_ENTRY | (xxh3_64_with_seed(rest, xxh3_64(head)) >> 33) as u32
 }
 
 /// Fewest bytes of an encoded vnode: keyspace, number, count of actors.
@@ -415,4 +502,48 @@ fn code(key: &TokenKey, body: &[u8]) -> [u8; MAC_BYTES] {
     let mut code = [0; MAC_BYTES];
     code.copy_from_slice(&blake3::keyed_hash(key.session(), body).as_bytes()[..MAC_BYTES]);
     code
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_types::{ConsistencyLevel, DcId, Incarnation, NodeId};
+
+    use super::*;
+
+    const KEYSPACE: KeyspaceId = KeyspaceId(1);
+
+    fn dot(counter: u64) -> Dot {
+        Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(1) }, counter)
+    }
+
+    #[test]
+    fn any_change_by_a_node_that_ignores_the_quorum_entry_invalidates_it() {
+        let quorums = Quorums::after(ConsistencyLevel::LocalQuorum, DcId(2));
+        let mut session = Session::default();
+        session.note_in_quorums(KEYSPACE, VnodeId(1), [dot(1)], None, quorums);
+        // To such a node the entry is an ordinary vnode.
+        let (head, rest) = session.encode_parts();
+        let entry = SeenVnode {
+            keyspace: KeyspaceId(quorums.to_number().unwrap()),
+            vnode: VnodeId(checksum(&head, &rest)),
+            dots: Context::default(),
+            partial: false,
+        };
+        let vnodes = vec![entry, session.vnodes[0].clone()];
+        let old = Session { vnodes, ..Session::default() };
+        assert_eq!(old.body(), session.body());
+        assert_eq!(Session::decode(&old.body()), Ok(session));
+
+        let mut branch = Session::default();
+        branch.note(KEYSPACE, VnodeId(1), [dot(2)], None);
+        let (mut noted, mut joined, mut trimmed) = (old.clone(), old.clone(), old);
+        noted.note(KEYSPACE, VnodeId(1), [dot(2)], None);
+        joined.join(&branch);
+        trimmed.trim(SessionLimits { vnodes: 1, ..SessionLimits::default() });
+        for changed in [noted, joined, trimmed] {
+            let opened = Session::decode(&changed.body()).unwrap();
+            assert_eq!(opened.quorums(), Quorums::default());
+            assert_eq!(opened, changed);
+        }
+    }
 }

@@ -10,16 +10,17 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use meridian_coordinator::message::PageRequest;
 use meridian_crdt::{
-    Context, Demand, Dot, Session, SessionLimits, SessionToken, SessionTokenError, TokenKey,
+    Context, Demand, Dot, Quorums, Session, SessionLimits, SessionToken, SessionTokenError,
+    TokenKey,
 };
 use meridian_service::{CallContext, InSession, Outcome, Request, RequestError, SessionOutcome};
 use meridian_store::Awaited;
-use meridian_types::{KeyspaceId, Millis, Mutation, VnodeId, broken};
+use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Millis, Mutation, VnodeId, broken};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::node::Inner;
-use crate::serve::Handed;
+use crate::serve::{Handed, read_level};
 
 /// How long a replica that is behind waits for what a session has seen: a few times what a write
 /// takes to the other replicas of a datacenter, and less than a reader waits before it asks one more.
@@ -32,6 +33,8 @@ pub(crate) type Sessional<'a> = Option<&'a OpenSession>;
 pub(crate) struct OpenSession {
     seen: Mutex<Session>,
     limits: SessionLimits,
+    /// This node's datacenter, which local levels refer to.
+    dc: DcId,
 }
 
 /// What must be met before something of a vnode is shown, or written.
@@ -40,8 +43,8 @@ pub(crate) enum Need {
     Nothing,
     /// Whoever answers has these.
     Dots(Arc<Context>),
-    /// The session has forgotten what it saw: all replicas are asked.
-    Everything,
+    /// The token no longer lists the vnode's dots: read at [`OpenSession::level_for_folded`].
+    Folded,
 }
 
 impl OpenSession {
@@ -49,12 +52,13 @@ impl OpenSession {
         key: &TokenKey,
         tokens: &[Bytes],
         limits: SessionLimits,
+        dc: DcId,
     ) -> Result<Self, SessionTokenError> {
         let mut seen = Session::default();
         for token in tokens {
             seen.join(&SessionToken::open(key, token)?);
         }
-        Ok(Self { seen: Mutex::new(seen), limits })
+        Ok(Self { seen: Mutex::new(seen), limits, dc })
     }
 
     /// For its next request, or for another node that serves a part of this one.
@@ -75,8 +79,39 @@ impl OpenSession {
         match self.seen.lock().demand(keyspace, vnode) {
             Demand::Nothing => Need::Nothing,
             Demand::Dots(seen) => Need::Dots(Arc::new(seen.clone())),
-            Demand::Everything => Need::Everything,
+            Demand::Everything => Need::Folded,
         }
+    }
+
+    /// The level that satisfies `level` and finds what the session has seen of folded vnodes.
+    pub(crate) fn level_for_folded(&self, level: ConsistencyLevel) -> ConsistencyLevel {
+        self.seen.lock().quorums().read_level(level, self.dc)
+    }
+
+    /// Splits off the session of one write to a vnode; [`Self::merge`] it afterwards. It is never
+    /// folded, so the leading replica can always wait for its dots.
+    ///
+    /// If the vnode is folded here, the new session is empty and comes with a level. The caller must
+    /// first read the rows that it will write at that level, in the new session.
+    pub(crate) fn split_for_write(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> (Self, Option<ConsistencyLevel>) {
+        let seen = self.seen.lock().only(keyspace, vnode);
+        let reread_at = seen.is_none().then(|| self.level_for_folded(read_level(level)));
+        let limits = SessionLimits { vnodes: 1, bytes: usize::MAX };
+        (Self { seen: Mutex::new(seen.unwrap_or_default()), limits, dc: self.dc }, reread_at)
+    }
+
+    /// Adds what the session of one write has seen.
+    pub(crate) fn merge(&self, part: Self) {
+        let (mut merged, mut seen) = (part.seen.into_inner(), self.seen.lock());
+        // In this order the written vnode becomes the most recent one.
+        merged.join(&seen);
+        *seen = merged;
+        self.bound(&mut seen);
     }
 
     /// What was seen of some of a keyspace's vnodes, or nothing where not all of it is remembered.
@@ -97,24 +132,35 @@ impl OpenSession {
         Some(dots.collect())
     }
 
-    /// Notes a write of the session that was acknowledged.
-    pub(crate) fn note_written(&self, keyspace: KeyspaceId, vnode: VnodeId, dot: Dot) {
+    /// Notes a write of the session that was acknowledged at `level`.
+    pub(crate) fn note_written(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        dot: Dot,
+        level: ConsistencyLevel,
+    ) {
         if !broken(Mutation::SessionWithoutWrites) {
-            self.note(keyspace, vnode, [dot], None);
+            self.note(keyspace, vnode, [dot], None, level);
         }
     }
 
-    /// Notes what the session is shown, or what it wrote. `known`: see [`Session::note`].
+    /// Notes what the session read or wrote at `level`. `known`: see [`Session::note`].
     pub(crate) fn note(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         dots: impl IntoIterator<Item = Dot>,
         known: Option<&Context>,
+        level: ConsistencyLevel,
     ) {
         let mut seen = self.seen.lock();
-        seen.note(keyspace, vnode, dots, known);
-        // Not each time: a page touches one vnode after the other.
+        seen.note_in_quorums(keyspace, vnode, dots, known, Quorums::after(level, self.dc));
+        self.bound(&mut seen);
+    }
+
+    /// Trims only now and then, because a page touches one vnode after another.
+    fn bound(&self, seen: &mut Session) {
         if seen.len() > 2 * self.limits.vnodes {
             seen.trim(self.limits);
         }
@@ -132,7 +178,7 @@ impl Inner {
         Box::pin(async move {
             let InSession { tokens, request } = inside;
             check(&tokens, &request)?;
-            let open = OpenSession::open(&self.token_key, &tokens, self.options.session)?;
+            let open = OpenSession::open(&self.token_key, &tokens, self.options.session, self.dc)?;
             let outcome = self.serve_part(context, *request, handed, Some(&open)).await?;
             let token = open.seal(&self.token_key);
             Ok(Outcome::InSession(SessionOutcome { token, outcome: Box::new(outcome) }))

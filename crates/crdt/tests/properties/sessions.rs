@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_crdt::{
-    Context, DecodeError, Demand, Dot, Session, SessionLimits, SessionToken, SessionTokenError,
-    TokenKey, VnodeClock,
+    Context, DecodeError, Demand, Dot, Quorums, Session, SessionLimits, SessionToken,
+    SessionTokenError, TokenKey, VnodeClock,
 };
-use meridian_types::{KeyspaceId, VnodeId};
+use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, VnodeId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -168,4 +168,58 @@ fn scattered_dots_become_a_range_that_exists() {
     session.note(KEYSPACE, VnodeId(1), (1..9).map(|n| dot(3, 2 * n)), Some(&known));
     let Demand::Dots(seen) = session.demand(KEYSPACE, VnodeId(1)) else { panic!() };
     assert!(!seen.contains(dot(3, 3)));
+}
+
+/// Every set of replicas that satisfies a level coordinated in `dc`, as bits. The datacenters have
+/// three, two and three replicas.
+fn replica_sets(level: ConsistencyLevel, dc: usize) -> Vec<u8> {
+    use ConsistencyLevel as L;
+    const DCS: [u8; 3] = [0b0000_0111, 0b0001_1000, 0b1110_0000];
+    let majority = |set: u8, of: u8| 2 * (set & of).count_ones() > of.count_ones();
+    let satisfies = |&set: &u8| match level {
+        L::One => set != 0,
+        L::Two => set.count_ones() >= 2,
+        L::LocalOne => set & DCS[dc] != 0,
+        L::LocalQuorum => majority(set, DCS[dc]),
+        L::Quorum => majority(set, u8::MAX),
+        L::EachQuorum => DCS.iter().all(|of| majority(set, *of)),
+        _ => set == u8::MAX,
+    };
+    (0..=u8::MAX).filter(satisfies).collect()
+}
+
+#[test]
+fn the_level_for_a_folded_vnode_intersects_every_earlier_request() {
+    use ConsistencyLevel as L;
+    let levels = [L::One, L::Two, L::LocalOne, L::LocalQuorum, L::Quorum, L::EachQuorum, L::All];
+    let requests: Vec<(L, u16)> = levels.iter().flat_map(|it| [(*it, 0), (*it, 1)]).collect();
+    let sets_of = |&(level, dc): &(L, u16)| ((level, dc), replica_sets(level, dc.into()));
+    let sets: BTreeMap<_, _> = requests.iter().map(sets_of).collect();
+    let note = |session: &mut Session, vnode, (level, dc): (L, u16)| {
+        let quorums = Quorums::after(level, DcId(dc));
+        session.note_in_quorums(KEYSPACE, VnodeId(vnode), [dot(1, 1)], None, quorums);
+    };
+    for (&first, &second) in requests.iter().flat_map(|a| requests.iter().map(move |b| (a, b))) {
+        let (mut session, mut branch) = (Session::default(), Session::default());
+        note(&mut session, 1, first);
+        note(&mut branch, 2, second);
+        branch.join(&session);
+        note(&mut session, 2, second);
+        assert_eq!(branch.quorums(), session.quorums());
+        session.trim(SessionLimits { vnodes: 0, ..SessionLimits::default() });
+        let token = SessionToken::seal(&key(), &session);
+        assert_eq!(SessionToken::open(&key(), token.as_bytes()).as_ref(), Ok(&session));
+        for &(level, dc) in &requests {
+            let asked = session.quorums().read_level(level, DcId(dc));
+            for read in &sets[&(asked, dc)] {
+                assert!(sets[&(level, dc)].contains(read), "{asked:?} satisfies {level:?}");
+                let mut earlier = sets[&first].iter().chain(&sets[&second]);
+                assert!(earlier.all(|set| set & read != 0), "{first:?} {second:?} {asked:?}");
+            }
+            let is_quorum = matches!(level, L::LocalQuorum | L::Quorum | L::EachQuorum);
+            if is_quorum && first == (level, dc) && second == first {
+                assert_eq!(asked, level, "a session that keeps its level needs only that");
+            }
+        }
+    }
 }

@@ -113,7 +113,7 @@ impl Inner {
         let done = self.run_batch(batching).await?;
         if let Some(session) = session {
             for ((keyspace, vnode), (dot, _)) in places.into_iter().zip(&done.writes) {
-                session.note_written(keyspace, vnode, *dot);
+                session.note_written(keyspace, vnode, *dot, level);
             }
         }
         let one = |(_, stamp)| Ok(PutOutcome { applied: true, stamp, ..PutOutcome::default() });

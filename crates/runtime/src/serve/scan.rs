@@ -155,7 +155,7 @@ impl Inner {
                     if let Some(session) = session {
                         let vnode = self.store.vnode_of(&position.key);
                         let dots = row.entries().iter().map(|entry| entry.dot);
-                        session.note(table.keyspace.def.id, vnode, dots, None);
+                        session.note(table.keyspace.def.id, vnode, dots, None, scan.consistency);
                     }
                     (position.key, row)
                 }
@@ -212,7 +212,7 @@ impl Inner {
 }
 
 /// What the session has seen of the vnodes that a page may show, and the level of the page: where
-/// the session has forgotten some of it, all replicas are asked.
+/// the session has folded vnodes, the level must find what it saw there.
 pub(super) fn seen_of(
     table: &TableRef,
     segment: Segment,
@@ -228,7 +228,7 @@ pub(super) fn seen_of(
     };
     match session.needs(table.keyspace.def.id, shown) {
         Some(seen) => (seen, level),
-        None => (Vec::new(), ConsistencyLevel::All),
+        None => (Vec::new(), session.level_for_folded(level)),
     }
 }
 

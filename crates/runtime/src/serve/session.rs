@@ -33,17 +33,15 @@ impl Inner {
         let (asked, seen) = match session.need(keyspace, vnode) {
             Need::Nothing => (level, Some(Arc::default())),
             Need::Dots(seen) => (level, Some(seen)),
-            // What was seen is somewhere among them, and at this level all of them have it then.
-            Need::Everything => (ConsistencyLevel::All, None),
+            Need::Folded => (session.level_for_folded(level), None),
         };
         let answer = match self.get_row(context, table, key, asked, true, seen) {
             Ok(waiting) => waiting.answer().await,
             Err(refused) => Err(refused),
         };
-        let done =
-            answer.map_err(|error| if asked == level { error } else { behind(level, error) })?;
+        let done = answer.map_err(|error| raised_read_error(level, asked, error))?;
         let dots = done.row.entries().iter().map(|entry| entry.dot);
-        session.note(keyspace, vnode, dots, done.reader.as_ref());
+        session.note(keyspace, vnode, dots, done.reader.as_ref(), asked);
         Ok(done)
     }
 
@@ -53,19 +51,50 @@ impl Inner {
         self: &Arc<Self>,
         context: &CallContext,
         table: &TableRef,
-        mut put: Put,
+        put: Put,
         handed: Handed,
         session: &OpenSession,
     ) -> Result<PutOutcome, RequestError> {
-        let level = put.consistency;
         let budget = Budget::new(context, self.host.now());
-        let (keyspace, vnode) = (table.keyspace.def.id, self.store.vnode_of(&put.item.key));
         let leaders = self.leaders(table, &put, handed)?;
-        if session.need(keyspace, vnode) == Need::Everything && handed == Handed::No {
-            // Afterwards every replica has what was seen of the row.
-            let key = put.item.key.clone();
-            self.read_in_session(context, table, key, super::read_level(level), session).await?;
+        if handed == Handed::On {
+            return self.put_at_any(&budget, table, put, leaders, session).await;
         }
+        let (key, level) = (put.item.key.clone(), put.consistency);
+        let part = self.session_for_row(context, table, key, level, session).await?;
+        let done = self.put_at_any(&budget, table, put, leaders, &part).await;
+        session.merge(part);
+        done
+    }
+
+    /// The session of one write to a row, with the dots that its leading replica must have.
+    async fn session_for_row(
+        self: &Arc<Self>,
+        context: &CallContext,
+        table: &TableRef,
+        key: Bytes,
+        level: ConsistencyLevel,
+        session: &OpenSession,
+    ) -> Result<OpenSession, RequestError> {
+        let (keyspace, vnode) = (table.keyspace.def.id, self.store.vnode_of(&key));
+        let (part, reread_at) = session.split_for_write(keyspace, vnode, level);
+        if let Some(asked) = reread_at {
+            let read = self.read_in_session(context, table, key, asked, &part).await;
+            read.map_err(|error| raised_read_error(level, asked, error))?;
+        }
+        Ok(part)
+    }
+
+    /// Has the first of `leaders` that has caught up with the session write the row.
+    async fn put_at_any(
+        self: &Arc<Self>,
+        budget: &Budget,
+        table: &TableRef,
+        mut put: Put,
+        leaders: Vec<NodeId>,
+        session: &OpenSession,
+    ) -> Result<PutOutcome, RequestError> {
+        let level = put.consistency;
         // The same for all that are tried, so that it is one write.
         put.item.write_id.get_or_insert_with(|| WriteId(self.fresh_uuid()));
         for leader in leaders {
@@ -162,29 +191,32 @@ impl Inner {
         level: ConsistencyLevel,
         session: &OpenSession,
     ) -> Result<(), RequestError> {
-        let need = |write: &BatchWrite| session.need(write.row.keyspace, write.row.vnode);
-        let forgotten =
-            tables.iter().zip(writes.iter()).filter(|(_, w)| need(w) == Need::Everything);
-        // As for a put of its own.
-        let reads = forgotten.map(|(table, write)| async move {
+        let parts = tables.iter().zip(writes.iter()).map(|(table, write)| async move {
             let (left, key) = (budget.left(self.host.now()), write.row.key.clone());
-            self.read_in_session(&left, table, key, super::read_level(level), session).await
+            self.session_for_row(&left, table, key, level, session).await
         });
-        let reads: Vec<_> = reads.collect();
-        let read: Vec<_> = stream::iter(reads).buffered(KEYS_AT_ONCE).collect().await;
-        read.into_iter().try_for_each(|read| read.map(drop))?;
-        for write in writes {
-            write.seen = Some(match need(write) {
-                Need::Dots(seen) => Context::clone(&seen),
-                Need::Nothing | Need::Everything => Context::default(),
+        let parts: Vec<_> = parts.collect();
+        let parts: Vec<_> = stream::iter(parts).buffered(KEYS_AT_ONCE).collect().await;
+        for (write, part) in writes.iter_mut().zip(parts) {
+            write.seen = Some(match part?.need(write.row.keyspace, write.row.vnode) {
+                Need::Dots(seen) => Arc::unwrap_or_clone(seen),
+                Need::Nothing | Need::Folded => Context::default(),
             });
         }
         Ok(())
     }
 }
 
-/// A read that was made stricter for its session fails with its session.
-fn behind(level: ConsistencyLevel, error: RequestError) -> RequestError {
+/// The error of a request at `level` whose read ran at `asked`. If the session raised the level, the
+/// error names the session as the cause.
+pub(super) fn raised_read_error(
+    level: ConsistencyLevel,
+    asked: ConsistencyLevel,
+    error: RequestError,
+) -> RequestError {
+    if asked == level {
+        return error;
+    }
     match error {
         RequestError::Unavailable { .. }
         | RequestError::Timeout { .. }

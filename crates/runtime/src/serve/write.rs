@@ -193,7 +193,7 @@ impl Inner {
         let written = waiting.written(consistency).await?;
         if let Some(session) = session {
             let vnode = self.store.vnode_of(&key);
-            session.note_written(table.keyspace.def.id, vnode, written.done.dot);
+            session.note_written(table.keyspace.def.id, vnode, written.done.dot, consistency);
         }
         let context = with_context.then(|| self.seal(table, &key, &written.context));
         Ok(PutOutcome { applied: true, existed, context, stamp: written.done.stamp })

@@ -10,6 +10,7 @@ mod fields;
 mod kept;
 mod late;
 mod layouts;
+mod long_sessions;
 mod many;
 mod merging;
 mod owners;

@@ -1,18 +1,22 @@
 //! Finds who leads a change, and has it done there.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_coordinator::leaders;
 use meridian_crdt::typed::{Operation, Subkey};
 use meridian_service::{
     CallContext, Change, ChangeOutcome, InSession, Outcome, Request, RequestError, SessionOutcome,
 };
-use meridian_types::{NodeId, ReadClass, RowName, WriteId};
+use meridian_types::{ConsistencyLevel, NodeId, ReadClass, RowName, WriteId};
 
 use crate::catalog::TableRef;
 use crate::node::Inner;
+use crate::serve::many::{KEYS_AT_ONCE, sent_together};
+use crate::serve::session::raised_read_error;
 use crate::serve::{Budget, Handed, read_level};
-use crate::session::{Need, OpenSession, Sessional};
+use crate::session::{OpenSession, Sessional};
 
 use super::pop::check_pop;
 use super::read::KeyReader;
@@ -36,21 +40,40 @@ impl Inner {
             return self.lead(context, &table, change, session).await;
         }
         let budget = Budget::new(context, self.host.now());
-        if let Some(session) = session {
-            self.remind(&budget, &table, &change, session).await?;
+        let Some(session) = session else {
+            return self.change_at_any(&budget, &table, change, None).await;
+        };
+        let (keyspace, vnode) = (table.keyspace.def.id, self.store.vnode_of(&change.key));
+        let (part, reread_at) = session.split_for_write(keyspace, vnode, level);
+        if let Some(asked) = reread_at {
+            let read = Box::pin(self.reread(&budget, &table, &change, asked, &part)).await;
+            read.map_err(|error| raised_read_error(level, asked, error))?;
         }
-        let leaders = self.leaders_of(&table, &change)?;
+        let done = self.change_at_any(&budget, &table, change, Some(&part)).await;
+        session.merge(part);
+        done
+    }
+
+    /// Tries the replicas that may lead the change, in order.
+    async fn change_at_any(
+        self: &Arc<Self>,
+        budget: &Budget,
+        table: &TableRef,
+        mut change: Change,
+        session: Sessional<'_>,
+    ) -> Result<ChangeOutcome, RequestError> {
+        let leaders = self.leaders_of(table, &change)?;
         // Named here, so that it is done once however often it arrives.
         change.write_id.get_or_insert_with(|| WriteId(self.fresh_uuid()));
         let (last, before) = leaders.split_last().ok_or(RequestError::Stopping)?;
         for leader in before {
             let left = budget.left(self.host.now());
-            match self.change_at(&left, *leader, &table, change.clone(), session).await {
+            match self.change_at(&left, *leader, table, change.clone(), session).await {
                 Err(error) if may_go_on(&error) => {}
                 done => return done,
             }
         }
-        self.change_at(&budget.left(self.host.now()), *last, &table, change, session).await
+        self.change_at(&budget.left(self.host.now()), *last, table, change, session).await
     }
 
     fn leaders_of(&self, table: &TableRef, change: &Change) -> Result<Vec<NodeId>, RequestError> {
@@ -93,19 +116,15 @@ impl Inner {
         Ok(done)
     }
 
-    /// Where the session has forgotten what it saw: afterwards every replica has it.
-    async fn remind(
+    /// Reads the rows that a change depends on, so that `session` names their dots.
+    async fn reread(
         self: &Arc<Self>,
         budget: &Budget,
         table: &Arc<TableRef>,
         change: &Change,
+        level: ConsistencyLevel,
         session: &OpenSession,
     ) -> Result<(), RequestError> {
-        let (keyspace, vnode) = (table.keyspace.def.id, self.store.vnode_of(&change.key));
-        if session.need(keyspace, vnode) != Need::Everything {
-            return Ok(());
-        }
-        let level = read_level(change.consistency);
         if change.pop.is_some() {
             let (table, key) = (Arc::clone(table), change.key.clone());
             let budget = Budget::new(&budget.left(self.host.now()), self.host.now());
@@ -124,12 +143,15 @@ impl Inner {
             let head = step.field.clone().map(|field| Subkey::head(Some(field)));
             head.into_iter().chain([step.operation.subkey(step.field.clone())])
         });
-        for subkey in std::iter::once(Subkey::head(None)).chain(rows) {
-            let name = RowName::join(&change.key, &subkey.to_bytes());
+        let rows = std::iter::once(Subkey::head(None)).chain(rows);
+        let names: BTreeSet<_> =
+            rows.map(|it| RowName::join(&change.key, &it.to_bytes())).collect();
+        let read = |name| async move {
             let left = budget.left(self.host.now());
-            self.read_in_session(&left, table, name, level, session).await?;
-        }
-        Ok(())
+            self.read_in_session(&left, table, name, level, session).await.map(drop)
+        };
+        let reads: Vec<_> = names.into_iter().map(read).collect();
+        sent_together(stream::iter(reads).buffered(KEYS_AT_ONCE).try_collect()).await
     }
 }
 

@@ -86,7 +86,7 @@ impl Inner {
             let written = write.written(level).await?;
             outcome.stamp = outcome.stamp.max(written.done.stamp);
             if let Some(session) = session {
-                session.note_written(keyspace, vnode, written.done.dot);
+                session.note_written(keyspace, vnode, written.done.dot, level);
             }
         }
         Ok(outcome)

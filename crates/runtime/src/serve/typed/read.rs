@@ -397,7 +397,7 @@ impl KeyReader<'_> {
         if let Some(session) = self.session {
             let vnode = self.inner.store.vnode_of(&self.key);
             let dots = row.entries().iter().map(|entry| entry.dot);
-            session.note(self.table.keyspace.def.id, vnode, dots, None);
+            session.note(self.table.keyspace.def.id, vnode, dots, None, self.level);
         }
     }
 
