@@ -14,7 +14,7 @@
 use meridian_types::Millis;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{Dot, DotSet, Entry, Row, RowVersion};
+use crate::{ConflictPolicy, Covers, Dot, DotSet, Entry, Row, RowVersion};
 
 impl Row {
     /// The entries that are live at a cut: values that do not expire before it, or at it.
@@ -27,6 +27,23 @@ impl Row {
     #[must_use]
     pub fn live_digest(&self, cut: Millis) -> Option<u128> {
         self.live(cut).fold(None, |before, entry| Some(entry.digest_after(before.unwrap_or(0))))
+    }
+
+    /// Whether this row, which lacks `entry`, shows a write that may have replaced it and that the
+    /// entry's `holder` has yet to apply. If not, the write was a tombstone that has been collected,
+    /// or one of the two replicas is damaged.
+    #[must_use]
+    pub fn may_have_replaced(
+        &self,
+        policy: ConflictPolicy,
+        entry: &Entry,
+        holder: &impl Covers,
+    ) -> bool {
+        let can_win = |own: &Entry| {
+            policy != ConflictPolicy::Lww || (own.stamp, own.dot) > (entry.stamp, entry.dot)
+        };
+        self.context().contains(entry.dot)
+            || self.entries().iter().any(|own| !holder.covers(own.dot) && can_win(own))
     }
 }
 
@@ -55,6 +72,12 @@ impl RowVersion {
         }
         against.append(&mut lacking);
         Some(against)
+    }
+
+    /// Whether the replica covers this dot and does not store its entry.
+    #[must_use]
+    pub fn has_dropped(&self, dot: Dot) -> bool {
+        self.row.entry(dot).is_none() && self.has_seen(dot)
     }
 
     fn has_seen(&self, dot: Dot) -> bool {

@@ -7,13 +7,15 @@
 //! only under it.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use meridian_crdt::{Dot, VnodeClock};
 use meridian_lsm::{Commit, Seqno};
 use meridian_topology::{Admission, Gate, VnodeCount};
-use meridian_types::{Epoch, Hlc, Incarnation, KeyspaceId, VnodeId};
+use meridian_types::{Epoch, Hlc, Incarnation, KeyspaceId, TableId, VnodeId};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::closings::Closings;
@@ -226,13 +228,15 @@ pub(crate) struct Vnodes {
     published: AtomicU64,
     /// No entry that was there when the store was opened has a higher stamp.
     floor: Hlc,
+    /// Rows that a replica may have lost, until verification takes them.
+    pub(crate) suspected: Mutex<BTreeSet<(VnodeId, TableId, Bytes)>>,
 }
 
 impl Vnodes {
     pub(crate) fn new(keyspace: KeyspaceId, count: VnodeCount, floor: Hlc) -> Self {
         let slots = count.vnodes().map(|_| OnceLock::new()).collect();
-        let published = AtomicU64::new(0);
-        Self { keyspace, count, slots, empty: Arc::default(), published, floor }
+        let (published, suspected) = (AtomicU64::new(0), Mutex::default());
+        Self { keyspace, count, slots, empty: Arc::default(), published, floor, suspected }
     }
 
     pub(crate) fn check(&self, vnode: VnodeId) -> Result<(), StoreError> {

@@ -3,7 +3,7 @@
 use meridian_crdt::Context;
 use meridian_lsm::WriteBatch;
 
-use super::joining::Joining;
+use super::joining::{Joining, Source};
 use super::*;
 
 impl Store {
@@ -21,7 +21,7 @@ impl Store {
         let place = self.inner.locate(row)?;
         let vnodes = place.table.vnodes.clone();
         let mut joining = Joining::begin(&self.inner, &vnodes, place.vnode, None)?;
-        joining.join_version(place, version, coverage)?;
+        joining.join_version(place, version, coverage, Source::ReadRepair(coverage))?;
         joining.store()
     }
 
@@ -49,7 +49,8 @@ impl Store {
             let is_covered = row.context().is_empty()
                 && row.entries().iter().all(|entry| all.contains(entry.dot));
             let own = (!is_covered).then(|| row.full_context(peer));
-            let joined = joining.join_version(place, row, own.as_ref().unwrap_or(&all))?;
+            let joined =
+                joining.join_version(place, row, own.as_ref().unwrap_or(&all), Source::Pull)?;
             changed += usize::from(joined.is_news());
         }
         joining.store()?;

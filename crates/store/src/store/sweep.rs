@@ -1,6 +1,6 @@
 //! Full pulls (rules 7 and 10): what this replica has and the peer has seen go leaves.
 
-use super::joining::Joining;
+use super::joining::{Joining, Source};
 use super::*;
 use crate::passing::Passed;
 
@@ -220,8 +220,9 @@ impl Joining<'_> {
         theirs: &Row,
         peer: &VnodeClock,
     ) -> Result<Swept, StoreError> {
-        let joined =
-            self.join(place, theirs, |policy, row, clock| row.sweep(policy, clock, theirs, peer))?;
+        let joined = self.join(place, theirs, Source::FullPull(peer), |policy, row, clock| {
+            row.sweep(policy, clock, theirs, peer)
+        })?;
         let (before, after) = (joined.before.entries(), joined.after.entries());
         // What a row no longer remembers, because the clock has it, is no change to anybody.
         let changed = after != before || joined.has_dots;

@@ -147,6 +147,56 @@ fn what_was_overwritten_meanwhile_does_not_come_back() {
     assert!(!has.clock.contains(other.delta.entry.dot));
 }
 
+/// Two replicas of the siblings `a` and `b`; the second has lost `a`.
+fn with_lost_sibling() -> ([Node; 2], RowKey) {
+    let nodes = replicas::<2>();
+    nodes[0].put("ks.siblings", "key", "a", WriteContext::None);
+    sync_all(&nodes);
+    let row = nodes[1].row("ks.siblings", "key");
+    nodes[1].store.forge(&row, &Row::default()).unwrap();
+    let written = nodes[1].put("ks.siblings", "key", "b", WriteContext::None);
+    nodes[0].store.apply(&row, &written.delta, None, NOW).unwrap();
+    (nodes, row)
+}
+
+#[test]
+fn a_pulled_row_does_not_spread_a_loss() {
+    let ([intact, damaged], row) = with_lost_sibling();
+    // The page was requested before `b` arrived, and its clock has a write of another row.
+    let RowVersion { row: sent, mut clock } = version(&damaged, &row);
+    let elsewhere = meridian_crdt::Dot::new(damaged.store.actor(), 2);
+    Arc::make_mut(&mut clock).insert(elsewhere);
+    let rows = [(row.table, row.key.clone(), sent)];
+    intact.store.join_pulled(row.keyspace, row.vnode, &rows, &clock).unwrap();
+    assert_eq!(values(&intact.read("ks.siblings", "key")), ["a", "b"]);
+    assert_eq!(intact.store.take_suspected_rows(), [row]);
+}
+
+#[test]
+fn read_repair_removes_a_value_only_if_a_delete_may_have_been_missed() {
+    let ([intact, damaged], row) = with_lost_sibling();
+    let sent = version(&damaged, &row);
+    let mut coverage = sent.row.full_context(&sent.clock);
+    intact.store.join(&row, &sent.row, &coverage).unwrap();
+    assert_eq!(values(&intact.read("ks.siblings", "key")), ["a", "b"]);
+    assert_eq!(intact.store.take_suspected_rows(), std::slice::from_ref(&row));
+
+    coverage.insert(meridian_crdt::Dot::new(damaged.store.actor(), 2));
+    intact.store.join(&row, &sent.row, &coverage).unwrap();
+    assert_eq!(values(&intact.read("ks.siblings", "key")), ["b"]);
+    assert_eq!(intact.store.take_suspected_rows(), []);
+}
+
+#[test]
+fn a_full_pull_that_copies_a_loss_has_the_row_verified() {
+    let ([puller, damaged], row) = with_lost_sibling();
+    let sent = version(&damaged, &row);
+    let rows = [(row.table, row.key.clone(), sent.row)];
+    puller.store.sweep(row.keyspace, row.vnode, None, &rows, None, &sent.clock).unwrap();
+    assert_eq!(values(&puller.read("ks.siblings", "key")), ["b"]);
+    assert_eq!(puller.store.take_suspected_rows(), [row]);
+}
+
 /// What one of three replicas does, or suffers.
 #[derive(Clone, Copy, Debug)]
 enum Step {

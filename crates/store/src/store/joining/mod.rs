@@ -1,10 +1,13 @@
 //! Rows of a vnode that are joined together: under its lock once, and stored in one batch with their
 //! dots. A pull of a whole vnode would else copy and store its clock for every row.
 
+mod loss;
+
 use meridian_crdt::{Context, Dot, DotSet};
 use meridian_lsm::{Commit, WriteBatch};
 use parking_lot::MutexGuard;
 
+pub(super) use self::loss::Source;
 use super::count::Tallied;
 use super::loose::put_stored;
 use super::write::refuse_behind_pull;
@@ -113,8 +116,9 @@ impl<'a> Joining<'a> {
         place: Place,
         other: &Row,
         theirs: &Context,
+        source: Source<'_>,
     ) -> Result<Joined, StoreError> {
-        self.join(place, other, |policy, row, clock| match policy {
+        self.join(place, other, source, |policy, row, clock| match policy {
             ConflictPolicy::Siblings | ConflictPolicy::Typed => {
                 row.join_answer(policy, clock, other, theirs);
             }
@@ -129,6 +133,7 @@ impl<'a> Joining<'a> {
         &mut self,
         place: Place,
         other: &Row,
+        source: Source<'_>,
         join: impl FnOnce(ConflictPolicy, &mut Row, &mut VnodeClock),
     ) -> Result<Joined, StoreError> {
         if self.room == 0 || self.batch.bytes() >= JOINED_BYTES || self.has(&place) {
@@ -145,6 +150,7 @@ impl<'a> Joining<'a> {
         }
         let mut after = before.clone();
         join(place.table.policy(), &mut after, clock);
+        inner.keep_unreplaced((&place, &**vnode), (other, source), &before, &mut after);
         let known = before.entries().iter().map(|entry| entry.dot);
         let is_new = |dot: &Dot| clock.contains(*dot) && !vnode.clock().contains(*dot);
         let news: DotSet = dots().chain(known).filter(is_new).collect();
