@@ -81,13 +81,18 @@ pub enum Together<'a> {
     Apart(Context),
 }
 
-/// Compares what replicas counted; `None` where there are none.
+/// Compares what replicas counted; `None` where there are none, or where replicas with the same
+/// writes count differently: one may have lost a row, so the rows must be read.
 #[must_use]
 pub fn together(counts: &[KeyCount]) -> Option<Together<'_>> {
     let first = counts.first()?;
     let shown = |count: &KeyCount| (count.kind, count.expires, count.elements);
     if counts.iter().all(|count| shown(count) == shown(first)) {
         return Some(Together::Same(first));
+    }
+    let conflict = |a: &KeyCount, b: &KeyCount| a.clock == b.clock && shown(a) != shown(b);
+    if counts.iter().any(|a| counts.iter().any(|b| conflict(a, b))) {
+        return None;
     }
     let covers = |one: &&KeyCount| counts.iter().all(|it| it.clock.is_covered_by(&one.clock));
     Some(match counts.iter().find(covers) {

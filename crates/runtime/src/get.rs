@@ -63,6 +63,7 @@ impl Inner {
         let mut actions = GetActions::new();
         let machine = GetMachine::start_in_session(&plan, options, seen.clone(), &mut actions);
         let mut get = Running::new(machine, call.id, options.deadline);
+        get.machine.set_wall_clock(self.host.wall());
         let epoch = get.machine.epoch_for(self.id);
         let bytes = row.key.len();
         let target = ReadRow { row, class, epoch, seen };
@@ -235,7 +236,12 @@ impl Inner {
                         get.reply(answer);
                         None
                     }
-                    GetAction::Done => None,
+                    GetAction::Done => {
+                        if get.machine.suspects_loss() {
+                            self.store.suspect_loss(&target.row);
+                        }
+                        None
+                    }
                 };
                 if let Some(event) = event {
                     get.machine.step(event, now, &mut next);

@@ -6,14 +6,19 @@ use meridian_crdt::{Context, Row, RowVersion, VnodeClock};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, Mutation, NodeId, broken};
 use smallvec::SmallVec;
 
+use super::dispute::{Inquiry, disputes, settle};
 use super::read_repair::Repair;
 use super::reconcile::{reader_context, reconcile};
 use super::{GetAction, GetActions, GetDone, GetEvent, GetOptions};
-use crate::failure::{Failure, Refusals};
+use crate::failure::{Cause, Failure, Refusals};
 use crate::message::{ReadKind, Refusal};
 use crate::plan::ReadPlan;
 use crate::read_set::{Asks, ReadSet};
 use crate::tally::Verdict;
+
+/// Why a read fails when it can neither keep nor drop a disputed value.
+const UNDECIDED: &str = "it holds a value that another replica lacks, and is too far behind to \
+    tell a loss from a delete; retry when it has caught up";
 
 /// Runs one read. See the crate's documentation for the states.
 ///
@@ -31,6 +36,11 @@ pub struct GetMachine {
     refusals: Refusals,
     /// What the reader's session has seen of the vnode: the answer must cover it.
     seen: Option<Arc<Context>>,
+    /// Values that expire up to this time are never disputed.
+    wall: Millis,
+    /// The extra reads that a dispute needs while joining.
+    inquiry: Option<Box<Inquiry>>,
+    suspects_loss: bool,
     state: State,
 }
 
@@ -72,8 +82,24 @@ impl GetMachine {
             digests: SmallVec::new(),
             refusals: Refusals::default(),
             seen,
+            wall: Millis(u64::MAX),
+            inquiry: None,
+            suspects_loss: false,
             state: State::Matching,
         }
+    }
+
+    /// Sets the wall-clock time of the read. Without it, a replica that lacks a value with an
+    /// expiry is taken to have collected it.
+    pub fn set_wall_clock(&mut self, wall: Millis) {
+        self.wall = wall;
+    }
+
+    /// Whether the replicas differed in a way that no write explains. The row should then be
+    /// verified, because read repair leaves such a difference as it is.
+    #[must_use]
+    pub fn suspects_loss(&self) -> bool {
+        self.suspects_loss
     }
 
     /// Takes note of an event, and says what is to be done.
@@ -86,6 +112,7 @@ impl GetMachine {
             GetEvent::DigestArrived { from, digest } => self.digest_arrived(from, digest, out),
             GetEvent::ReadRefused { from, refusal: Refusal::Behind } => self.is_behind(from, out),
             GetEvent::ReadRefused { from, refusal } => {
+                self.end_reread(from);
                 self.refusals.note(from, refusal);
                 let news = self.readers.failed(from);
                 self.read_failed(from, news, out);
@@ -107,7 +134,7 @@ impl GetMachine {
             GetEvent::TimePassed => {}
         }
         self.hedge(now, out);
-        self.advance(out);
+        self.advance(now, out);
         self.give_up(now, out);
     }
 
@@ -118,8 +145,8 @@ impl GetMachine {
             State::Done => None,
             State::Lingering => Some(self.options.deadline),
             State::Matching | State::Joining | State::Repairing(_) => {
-                let hedge = self.hedge_at.unwrap_or(self.options.deadline);
-                Some(self.options.deadline.min(hedge))
+                let inquiry = self.inquiry.as_ref().and_then(|inquiry| inquiry.next_wakeup());
+                [Some(self.options.deadline), self.hedge_at, inquiry].into_iter().flatten().min()
             }
         }
     }
@@ -157,8 +184,15 @@ impl GetMachine {
         matches!(self.level, ConsistencyLevel::One | ConsistencyLevel::LocalOne)
     }
 
+    /// Returns whether the inquiry was rereading this replica.
+    fn end_reread(&mut self, from: NodeId) -> bool {
+        self.inquiry.as_mut().is_some_and(|inquiry| inquiry.end_reread(from))
+    }
+
     fn data_arrived(&mut self, from: NodeId, version: RowVersion, out: &mut GetActions) {
-        if !self.readers.answered(from, ReadKind::Data) {
+        if self.end_reread(from) {
+            self.versions.retain(|(node, _)| *node != from);
+        } else if !self.readers.answered(from, ReadKind::Data) {
             return;
         }
         if let State::Repairing(repair) = &mut self.state {
@@ -253,12 +287,12 @@ impl GetMachine {
     }
 
     /// Goes on to the next state as far as the answers allow.
-    fn advance(&mut self, out: &mut GetActions) {
+    fn advance(&mut self, now: Millis, out: &mut GetActions) {
         if matches!(self.state, State::Matching) {
             self.match_answers(out);
         }
         if matches!(self.state, State::Joining) {
-            self.join_answers(out);
+            self.join_answers(now, out);
         }
         match &self.state {
             State::Repairing(repair) => match repair.holders().verdict() {
@@ -311,18 +345,41 @@ impl GetMachine {
         GetDone { row, reader, policy: self.options.policy, differed: false }
     }
 
-    fn join_answers(&mut self, out: &mut GetActions) {
+    fn join_answers(&mut self, now: Millis, out: &mut GetActions) {
         match self.readers.tally.verdict() {
             Verdict::Pending => return,
             Verdict::Unreachable => return self.fail(out),
             Verdict::Met if !self.is_covered() => return self.ask_further(out),
             Verdict::Met => {}
         }
+        if !self.settle_disputes(now, out) {
+            return;
+        }
         let versions = self.versions.iter().map(|(_, version)| version);
         let joined = reconcile(self.options.policy, versions.clone());
         let reader = self.options.with_context.then(|| reader_context(versions));
         let repair = Repair::start(joined, reader, &self.versions, &mut self.readers, out);
         self.state = State::Repairing(Box::new(repair));
+    }
+
+    /// Keeps a replica's loss from being joined as a delete. Returns whether the versions are ready
+    /// to be joined.
+    fn settle_disputes(&mut self, now: Millis, out: &mut GetActions) -> bool {
+        let disputes = disputes(self.options.policy, &self.versions, self.wall);
+        self.suspects_loss = !disputes.is_empty();
+        if self.suspects_loss {
+            let (mut asks, deadline) = (Asks::new(), self.options.deadline);
+            let start = || Box::new(Inquiry::start(&mut self.readers, now, deadline, &mut asks));
+            let inquiry = self.inquiry.get_or_insert_with(start);
+            let is_decided = inquiry.advance(&disputes, &self.readers, now, &mut asks);
+            push_reads(&asks, false, out);
+            if !is_decided {
+                return false;
+            }
+            settle(&disputes, &mut self.versions);
+        }
+        self.inquiry = None;
+        true
     }
 
     /// As many answered as the level names, and together they lack what the session has seen.
@@ -354,7 +411,8 @@ impl GetMachine {
 
     /// At ONE the client has its answer; if another replica answered too, both get the join.
     fn repair_afterwards(&mut self, out: &mut GetActions) {
-        if self.versions.len() > 1 {
+        self.suspects_loss = !disputes(self.options.policy, &self.versions, self.wall).is_empty();
+        if self.versions.len() > 1 && !self.suspects_loss {
             let joined =
                 reconcile(self.options.policy, self.versions.iter().map(|(_, version)| version));
             for (node, version) in &self.versions {
@@ -378,7 +436,10 @@ impl GetMachine {
     }
 
     fn fail(&mut self, out: &mut GetActions) {
-        let cause = self.refusals.take_cause();
+        let cause = match self.inquiry.as_ref().and_then(|inquiry| inquiry.unproven()) {
+            Some(node) => Cause::Refused { node, refusal: Refusal::Storage(UNDECIDED.to_owned()) },
+            None => self.refusals.take_cause(),
+        };
         let tally = match &self.state {
             State::Repairing(repair) => repair.holders().clone(),
             _ => self.readers.tally.clone(),

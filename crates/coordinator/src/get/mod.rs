@@ -1,5 +1,6 @@
 //! One read: the nearest replica's row, the digests of others, and what is done where they differ.
 
+mod dispute;
 mod hedge;
 mod machine;
 mod read_repair;

@@ -54,6 +54,11 @@ impl Board {
         Verified { left: seen.left.len() as u64, ..seen.verified }
     }
 
+    /// Whether a row is already counted among those that still differ.
+    pub(super) fn is_reported(&self, part: &Part, row: &Differing) -> bool {
+        self.0.lock().left.contains(&(part.keyspace, part.vnode, row.table, row.key.clone()))
+    }
+
     pub(super) fn end_round(&self, wall: Millis) {
         let seen = &mut *self.0.lock();
         seen.verified.last_round = Some(wall);

@@ -6,6 +6,7 @@
 mod board;
 mod part;
 mod rows;
+mod suspected;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,6 +43,10 @@ impl VerificationSettings {
 
 /// Runs for as long as the node does.
 pub(crate) async fn run(inner: Arc<Inner>) {
+    futures::future::join(suspected::run(Arc::clone(&inner)), run_rounds(inner)).await;
+}
+
+async fn run_rounds(inner: Arc<Inner>) {
     let settings = inner.options.verification;
     if !settings.enabled {
         return;

@@ -11,6 +11,7 @@ mod kept;
 mod late;
 mod layouts;
 mod long_sessions;
+mod lost_rows;
 mod many;
 mod merging;
 mod owners;

@@ -2,6 +2,7 @@
 //! oracle that knows all writes.
 
 mod history;
+mod loss;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,160 @@
+//! A row that one replica silently lost is still read, never spreads as a delete, and is restored.
+
+use meridian_crdt::Row;
+use meridian_crdt::typed::{Kind, Operation, Part, Subkey};
+use meridian_service::{Change, CreateTable, KeyOutcome, KeyPart, ReadKey, Scan, Shows, Step};
+use meridian_types::ConsistencyLevel::{All, Quorum};
+use meridian_types::{ConflictPolicy, RowName};
+
+use super::*;
+
+/// Three nodes with a table `geo.rows`.
+struct Rows(Cluster);
+
+fn name() -> TableName {
+    "geo.rows".parse().unwrap()
+}
+
+impl Rows {
+    fn new(policy: ConflictPolicy) -> Self {
+        let rows = Self(Cluster::of(3));
+        let options = TableOptions { policy, ..TableOptions::default() };
+        let create = CreateTable { name: name(), options, if_not_exists: false };
+        rows.ask(1, Request::CreateTable(create));
+        rows.0.world.pass(30_000);
+        rows
+    }
+
+    fn ask(&self, node: u32, request: Request) -> Outcome {
+        self.0.world.run(self.0.call(node, request)).unwrap()
+    }
+
+    fn put(&self, key: &str, expiry: Expiry) {
+        let Request::Put(mut put) = put(key, "value", All) else { unreachable!() };
+        (put.table, put.item.expiry) = (name(), expiry);
+        self.ask(1, Request::Put(put));
+    }
+
+    /// The number of values that a quorum read returns.
+    fn get(&self, node: u32, key: &'static str) -> usize {
+        let get = Get { table: name(), key: key.into(), consistency: Quorum, with_context: true };
+        let Outcome::Got(got) = self.ask(node, Request::Get(get)) else { panic!("not a get") };
+        got.values.len()
+    }
+
+    fn read_set(&self, node: u32, part: KeyPart) -> KeyOutcome {
+        let read =
+            ReadKey { table: name(), key: "set".into(), field: None, part, consistency: All };
+        let Outcome::Key(key) = self.ask(node, Request::ReadKey(read)) else { panic!("not a key") };
+        key
+    }
+
+    /// Removes a row from one replica and leaves its clock as it is.
+    fn lose(&self, node: u32, key: &[u8]) {
+        let store = self.0.nodes[&NodeId(node)].store();
+        let table = store.catalog().table(&name()).cloned().unwrap();
+        store.forge(&store.row_key(&table, key.to_vec().into()), &Row::default()).unwrap();
+    }
+
+    /// The number of entries on each running replica.
+    fn stored(&self, key: &[u8]) -> Vec<usize> {
+        let stored = |node: &Arc<Node>| {
+            let table = node.store().catalog().table(&name()).cloned().unwrap();
+            let row = node.store().row_key(&table, key.to_vec().into());
+            node.store().read(&row).unwrap().row.entries().len()
+        };
+        self.0.nodes.values().map(stored).collect()
+    }
+}
+
+#[test]
+fn a_quorum_read_returns_a_lost_row_and_has_it_restored() {
+    for policy in [ConflictPolicy::Siblings, ConflictPolicy::Lww] {
+        let rows = Rows::new(policy);
+        let in_a_day = Expiry::At(rows.0.world.wall().plus(86_400_000));
+        for (node, key, expiry) in [(1, "a", Expiry::Never), (2, "b", in_a_day)] {
+            rows.put(key, expiry);
+            rows.lose(node, key.as_bytes());
+            for coordinator in [node, 1, 2, 3] {
+                assert_eq!(rows.get(coordinator, key), 1, "{policy:?} {key} at {coordinator}");
+            }
+            rows.0.world.pass(5_000);
+            assert_eq!(rows.stored(key.as_bytes()), [1; 3], "{policy:?} {key}");
+            assert!(rows.0.nodes.values().any(|node| node.verified().mended > 0));
+        }
+    }
+}
+
+#[test]
+fn a_scan_returns_a_lost_row_and_has_it_restored() {
+    let rows = Rows::new(ConflictPolicy::Siblings);
+    ["a", "b", "c"].into_iter().for_each(|key| rows.put(key, Expiry::Never));
+    rows.lose(2, b"b");
+    let (cursor, prefix, consistency) = (None, Bytes::new(), Quorum);
+    let scan = Scan { table: name(), cursor, limit: 10, prefix, with_values: true, consistency };
+    let Outcome::Page(page) = rows.ask(2, Request::Scan(scan)) else { panic!("not a page") };
+    assert_eq!(page.rows.len(), 3);
+    rows.0.world.pass(5_000);
+    assert_eq!(rows.stored(b"b"), [1; 3]);
+}
+
+#[test]
+fn a_set_keeps_a_member_that_one_replica_lost() {
+    for part in [KeyPart::Page { after: None, limit: 10 }, KeyPart::Count] {
+        let rows = Rows::new(ConflictPolicy::Typed);
+        let change = Change {
+            table: name(),
+            key: "set".into(),
+            kind: None,
+            replaces: false,
+            condition: None,
+            steps: ["a", "b"].map(|it| Step::new(Operation::Insert(it.into()))).into(),
+            pop: None,
+            shows: Shows::Nothing,
+            consistency: All,
+            write_id: None,
+        };
+        rows.ask(1, Request::Change(change));
+        let member = Subkey { field: None, part: Part::Row(Kind::Set, "b".into()) };
+        let member = RowName::join(b"set", &member.to_bytes());
+        rows.lose(2, &member);
+        let read = rows.read_set(2, part.clone());
+        assert_eq!(read.count.max(read.elements.len() as u64), 2, "{part:?}");
+        rows.0.world.pass(5_000);
+        assert_eq!(rows.stored(&member), [1; 3], "{part:?}");
+    }
+}
+
+#[test]
+fn with_a_replica_down_the_row_is_returned_and_reported_once() {
+    let mut rows = Rows::new(ConflictPolicy::Siblings);
+    rows.put("a", Expiry::Never);
+    rows.0.stop(NodeId(3));
+    rows.lose(1, b"a");
+    for _ in 0..3 {
+        assert_eq!(rows.get(1, "a"), 1);
+        rows.0.world.pass(5_000);
+    }
+    assert_eq!(rows.stored(b"a"), [0, 1]);
+    let verified = rows.0.nodes[&NodeId(1)].verified();
+    assert_eq!((verified.found, verified.left), (1, 1));
+
+    rows.0.start(NodeId(3), 1);
+    rows.0.world.pass(5_000);
+    assert_eq!(rows.get(1, "a"), 1);
+    rows.0.world.pass(5_000);
+    assert_eq!(rows.stored(b"a"), [1; 3]);
+    assert_eq!(rows.0.nodes[&NodeId(1)].verified().left, 0);
+}
+
+#[test]
+fn a_value_that_only_a_minority_holds_is_neither_shown_nor_destroyed() {
+    let rows = Rows::new(ConflictPolicy::Siblings);
+    rows.put("a", Expiry::Never);
+    rows.lose(1, b"a");
+    rows.lose(2, b"a");
+    assert_eq!(rows.get(3, "a"), 0, "it may be a deleted value that came back");
+    rows.0.world.pass(5_000);
+    assert_eq!(rows.stored(b"a"), [0, 0, 1]);
+    assert_eq!(rows.0.nodes[&NodeId(3)].verified().left, 1);
+}
