@@ -170,3 +170,86 @@ fn names_are_the_fields_own() {
     }
     assert!(wrong.is_empty(), "say what it is: {wrong:#?}");
 }
+
+/// The subsystems of `crates/runtime/src`, lowest first.
+const RUNTIME_LAYERS: [&str; 14] = [
+    "env",
+    "cluster",
+    "net",
+    "load",
+    "replica",
+    "hints",
+    "repair",
+    "paxos",
+    "coordinate",
+    "migration",
+    "api::data",
+    "api::admin",
+    "api",
+    "node",
+];
+
+/// The index of the runtime subsystem that contains a module or item.
+fn runtime_layer(path: &[&str]) -> Option<usize> {
+    RUNTIME_LAYERS.iter().position(|layer| path.starts_with(&Vec::from_iter(layer.split("::"))))
+}
+
+/// The `crate::` and `super::` paths in a module that lead to a higher subsystem or to the crate
+/// root, whose re-exports would hide the subsystem.
+fn upward_paths(module: &[&str], source: &str) -> Vec<String> {
+    let own = runtime_layer(module);
+    let (mut module, mut upward) = (module.to_vec(), Vec::new());
+    for line in source.lines().filter(|line| !line.trim_start().starts_with("//")) {
+        if line == "mod tests {" {
+            module.push("tests");
+        }
+        for word in line.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':') {
+            if !word.starts_with("crate::") && !word.starts_with("super::") {
+                continue;
+            }
+            let mut target = module.clone();
+            for segment in word.split("::") {
+                match segment {
+                    "crate" => target.clear(),
+                    "super" => drop(target.pop()),
+                    name => target.push(name),
+                }
+            }
+            if runtime_layer(&target).is_none_or(|layer| Some(layer) > own) {
+                upward.push(word.to_owned());
+            }
+        }
+    }
+    upward
+}
+
+#[test]
+fn runtime_subsystems_import_only_lower_ones() {
+    let folder = root().join("crates/runtime/src");
+    let (mut wrong, mut seen) = (Vec::new(), BTreeSet::new());
+    for (path, text) in sources(&folder) {
+        let file = path.strip_prefix(&folder).unwrap().with_extension("");
+        let parts = file.iter().map(|part| part.to_str().unwrap());
+        let module: Vec<&str> = parts.filter(|part| *part != "mod").collect();
+        if module == ["lib"] {
+            continue;
+        }
+        let layer = runtime_layer(&module);
+        seen.insert(layer.unwrap_or_else(|| panic!("{} is in no subsystem", path.display())));
+        let upward = upward_paths(&module, &text).into_iter();
+        wrong.extend(upward.map(|used| format!("{}: {used}", path.display())));
+    }
+    assert!(wrong.is_empty(), "a subsystem may import only lower ones: {wrong:#?}");
+    assert_eq!(seen.len(), RUNTIME_LAYERS.len(), "every listed subsystem exists");
+}
+
+#[test]
+fn the_runtime_layer_check_finds_upward_imports() {
+    let finds = |module: &[&str], source| upward_paths(module, source).len() == 1;
+    assert!(finds(&["net", "rpc"], "use crate::hints::Hints;"));
+    assert!(finds(&["net", "rpc"], "let hints = super::super::hints::Hints::new();"));
+    assert!(finds(&["net"], "use crate::{env::Env, hints::Hints};"));
+    assert!(finds(&["net"], "use crate::Node;"));
+    assert!(finds(&["api", "data", "read"], "use crate::api::admin::Schema;"));
+    assert!(upward_paths(&["net", "rpc"], "use crate::env::Env;\nuse super::Call;").is_empty());
+}

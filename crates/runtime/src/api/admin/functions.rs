@@ -1,0 +1,381 @@
+//! Merge functions that users bring: examined here, proven on every node, then written into the catalog.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use meridian_merge::laws::{Effort, Golden, Samples, check};
+use meridian_merge::{MergeFault, MergeFn, builtin};
+use meridian_merge_wasm::{Limits, MergeModule, Package};
+use meridian_service::{
+    CallContext, Effect, FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView,
+    Outcome, RegisterModule, RequestError,
+};
+use meridian_store::Store;
+use meridian_transport::Class;
+use meridian_types::catalog::ActiveModule;
+use meridian_types::{Catalog, FunctionDef, Millis, ModuleDef, ModuleId, NodeId};
+use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
+
+use super::schema::Schema;
+use crate::cluster::ClusterView;
+use crate::coordinate::Merger;
+use crate::env::{Aborted, Env, Host, Spawner, millis};
+use crate::net::Rpc;
+
+/// Groups of siblings that a node tries a module with, at most. `meridian merge test` tries more.
+const CASES: u32 = 500;
+
+/// Fuel for all merges of an examination together: some seconds of a core.
+const EXAMINATION_FUEL: u64 = 4_000_000_000;
+
+/// Merges that every node must reproduce, besides those that the user brings.
+const OWN_SAMPLES: usize = 32;
+
+/// How long a node has to say what it lacks when functions are listed, in milliseconds.
+const LISTED_WITHIN_MS: u64 = 2_000;
+
+/// Registers, promotes and lists merge functions.
+pub(crate) struct FunctionAdmin {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    merger: Arc<Merger>,
+    schema: Arc<Schema>,
+}
+
+impl FunctionAdmin {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        merger: Arc<Merger>,
+        schema: Arc<Schema>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, merger, schema }
+    }
+
+    pub(crate) async fn merge_functions(
+        self: &Arc<Self>,
+        context: &CallContext,
+        request: MergeFunctions,
+    ) -> Result<Outcome, RequestError> {
+        match request {
+            MergeFunctions::List => {}
+            MergeFunctions::Register(register) => self.register_module(context, register).await?,
+            MergeFunctions::Promote { name, module } => {
+                let function = self.function(&name)?;
+                let module = chosen(&function, &module)?;
+                self.promote(context, &function, module).await?;
+            }
+            MergeFunctions::Rollback(name) => {
+                let function = self.function(&name)?;
+                let before = function.active.before.clone().ok_or_else(|| {
+                    refused("function", format!("`{name}` has no previous module to roll back to"))
+                })?;
+                self.promote(context, &function, before).await?;
+            }
+        }
+        Ok(Outcome::Functions(self.list_functions().await))
+    }
+
+    fn function(&self, name: &str) -> Result<FunctionDef, RequestError> {
+        self.store
+            .catalog()
+            .function(name)
+            .cloned()
+            .ok_or_else(|| refused("function", format!("no function named `{name}` is registered")))
+    }
+
+    /// Nothing is in the catalog before every node that can be reached has shown that it merges as this one
+    /// does.
+    async fn register_module(
+        self: &Arc<Self>,
+        context: &CallContext,
+        register: RegisterModule,
+    ) -> Result<(), RequestError> {
+        let name = register.name.clone();
+        let own = &self.env.options().merge_functions;
+        if builtin(&name).is_some() || own.names().any(|own| own == name) {
+            return Err(refused("name", format!("`{name}` is the name of a built-in function")));
+        }
+        let (bytes, strength) = (register.module.len(), register.strength);
+        // Before the work, and before anything is sent.
+        self.schema.refuse_without_majorities(None)?;
+        let (id, package) = self.off_thread(|_| examined(register)).await.map_err(stopping)??;
+        let message = CatalogMessage::Prove(package.clone());
+        let timeout = millis(context.timeout);
+        self.ask_all(message, timeout, |reply| match reply {
+            CatalogReply::Proven => None,
+            CatalogReply::Refused(why) => Some(why),
+            _ => Some(
+                "unexpected reply; the node may run a version without merge modules".to_owned(),
+            ),
+        })
+        .await?;
+        let kept = self.off_thread(move |this| this.merger.store_package(&package)).await;
+        kept.map_err(stopping)?.map_err(not_kept)?;
+
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let register = |catalog: &mut Catalog, registered| {
+            let module = ModuleDef { id, bytes, strength, registered };
+            catalog.register_module(&name, module).map(|()| None)
+        };
+        self.schema.define(context, false, None, register).await.map(drop)
+    }
+
+    async fn promote(
+        self: &Arc<Self>,
+        context: &CallContext,
+        function: &FunctionDef,
+        module: ModuleDef,
+    ) -> Result<(), RequestError> {
+        if function.active.module.id == module.id {
+            self.wait_until_active(&function.name).await;
+            return Ok(());
+        }
+        let id = module.id;
+        let mine = self.off_thread(move |this| this.merger.prove_module(id).map(drop)).await;
+        mine.map_err(stopping)?.map_err(not_kept)?;
+        let message = CatalogMessage::Check(vec![id]);
+        self.ask_all(message, millis(context.timeout), |reply| match reply {
+            CatalogReply::Unusable(why) => why.into_iter().next().map(|(_, why)| why),
+            _ => Some(
+                "unexpected reply; the node may run a version without merge modules".to_owned(),
+            ),
+        })
+        .await?;
+        // One change at a time: nobody would know what answers between two that overlap.
+        self.wait_until_active(&function.name).await;
+        let promote = |catalog: &mut Catalog, version| {
+            catalog.promote_module(&function.name, module.clone(), version);
+            Ok(None)
+        };
+        self.schema.define(context, false, None, promote).await?;
+        self.wait_until_active(&function.name).await;
+        Ok(())
+    }
+
+    /// Waits until the active module of a function has taken over from the one before it.
+    async fn wait_until_active(&self, function: &str) {
+        let since = self.store.catalog().function(function).map(|it| it.active.since());
+        let left = since.map_or(0, |since| since.0.saturating_sub(self.env.wall().0));
+        // A clock that was set back is nothing to wait for.
+        self.env.pause(left.min(ActiveModule::TAKES_OVER_AFTER_MS)).await;
+    }
+
+    /// Asks every other node that can be reached. `objection` says what an answer has against it.
+    async fn ask_all(
+        self: &Arc<Self>,
+        message: CatalogMessage,
+        timeout: u64,
+        objection: impl Fn(CatalogReply) -> Option<String>,
+    ) -> Result<(), RequestError> {
+        let nodes: Vec<NodeId> = self.cluster.others().map(|peer| peer.id).collect();
+        let asked = nodes.into_iter().filter(|&node| self.cluster.is_alive(node)).map(|node| {
+            let body = PeerBody::Catalog(message.clone());
+            async move { (node, self.rpc.ask(node, Class::Control, None, body, timeout).await) }
+        });
+        for (node, answer) in join_all(asked).await {
+            let objection = match answer {
+                Ok(PeerBody::CatalogReply(reply)) => objection(reply),
+                _ => Some("the node did not respond".to_owned()),
+            };
+            if let Some(why) = objection {
+                let why = format!("{}: {why}; nothing was changed", self.cluster.name_of(node));
+                return Err(refused("module", why));
+            }
+        }
+        Ok(())
+    }
+
+    /// The functions, by name, and who cannot use the modules that are active.
+    async fn list_functions(self: &Arc<Self>) -> Vec<FunctionView> {
+        let catalog = self.store.catalog();
+        let now = self.env.wall();
+        let active: Vec<ModuleId> = catalog.functions().map(|it| it.active.at(now).id).collect();
+        let mut missing: BTreeMap<ModuleId, BTreeMap<String, String>> = BTreeMap::new();
+        if !active.is_empty() {
+            let nodes: Vec<NodeId> =
+                self.cluster.topology().nodes().iter().map(|node| node.id).collect();
+            let asked = nodes.into_iter().map(|node| {
+                let active = active.clone();
+                async move { (node, self.unusable_at(node, active).await) }
+            });
+            for (node, unusable) in join_all(asked).await {
+                for (id, why) in unusable {
+                    missing
+                        .entry(id)
+                        .or_default()
+                        .insert(self.cluster.name_of(node).to_owned(), why);
+                }
+            }
+        }
+        catalog.functions().map(|function| view(function, now, &missing)).collect()
+    }
+
+    async fn unusable_at(
+        self: &Arc<Self>,
+        node: NodeId,
+        modules: Vec<ModuleId>,
+    ) -> Vec<(ModuleId, String)> {
+        if node == self.env.id() {
+            let unusable =
+                self.off_thread(move |this| this.merger.unusable_modules(&modules)).await;
+            return unusable.unwrap_or_default();
+        }
+        let all = |why: &str| modules.iter().map(|&id| (id, why.to_owned())).collect();
+        if !self.cluster.is_alive(node) {
+            return all("the node is unreachable");
+        }
+        let body = PeerBody::Catalog(CatalogMessage::Check(modules.clone()));
+        match self.rpc.ask(node, Class::Control, None, body, LISTED_WITHIN_MS).await {
+            Ok(PeerBody::CatalogReply(CatalogReply::Unusable(unusable))) => unusable,
+            Ok(_) => all("unexpected reply; the node may run a version without merge modules"),
+            Err(_lost) => all("the node did not respond"),
+        }
+    }
+}
+
+impl Spawner for FunctionAdmin {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+fn refused(what: &'static str, why: String) -> RequestError {
+    RequestError::InvalidArgument { what, why }
+}
+
+fn stopping(_: Aborted) -> RequestError {
+    RequestError::Stopping
+}
+
+fn not_kept(why: String) -> RequestError {
+    RequestError::Storage { why, effect: Effect::NotApplied }
+}
+
+/// The module that an identity's first digits name; the newest where there are none.
+fn chosen(function: &FunctionDef, digits: &str) -> Result<ModuleDef, RequestError> {
+    let mut found = function.needed().filter(|it| it.id.to_string().starts_with(digits));
+    let name = &function.name;
+    let newest = function.modules.last().filter(|_| digits.is_empty());
+    match (newest, found.next(), found.next()) {
+        (Some(newest), _, _) => Ok(newest.clone()),
+        (None, Some(only), None) => Ok(only.clone()),
+        (None, Some(_), Some(_)) => {
+            Err(refused("module", format!("several module ids of `{name}` start with {digits}")))
+        }
+        (None, None, _) => {
+            Err(refused("module", format!("no module id of `{name}` starts with {digits}")))
+        }
+    }
+}
+
+/// Compiles a module, tries the laws, and packs it with what every node must answer.
+fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError> {
+    let RegisterModule { name: _, module: wasm, strength, values, golden, only_samples } = register;
+    let no_function = |why: String| refused("module", why);
+    let module = MergeModule::new(&wasm, Limits::default())
+        .map_err(|why| no_function(format!("{why}; nothing was registered")))?;
+    let golden = golden.into_iter().map(|GoldenMerge { name, siblings, merged }| Golden {
+        name,
+        siblings,
+        merged,
+    });
+    let samples = Samples { values, golden: golden.collect() };
+    let metered = Metered { module, left: AtomicU64::new(EXAMINATION_FUEL) };
+    let effort = Effort { cases: CASES, edits: !only_samples, ..Effort::default() };
+    let passed = check(&metered, strength, &samples, effort);
+    if metered.left.load(Ordering::Relaxed) == 0 {
+        let why = "checking the merge laws timed out; use smaller samples";
+        return Err(no_function(format!("{why}; nothing was registered")));
+    }
+    passed.map_err(|why| {
+        no_function(format!(
+            "the function is not a valid {strength}: {why}; nothing was registered"
+        ))
+    })?;
+    let Metered { module, .. } = metered;
+    let golden = to_reproduce(&module, samples);
+    let package = Package { wasm, golden }.to_bytes();
+    let package = package.map_err(|why| no_function(format!("{why}; nothing was registered")))?;
+    Ok((module.id(), package))
+}
+
+/// What every node must answer to the byte: what the user says, and what this node makes of the samples.
+fn to_reproduce(module: &MergeModule, samples: Samples) -> Vec<(Vec<Bytes>, Bytes)> {
+    let mut values = module.samples();
+    values.extend(samples.values);
+    let pairs = values.windows(2).take(OWN_SAMPLES).map(<[Bytes]>::to_vec);
+    let merge = |siblings: Vec<Bytes>| {
+        let merged = module.merge(&siblings).ok()?;
+        Some((siblings, merged))
+    };
+    let own: Vec<_> = pairs.filter_map(merge).collect();
+    let golden = samples.golden.into_iter().map(|golden| (golden.siblings, golden.merged));
+    golden.chain(own).collect()
+}
+
+/// A module whose merges share their fuel, so that nobody keeps a node busy with one that loops.
+struct Metered {
+    module: MergeModule,
+    left: AtomicU64,
+}
+
+impl MergeFn for Metered {
+    fn merge(&self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
+        let most = self.module.limits().fuel;
+        if self.left.load(Ordering::Relaxed) == 0 {
+            return Err(MergeFault::OutOfFuel { fuel: most });
+        }
+        let merged = self.module.merge_measured(siblings);
+        let used = match &merged {
+            Ok((_, used)) => *used,
+            Err(MergeFault::OutOfFuel { .. }) => most,
+            // Not told; most that fail do so early.
+            Err(_) => most / 1_000,
+        };
+        let left = self.left.load(Ordering::Relaxed);
+        self.left.store(left.saturating_sub(used), Ordering::Relaxed);
+        merged.map(|(merged, _)| merged)
+    }
+
+    fn samples(&self) -> Vec<Bytes> {
+        self.module.samples()
+    }
+}
+
+fn view(
+    function: &FunctionDef,
+    now: Millis,
+    missing: &BTreeMap<ModuleId, BTreeMap<String, String>>,
+) -> FunctionView {
+    let before = function.active.before.as_ref().map(|before| before.id);
+    let module = |module: &ModuleDef| {
+        let state = match module.id {
+            id if id == function.active.at(now).id => ModuleState::Active,
+            id if Some(id) == before => ModuleState::Before,
+            _ => ModuleState::Registered,
+        };
+        let missing = match state {
+            ModuleState::Active => missing.get(&module.id).cloned().unwrap_or_default(),
+            _ => BTreeMap::new(),
+        };
+        ModuleView {
+            id: module.id,
+            bytes: module.bytes,
+            strength: module.strength,
+            registered: module.registered.stamp.millis(),
+            state,
+            missing,
+        }
+    };
+    let mut modules: Vec<ModuleView> = function.needed().map(module).collect();
+    modules.sort_by_key(|module| std::cmp::Reverse((module.registered, module.id)));
+    FunctionView { name: function.name.clone(), modules }
+}

@@ -1,0 +1,178 @@
+//! Updates the gauges.
+
+use std::sync::Arc;
+
+use meridian_lsm::TreeStats;
+use meridian_store::{Store, StoreStats};
+use meridian_telemetry::{HintFate, StorageGauge};
+use meridian_transport::ClassStats;
+use prometheus_client::metrics::counter::Counter;
+
+use crate::cluster::{ClusterView, PeerStatus};
+use crate::env::Env;
+use crate::hints::Hints;
+use crate::load::{Load, StorageLoad};
+use crate::net::Rpc;
+use crate::repair::{AntiEntropy, RebuildState, Verifier};
+
+/// How often gauges are brought up to date.
+const SAMPLE_EVERY_MS: u64 = 1_000;
+
+/// How many times before those are that take a look at everything.
+const SAMPLES_PER_DETAIL: u32 = 5;
+
+/// Samples the subsystems for the metrics and for load control.
+pub(crate) struct Gauges {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    hints: Arc<Hints>,
+    rebuild_state: Arc<RebuildState>,
+    anti_entropy: Arc<AntiEntropy>,
+    verifier: Arc<Verifier>,
+}
+
+impl Gauges {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        hints: Arc<Hints>,
+        rebuild_state: Arc<RebuildState>,
+        anti_entropy: Arc<AntiEntropy>,
+        verifier: Arc<Verifier>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, load, hints, rebuild_state, anti_entropy, verifier }
+    }
+
+    /// Figures for which every vnode and every link is looked at.
+    fn sample_details(&self) {
+        let with_markers = self.store.collectable(None, usize::MAX).len();
+        self.env.metrics().storage().set(StorageGauge::VnodesWithMarkers, with_markers as u64);
+        for stats in self.rpc.links().iter().flat_map(|links| links.stats()) {
+            let Some(peer) = self.cluster.peers().get(stats.id) else { continue };
+            let sum = |of: fn(&ClassStats) -> u64| stats.classes.iter().map(|(_, c)| of(c)).sum();
+            let metrics = &peer.metrics;
+            follow(&metrics.link_connects, stats.ups);
+            follow(&metrics.link_sent_bytes, sum(|class| class.sent_bytes));
+            follow(&metrics.link_received_bytes, sum(|class| class.received_bytes));
+            metrics.link_queued.set(gauge(sum(|class| class.queued_messages as u64)));
+        }
+    }
+
+    fn sample(&self) {
+        let hints = self.hints.counts();
+        for peer in self.cluster.peers().iter() {
+            let pending = hints.get(&peer.id).copied().unwrap_or(0);
+            peer.metrics.hints_pending.set(gauge(pending));
+            peer.metrics.differing_vnodes.set(gauge(peer.differing()));
+            let lag = self.anti_entropy.lags().of(peer.id, self.env.wall());
+            peer.metrics.clock_behind.set(gauge(lag.behind));
+            peer.metrics.clock_behind_time.set(gauge(lag.behind_ms));
+            peer.metrics.clock_lag.set(gauge(lag.ahead));
+            let PeerStatus { linked, state, since, phi } = peer.status();
+            peer.metrics.link_up.set(i64::from(linked));
+            peer.metrics.state.set(state as i64);
+            peer.metrics.state_time.set(gauge(self.env.now().since(since) / 1_000));
+            peer.metrics.phi.set(phi);
+        }
+        self.sample_round_trips();
+        self.sample_hints();
+        let storage = self.store.stats();
+        self.sample_storage(&storage);
+        let verified = self.verifier.results().get();
+        self.env.metrics().verification().differing.set(gauge(verified.left));
+        let last = verified.last_round.map_or(0, |at| at.0 / 1_000);
+        self.env.metrics().verification().last_round.set(gauge(last));
+        let now = self.env.now();
+        let admission = self.env.metrics().admission();
+        admission.waiting_bytes.set(gauge(self.load.admission().waiting()));
+        admission.lag_ms.set(gauge(self.load.admission().measured_lag_ms(now)));
+        let stall_permille = storage.engine.stall_permille;
+        let storage =
+            StorageLoad { stall_permille, disk: self.store.room(), tables: storage.tables };
+        self.load.observe(self.rpc.in_flight().fill_permille(), storage, now);
+    }
+
+    fn sample_hints(&self) {
+        let log = self.hints.log();
+        let counted = log.counters();
+        for (fate, hints) in [
+            (HintFate::Found, counted.found),
+            (HintFate::Stored, counted.stored + self.hints.dropped()),
+            (HintFate::Delivered, counted.delivered),
+            (HintFate::Superseded, counted.superseded),
+            (HintFate::Expired, counted.expired),
+            (HintFate::Dropped, counted.dropped + self.hints.dropped()),
+            (HintFate::Damaged, counted.damaged),
+            (HintFate::Pending, log.counts().values().sum()),
+        ] {
+            self.env.metrics().hints().set(fate, hints);
+        }
+    }
+
+    fn sample_round_trips(&self) {
+        for state in self.rpc.links().iter().flat_map(|links| links.states()) {
+            if let (Some(peer), Some(time)) = (self.cluster.peers().get(state.id), state.round_trip)
+            {
+                peer.metrics.link_round_trip.observe(time);
+                peer.set_round_trip(time);
+            }
+        }
+    }
+
+    fn sample_storage(&self, stats: &StoreStats) {
+        let storage = self.env.metrics().storage();
+        let engine = &stats.engine;
+        let trees = |of: fn(&TreeStats) -> u64| engine.trees.iter().map(of).sum();
+        let tables = |tree: &TreeStats| tree.levels.iter().map(|level| level.tables).sum();
+        let level_zero = |tree: &TreeStats| tree.levels.first().map_or(0, |level| level.tables);
+        let rows = stats.tables.iter().map(|table| table.estimated_rows).sum();
+        let outlook = self.rebuild_state.status();
+        for (figure, value) in [
+            (StorageGauge::EstimatedRows, rows),
+            (StorageGauge::TableBytes, stats.disk_bytes),
+            (StorageGauge::TableFiles, trees(tables)),
+            (StorageGauge::LevelZeroFiles, trees(level_zero)),
+            (StorageGauge::MemtableBytes, engine.memtable_bytes),
+            (StorageGauge::SealedMemtables, trees(|tree| tree.sealed_memtables)),
+            (StorageGauge::CompactionDebtBytes, engine.pending_compaction_bytes),
+            (StorageGauge::StallNanos, engine.slowdown_nanos),
+            (StorageGauge::Stops, engine.stops),
+            (StorageGauge::WalBytes, engine.wal.segment_bytes),
+            (StorageGauge::ForgottenEntries, stats.forgotten_entries),
+            (StorageGauge::ForgottenRows, stats.forgotten_rows),
+            (StorageGauge::RebuildingVnodes, outlook.vnodes as u64),
+            (StorageGauge::StuckVnodes, outlook.stuck as u64),
+            (StorageGauge::BlockCacheBytes, engine.cache.bytes),
+            (StorageGauge::BlockCacheHits, engine.cache.hits),
+            (StorageGauge::BlockCacheMisses, engine.cache.misses),
+        ] {
+            storage.set(figure, value);
+        }
+    }
+
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            self.sample_details();
+            for _ in 0..SAMPLES_PER_DETAIL {
+                self.sample();
+                self.env.pause(SAMPLE_EVERY_MS).await;
+            }
+        }
+    }
+}
+
+fn gauge(n: u64) -> i64 {
+    i64::try_from(n).unwrap_or(i64::MAX)
+}
+
+/// Moves a counter up to what somebody else has counted.
+fn follow(counter: &Counter, counted: u64) {
+    counter.inc_by(counted.saturating_sub(counter.get()));
+}

@@ -1,0 +1,339 @@
+//! What all datacenters must know: how many replicas a keyspace has in each, and which datacenters there
+//! are. It is in the catalog, so a majority of the nodes in every datacenter takes part.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_service::{
+    CallContext, ChangeLayout, LayoutEdit, LayoutStep, LayoutView, NewNode, Outcome, Request,
+    RequestError,
+};
+use meridian_topology::change::{SetOffError, Turn};
+use meridian_topology::plan::{Edit, Knowledge, Present};
+use meridian_topology::{DcLayouts, Plan, Shape, Transition};
+use meridian_transport::Class;
+use meridian_types::catalog::Version;
+use meridian_types::{
+    Catalog, ConsistencyLevel, DatacenterDef, DcId, FirstNode, KeyspaceDef, NodeId, VnodeId,
+};
+use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
+
+use super::{LayoutAdmin, refused};
+use crate::cluster::{KeyspaceView, initial_topology};
+use crate::env::millis;
+use crate::migration::ChangeError;
+
+/// How often a new node is told.
+const LOOK_MS: u64 = 50;
+
+/// How long a new datacenter's first node is waited for.
+const FOUND_WITHIN: Duration = Duration::from_secs(3);
+
+/// How a keyspace's number of replicas stands.
+pub(super) struct Awaited {
+    pub(super) now: u64,
+    pub(super) wanted: u64,
+    pub(super) waits_for: Vec<String>,
+}
+
+impl LayoutAdmin {
+    /// Does what concerns a datacenter as a whole; `None` if the change is not of that kind.
+    pub(super) async fn change_datacenter(
+        self: &Arc<Self>,
+        context: &CallContext,
+        change: &ChangeLayout,
+    ) -> Option<Result<Outcome, RequestError>> {
+        let is_whole = |edit: &LayoutEdit| {
+            matches!(
+                edit,
+                LayoutEdit::Replicas { .. } | LayoutEdit::Found { .. } | LayoutEdit::Remove
+            )
+        };
+        let edit = change.edits.iter().find(|edit| is_whole(edit))?;
+        if change.edits.len() > 1 {
+            let why = "an edit that affects a whole datacenter cannot be combined with other edits"
+                .to_owned();
+            return Some(Err(refused("edits", why)));
+        }
+        let commits = change.step == LayoutStep::Commit;
+        let dc = change.datacenter.as_deref();
+        let changed = match edit {
+            LayoutEdit::Replicas { keyspace, replicas } => {
+                self.change_replicas(context, keyspace, *replicas, commits).await
+            }
+            LayoutEdit::Found { node, new } => {
+                self.found_datacenter(context, dc, (node, new), commits).await
+            }
+            _ => {
+                let is_lost = dc.is_some_and(|dc| change.gone.iter().any(|gone| gone == dc));
+                self.remove_datacenter(context, dc, is_lost, commits).await
+            }
+        };
+        Some(changed.map(Outcome::Layout))
+    }
+
+    /// Another number of replicas in this node's datacenter.
+    async fn change_replicas(
+        self: &Arc<Self>,
+        context: &CallContext,
+        name: &str,
+        replicas: u8,
+        commits: bool,
+    ) -> Result<LayoutView, RequestError> {
+        let view = self.cluster.catalog_snapshot();
+        let keyspace = view.keyspaces().find(|keyspace| keyspace.def.name == name);
+        let keyspace =
+            keyspace.ok_or_else(|| refused("keyspace", format!("`{name}` does not exist")))?;
+        let plan = self.plan_replicas(keyspace, replicas).map_err(|it| self.unfit(&it))?;
+        if commits {
+            let dc = self.cluster.topology().dc_name(self.env.dc()).unwrap_or_default();
+            let replicate = |catalog: &mut Catalog, version| {
+                catalog.replicate(name, dc, replicas, version).map(|()| None)
+            };
+            self.schema.define(context, false, None, replicate).await?;
+        }
+        Ok(self.layout_view(&[(keyspace.def.id, plan)]).await)
+    }
+
+    /// Has keyspaces come to no other number of replicas in this datacenter than that of the step that they are in: with half
+    /// of it they would have another number in one vnode than in the next.
+    pub(super) async fn stop_replicas(
+        self: &Arc<Self>,
+        context: &CallContext,
+    ) -> Result<(), RequestError> {
+        let (view, latest) = (self.cluster.catalog_snapshot(), self.cluster.own_layouts().1);
+        let dc = self.cluster.topology().dc_name(self.env.dc()).unwrap_or_default();
+        let step = |keyspace: &Arc<KeyspaceView>| {
+            let layout = self.cluster.layout_by(&latest, keyspace, self.env.dc()).ok()?;
+            let replicas = layout.replicas().or_else(|| {
+                let aimed = layout.aimed()?;
+                u8::try_from(aimed.width()).ok()
+            })?;
+            let wanted = keyspace.def.replicas().get(dc).copied().unwrap_or(0);
+            (replicas != wanted).then(|| (keyspace.def.name.clone(), replicas))
+        };
+        let stopped: Vec<(String, u8)> = view.keyspaces().filter_map(step).collect();
+        if stopped.is_empty() {
+            return Ok(());
+        }
+        let replicate = |catalog: &mut Catalog, version| {
+            for (keyspace, replicas) in &stopped {
+                catalog.replicate(keyspace, dc, *replicas, version)?;
+            }
+            Ok(None)
+        };
+        self.schema.define(context, false, None, replicate).await.map(drop)
+    }
+
+    fn plan_replicas(&self, keyspace: &KeyspaceView, replicas: u8) -> Result<Plan, ChangeError> {
+        let (_, latest) = self.cluster.own_layouts();
+        let now = self.topology_changes.keyspace_now(&latest, keyspace)?;
+        let topology = latest.cluster(self.cluster.topology()).map_err(SetOffError::from)?;
+        let aimed = |(dc, layout): (&DcId, &Arc<Transition>)| Some((*dc, layout.aimed()?));
+        let layouts: Option<BTreeMap<_, _>> = now.layouts.iter().map(aimed).collect();
+        let layouts = layouts.ok_or(SetOffError::Uneven(now.id))?;
+        let (map, layouts) = (&now.map, &layouts);
+        let present = Present { topology: &topology, map, layouts, vnode_bytes: 0 };
+        let known = Knowledge { down: self.cluster.down(), ..Knowledge::default() };
+        let edit = [Edit::Replicate { dc: self.env.dc(), replicas }];
+        Ok(Plan::new(present, &edit, &known).map_err(SetOffError::from)?)
+    }
+
+    async fn found_datacenter(
+        self: &Arc<Self>,
+        context: &CallContext,
+        name: Option<&str>,
+        (node, new): (&str, &NewNode),
+        commits: bool,
+    ) -> Result<LayoutView, RequestError> {
+        let name =
+            name.ok_or_else(|| refused("datacenter", "a new datacenter needs a name".into()))?;
+        let (rack, address) = (new.rack.clone(), new.address.clone());
+        let first = FirstNode { id: NodeId(new.number), name: node.to_owned(), rack, address };
+        let catalog = self.store.catalog();
+        // Whoever was told that the end is not known asks again.
+        let is_same = |def: &DatacenterDef| def.name == name && def.first.as_ref() == Some(&first);
+        let is_there = catalog.datacenters().any(|def| is_same(def) && !def.removed);
+        if !is_there {
+            self.check_new_datacenter(name, &first)?;
+        }
+        if !commits {
+            return Ok(self.layout_view(&[]).await);
+        }
+        if !is_there {
+            let found = |catalog: &mut Catalog, version| {
+                catalog.add_datacenter(name, first.clone(), version).map(|()| None)
+            };
+            self.schema.define(context, false, None, found).await?;
+        }
+        let knows = self.tell_first_node(context, first.id).await;
+        let mut view = self.layout_view(&[]).await;
+        if !knows {
+            view.risks.push(format!("{node} is not yet reachable at {}", new.address));
+        }
+        Ok(view)
+    }
+
+    /// What does not fit must not come into the catalog, where it would stay.
+    fn check_new_datacenter(&self, name: &str, first: &FirstNode) -> Result<(), RequestError> {
+        if self.cluster.initial_topology().dc_id(name).is_some()
+            || !(1..=Shape::MAX_NAME).contains(&name.len())
+        {
+            return Err(refused(
+                "datacenter",
+                format!(
+                    "the name `{name}` is in use, belonged to a removed datacenter, or is empty or \
+                 too long"
+                ),
+            ));
+        }
+        let known = self.cluster.topology();
+        if let Some(other) = known.node(first.id).or_else(|| known.node_named(&first.name)) {
+            let why = format!("node `{}` with id {} already exists", other.name, other.id);
+            return Err(refused("node", why));
+        }
+        let mut tried = (*self.store.catalog()).clone();
+        tried.add_datacenter(name, first.clone(), Version::default())?;
+        let fits = initial_topology(self.env.options(), &tried);
+        fits.map(|_| ()).map_err(|error| refused("datacenter", error.to_string()))
+    }
+
+    /// Whether a new datacenter's first node knows the cluster: what comes next is asked of it.
+    async fn tell_first_node(self: &Arc<Self>, context: &CallContext, node: NodeId) -> bool {
+        let patience = millis(context.timeout.min(FOUND_WITHIN));
+        let until = self.env.now().plus(patience);
+        while self.env.now() < until {
+            let catalog = (*self.store.catalog()).clone();
+            let told = PeerBody::Catalog(CatalogMessage::Publish(catalog));
+            let answer = self.rpc.ask(node, Class::Control, Some(context.id), told, patience).await;
+            if matches!(answer, Ok(PeerBody::CatalogReply(CatalogReply::Joined))) {
+                return true;
+            }
+            self.env.pause(LOOK_MS).await;
+        }
+        false
+    }
+
+    async fn remove_datacenter(
+        self: &Arc<Self>,
+        context: &CallContext,
+        name: Option<&str>,
+        is_lost: bool,
+        commits: bool,
+    ) -> Result<LayoutView, RequestError> {
+        let name = name.unwrap_or_default();
+        let dc = self.cluster.topology().dc_id(name);
+        let dc = dc.ok_or_else(|| refused("datacenter", format!("`{name}` does not exist")))?;
+        if dc == self.env.dc() {
+            let why = format!("to remove `{name}`, connect to a node in another datacenter");
+            return Err(refused("datacenter", why));
+        }
+        let risks = match is_lost {
+            true => self.lose(dc, name)?,
+            false => self.check_removable(context, dc, name).await?,
+        };
+        if commits {
+            let remove = |catalog: &mut Catalog, version| {
+                let has_replicas = |it: &&KeyspaceDef| it.replicas().contains_key(name);
+                let there = catalog.keyspaces().filter(has_replicas);
+                for keyspace in there.map(|it| it.name.clone()).collect::<Vec<_>>() {
+                    catalog.replicate(&keyspace, name, 0, version)?;
+                }
+                catalog.remove_datacenter(name, version);
+                Ok(None)
+            };
+            self.schema.define(context, false, Some(dc), remove).await?;
+        }
+        Ok(LayoutView { risks, ..self.layout_view(&[]).await })
+    }
+
+    /// What there is to mind before a datacenter goes; refused while anything needs it.
+    async fn check_removable(
+        self: &Arc<Self>,
+        context: &CallContext,
+        dc: DcId,
+        name: &str,
+    ) -> Result<Vec<String>, RequestError> {
+        let view = self.cluster.catalog_snapshot();
+        let holds = |keyspace: &&Arc<KeyspaceView>| {
+            let wants = keyspace.def.replicas().contains_key(name);
+            wants || keyspace.placement.dcs().any(|it| it == dc)
+        };
+        if let Some(keyspace) = view.keyspaces().find(holds) {
+            let why = format!("`{name}` still has replicas of keyspace `{}`", keyspace.def.name);
+            return Err(refused("datacenter", why));
+        }
+        match self.layout_of_datacenter(context, dc).await {
+            Some(there) if !there.moving.is_empty() => {
+                Err(refused("datacenter", format!("`{name}` is still handing off its data")))
+            }
+            Some(_) => Ok(Vec::new()),
+            None => Ok(vec![format!(
+                "no node of {name} is reachable: its latest writes may not have been replicated"
+            )]),
+        }
+    }
+
+    /// What there is to mind of a datacenter that never comes back; refused while any of it does answer.
+    fn lose(&self, dc: DcId, name: &str) -> Result<Vec<String>, RequestError> {
+        if let Some(node) =
+            self.cluster.topology().nodes_in(dc).find(|node| self.cluster.is_alive(node.id))
+        {
+            let why = format!("`{name}` is not lost: {} is reachable", node.name);
+            return Err(refused("datacenter", why));
+        }
+        Ok(vec![
+            format!(
+                "data stored only in {name} will be lost; its nodes must never serve requests \
+                 again"
+            ),
+            "QUORUM reads may miss the latest writes for a few seconds, until the remaining \
+             replicas have synced"
+                .to_owned(),
+        ])
+    }
+
+    /// How things stand in another datacenter, by one of its nodes.
+    async fn layout_of_datacenter(
+        self: &Arc<Self>,
+        context: &CallContext,
+        dc: DcId,
+    ) -> Option<LayoutView> {
+        let node =
+            self.cluster.topology().nodes_in(dc).find(|node| self.cluster.is_alive(node.id))?.id;
+        let request = Request::ChangeLayout(ChangeLayout::default());
+        match self.rpc.forward(context, node, ConsistencyLevel::One, request).await {
+            Ok(Outcome::Layout(view)) => Some(view),
+            _ => None,
+        }
+    }
+
+    /// What the number of replicas waits for in this datacenter; `None` if it is as it should be.
+    pub(super) async fn awaited(
+        self: &Arc<Self>,
+        keyspace: &KeyspaceView,
+        latest: &DcLayouts,
+    ) -> Option<Awaited> {
+        let name = self.cluster.topology().dc_name(self.env.dc())?;
+        let wanted = keyspace.def.replicas().get(name).copied().unwrap_or(0);
+        let waits_for = match self.replication.turn_of(keyspace, latest).ok()? {
+            Turn::Done => return None,
+            Turn::TakeNote => Vec::new(),
+            Turn::WaitFor(dc) if dc == self.env.dc() => Vec::new(),
+            Turn::WaitFor(dc) => {
+                vec![self.cluster.topology().dc_name(dc).unwrap_or("?").to_owned()]
+            }
+            Turn::Step(replicas) if !self.replication.may_step(keyspace, replicas) => {
+                vec!["the current migration or additional nodes".to_owned()]
+            }
+            Turn::Step(_) => {
+                let lacking = self.replication.who_lacks(keyspace).await.into_iter();
+                lacking.map(|node| self.cluster.name_of(node).to_owned()).collect()
+            }
+        };
+        let layout = self.cluster.layout_by(latest, keyspace, self.env.dc()).ok()?;
+        let now = layout.ownership(VnodeId(0)).held.nodes.len() as u64;
+        Some(Awaited { now, wanted: wanted.into(), waits_for })
+    }
+}

@@ -1,0 +1,35 @@
+//! The admin API: schema, layouts, merge functions, repair, status and metrics.
+//!
+//! Owns only the last window of hot-spot statistics.
+//!
+//! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `repair`, `paxos`, `coordinate`,
+//! `migration` and `api::data`.
+
+mod diagnose;
+mod functions;
+mod gauges;
+mod hot;
+mod layout;
+mod repair;
+mod schema;
+mod status;
+
+use meridian_service::RequestError;
+
+pub(crate) use diagnose::Diagnostics;
+pub(crate) use functions::FunctionAdmin;
+pub(crate) use gauges::Gauges;
+pub(crate) use hot::HotSpots;
+pub(crate) use layout::LayoutAdmin;
+pub(crate) use repair::RepairAdmin;
+pub(crate) use schema::Schema;
+pub(crate) use status::Status;
+pub use status::{Condition, Lost};
+
+/// Why a node that was asked about itself did not answer.
+fn describe_failure(error: RequestError) -> String {
+    match error {
+        RequestError::Failed { why, .. } => why,
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,85 @@
+//! An operator's word that what cannot be made good is lost (rule 10).
+
+use std::sync::Arc;
+
+use meridian_node::layouts::MovesEvent;
+use meridian_service::{AcceptLoss, Effect, Outcome, RequestError};
+use meridian_store::StoreError;
+use meridian_types::{KeyspaceId, VnodeId};
+
+use super::RepairAdmin;
+use crate::env::Spawner;
+
+impl RepairAdmin {
+    /// Answers reads of these vnodes from now on as they are; durable when it returns.
+    pub(crate) async fn accept_loss(
+        self: &Arc<Self>,
+        accept: AcceptLoss,
+    ) -> Result<Outcome, RequestError> {
+        let (keyspace, own) = self.vnodes_meant(&accept)?;
+        let (joining, held): (Vec<_>, Vec<_>) =
+            own.into_iter().partition(|vnode| self.replica.is_joining(keyspace, *vnode));
+        let taken = self.accept_partial_vnodes(keyspace, joining).await;
+        let vnodes = self.store.unsound(keyspace, &held);
+        let unsound = vnodes.len() as u64 + taken;
+        let accepted = self.off_thread(move |this| {
+            this.store.accept_loss(keyspace, &vnodes)?;
+            this.rebuild_state.judge_some(keyspace, &vnodes)?;
+            this.rebuild_state.report_missing(keyspace, &vnodes);
+            Ok::<_, StoreError>(())
+        });
+        let judged = accepted.await.map_err(|aborted| aborted.to_string());
+        match judged.and_then(|judged| judged.map_err(|error| error.to_string())) {
+            Ok(()) => {
+                let AcceptLoss { keyspace: name, .. } = accept;
+                tracing::warn!(keyspace = name, vnodes = unsound, "accepted possible data loss");
+                Ok(Outcome::LossAccepted { vnodes: unsound })
+            }
+            Err(why) => Err(RequestError::Storage { why, effect: Effect::Unknown }),
+        }
+    }
+
+    /// Takes vnodes over although too few are left of those who held them. Where somebody is left that it has not
+    /// pulled from yet, it goes on with that. How many there were.
+    async fn accept_partial_vnodes(&self, keyspace: KeyspaceId, joining: Vec<VnodeId>) -> u64 {
+        let lost =
+            async || self.migration.own_report(keyspace).await.map_or(0, |report| report.lost);
+        let before = if joining.is_empty() { 0 } else { lost().await };
+        if before == 0 {
+            return 0;
+        }
+        let accepted = |vnode| MovesEvent::LossAccepted { place: (keyspace, vnode) };
+        self.env.control().tell_moves(joining.into_iter().map(accepted));
+        before.saturating_sub(lost().await) as u64
+    }
+
+    /// The vnodes that are meant, of those that this node holds or is to hold.
+    fn vnodes_meant(
+        &self,
+        accept: &AcceptLoss,
+    ) -> Result<(KeyspaceId, Vec<VnodeId>), RequestError> {
+        let invalid = |what, why| Err(RequestError::InvalidArgument { what, why });
+        let AcceptLoss { node, keyspace, vnodes } = accept;
+        let me = self.cluster.name_of(self.env.id());
+        if node != me {
+            return invalid(
+                "node",
+                format!("this node is {me}; send the request directly to {node}"),
+            );
+        }
+        let view = self.cluster.catalog();
+        let Some(known) = view.keyspaces().find(|known| known.def.name == *keyspace) else {
+            return invalid("keyspace", format!("keyspace `{keyspace}` does not exist"));
+        };
+        let id = known.def.id;
+        let mut own: Vec<VnodeId> = known.vnodes_of_owner(self.env.id()).collect();
+        if let Some(foreign) = vnodes.iter().find(|vnode| !own.contains(vnode)) {
+            return invalid(
+                "vnodes",
+                format!("{me} is not a replica of vnode {foreign} of {keyspace}"),
+            );
+        }
+        own.retain(|vnode| vnodes.is_empty() || vnodes.contains(vnode));
+        Ok((id, own))
+    }
+}

@@ -1,0 +1,430 @@
+//! Keyspaces and tables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::join_all;
+use meridian_merge::BUILTINS;
+use meridian_service::{
+    CallContext, ChangeTable, CreateKeyspace, CreateTable, DcShortfall, DcTally, Effect, Outcome,
+    RequestError, TableChange, TableView,
+};
+use meridian_store::Store;
+use meridian_topology::{DcInfo, KeyspaceMap};
+use meridian_transport::Class;
+use meridian_types::catalog::Version;
+use meridian_types::{
+    Catalog, CatalogError, ConflictPolicy, ConsistencyLevel, DcId, Hlc, KeyspaceDef, KeyspaceId,
+    Millis, NodeId, TableEdit, TableId, TableMerge, TableName,
+};
+use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
+
+use crate::cluster::ClusterView;
+use crate::env::{Env, Host, Spawner, millis};
+use crate::load::{Budget, Forwarded, Load};
+use crate::migration::TopologyChanges;
+use crate::net::Rpc;
+use crate::paxos::{Acceptor, CatalogProposer, CatalogSync, Decision, Proposer};
+
+/// Definitions are asked of a majority of the nodes in every datacenter.
+const LEVEL: ConsistencyLevel = ConsistencyLevel::EachQuorum;
+
+/// How long majorities are waited for where the links say that there are none, in milliseconds: longer than it
+/// takes to link up.
+const MAJORITIES_WITHIN_MS: u64 = 2_000;
+
+/// How often it is looked.
+const LOOK_MS: u64 = 50;
+
+/// How long a vote may stay unpublished before the acceptor takes over from the coordinator.
+const UNFINISHED_AFTER_MS: u64 = 5_000;
+
+/// How large a table is on this node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TableSize {
+    pub(crate) estimated_rows: u64,
+    pub(crate) disk_bytes: u64,
+}
+
+/// Creates, changes and describes keyspaces and tables.
+pub(crate) struct Schema {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    catalog_sync: Arc<CatalogSync>,
+    acceptor: Arc<Acceptor>,
+    proposer: Arc<Proposer>,
+    topology_changes: Arc<TopologyChanges>,
+}
+
+impl Schema {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        catalog_sync: Arc<CatalogSync>,
+        acceptor: Arc<Acceptor>,
+        proposer: Arc<Proposer>,
+        topology_changes: Arc<TopologyChanges>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, load, catalog_sync, acceptor, proposer, topology_changes }
+    }
+
+    pub(crate) async fn create_keyspace(
+        self: &Arc<Self>,
+        context: &CallContext,
+        create: CreateKeyspace,
+    ) -> Result<Outcome, RequestError> {
+        let CreateKeyspace { name, replication, if_not_exists } = create;
+        let replication =
+            if replication.is_empty() { self.default_replication() } else { replication };
+        let names = replication.iter().map(|(dc, &n)| (dc.as_str(), n));
+        KeyspaceMap::from_names(self.cluster.topology(), names).map_err(|error| {
+            RequestError::InvalidArgument { what: "replication", why: error.to_string() }
+        })?;
+        let define = |catalog: &mut Catalog, version| {
+            let created = catalog.create_keyspace(&name, replication.clone(), version)?;
+            Ok(Some(created.id))
+        };
+        self.define(context, if_not_exists, None, define).await
+    }
+
+    pub(crate) async fn create_table(
+        self: &Arc<Self>,
+        context: &CallContext,
+        create: CreateTable,
+    ) -> Result<Outcome, RequestError> {
+        let CreateTable { name, options, if_not_exists } = create;
+        if let Some(merge) = &options.merge {
+            self.check_merge(merge, options.policy)?;
+        }
+        let define = |catalog: &mut Catalog, version| {
+            catalog.create_table(&name, options.clone(), version).map(|_| None)
+        };
+        self.define(context, if_not_exists, None, define).await
+    }
+
+    pub(crate) async fn change_table(
+        self: &Arc<Self>,
+        context: &CallContext,
+        change: ChangeTable,
+    ) -> Result<Outcome, RequestError> {
+        let ChangeTable { name, change, if_exists } = change;
+        let policy = self.store.catalog().table(&name).map(|def| def.options.policy);
+        let Some(policy) = policy else {
+            return match if_exists {
+                true => Ok(Outcome::Created { new: false }),
+                false => Err(RequestError::UnknownTable(name)),
+            };
+        };
+        if let TableChange::Alter(edits) = &change {
+            for edit in edits {
+                if let TableEdit::Merge(Some(merge)) = edit {
+                    self.check_merge(merge, policy)?;
+                }
+            }
+            let mut altered = Catalog::clone(&self.store.catalog());
+            if !altered.alter_table(&name, edits, Version::default()) {
+                return Ok(Outcome::Created { new: false });
+            }
+        }
+        let define = |catalog: &mut Catalog, version| {
+            match &change {
+                TableChange::Alter(edits) => drop(catalog.alter_table(&name, edits, version)),
+                TableChange::Truncate => drop(catalog.truncate_table(&name, version)?),
+                TableChange::Drop => drop(catalog.drop_table(&name)),
+            }
+            Ok(None)
+        };
+        self.define(context, false, None, define).await
+    }
+
+    /// `removed` is a datacenter that is no part of the cluster any more by this: nobody there is asked.
+    pub(super) async fn define(
+        self: &Arc<Self>,
+        context: &CallContext,
+        if_not_exists: bool,
+        removed: Option<DcId>,
+        define: impl Fn(&mut Catalog, Version) -> Result<Option<KeyspaceId>, CatalogError> + Send + Sync,
+    ) -> Result<Outcome, RequestError> {
+        let budget = Budget::new(context, self.env.now());
+        let left = || budget.left(self.env.now());
+        let version = || Version { stamp: stamp_at(self.env.wall()), node: self.env.id() };
+        // A refused proposal teaches this node the change that won, and the next pass reports it.
+        loop {
+            let mut catalog = (*self.store.catalog()).clone();
+            let created = match define(&mut catalog, version()) {
+                Ok(created) => created,
+                Err(CatalogError::Exists(_)) if if_not_exists => {
+                    return Ok(Outcome::Created { new: false });
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if let Some(def) = catalog.keyspaces().find(|def| Some(def.id) == created) {
+                self.check_placeable(def)?;
+            }
+            self.await_majorities(&left(), removed).await?;
+            self.load.await_clock(&left(), Forwarded::No).await?;
+            self.load.check_time(&left(), LEVEL)?;
+            let version = version();
+            // A publication announces one new keyspace, so an earlier one is published first.
+            let change = |catalog: &mut Catalog| {
+                self.unknown_keyspace(catalog).is_none() && define(catalog, version).is_ok()
+            };
+            if self.commit_catalog(&budget, removed, change).await? {
+                return Ok(Outcome::Created { new: true });
+            }
+        }
+    }
+
+    /// Decides the next catalog and publishes it. Returns whether it contains `change`.
+    async fn commit_catalog(
+        self: &Arc<Self>,
+        budget: &Budget,
+        removed: Option<DcId>,
+        change: impl Fn(&mut Catalog) -> bool + Send + Sync,
+    ) -> Result<bool, RequestError> {
+        let proposer =
+            CatalogProposer::new(&self.proposer, budget.left(self.env.now()), removed).await;
+        let Decision { catalog, applied } = proposer.propose(change).await?;
+        let mut created = None;
+        if let Some(mut def) = self.unknown_keyspace(&catalog).cloned() {
+            def.replication.retain(|dc, _| self.cluster.topology().dc_id(dc) != removed);
+            self.topology_changes.begin_layouts_of(&def).await.map_err(|mut error| {
+                if let RequestError::Failed { write, .. } = &mut error {
+                    *write = applied;
+                }
+                error
+            })?;
+            // A node that has not caught up could mistake an old keyspace for an empty one.
+            created = (applied || proposer.caught_up).then_some(def.id);
+        }
+        if applied || catalog != *self.store.catalog() {
+            self.publish(&budget.left(self.env.now()), catalog, created).await?;
+        }
+        Ok(applied)
+    }
+
+    /// Completes or discards a change whose coordinator failed after this node voted for it.
+    /// Otherwise an unrelated change could bring a timed-out drop into effect days later.
+    pub(crate) async fn finish_catalog_changes(self: Arc<Self>) {
+        let mut before = None;
+        loop {
+            self.env.pause(UNFINISHED_AFTER_MS).await;
+            let vote = self.off_thread(|this| this.acceptor.last_vote()).await.ok().flatten();
+            let unpublished = vote.filter(|vote| Catalog::clone(&self.store.catalog()).join(vote));
+            let is_stuck = unpublished.is_some() && unpublished == before;
+            if is_stuck && self.refuse_without_majorities(None).is_ok() {
+                let (id, timeout) =
+                    (self.env.fresh_request_id(), self.env.options().request_timeout);
+                let budget = Budget::new(&CallContext { id, timeout }, self.env.now());
+                if let Err(error) = self.commit_catalog(&budget, None, |_| false).await {
+                    tracing::warn!(%error, "cannot finish an interrupted catalog change; retrying");
+                }
+            }
+            before = unpublished;
+        }
+    }
+
+    fn unknown_keyspace<'a>(&self, catalog: &'a Catalog) -> Option<&'a KeyspaceDef> {
+        let known = self.store.catalog();
+        catalog.keyspaces().find(|def| known.keyspace(&def.name).is_none())
+    }
+
+    /// Refuses a keyspace that has no valid layout, because a decided one cannot be withdrawn.
+    fn check_placeable(&self, def: &KeyspaceDef) -> Result<(), RequestError> {
+        let layouts = self.cluster.layouts();
+        for (name, &replicas) in &def.replication {
+            if let Some(known) = self.cluster.topology().dc_id(name).and_then(|dc| layouts.of(dc))
+                && let Err(error) =
+                    known.layouts.begun(self.cluster.initial_topology(), def.id, replicas)
+            {
+                let why = error.to_string();
+                return Err(RequestError::InvalidArgument { what: "replication", why });
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives nodes that have just come a moment to find each other.
+    async fn await_majorities(
+        &self,
+        context: &CallContext,
+        removed: Option<DcId>,
+    ) -> Result<(), RequestError> {
+        let patience = MAJORITIES_WITHIN_MS.min(millis(context.timeout) / 2);
+        let until = self.env.now().plus(patience);
+        while self.refuse_without_majorities(removed).is_err() && self.env.now() < until {
+            self.env.pause(LOOK_MS).await;
+        }
+        self.refuse_without_majorities(removed)
+    }
+
+    /// A datacenter that is cut off creates nothing: refused before anything is written.
+    pub(super) fn refuse_without_majorities(
+        &self,
+        removed: Option<DcId>,
+    ) -> Result<(), RequestError> {
+        let is_removed = |node| removed.is_some() && self.cluster.topology().dc_of(node) == removed;
+        let alive = |node| is_removed(node) || self.cluster.is_alive(node);
+        let missing: Vec<DcShortfall> = self
+            .tallies(alive)
+            .into_iter()
+            .filter(|dc| dc.acked < dc.required)
+            .map(|dc| {
+                let DcTally { datacenter, acked: alive, required, replicas } = dc;
+                DcShortfall { datacenter, required, alive, replicas }
+            })
+            .collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(RequestError::Unavailable { level: LEVEL, missing, rebuilding: Vec::new() })
+    }
+
+    async fn publish(
+        self: &Arc<Self>,
+        context: &CallContext,
+        catalog: Catalog,
+        created: Option<KeyspaceId>,
+    ) -> Result<(), RequestError> {
+        let nodes = || self.cluster.topology().nodes().iter().map(|node| node.id);
+        // Also those of a datacenter that is removed by it.
+        let mut others: BTreeSet<NodeId> = nodes().collect();
+        // One that comes by it is not asked whether it may.
+        let dcs: BTreeSet<String> =
+            self.cluster.topology().dcs().iter().map(|dc| dc.name.clone()).collect();
+        let mine = catalog.clone();
+        let joined =
+            self.off_thread(move |this| this.catalog_sync.join_catalog(&mine, created)).await;
+        if let Err(error) =
+            joined.map_err(|e| e.to_string()).and_then(|r| r.map_err(|e| e.to_string()))
+        {
+            return Err(RequestError::Storage { why: error, effect: Effect::Unknown });
+        }
+        others.extend(nodes());
+        others.remove(&self.env.id());
+        let asked = others.into_iter().map(|node| {
+            let catalog = catalog.clone();
+            let message = PeerBody::Catalog(match created {
+                Some(keyspace) => CatalogMessage::Created { catalog, keyspace },
+                None => CatalogMessage::Publish(catalog),
+            });
+            let timeout = millis(context.timeout);
+            async move {
+                let answer =
+                    self.rpc.ask(node, Class::Control, Some(context.id), message, timeout).await;
+                (node, matches!(answer, Ok(PeerBody::CatalogReply(CatalogReply::Joined))))
+            }
+        });
+        let mut acked: BTreeSet<NodeId> =
+            join_all(asked).await.into_iter().filter(|(_, ok)| *ok).map(|(node, _)| node).collect();
+        acked.insert(self.env.id());
+        self.check_majorities(&acked, &dcs)
+    }
+
+    fn check_majorities(
+        &self,
+        acked: &BTreeSet<NodeId>,
+        dcs: &BTreeSet<String>,
+    ) -> Result<(), RequestError> {
+        let mut acks = self.tallies(|node| acked.contains(&node));
+        acks.retain(|dc| dcs.contains(&dc.datacenter));
+        if acks.iter().all(|dc| dc.acked >= dc.required) {
+            return Ok(());
+        }
+        Err(RequestError::Timeout { level: LEVEL, acks, write: true })
+    }
+
+    /// How many nodes of each datacenter count, and how many a majority is.
+    fn tallies(&self, counts: impl Fn(NodeId) -> bool) -> Vec<DcTally> {
+        let tally = |dc: &DcInfo| {
+            let nodes = || self.cluster.topology().nodes_in(dc.id);
+            let replicas = nodes().count();
+            DcTally {
+                datacenter: dc.name.clone(),
+                acked: nodes().filter(|node| counts(node.id)).count(),
+                required: replicas / 2 + 1,
+                replicas,
+            }
+        };
+        self.cluster.topology().dcs().iter().map(tally).collect()
+    }
+
+    /// A table that no reader could read as it was meant is not created.
+    fn check_merge(&self, merge: &TableMerge, policy: ConflictPolicy) -> Result<(), RequestError> {
+        let refused = |why| Err(RequestError::InvalidArgument { what: "options.merge", why });
+        if policy != ConflictPolicy::Siblings {
+            return refused(format!("a table with the policy `{}` has no siblings", policy.name()));
+        }
+        let catalog = self.store.catalog();
+        let registered = catalog.functions().map(|function| function.name.as_str());
+        let here =
+            BUILTINS.iter().map(|it| it.name).chain(self.env.options().merge_functions.names());
+        let names: Vec<&str> = here.chain(registered).collect();
+        if !names.contains(&merge.function.as_str()) {
+            return refused(format!(
+                "unknown function `{}`; use one of {}",
+                merge.function,
+                names.join(", ")
+            ));
+        }
+        Ok(())
+    }
+
+    fn default_replication(&self) -> BTreeMap<String, u8> {
+        let map = self.env.options().default_replication.iter();
+        let name = |(dc, n)| Some((self.cluster.topology().dc_name(dc)?.to_owned(), n));
+        map.filter_map(name).collect()
+    }
+
+    pub(crate) fn describe_table(&self, name: &TableName) -> Result<Outcome, RequestError> {
+        let table = self.cluster.known_table(name)?;
+        let size = self.table_size(table.def.id);
+        Ok(Outcome::Table(TableView {
+            def: (*table.def).clone(),
+            replication: table.keyspace.def.replicas().clone(),
+            estimated_rows: size.estimated_rows,
+            disk_bytes: size.disk_bytes,
+        }))
+    }
+
+    pub(crate) fn list_tables(&self) -> Outcome {
+        let catalog = self.store.catalog();
+        // Clients see what is wanted, and not how it came to that.
+        let keyspace = |def: &KeyspaceDef| KeyspaceDef {
+            replication: def.replicas().clone(),
+            wanted: None,
+            ..def.clone()
+        };
+        Outcome::Tables {
+            keyspaces: catalog.keyspaces().map(keyspace).collect(),
+            tables: catalog.tables().cloned().collect(),
+        }
+    }
+
+    fn table_size(&self, table: TableId) -> TableSize {
+        let stats = self.store.stats();
+        let table = stats.tables.iter().find(|stats| stats.table == table);
+        table.map_or_else(TableSize::default, |stats| TableSize {
+            estimated_rows: stats.estimated_rows,
+            disk_bytes: stats.disk_bytes,
+        })
+    }
+}
+
+impl Spawner for Schema {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+/// The stamp that a write accepted at this time would have had.
+fn stamp_at(now: Millis) -> Hlc {
+    Hlc::new(now, 0)
+}

@@ -1,0 +1,120 @@
+//! Summarises the node's condition.
+
+mod cluster;
+mod findings;
+
+use std::sync::Arc;
+
+use meridian_node::Outlook;
+use meridian_service::Finding;
+use meridian_vfs::DiskRoom;
+
+use crate::cluster::ClusterView;
+use crate::env::{Env, Health};
+use crate::hints::Hints;
+use crate::load::Load;
+use crate::net::{MAX_IN_FLIGHT, Rpc};
+use crate::repair::{AntiEntropy, RebuildState, Verified, Verifier};
+
+/// How the node is, for its health page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// Whether it is stopping.
+    pub stopping: bool,
+    /// The first thing that broke: a disk that failed, a file that is damaged. Or a disk that is
+    /// full, for as long as it refuses writes and a little longer.
+    pub failure: Option<String>,
+    /// Other nodes that cannot be reached, by name.
+    pub unreachable: Vec<String>,
+    /// How many other nodes there are.
+    pub others: usize,
+    /// What this node may have lost, and makes good.
+    pub lost: Lost,
+    /// What a comparison of what replicas store has found.
+    pub verified: Verified,
+    /// Hints that wait for other nodes.
+    pub hints: u64,
+    /// Hints that found the queue to their log full; anti-entropy brings their writes.
+    pub hints_dropped: u64,
+    /// Requests that wait for other nodes, and how many may.
+    pub in_flight: (usize, usize),
+    /// The part of the time that writers were held back lately, in permille.
+    pub stall_permille: u64,
+    /// How much room its disk has, where that is known.
+    pub disk: Option<DiskRoom>,
+}
+
+/// What a node may have lost (rule 10), and what it waits for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lost {
+    /// Vnodes that it does not answer every read of.
+    pub vnodes: usize,
+    /// Those among them that nobody is left to pull from: only an operator's word ends them.
+    pub stuck: usize,
+    /// Nodes that it must pull from and that cannot be reached, by name.
+    pub waits_for: Vec<String>,
+}
+
+/// Reports this node's condition and its view of the cluster.
+pub(crate) struct Status {
+    env: Arc<Env>,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    hints: Arc<Hints>,
+    rebuild_state: Arc<RebuildState>,
+    anti_entropy: Arc<AntiEntropy>,
+    verifier: Arc<Verifier>,
+}
+
+impl Status {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        hints: Arc<Hints>,
+        rebuild_state: Arc<RebuildState>,
+        anti_entropy: Arc<AntiEntropy>,
+        verifier: Arc<Verifier>,
+    ) -> Self {
+        Self { env, health, cluster, rpc, load, hints, rebuild_state, anti_entropy, verifier }
+    }
+
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let mut findings = self.condition().findings();
+        findings.extend(self.env.clock().finding(self.cluster.name_of(self.env.id())));
+        findings
+    }
+
+    pub(crate) fn condition(&self) -> Condition {
+        let unreachable = self.cluster.others().filter(|peer| !self.cluster.is_alive(peer.id));
+        let (stall_permille, disk) = {
+            let strain = self.load.storage_load();
+            (strain.stall_permille, strain.disk)
+        };
+        Condition {
+            stopping: self.env.is_stopping(),
+            failure: self.health.first_failure(),
+            unreachable: unreachable.map(|peer| self.cluster.name_of(peer.id).to_owned()).collect(),
+            others: self.cluster.others().count(),
+            lost: self.lost(),
+            verified: self.verifier.results().get(),
+            hints: self.hints.counts().values().sum(),
+            hints_dropped: self.hints.dropped(),
+            in_flight: (self.rpc.in_flight().len(), MAX_IN_FLIGHT),
+            stall_permille,
+            disk,
+        }
+    }
+
+    fn lost(&self) -> Lost {
+        let outlook = self.rebuild_state.status();
+        let names = outlook.missing.iter().map(|node| self.cluster.name_of(*node).to_owned());
+        let Outlook { vnodes, stuck, .. } = **outlook;
+        Lost { vnodes, stuck, waits_for: names.collect() }
+    }
+}

@@ -1,0 +1,121 @@
+//! Reads of single keys.
+
+use std::sync::Arc;
+
+use meridian_coordinator::GetDone;
+use meridian_service::{CallContext, Get, GetOutcome, RequestError};
+use meridian_store::Store;
+
+use super::resolve::Resolver;
+use super::rows::RowReader;
+use super::serial::{SerialOps, scope_of};
+use crate::cluster::ClusterView;
+use crate::coordinate::{MaybeSession, ReadCoordinator};
+use crate::env::Env;
+use crate::net::Rpc;
+use crate::replica::Replica;
+
+/// Which values of a row an answer has.
+#[derive(Clone, Copy)]
+enum Shown {
+    /// What readers get: one value where the table merges them.
+    Merged,
+    /// Each as it was written.
+    Stored,
+}
+
+/// Serves reads of single keys, plain and typed.
+pub(crate) struct Reads {
+    pub(super) env: Arc<Env>,
+    pub(super) store: Store,
+    pub(super) cluster: Arc<ClusterView>,
+    pub(super) rpc: Arc<Rpc>,
+    pub(super) replica: Arc<Replica>,
+    pub(super) read_coordinator: Arc<ReadCoordinator>,
+    pub(super) resolver: Arc<Resolver>,
+    pub(super) row_reader: Arc<RowReader>,
+    pub(super) serial: Arc<SerialOps>,
+}
+
+impl Reads {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        replica: Arc<Replica>,
+        read_coordinator: Arc<ReadCoordinator>,
+        resolver: Arc<Resolver>,
+        row_reader: Arc<RowReader>,
+        serial: Arc<SerialOps>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, replica, read_coordinator, resolver, row_reader, serial }
+    }
+
+    pub(crate) async fn get(
+        self: &Arc<Self>,
+        context: &CallContext,
+        get: Get,
+        session: MaybeSession<'_>,
+    ) -> Result<GetOutcome, RequestError> {
+        self.get_as(context, get, session, Shown::Merged).await
+    }
+
+    /// As [`Self::get`], but with every value as it was written: for what the node decides by itself.
+    pub(super) async fn get_stored(
+        self: &Arc<Self>,
+        context: &CallContext,
+        get: Get,
+        session: MaybeSession<'_>,
+    ) -> Result<GetOutcome, RequestError> {
+        self.get_as(context, get, session, Shown::Stored).await
+    }
+
+    async fn get_as(
+        self: &Arc<Self>,
+        context: &CallContext,
+        get: Get,
+        session: MaybeSession<'_>,
+        shown: Shown,
+    ) -> Result<GetOutcome, RequestError> {
+        if let Some(scope) = scope_of(get.consistency) {
+            return Box::pin(self.serial.serial_get(context, get, scope)).await;
+        }
+        let table = self.cluster.table(&get.table)?;
+        if table.is_typed() {
+            return Box::pin(self.get_value(context, get, session)).await;
+        }
+        let Get { table: _, key, consistency, with_context } = get;
+        self.env.options().limits.check_key(&key)?;
+        let done = match session {
+            None => {
+                let read = key.clone();
+                self.read_coordinator
+                    .get_row(context, &table, read, consistency, with_context, None)?
+                    .answer()
+                    .await
+            }
+            Some(session) => {
+                let read = key.clone();
+                Box::pin(self.row_reader.read_in_session(
+                    context,
+                    &table,
+                    read,
+                    consistency,
+                    session,
+                ))
+                .await
+            }
+        }?;
+        let GetDone { row, reader, .. } = &done;
+        // The context covers all siblings, also where one value is shown: a put with it replaces them.
+        let context = reader.as_ref().filter(|_| with_context);
+        let context = context.map(|context| self.resolver.seal(&table, &key, context));
+        let values = match shown {
+            Shown::Merged => self.row_reader.shown_values(&table, row).await?,
+            Shown::Stored => self.resolver.visible_values(row),
+        };
+        Ok(GetOutcome { values, context })
+    }
+}

@@ -1,0 +1,317 @@
+//! Scans: a table's rows in the order of the ring, page by page.
+//!
+//! A cursor is a place on the ring and no state of any node, so any node can go on where another
+//! stopped. It is eight bytes, the top of the next row's token; where several rows share these 64
+//! bits it is followed by the key to go on after.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_coordinator::Segment;
+use meridian_coordinator::message::{PageRequest, ReadKind};
+use meridian_coordinator::page::PageItem;
+use meridian_crdt::{Context, Row};
+use meridian_service::{CallContext, Outcome, RequestError, Scan, ScanOutcome, ScanRow};
+use meridian_store::Store;
+use meridian_types::{ConsistencyLevel, Epoch, ReadClass, RingPosition, RowName, VnodeId};
+
+use super::many::{MAX_ANSWER_BYTES, read_in_order};
+use super::read::Reads;
+use super::resolve::Resolver;
+use super::rows::RowReader;
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{MaybeSession, ReadCoordinator};
+use crate::env::Env;
+use crate::load::Budget;
+
+/// Most rows, markers and expired ones among them, that one page looks at: a page of a table full
+/// of deleted rows comes back short, or empty, with a cursor.
+pub(super) const MAX_EXAMINED: usize = 20_000;
+
+/// A scan under way.
+pub(super) struct Progress<'a> {
+    pub(super) session: MaybeSession<'a>,
+    pub(super) rows: Vec<ScanRow>,
+    /// Of the rows.
+    pub(super) bytes: usize,
+    pub(super) examined: usize,
+    pub(super) at: At,
+}
+
+/// Where a scan is.
+pub(super) enum At {
+    /// Rows behind this position are next.
+    After(RingPosition),
+    End,
+}
+
+impl Progress<'_> {
+    /// Leaves out what is left of a key of a typed table.
+    pub(super) fn go_behind(&mut self, token: u64, key: &[u8]) {
+        let mut end = RowName::join(key, b"").to_vec();
+        // The terminator's last byte is 0x01, and nothing else of the key is behind that.
+        end.pop();
+        end.push(0x02);
+        let end = RingPosition { token, key: end.into() };
+        if matches!(&self.at, At::After(at) if *at < end) {
+            self.at = At::After(end);
+        }
+    }
+}
+
+/// Serves table scans.
+pub(crate) struct Scans {
+    pub(super) env: Arc<Env>,
+    pub(super) store: Store,
+    pub(super) cluster: Arc<ClusterView>,
+    pub(super) read_coordinator: Arc<ReadCoordinator>,
+    pub(super) resolver: Arc<Resolver>,
+    pub(super) row_reader: Arc<RowReader>,
+    pub(super) reads: Arc<Reads>,
+}
+
+impl Scans {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        read_coordinator: Arc<ReadCoordinator>,
+        resolver: Arc<Resolver>,
+        row_reader: Arc<RowReader>,
+        reads: Arc<Reads>,
+    ) -> Self {
+        Self { env, store, cluster, read_coordinator, resolver, row_reader, reads }
+    }
+
+    pub(crate) async fn scan(
+        self: &Arc<Self>,
+        context: &CallContext,
+        scan: Scan,
+        session: MaybeSession<'_>,
+    ) -> Result<Outcome, RequestError> {
+        let most = self.env.options().limits.page_rows;
+        if scan.limit == 0 || scan.limit > most {
+            let why = format!("invalid page size {}; use 1 to {most} rows", scan.limit);
+            return Err(RequestError::InvalidArgument { what: "limit", why });
+        }
+        let table = self.cluster.table(&scan.table)?;
+        let start = scan.cursor.as_ref().map_or(Ok(RingPosition::default()), position_of)?;
+        let budget = Budget::new(context, self.env.now());
+        let mut progress =
+            Progress { session, rows: Vec::new(), bytes: 0, examined: 0, at: At::After(start) };
+        if table.is_typed() {
+            return Box::pin(self.scan_keys(&budget, &table, scan, progress)).await;
+        }
+        while let At::After(after) = &progress.at {
+            let wanted = scan.limit - progress.rows.len();
+            let is_full = wanted == 0 || progress.bytes >= MAX_ANSWER_BYTES;
+            if is_full || progress.examined >= MAX_EXAMINED {
+                break;
+            }
+            let after = after.clone();
+            let left = budget.left(self.env.now());
+            let items = self.next_items(&left, &table, &scan, after, wanted, &mut progress).await?;
+            let left = budget.left(self.env.now());
+            self.take_rows(&left, &table, &scan, items, &mut progress).await?;
+        }
+        let next = match progress.at {
+            At::End => None,
+            At::After(position) => Some(cursor_of(&position)),
+        };
+        Ok(Outcome::Page(ScanOutcome { rows: progress.rows, next }))
+    }
+
+    /// One page of the segment behind `after`, and how far it came.
+    pub(super) async fn next_items(
+        self: &Arc<Self>,
+        context: &CallContext,
+        table: &TableRef,
+        scan: &Scan,
+        after: RingPosition,
+        wanted: usize,
+        progress: &mut Progress<'_>,
+    ) -> Result<Vec<PageItem>, RequestError> {
+        let Some(segment) = table.keyspace.segments().at(after.token) else {
+            progress.at = At::End;
+            return Ok(Vec::new());
+        };
+        let (seen, level) = seen_of(table, segment, scan.consistency, &after, progress.session);
+        let request = PageRequest {
+            keyspace: table.keyspace.def.id,
+            table: table.def.id,
+            after: Some(after),
+            until: segment.last,
+            // One more than wanted shows where the next page starts.
+            limit: wanted + 1,
+            prefix: scan.prefix.clone(),
+            kind: ReadKind::Data,
+            in_session: progress.session.is_some(),
+            seen,
+            class: ReadClass::of(level),
+            epoch: Epoch(0),
+        };
+        let mut page =
+            self.read_coordinator.page_of(context, table, segment, request, level).await?;
+        progress.examined += page.items.len();
+        let surplus = page.items.split_off(page.items.len().min(wanted));
+        let last = page.items.last().map(|item| item.position().clone());
+        progress.at = match (surplus.first(), last, page.next) {
+            (Some(next), last, _) => At::After(before(next.position(), last.as_ref())),
+            (None, _, Some(next)) => At::After(next),
+            (None, _, None) => match segment.last.checked_add(1) {
+                Some(token) => At::After(RingPosition { token, key: Bytes::new() }),
+                None => At::End,
+            },
+        };
+        Ok(page.items)
+    }
+
+    /// Adds rows to the page; one that is full ends before the first that does not fit.
+    async fn take_rows(
+        self: &Arc<Self>,
+        context: &CallContext,
+        table: &TableRef,
+        scan: &Scan,
+        items: Vec<PageItem>,
+        progress: &mut Progress<'_>,
+    ) -> Result<(), RequestError> {
+        let session = progress.session;
+        let positions: Vec<_> = items.iter().map(|item| item.position().clone()).collect();
+        let row = |item: PageItem| async move {
+            let (key, row) = match item {
+                PageItem::Agreed(position, row) => {
+                    if let Some(session) = session {
+                        let vnode = self.store.vnode_of(&position.key);
+                        let dots = row.entries().iter().map(|entry| entry.dot);
+                        session.note(table.keyspace.def.id, vnode, dots, None, scan.consistency);
+                    }
+                    (position.key, row)
+                }
+                PageItem::Differs(position) => {
+                    let key = position.key;
+                    let row = self.settled_row(context, table, scan, key.clone(), session).await?;
+                    (key, row)
+                }
+            };
+            let mut values = self.resolver.visible_values(&row);
+            let is_shown = !values.is_empty();
+            if !scan.with_values {
+                values.clear();
+            } else if let Ok(merged) = self.row_reader.shown_values(table, &row).await {
+                // Where that fails the siblings stay: a row that refuses its page would end the scan.
+                values = merged;
+            }
+            Ok::<_, RequestError>(is_shown.then_some(ScanRow { key, values }))
+        };
+        let size = |row: &Result<Option<ScanRow>, _>| match row {
+            Ok(Some(row)) => row.bytes(),
+            Ok(None) | Err(_) => 0,
+        };
+        let room = MAX_ANSWER_BYTES.saturating_sub(progress.bytes);
+        let read = read_in_order(items.into_iter().map(row), room, size).await;
+        if let Some(next) = positions.get(read.len()) {
+            let last = read.len().checked_sub(1).and_then(|last| positions.get(last));
+            progress.at = At::After(before(next, last));
+        }
+        for row in read {
+            if let Some(row) = row? {
+                progress.bytes += row.bytes();
+                progress.rows.push(row);
+            }
+        }
+        Ok(())
+    }
+
+    async fn settled_row(
+        self: &Arc<Self>,
+        context: &CallContext,
+        table: &TableRef,
+        scan: &Scan,
+        key: Bytes,
+        session: MaybeSession<'_>,
+    ) -> Result<Row, RequestError> {
+        let level = scan.consistency;
+        let done = match session {
+            None => {
+                self.read_coordinator
+                    .get_row(context, table, key, level, false, None)?
+                    .answer()
+                    .await
+            }
+            Some(session) => {
+                self.row_reader.read_in_session(context, table, key, level, session).await
+            }
+        };
+        Ok(done?.row)
+    }
+}
+
+/// What the session has seen of the vnodes that a page may show, and the level of the page: where
+/// the session has folded vnodes, the level must find what it saw there.
+pub(super) fn seen_of(
+    table: &TableRef,
+    segment: Segment,
+    level: ConsistencyLevel,
+    after: &RingPosition,
+    session: MaybeSession<'_>,
+) -> (Vec<(VnodeId, Context)>, ConsistencyLevel) {
+    let Some(session) = session else { return (Vec::new(), level) };
+    let count = table.keyspace.placement.vnode_count();
+    let shown = |vnode| {
+        let range = count.token_range(vnode);
+        range.is_some_and(|r| r.end().high() >= after.token && r.start().high() <= segment.last)
+    };
+    match session.needs(table.keyspace.def.id, shown) {
+        Some(seen) => (seen, level),
+        None => (Vec::new(), session.level_for_folded(level)),
+    }
+}
+
+/// A position with nothing between it and `next`, as short as it can be.
+fn before(next: &RingPosition, last: Option<&RingPosition>) -> RingPosition {
+    match last {
+        Some(last) if last.token == next.token => last.clone(),
+        _ => RingPosition { token: next.token, key: Bytes::new() },
+    }
+}
+
+pub(super) fn cursor_of(position: &RingPosition) -> Bytes {
+    let mut cursor = position.token.to_be_bytes().to_vec();
+    cursor.extend_from_slice(&position.key);
+    cursor.into()
+}
+
+fn position_of(cursor: &Bytes) -> Result<RingPosition, RequestError> {
+    match cursor.split_first_chunk::<8>() {
+        Some((token, _)) => {
+            Ok(RingPosition { token: u64::from_be_bytes(*token), key: cursor.slice(8..) })
+        }
+        None => Err(RequestError::InvalidArgument {
+            what: "cursor",
+            why: "not a valid cursor for this table; use the cursor returned with the previous \
+                 page"
+                .to_owned(),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(token: u64, key: &'static str) -> RingPosition {
+        RingPosition { token, key: Bytes::from_static(key.as_bytes()) }
+    }
+
+    #[test]
+    fn cursors_are_short_unless_tokens_collide() {
+        assert_eq!(before(&at(7, "b"), Some(&at(5, "a"))), at(7, ""));
+        assert_eq!(before(&at(7, "b"), Some(&at(7, "a"))), at(7, "a"));
+        assert_eq!(before(&at(7, "b"), None), at(7, ""));
+        assert_eq!(cursor_of(&at(7, "")).len(), 8);
+        for position in [at(7, ""), at(u64::MAX, "key")] {
+            assert_eq!(position_of(&cursor_of(&position)), Ok(position));
+        }
+        assert!(position_of(&Bytes::from_static(b"short")).is_err());
+    }
+}

@@ -1,0 +1,124 @@
+//! The caps on a key's siblings, and which writes are checked against them.
+//!
+//! A write with a missing or stale context adds a sibling. Reading the row for every write would
+//! be expensive, so a node checks one in [`LOOK_EVERY`] writes, every large write, and every write
+//! to a key that it last found full. Replication and repair are never refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use meridian_types::murmur3;
+use parking_lot::Mutex;
+
+/// Concurrent values of a key beyond which one more is refused, or all become one.
+const MAX_SIBLINGS: usize = 100;
+
+/// The cap on the total size of a key's siblings.
+const MAX_SIBLING_BYTES: usize = 32 << 20;
+
+/// Values of at least this size are always checked.
+const LARGE_VALUE_BYTES: usize = 64 << 10;
+
+/// Keys whose pending ANY writes are counted. Beyond that, the lowest hash is evicted.
+const MAX_PENDING_KEYS: usize = 65_536;
+
+/// One in so many writes is checked.
+const LOOK_EVERY: u128 = 16;
+
+/// Crowded keys that are remembered. Of more the ones with the smallest hash are forgotten, and found again.
+const REMEMBERED: usize = 1_024;
+
+/// The number and total size of a key's concurrent values.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Siblings {
+    pub(crate) count: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Siblings {
+    pub(crate) fn has_room_for(self, value_bytes: usize) -> bool {
+        self.count < MAX_SIBLINGS && self.bytes + value_bytes <= MAX_SIBLING_BYTES
+    }
+}
+
+/// Which keys this node found crowded.
+#[derive(Debug, Default)]
+pub(crate) struct SiblingTracker {
+    writes: AtomicU64,
+    any: AtomicBool,
+    // By a hash of table and key. INVARIANT: at most `REMEMBERED`.
+    keys: Mutex<BTreeSet<u128>>,
+    /// ANY writes accepted since this node last had none to deliver, by the same hash.
+    pending: Mutex<BTreeMap<u128, Siblings>>,
+}
+
+impl SiblingTracker {
+    /// Whether a write of `bytes` to the key with this hash must read its row.
+    pub(crate) fn needs_check(&self, bytes: usize, hash: impl FnOnce() -> u128) -> bool {
+        let turn = self.writes.fetch_add(1, Ordering::Relaxed);
+        // Mixed, or a client that writes sixteen keys in turn would have one of them looked at for ever.
+        let chosen = murmur3::x64_128(&turn.to_le_bytes()).is_multiple_of(LOOK_EVERY);
+        chosen
+            || bytes >= LARGE_VALUE_BYTES
+            || self.any.load(Ordering::Relaxed) && self.keys.lock().contains(&hash())
+    }
+
+    /// Counts one more pending write, unless the key's pending writes have reached a cap.
+    pub(crate) fn add_pending(&self, hash: u128, bytes: usize) -> Result<(), Siblings> {
+        let mut pending = self.pending.lock();
+        let before = pending.get(&hash).copied().unwrap_or_default();
+        if !before.has_room_for(bytes) {
+            return Err(before);
+        }
+        if before.count == 0 && pending.len() >= MAX_PENDING_KEYS {
+            pending.pop_first();
+        }
+        pending.insert(hash, Siblings { count: before.count + 1, bytes: before.bytes + bytes });
+        Ok(())
+    }
+
+    pub(crate) fn clear_pending(&self) {
+        self.pending.lock().clear();
+    }
+
+    /// Remembers what a look has found.
+    pub(crate) fn looked(&self, name: u128, is_crowded: bool) {
+        if !is_crowded && !self.any.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut keys = self.keys.lock();
+        if is_crowded {
+            keys.insert(name);
+            if keys.len() > REMEMBERED {
+                keys.pop_first();
+            }
+        } else {
+            keys.remove(&name);
+        }
+        self.any.store(!keys.is_empty(), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_was_found_crowded_is_looked_at_until_it_is_not() {
+        let crowded = SiblingTracker::default();
+        let looks = |name| (0..1_600).filter(|_| crowded.needs_check(1, || name)).count();
+        assert!((50..200).contains(&looks(7)), "about one in sixteen");
+        crowded.looked(7, true);
+        assert_eq!(looks(7), 1_600);
+        assert!(looks(8) < 200, "others are not");
+        crowded.looked(7, false);
+        assert!(looks(7) < 200);
+    }
+
+    #[test]
+    fn remembers_so_many_and_no_more() {
+        let crowded = SiblingTracker::default();
+        (0..5_000).for_each(|name| crowded.looked(name, true));
+        assert_eq!(crowded.keys.lock().len(), REMEMBERED);
+    }
+}

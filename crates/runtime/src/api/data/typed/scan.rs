@@ -1,0 +1,139 @@
+//! Scans of typed tables: each key once, however many rows it has.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream;
+use futures::stream::{StreamExt, TryStreamExt};
+use meridian_crdt::typed::{Element, Kind};
+use meridian_service::{
+    CallContext, KeyPart, Outcome, ReadKey, ReadValue, RequestError, Scan, ScanOutcome, ScanRow,
+};
+use meridian_types::{RingPosition, RowName};
+
+use crate::api::data::many::MAX_ANSWER_BYTES;
+use crate::api::data::scan::{At, MAX_EXAMINED, Progress, Scans, cursor_of};
+use crate::cluster::TableRef;
+use crate::coordinate::MaybeSession;
+use crate::load::Budget;
+
+/// Keys of one page that are read at the same time.
+const KEYS_AT_ONCE: usize = 64;
+
+impl Scans {
+    pub(in crate::api::data) async fn scan_keys(
+        self: &Arc<Self>,
+        budget: &Budget,
+        table: &TableRef,
+        scan: Scan,
+        mut progress: Progress<'_>,
+    ) -> Result<Outcome, RequestError> {
+        let rows = Scan { prefix: in_names(&scan.prefix), ..scan.clone() };
+        while let At::After(after) = &progress.at {
+            let wanted = scan.limit - progress.rows.len();
+            let is_full = wanted == 0 || progress.bytes >= MAX_ANSWER_BYTES;
+            if is_full || progress.examined >= MAX_EXAMINED {
+                break;
+            }
+            let (left, after) = (budget.left(self.env.now()), after.clone());
+            let items = self.next_items(&left, table, &rows, after, wanted, &mut progress).await?;
+            let mut keys: Vec<(u64, Bytes)> = Vec::new();
+            for item in items {
+                let RingPosition { token, key: name } = item.position();
+                let (key, _) = RowName::split(name).unwrap_or_default();
+                if keys.last().is_none_or(|(_, last)| *last != key) {
+                    keys.push((*token, key));
+                }
+            }
+            if let Some((token, last)) = keys.last() {
+                progress.go_behind(*token, last);
+            }
+            let (session, scan) = (progress.session, &scan);
+            let shown = keys.into_iter().map(|(_, key)| {
+                let left = budget.left(self.env.now());
+                async move { self.shown_key(&left, scan, key, session).await }
+            });
+            let shown: Vec<_> = stream::iter(shown).buffered(KEYS_AT_ONCE).try_collect().await?;
+            for row in shown.into_iter().flatten() {
+                progress.bytes += row.bytes();
+                progress.rows.push(row);
+            }
+        }
+        self.shorten(budget, table, &rows, &mut progress).await?;
+        let next = match progress.at {
+            At::End => None,
+            At::After(position) => Some(cursor_of(&position)),
+        };
+        Ok(Outcome::Page(ScanOutcome { rows: progress.rows, next }))
+    }
+
+    /// A key as a scan shows it: with its value, if it has one; `None` where nothing is left of it.
+    async fn shown_key(
+        self: &Arc<Self>,
+        context: &CallContext,
+        scan: &Scan,
+        key: Bytes,
+        session: MaybeSession<'_>,
+    ) -> Result<Option<ScanRow>, RequestError> {
+        let (table, consistency) = (scan.table.clone(), scan.consistency);
+        // The value is the first row behind the head, so it comes with what the key is.
+        let part = KeyPart::Page { after: None, limit: 1 };
+        let mut read = ReadKey { table, key: key.clone(), field: None, part, consistency };
+        let mut found = self.reads.read_key(context, read.clone(), session).await?;
+        while let (None, Some(next)) = (found.kind, found.next.take()) {
+            read.part = KeyPart::Page { after: Some(next), limit: 1 };
+            found = self.reads.read_key(context, read.clone(), session).await?;
+        }
+        let Some(kind) = found.kind else { return Ok(None) };
+        let is_wanted = scan.with_values && kind == Kind::Value;
+        let expires = found.expires;
+        let values = found.elements.into_iter().filter(|_| is_wanted);
+        let values = values.filter_map(|it| match it.element {
+            Element::Value(value) => Some(ReadValue { value, stamp: it.stamp, expires }),
+            _ => None,
+        });
+        Ok(Some(ScanRow { key, values: values.collect() }))
+    }
+
+    /// Looks whether the next key lies on another position of the ring, which is then enough to name.
+    async fn shorten(
+        self: &Arc<Self>,
+        budget: &Budget,
+        table: &TableRef,
+        rows: &Scan,
+        progress: &mut Progress<'_>,
+    ) -> Result<(), RequestError> {
+        let At::After(here) = &progress.at else { return Ok(()) };
+        if here.key.is_empty() {
+            return Ok(());
+        }
+        let (left, here) = (budget.left(self.env.now()), here.clone());
+        self.next_items(&left, table, rows, here.clone(), 0, progress).await?;
+        if matches!(&progress.at, At::After(next) if next.token == here.token) {
+            progress.at = At::After(here);
+        }
+        Ok(())
+    }
+}
+
+/// How keys that begin with this begin in names of rows.
+fn in_names(prefix: &[u8]) -> Bytes {
+    let mut names = Vec::with_capacity(prefix.len() + 2);
+    RowName::put_key(prefix, |part| names.extend_from_slice(part));
+    let end = names.len() - 2;
+    names.truncate(end);
+    names.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_of_keys_is_one_of_names() {
+        for (prefix, key) in [(&b""[..], &b"any"[..]), (b"a", b"a"), (b"a\0", b"a\0\x01")] {
+            assert!(RowName::join(key, b"subkey").starts_with(&in_names(prefix)));
+        }
+        assert!(!RowName::join(b"a", b"").starts_with(&in_names(b"a\0")));
+    }
+}

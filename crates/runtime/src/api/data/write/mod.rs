@@ -1,0 +1,289 @@
+//! Writes of single keys: puts, deletes, changes of expiry.
+
+mod session;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_coordinator::{Route, route};
+use meridian_service::{
+    CallContext, Condition, Delete, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome,
+    Request, RequestError, Touch, TouchOutcome,
+};
+use meridian_store::Store;
+use meridian_types::{ConsistencyLevel, TableName, WriteId};
+
+use super::read::Reads;
+use super::read_level;
+use super::resolve::{ResolvedWrite, Resolver};
+use super::rows::RowReader;
+use super::serial::{SerialOps, scope_of};
+use super::sibling_caps::SiblingCaps;
+use super::typed::TypedWrites;
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{Intents, MaybeSession, WriteCoordinator};
+use crate::env::Env;
+use crate::load::{Budget, Forwarded};
+use crate::net::Rpc;
+use crate::replica::Replica;
+
+/// Serves puts, deletes and expiry changes of single keys.
+pub(crate) struct Writes {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    replica: Arc<Replica>,
+    write_coordinator: Arc<WriteCoordinator>,
+    intents: Arc<Intents>,
+    resolver: Arc<Resolver>,
+    row_reader: Arc<RowReader>,
+    serial: Arc<SerialOps>,
+    sibling_caps: Arc<SiblingCaps>,
+    reads: Arc<Reads>,
+    typed_writes: Arc<TypedWrites>,
+}
+
+impl Writes {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        replica: Arc<Replica>,
+        write_coordinator: Arc<WriteCoordinator>,
+        intents: Arc<Intents>,
+        resolver: Arc<Resolver>,
+        row_reader: Arc<RowReader>,
+        serial: Arc<SerialOps>,
+        sibling_caps: Arc<SiblingCaps>,
+        reads: Arc<Reads>,
+        typed_writes: Arc<TypedWrites>,
+    ) -> Self {
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            replica,
+            write_coordinator,
+            intents,
+            resolver,
+            row_reader,
+            serial,
+            sibling_caps,
+            reads,
+            typed_writes,
+        }
+    }
+
+    pub(crate) async fn put(
+        self: &Arc<Self>,
+        context: &CallContext,
+        mut put: Put,
+        forwarded: Forwarded,
+        session: MaybeSession<'_>,
+    ) -> Result<Outcome, RequestError> {
+        if let Some(scope) = scope_of(put.consistency) {
+            return Box::pin(self.serial.serial_put(context, put, scope)).await.map(Outcome::Put);
+        }
+        let table = self.resolver.check_write(&put.table, &put.item)?;
+        if table.is_typed() {
+            let written =
+                Box::pin(self.typed_writes.put_value(context, &table, put, forwarded, session));
+            return written.await.map(Outcome::Put);
+        }
+        if let Some(session) = session {
+            let written = Box::pin(self.put_in_session(context, &table, put, forwarded, session));
+            return written.await.map(Outcome::Put);
+        }
+        match self.route_write(&table, &put.item.key, put.consistency, forwarded)? {
+            Route::Here => self.put_here(context, &table, put, None).await.map(Outcome::Put),
+            Route::HandTo(node) => {
+                let level = put.consistency;
+                // Named here, so that it is minted once however often it arrives there.
+                put.item.write_id.get_or_insert_with(|| WriteId(self.env.fresh_uuid()));
+                self.rpc.forward(context, node, level, Request::Put(put)).await
+            }
+            Route::StoreIntent => self.store_intent(&table, put.item).await.map(Outcome::Put),
+        }
+    }
+
+    pub(crate) async fn delete(
+        self: &Arc<Self>,
+        context: &CallContext,
+        delete: Delete,
+        forwarded: Forwarded,
+        session: MaybeSession<'_>,
+    ) -> Result<Outcome, RequestError> {
+        if let Some(scope) = scope_of(delete.consistency) {
+            return Box::pin(self.serial.serial_delete(context, delete, scope))
+                .await
+                .map(Outcome::Put);
+        }
+        let Delete { table, key, context: seen, write_id, consistency, report_existed } = delete;
+        let report_first = report_existed && !self.cluster.table(&table)?.is_typed();
+        let existed = if report_first {
+            let before = self.value_before(context, &table, &key, consistency, session).await?;
+            if before.values.is_empty() {
+                // Nothing to delete is not worth a marker that every replica keeps.
+                let nothing = PutOutcome { applied: true, existed: Some(false), ..<_>::default() };
+                return Ok(Outcome::Put(nothing));
+            }
+            Some(true)
+        } else {
+            None
+        };
+        let item = PutItem { key, value: None, expiry: Expiry::Never, context: seen, write_id };
+        let put = Put { table, item, condition: None, consistency, with_context: false };
+        match self.put(context, put, forwarded, session).await? {
+            // Of a typed table the change itself tells.
+            Outcome::Put(done) if report_existed && !report_first => Ok(Outcome::Put(done)),
+            Outcome::Put(done) => Ok(Outcome::Put(PutOutcome { existed, ..done })),
+            other => Ok(other),
+        }
+    }
+
+    pub(crate) async fn touch(
+        self: &Arc<Self>,
+        context: &CallContext,
+        touch: Touch,
+        forwarded: Forwarded,
+        session: MaybeSession<'_>,
+    ) -> Result<Outcome, RequestError> {
+        if let Some(scope) = scope_of(touch.consistency) {
+            return Box::pin(self.serial.serial_touch(context, touch, scope))
+                .await
+                .map(Outcome::Touched);
+        }
+        if self.cluster.table(&touch.table)?.is_typed() {
+            let touched = Box::pin(self.typed_writes.touch_key(context, touch, forwarded, session));
+            return touched.await.map(Outcome::Touched);
+        }
+        let Touch { table, key, expiry, consistency } = touch;
+        let budget = Budget::new(context, self.env.now());
+        let before = self.value_before(context, &table, &key, consistency, session).await?;
+        let value = match before.values.as_slice() {
+            [] => return Ok(Outcome::Touched(TouchOutcome::default())),
+            [value] => value.clone(),
+            several => return Err(RequestError::Siblings { count: several.len() }),
+        };
+        let expires = match expiry {
+            Expiry::At(at) => Some(at),
+            Expiry::Never | Expiry::TableDefault | Expiry::Keep => None,
+        };
+        if expires == value.expires {
+            return Ok(Outcome::Touched(TouchOutcome { existed: true, changed: false }));
+        }
+        let item = PutItem {
+            key,
+            value: Some(value.value),
+            expiry,
+            context: before.context,
+            write_id: None,
+        };
+        let put = Put { table, item, condition: None, consistency, with_context: false };
+        let left = budget.left(self.env.now());
+        self.put(&left, put, forwarded, session).await?;
+        Ok(Outcome::Touched(TouchOutcome { existed: true, changed: true }))
+    }
+
+    fn route_write(
+        &self,
+        table: &TableRef,
+        key: &Bytes,
+        level: ConsistencyLevel,
+        forwarded: Forwarded,
+    ) -> Result<Route, RequestError> {
+        if forwarded == Forwarded::Yes {
+            return Ok(Route::Here);
+        }
+        let replicas = table.keyspace.placement.replicas(self.store.vnode_of(key));
+        let alive = |node| self.cluster.is_alive(node);
+        let suspect = |node| self.cluster.is_suspect(node);
+        route(
+            level,
+            self.env.dc(),
+            self.env.id(),
+            replicas,
+            alive,
+            suspect,
+            self.cluster.topology(),
+        )
+    }
+
+    async fn put_here(
+        self: &Arc<Self>,
+        context: &CallContext,
+        table: &TableRef,
+        put: Put,
+        session: MaybeSession<'_>,
+    ) -> Result<PutOutcome, RequestError> {
+        let Put { table: name, item, condition, consistency, with_context } = put;
+        let mut context = *context;
+        let before = if condition.is_some() || item.expiry == Expiry::Keep {
+            let budget = Budget::new(&context, self.env.now());
+            let before =
+                self.value_before(&context, &name, &item.key, consistency, session).await?;
+            context = budget.left(self.env.now());
+            Some(before)
+        } else {
+            None
+        };
+        let existed = before.as_ref().map(|before| !before.values.is_empty());
+        let holds = match condition {
+            None => true,
+            Some(Condition::Absent) => existed == Some(false),
+            Some(Condition::Present) => existed == Some(true),
+        };
+        if !holds {
+            return Ok(PutOutcome { applied: false, existed, ..PutOutcome::default() });
+        }
+        let mut resolved = self.resolver.resolve(table, item, before.as_ref())?;
+        if self.sibling_caps.needs_cap_check(table, &resolved.key, resolved.write.value.as_ref()) {
+            Box::pin(self.sibling_caps.cap_put(table, &mut resolved)).await?;
+        }
+        let ResolvedWrite { key, write } = resolved;
+        let waiting =
+            self.write_coordinator.put_row(&context, table, key.clone(), write, consistency)?;
+        let written = waiting.written(consistency).await?;
+        if let Some(session) = session {
+            let vnode = self.store.vnode_of(&key);
+            session.note_written(table.keyspace.def.id, vnode, written.done.dot, consistency);
+        }
+        let context = with_context.then(|| self.resolver.seal(table, &key, &written.context));
+        Ok(PutOutcome { applied: true, existed, context, stamp: written.done.stamp })
+    }
+
+    async fn value_before(
+        self: &Arc<Self>,
+        context: &CallContext,
+        table: &TableName,
+        key: &Bytes,
+        level: ConsistencyLevel,
+        session: MaybeSession<'_>,
+    ) -> Result<GetOutcome, RequestError> {
+        let get = Get {
+            table: table.clone(),
+            key: key.clone(),
+            consistency: read_level(level),
+            with_context: true,
+        };
+        self.reads.get_stored(context, get, session).await
+    }
+
+    /// Keeps a write at ANY that no replica can take now (rule 14): durable here, without a dot,
+    /// until a replica is alive to mint it.
+    async fn store_intent(
+        self: &Arc<Self>,
+        table: &TableRef,
+        item: PutItem,
+    ) -> Result<PutOutcome, RequestError> {
+        let ResolvedWrite { key, write } = self.resolver.resolve(table, item, None)?;
+        self.sibling_caps.cap_pending(table, &key, &write)?;
+        let row = self.store.row_key(&table.def, key);
+        let stamp = self.intents.log_intent(row, write).await?;
+        Ok(PutOutcome { applied: true, existed: None, context: None, stamp })
+    }
+}

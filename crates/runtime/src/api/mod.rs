@@ -1,0 +1,12 @@
+//! The request API: the data API, the admin API, and the router above both.
+//!
+//! The router owns no state.
+//!
+//! Calls `env`, `cluster`, `load`, `coordinate`, `api::data` and `api::admin`.
+
+pub(crate) mod admin;
+pub(crate) mod data;
+mod router;
+
+pub(crate) use data::read_level;
+pub(crate) use router::Router;

@@ -1,0 +1,279 @@
+//! The catalog as the data path reads it: names and ids to tables, with their placements.
+//!
+//! INVARIANT: a [`CatalogView`] is never changed, only replaced, so a request that resolved its
+//! table once plans with one placement from start to end.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::Guard;
+use meridian_coordinator::Segments;
+use meridian_service::RequestError;
+use meridian_topology::{
+    DcInfo, KeyspaceMap, KeyspaceMapError, Placement, PlacementError, Topology, Transition,
+};
+use meridian_types::{
+    Catalog, ConflictPolicy, DcId, Epoch, KeyspaceDef, KeyspaceId, NodeId, TableDef, TableName,
+    VnodeId,
+};
+
+use super::ClusterView;
+use super::layouts::AllLayouts;
+use crate::env::{Placed, PlacementCache, SharedVnodes};
+
+/// A keyspace with the replicas of each of its vnodes.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyspaceView {
+    pub(crate) def: KeyspaceDef,
+    pub(crate) placement: Arc<Placement>,
+    /// Worked out for the first scan: while owners change there is a new placement every few seconds.
+    segments: Arc<OnceLock<Segments>>,
+    /// What this node compares with each other node.
+    pub(crate) shared: Arc<SharedVnodes>,
+    /// The layouts that datacenters have decided. Those that are not here have the one that the keyspace
+    /// began with, or none.
+    pub(crate) decided: BTreeMap<DcId, Arc<Transition>>,
+    /// How many datacenters were removed.
+    removed: u64,
+    /// The newest layout of this datacenter, if it is not the first one.
+    pub(crate) changed: Option<Epoch>,
+}
+
+impl KeyspaceView {
+    /// Runs of the ring that the same nodes hold, for scans.
+    pub(crate) fn segments(&self) -> &Segments {
+        self.segments.get_or_init(|| Segments::of(&self.placement))
+    }
+
+    /// Another number after every change of the layouts: the sum of their epochs, and behind it what makes
+    /// good for those that are missing in it.
+    pub(crate) fn layout(&self) -> u64 {
+        let undecided = self.placement.dcs().filter(|dc| !self.decided.contains_key(dc)).count();
+        let decided: u64 = self.decided.values().map(|layout| layout.epoch().0).sum();
+        decided + undecided as u64 * Placement::INITIAL_EPOCH.0 + (self.removed << 48)
+    }
+
+    /// The layout that a datacenter began with. It has no nodes where the keyspace did not begin.
+    pub(crate) fn first_layout_of(
+        &self,
+        placements: &PlacementCache,
+        founders: &Topology,
+        dc: DcId,
+    ) -> Result<Arc<Transition>, PlacementError> {
+        let began = founders.dc_name(dc).and_then(|name| self.def.replication.get(name));
+        placements.first_layout(founders, dc, began.copied().unwrap_or(0))
+    }
+
+    /// Whether a node never comes back, by the word of an operator.
+    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
+        self.decided.values().any(|layout| layout.gone().contains(&node))
+    }
+
+    /// Whether a node holds a vnode, or is to.
+    pub(crate) fn is_owner(&self, vnode: VnodeId, node: NodeId) -> bool {
+        let replicas = self.placement.replicas(vnode);
+        replicas.contains(node) || replicas.targets().iter().any(|it| it.nodes.contains(&node))
+    }
+
+    /// The vnodes that a node holds, or is to.
+    pub(crate) fn vnodes_of_owner(&self, node: NodeId) -> impl Iterator<Item = VnodeId> {
+        let vnodes = self.placement.vnode_count().vnodes();
+        vnodes.filter(move |vnode| self.is_owner(*vnode, node))
+    }
+
+    fn is_like(
+        &self,
+        def: &KeyspaceDef,
+        decided: &BTreeMap<DcId, Arc<Transition>>,
+        removed: u64,
+    ) -> bool {
+        let same = |(one, other): ((&DcId, &Arc<_>), (&DcId, &Arc<_>))| {
+            one.0 == other.0 && Arc::ptr_eq(one.1, other.1)
+        };
+        self.def.replication == def.replication
+            && self.removed == removed
+            && self.decided.len() == decided.len()
+            && self.decided.iter().zip(decided).all(same)
+    }
+}
+
+/// Where this node stands: what a view is built for.
+#[derive(Clone, Copy)]
+pub(crate) struct PlacementInputs<'a> {
+    pub(crate) me: NodeId,
+    pub(crate) dc: DcId,
+    pub(crate) topology: &'a Topology,
+    /// The cluster as it began.
+    pub(crate) founders: &'a Topology,
+    pub(crate) placements: &'a PlacementCache,
+    pub(crate) layouts: &'a AllLayouts,
+}
+
+impl PlacementInputs<'_> {
+    /// What datacenters have decided of a keyspace, also those that it did not begin in.
+    fn decided(&self, keyspace: KeyspaceId) -> BTreeMap<DcId, Arc<Transition>> {
+        let layout = |dc: &DcInfo| {
+            let known = self.layouts.of(dc.id)?;
+            Some((dc.id, Arc::clone(known.layouts.keyspaces().get(&keyspace)?)))
+        };
+        self.topology.dcs().iter().filter_map(layout).collect()
+    }
+
+    /// Where a keyspace began, without datacenters that were removed since.
+    fn began(&self, keyspace: &KeyspaceDef) -> Result<KeyspaceMap, PlacementError> {
+        let mut map = Vec::with_capacity(keyspace.replication.len());
+        for (name, &replicas) in &keyspace.replication {
+            let Some(dc) = self.founders.dc_id(name) else {
+                let known = self.founders.dcs().iter().map(|dc| dc.name.as_str());
+                let known = known.collect::<Vec<_>>().join(", ");
+                return Err(KeyspaceMapError::UnknownDc { dc: name.clone(), known }.into());
+            };
+            map.extend(self.topology.dc_name(dc).map(|_| (dc, replicas)));
+        }
+        Ok(KeyspaceMap::new(map))
+    }
+}
+
+/// A table that requests can be planned for.
+#[derive(Debug)]
+pub(crate) struct TableRef {
+    pub(crate) def: Arc<TableDef>,
+    pub(crate) keyspace: Arc<KeyspaceView>,
+}
+
+/// Everything that a request needs to know of the catalog.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogView {
+    tables: BTreeMap<TableName, Arc<TableRef>>,
+    keyspaces: BTreeMap<KeyspaceId, Arc<KeyspaceView>>,
+    /// Whether vnodes of any keyspace have other owners than they began with, or are about to. Every request
+    /// asks.
+    pub(crate) has_changed: bool,
+}
+
+impl CatalogView {
+    /// Builds the view; keyspaces that do not fit this cluster are left out and logged, because
+    /// their requests cannot be placed, while the others' can.
+    pub(crate) fn build(catalog: &Catalog, inputs: PlacementInputs<'_>, before: &Self) -> Self {
+        let mut keyspaces: BTreeMap<KeyspaceId, Arc<KeyspaceView>> = BTreeMap::new();
+        let removed = catalog.datacenters().filter(|def| def.removed).count() as u64;
+        for def in catalog.keyspaces_in_use().into_values() {
+            let decided = inputs.decided(def.id);
+            let same = |k: &&Arc<KeyspaceView>| k.def == *def && k.is_like(def, &decided, removed);
+            if let Some(same) = before.keyspaces.get(&def.id).filter(same) {
+                keyspaces.insert(def.id, Arc::clone(same));
+                continue;
+            }
+            match place(def, (decided, removed), inputs, before, &keyspaces) {
+                Ok(view) => {
+                    keyspaces.insert(def.id, Arc::new(view));
+                }
+                Err(error) => {
+                    tracing::error!(
+                        keyspace = def.name, %error,
+                        "cannot compute the replica placement of the keyspace"
+                    );
+                }
+            }
+        }
+        let tables = catalog.tables_in_use().into_values().filter_map(|def| {
+            let keyspace = Arc::clone(keyspaces.get(&def.keyspace)?);
+            let table = TableRef { def: Arc::new(def.clone()), keyspace };
+            Some((def.name.clone(), Arc::new(table)))
+        });
+        let has_changed =
+            |it: &Arc<KeyspaceView>| !it.decided.is_empty() || it.def.wanted.is_some();
+        let has_changed = keyspaces.values().any(has_changed);
+        Self { tables: tables.collect(), keyspaces, has_changed }
+    }
+
+    pub(crate) fn table(&self, name: &TableName) -> Option<&Arc<TableRef>> {
+        self.tables.get(name)
+    }
+
+    pub(crate) fn keyspace(&self, id: KeyspaceId) -> Option<&Arc<KeyspaceView>> {
+        self.keyspaces.get(&id)
+    }
+
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = &Arc<KeyspaceView>> {
+        self.keyspaces.values()
+    }
+}
+
+/// Keyspaces with equal replication maps share one placement: it is the largest thing in the view.
+fn place(
+    def: &KeyspaceDef,
+    (decided, removed): (BTreeMap<DcId, Arc<Transition>>, u64),
+    inputs: PlacementInputs<'_>,
+    before: &CatalogView,
+    now: &BTreeMap<KeyspaceId, Arc<KeyspaceView>>,
+) -> Result<KeyspaceView, PlacementError> {
+    let mut known = now.values().chain(before.keyspaces.values());
+    let def = def.clone();
+    if let Some(same) = known.find(|k| k.is_like(&def, &decided, removed)) {
+        return Ok(KeyspaceView { def, ..KeyspaceView::clone(same) });
+    }
+    let PlacementInputs { me, dc, founders, placements, .. } = inputs;
+    let map = inputs.began(&def)?;
+    let Placed { placement, segments } = match decided.is_empty() {
+        true => placements.placed(founders, map)?,
+        false => placements.decided(founders, &map, &decided)?,
+    };
+    let shared = Arc::new(SharedVnodes::of(&placement, me));
+    let changed = decided.get(&dc).map(|layout| layout.epoch());
+    Ok(KeyspaceView { def, placement, segments, shared, decided, removed, changed })
+}
+
+impl TableRef {
+    pub(crate) fn is_typed(&self) -> bool {
+        self.def.options.policy == ConflictPolicy::Typed
+    }
+}
+
+impl ClusterView {
+    /// The current catalog view, for brief use.
+    pub(crate) fn catalog(&self) -> Guard<Arc<CatalogView>> {
+        self.catalog.load()
+    }
+
+    /// The current catalog view, to keep across waits.
+    pub(crate) fn catalog_snapshot(&self) -> Arc<CatalogView> {
+        self.catalog.load_full()
+    }
+
+    /// Whether no running request still uses an earlier placement of the keyspace.
+    pub(crate) fn is_only_placement(&self, keyspace: &Arc<KeyspaceView>) -> bool {
+        self.planned.is_only(keyspace)
+    }
+
+    /// Shows the data path who holds what, by the catalog and the layouts as they are known now.
+    pub(crate) fn refresh_catalog(&self) {
+        let placements = &self.env.options().placements;
+        self.catalog.rcu(|before| {
+            let (me, dc, layouts) = (self.env.id(), self.env.dc(), self.layouts());
+            let (topology, founders) = (self.topology(), self.initial_topology());
+            let inputs =
+                PlacementInputs { me, dc, topology, founders, placements, layouts: &layouts };
+            CatalogView::build(&self.store.catalog(), inputs, before)
+        });
+        self.planned.note(&self.catalog());
+    }
+
+    pub(crate) fn table(&self, name: &TableName) -> Result<Arc<TableRef>, RequestError> {
+        if !self.is_informed() {
+            // It would count majorities of the owners that the cluster began with.
+            let (level, write) = (self.env.options().default_consistency, false);
+            return Err(RequestError::OwnersChanged { level, write });
+        }
+        self.known_table(name)
+    }
+
+    /// As [`Self::table`], for whoever asks nobody who holds it.
+    pub(crate) fn known_table(&self, name: &TableName) -> Result<Arc<TableRef>, RequestError> {
+        let view = self.catalog();
+        view.table(name).cloned().ok_or_else(|| match self.store.catalog().why_not_in_use(name) {
+            Some(why) => why.into(),
+            None => RequestError::UnknownTable(name.clone()),
+        })
+    }
+}

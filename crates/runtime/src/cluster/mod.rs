@@ -1,0 +1,110 @@
+//! The cluster view: which nodes exist, which are reachable, and which vnodes they own.
+//!
+//! Owns the topology, the known layouts, the catalog view and the per-peer state. Requests read
+//! immutable snapshots of them. This subsystem sends no messages.
+//!
+//! Calls `env`.
+
+mod catalog;
+mod labels;
+mod layouts;
+mod ownership;
+mod peers;
+mod planned;
+mod shards;
+mod topology;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use meridian_node::AliveView;
+use meridian_store::Store;
+use meridian_types::NodeId;
+
+use crate::env::Env;
+use layouts::AllLayouts;
+use ownership::Sealed;
+use planned::Planned;
+use shards::RespListeners;
+
+pub(crate) use catalog::{CatalogView, KeyspaceView, TableRef};
+pub use layouts::KnownLayouts;
+pub(crate) use layouts::{chain_of, dc_of, stored_decree};
+pub(crate) use peers::{Peer, PeerStatus, Peers};
+pub(crate) use topology::{KnownTopology, initial_topology};
+
+/// This node's view of the cluster: topology, layouts, catalog and peers.
+pub(crate) struct ClusterView {
+    env: Arc<Env>,
+    store: Store,
+    topology: KnownTopology,
+    /// The latest known layouts of every datacenter.
+    layouts: ArcSwap<AllLayouts>,
+    catalog: ArcSwap<CatalogView>,
+    /// The placements that running requests were planned with.
+    planned: Planned,
+    peers: Peers,
+    /// The reachable nodes, as published by the control plane.
+    alive: ArcSwap<AliveView>,
+    sealed: Sealed,
+    resp_listeners: RespListeners,
+}
+
+impl ClusterView {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        topology: KnownTopology,
+        layouts: AllLayouts,
+        peers: Peers,
+    ) -> Self {
+        Self {
+            topology,
+            layouts: ArcSwap::from_pointee(layouts),
+            catalog: ArcSwap::default(),
+            planned: Planned::default(),
+            peers,
+            alive: ArcSwap::default(),
+            sealed: Sealed::default(),
+            resp_listeners: RespListeners::default(),
+            env,
+            store,
+        }
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub(crate) fn sealed(&self) -> &Sealed {
+        &self.sealed
+    }
+
+    pub(crate) fn resp_listeners(&self) -> &RespListeners {
+        &self.resp_listeners
+    }
+
+    /// Whether the failure detector suspects a node.
+    pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
+        self.alive.load().is_suspect(node)
+    }
+
+    /// Publishes the reachable nodes.
+    pub(crate) fn set_alive(&self, view: AliveView) {
+        if **self.alive.load() != view {
+            self.alive.store(Arc::new(view));
+        }
+    }
+
+    /// Whether messages to a node can be expected to arrive.
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        node == self.env.id() || self.alive.load().is_alive(node)
+    }
+
+    /// The nodes that cannot be reached.
+    pub(crate) fn down(&self) -> BTreeSet<NodeId> {
+        let nodes = self.topology().nodes().iter().map(|node| node.id);
+        nodes.filter(|node| !self.is_alive(*node)).collect()
+    }
+}

@@ -1,0 +1,267 @@
+//! What this node knows and counts about each of the others.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use meridian_coordinator::PeerSilence;
+use meridian_telemetry::{Metrics, PeerMetrics};
+use meridian_topology::Topology;
+use meridian_types::{
+    Goods, KeyspaceId, Millis, NodeId, NodeState, PeerStanding, ReadClass, VnodeId, VnodeKind,
+};
+use parking_lot::Mutex;
+
+use super::ClusterView;
+use crate::env::AppendOnly;
+
+/// Least time between two warnings about repairs with one peer.
+const WARN_EVERY_MS: u64 = 60_000;
+
+/// What is thought of another node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerStatus {
+    /// Whether its link is up.
+    pub(crate) linked: bool,
+    /// Whether it runs, by gossip; by the link, as long as gossip has not heard of it.
+    pub(crate) state: NodeState,
+    /// Since when.
+    pub(crate) since: Millis,
+    /// How sure it is that it is gone.
+    pub(crate) phi: f64,
+}
+
+/// One other node.
+pub(crate) struct Peer {
+    pub(crate) id: NodeId,
+    pub(crate) metrics: PeerMetrics,
+    pub(crate) repair_warnings: WarningLimit,
+    pub(crate) silence: PeerSilence,
+    differing_vnodes: AtomicU64,
+    /// The reads that it is good for in vnodes that it is not sound for, by its own word.
+    unsound: ArcSwapOption<Unsound>,
+    half_round_trip_ms: AtomicU64,
+    takes_channels: AtomicBool,
+    status: Mutex<PeerStatus>,
+}
+
+type Unsound = BTreeMap<KeyspaceId, BTreeMap<VnodeId, Goods>>;
+
+impl Peer {
+    pub(crate) fn set_differing(&self, vnodes: usize) {
+        self.differing_vnodes.store(vnodes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_round_trip(&self, time: Duration) {
+        let half = u64::try_from(time.as_millis() / 2).unwrap_or(u64::MAX);
+        self.half_round_trip_ms.store(half, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_status(&self, status: PeerStatus) {
+        *self.status.lock() = status;
+    }
+
+    /// What is thought of it.
+    pub(crate) fn status(&self) -> PeerStatus {
+        *self.status.lock()
+    }
+
+    pub(crate) fn set_takes_channels(&self, takes: bool) {
+        self.takes_channels.store(takes, Ordering::Relaxed);
+    }
+
+    /// Whether it says that it takes what clients publish.
+    pub(crate) fn takes_channels(&self) -> bool {
+        self.takes_channels.load(Ordering::Relaxed)
+    }
+
+    /// How long a message takes, about.
+    pub(crate) fn half_round_trip_ms(&self) -> u64 {
+        self.half_round_trip_ms.load(Ordering::Relaxed)
+    }
+
+    /// How many vnodes it said that it is not sound for.
+    pub(crate) fn unsound(&self) -> u64 {
+        let unsound = self.unsound.load();
+        unsound.as_ref().map_or(0, |known| known.values().map(|of| of.len() as u64).sum())
+    }
+
+    pub(crate) fn differing(&self) -> u64 {
+        self.differing_vnodes.load(Ordering::Relaxed)
+    }
+}
+
+/// All other nodes: those of the start, and those that were found together later, each by number.
+pub(crate) struct Peers(AppendOnly<Vec<Peer>>);
+
+impl Peers {
+    pub(crate) fn new(me: NodeId, topology: &Topology, metrics: &Metrics, now: Millis) -> Self {
+        Self(AppendOnly::new(Self::found(me, topology, metrics, now, |_| false)))
+    }
+
+    /// Takes in those that were not there before.
+    pub(crate) fn add(&self, me: NodeId, topology: &Topology, metrics: &Metrics, now: Millis) {
+        let new = Self::found(me, topology, metrics, now, |node| self.get(node).is_some());
+        if !new.is_empty() {
+            self.0.push(new);
+        }
+    }
+
+    fn found(
+        me: NodeId,
+        topology: &Topology,
+        metrics: &Metrics,
+        now: Millis,
+        is_known: impl Fn(NodeId) -> bool,
+    ) -> Vec<Peer> {
+        let unknown = PeerStatus { linked: false, state: NodeState::Down, since: now, phi: 0.0 };
+        let others = topology.nodes().iter().filter(|node| node.id != me && !is_known(node.id));
+        let peer = |node: &meridian_topology::NodeInfo| {
+            let dc = topology.dc_name(node.dc).unwrap_or_default();
+            let metrics = metrics.peers().peer(&node.name, dc);
+            let (differing_vnodes, unsound) = (AtomicU64::new(0), ArcSwapOption::empty());
+            Peer {
+                id: node.id,
+                metrics,
+                repair_warnings: WarningLimit::default(),
+                silence: PeerSilence::default(),
+                differing_vnodes,
+                unsound,
+                half_round_trip_ms: AtomicU64::new(0),
+                takes_channels: AtomicBool::new(false),
+                status: Mutex::new(unknown),
+            }
+        };
+        let mut peers: Vec<Peer> = others.map(peer).collect();
+        peers.sort_by_key(|peer| peer.id);
+        peers
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Peer> {
+        self.0.iter().flatten()
+    }
+
+    pub(crate) fn get(&self, id: NodeId) -> Option<&Peer> {
+        self.0.iter().find_map(|peers| {
+            let at = peers.binary_search_by_key(&id, |peer| peer.id).ok()?;
+            peers.get(at)
+        })
+    }
+
+    /// A hint was kept for a peer.
+    pub(crate) fn hints_kept(&self, id: NodeId, hints: usize) {
+        if let Some(peer) = self.get(id) {
+            peer.metrics.hints_stored.inc_by(hints as u64);
+        }
+    }
+
+    /// Hints that a peer has taken.
+    pub(crate) fn delivered(&self, id: NodeId, hints: usize) {
+        if let Some(peer) = self.get(id) {
+            peer.metrics.hints_delivered.inc_by(hints as u64);
+        }
+    }
+
+    /// A peer said which vnodes of a keyspace it is not sound for.
+    pub(crate) fn note_replica_states(
+        &self,
+        id: NodeId,
+        keyspace: KeyspaceId,
+        unsound: &[(VnodeId, PeerStanding)],
+    ) {
+        let Some(peer) = self.get(id) else { return };
+        let before = peer.unsound.load();
+        let known = before.as_ref().and_then(|known| known.get(&keyspace));
+        let now: BTreeMap<VnodeId, Goods> = unsound
+            .iter()
+            .filter(|(_, standing)| standing.kind != VnodeKind::Sound)
+            .map(|(vnode, standing)| (*vnode, standing.goods))
+            .collect();
+        if known.map_or(now.is_empty(), |known| *known == now) {
+            return;
+        }
+        let mut all = before.as_deref().cloned().unwrap_or_default();
+        if now.is_empty() {
+            all.remove(&keyspace);
+        } else {
+            all.insert(keyspace, now);
+        }
+        peer.unsound.store((!all.is_empty()).then(|| Arc::new(all)));
+    }
+
+    /// Whether a peer said that it does not answer such reads.
+    pub(crate) fn is_doubtful(
+        &self,
+        id: NodeId,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        class: ReadClass,
+    ) -> bool {
+        let Some(peer) = self.get(id) else { return false };
+        let unsound = peer.unsound.load();
+        let goods = unsound.as_ref().and_then(|unsound| unsound.get(&keyspace)?.get(&vnode));
+        goods.is_some_and(|goods| !goods.has(class))
+    }
+
+    /// Clocks were compared with a peer's.
+    pub(crate) fn compared(&self, id: NodeId) {
+        let Some(peer) = self.get(id) else { return };
+        peer.metrics.anti_entropy_rounds.inc();
+    }
+
+    /// A comparison or a pull broke off.
+    pub(crate) fn exchange_failed(&self, id: NodeId) {
+        if let Some(peer) = self.get(id) {
+            peer.metrics.anti_entropy_failures.inc();
+        }
+    }
+
+    /// Rows that a pull from a peer brought.
+    pub(crate) fn pulled(&self, id: NodeId, rows: u64) {
+        if let Some(peer) = self.get(id) {
+            peer.metrics.anti_entropy_rows.inc_by(rows);
+        }
+    }
+}
+
+/// When the next warning about one peer is due.
+#[derive(Debug, Default)]
+pub(crate) struct WarningLimit(AtomicU64);
+
+impl WarningLimit {
+    fn allows(&self, now: Millis) -> bool {
+        let next = |due| (now.0 >= due).then(|| now.plus(WARN_EVERY_MS).0);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+    }
+}
+
+impl ClusterView {
+    /// The other nodes of the cluster as it is known now.
+    pub(crate) fn others(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter().filter(|peer| self.topology().node(peer.id).is_some())
+    }
+
+    /// Logs a warning, or a debug line if there was a recent warning about this peer.
+    pub(crate) fn log_repair_failure(&self, peer: NodeId, why: &dyn Display) {
+        if self.peers.get(peer).is_some_and(|peer| peer.repair_warnings.allows(self.env.now())) {
+            tracing::warn!(peer = self.name_of(peer), "repair failed and will be retried: {why}");
+        } else {
+            tracing::debug!(peer = self.name_of(peer), "repair failed and will be retried: {why}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_failure_warns_and_then_one_a_minute() {
+        let limit = WarningLimit::default();
+        let warned: Vec<u64> = (5..150).filter(|at| limit.allows(Millis(at * 1_000))).collect();
+        assert_eq!(warned, [5, 65, 125]);
+    }
+}

@@ -1,0 +1,453 @@
+//! Atomic batches, as their coordinator and as one of those who keep them.
+//!
+//! The coordinator drives a [`BatchMachine`] in a task of its own, which a client that goes away does
+//! not end. What it leaves is brought about by [`BatchCoordinator::finish`] here, and, when the coordinator has been
+//! silent, by [`BatchCoordinator::replay`] at the nodes that keep the batch. All of them send the same deltas, so it
+//! does not matter who does, or that several do.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_coordinator::batch::is_whole;
+use meridian_coordinator::message::{
+    LoggedBatch, NamedWrite, Refusal, ReplicaReply, ReplicaRequest,
+};
+use meridian_coordinator::{
+    BatchAction, BatchDone, BatchEvent, BatchFailure, BatchMachine, BatchPlan,
+};
+use meridian_service::{CallContext, RequestError};
+use meridian_store::{BatchError, KeptBatch, MAX_BATCH_BYTES};
+use meridian_transport::Class;
+use meridian_types::{BatchId, ConsistencyLevel, KeptAs, Millis, NodeId};
+use meridian_wire::replica::PeerBody;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::{Batchlog, logged, stored};
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::pending::{Delivery, PendingWrites};
+use crate::coordinate::put::WriteCoordinator;
+use crate::env::{Env, Health, Host, Spawner, millis};
+use crate::net::{Rpc, RpcError, encode};
+
+/// How often a coordinator asks whether its batches are whole: behind the sync of the log, so that
+/// it is asked of what is durable anyway.
+const FINISH_EVERY_MS: u64 = 250;
+
+/// Batches that are asked about, or brought about, at once.
+const AT_ONCE: usize = 256;
+
+/// Bytes of batches that are read from the log at a time.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// How long a coordinator is silent before the first of those who keep its batch brings it about;
+/// the others wait twice as long.
+const SILENCE_MS: u64 = 10_000;
+
+/// How often the log is looked through.
+const REPLAY_EVERY_MS: u64 = 2_000;
+
+/// A batch as its driver needs it.
+pub(crate) struct BatchRequest {
+    pub(crate) call: CallContext,
+    pub(crate) level: ConsistencyLevel,
+    pub(crate) plan: BatchPlan,
+    /// The table of each write.
+    pub(crate) tables: Vec<Arc<TableRef>>,
+}
+
+/// Forgets a batch that runs, however its driver ends.
+struct Run {
+    batches: Arc<BatchCoordinator>,
+    id: BatchId,
+    machine: Arc<Mutex<BatchMachine>>,
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.batches.batchlog.running.lock().remove(&self.id);
+    }
+}
+
+/// Runs atomic batches and replays unfinished ones.
+pub(crate) struct BatchCoordinator {
+    env: Arc<Env>,
+    batchlog: Arc<Batchlog>,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    write_coordinator: Arc<WriteCoordinator>,
+    pending: Arc<PendingWrites>,
+}
+
+impl BatchCoordinator {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        batchlog: Arc<Batchlog>,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        write_coordinator: Arc<WriteCoordinator>,
+        pending: Arc<PendingWrites>,
+    ) -> Self {
+        Self { env, batchlog, health, cluster, rpc, write_coordinator, pending }
+    }
+
+    /// Runs a batch beside its client, and waits for its answer.
+    pub(crate) async fn run_batch(
+        self: &Arc<Self>,
+        batching: BatchRequest,
+    ) -> Result<BatchDone, RequestError> {
+        let level = batching.level;
+        let (reply, answer) = oneshot::channel();
+        self.spawn(move |this| this.drive(batching, reply));
+        answer.await.unwrap_or_else(|_ended| {
+            let why = "the node stopped".to_owned();
+            Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
+        })
+    }
+
+    async fn batch_event(
+        self: Arc<Self>,
+        action: BatchAction,
+        batching: Arc<BatchRequest>,
+        reasons: Arc<Mutex<FailureReasons>>,
+    ) -> BatchEvent {
+        match action {
+            BatchAction::Reserve { write, at: from, request } => {
+                let request = ReplicaRequest::Reserve(request);
+                match self.pending.ask_about_pending(from, Class::Foreground, request).await {
+                    Ok(ReplicaReply::Reserved { dot, context, not_below }) => {
+                        BatchEvent::Reserved { write, from, dot, context, not_below }
+                    }
+                    Ok(ReplicaReply::Named(delta)) => BatchEvent::Named { write, from, delta },
+                    Ok(ReplicaReply::Refused(Refusal::Behind)) => {
+                        reasons.lock().behind = true;
+                        BatchEvent::NotReserved { write, from }
+                    }
+                    Ok(ReplicaReply::Refused(Refusal::Stamp(_))) => {
+                        reasons.lock().future_row = true;
+                        BatchEvent::NotReserved { write, from }
+                    }
+                    Ok(_) | Err(_) => BatchEvent::NotReserved { write, from },
+                }
+            }
+            BatchAction::Keep { at: by, batch } => {
+                let id = batch.id;
+                let request = ReplicaRequest::KeepBatch(batch);
+                match self.pending.ask_about_pending(by, Class::Foreground, request).await {
+                    Ok(ReplicaReply::BatchKept) => BatchEvent::Kept { by, id },
+                    Ok(ReplicaReply::KeptBefore(earlier)) => BatchEvent::KeptBefore { by, earlier },
+                    Ok(ReplicaReply::Refused(Refusal::Overloaded)) => {
+                        reasons.lock().overloaded = true;
+                        BatchEvent::NotKept { by, id, perhaps: false }
+                    }
+                    Ok(ReplicaReply::Refused(Refusal::GivenUp)) | Err(RpcError::NotSent) => {
+                        BatchEvent::NotKept { by, id, perhaps: false }
+                    }
+                    Ok(_) | Err(_) => BatchEvent::NotKept { by, id, perhaps: true },
+                }
+            }
+            BatchAction::Write { write, named } => {
+                let (call, level) = (batching.call, batching.level);
+                let waiting = match batching.tables.get(write) {
+                    Some(table) => self.write_coordinator.put_named(&call, table, named, level),
+                    None => Err(RequestError::Stopping),
+                };
+                let written = match waiting {
+                    Ok(waiting) => waiting.written(level).await,
+                    Err(error) => Err(error),
+                };
+                match written {
+                    Ok(_) => BatchEvent::Written { write },
+                    Err(_) => BatchEvent::NotWritten { write },
+                }
+            }
+            BatchAction::Reply(_) | BatchAction::Done(_) => BatchEvent::TimePassed,
+        }
+    }
+
+    /// Tells everybody who keeps these batches that they are whole.
+    fn forget_batches(self: &Arc<Self>, whole: &[LoggedBatch]) {
+        let mut by_holder: BTreeMap<NodeId, Vec<BatchId>> = BTreeMap::new();
+        for batch in whole {
+            // Whoever keeps a try that took the place of another one may not be named in it.
+            let holders: BTreeSet<NodeId> =
+                batch.holders.iter().copied().chain([self.env.id()]).collect();
+            for holder in holders {
+                by_holder.entry(holder).or_default().push(batch.id);
+            }
+        }
+        for (holder, ids) in by_holder {
+            if holder == self.env.id() {
+                self.block(move |this| this.forget_own_batches(&ids));
+                continue;
+            }
+            let body = PeerBody::Request(ReplicaRequest::ForgetBatches(ids));
+            let message = encode(self.rpc.next_call(), None, body);
+            if let Err(why) = self.rpc.send(holder, Class::Background, message) {
+                // It finds out itself when it brings them about.
+                tracing::debug!(
+                    peer = self.cluster.name_of(holder),
+                    ?why,
+                    "cannot ask the peer to remove batchlog records; it will remove them after \
+                     replay"
+                );
+            }
+        }
+    }
+
+    pub(crate) fn forget_own_batches(&self, ids: &[BatchId]) {
+        if let Err(error) = self.batchlog.log.forget(ids) {
+            tracing::error!(%error, "cannot remove batchlog records");
+            self.health.note_storage_failure(&error);
+        }
+    }
+
+    /// Brings batches about; those that are whole now, and the others.
+    async fn deliver_batches(
+        self: &Arc<Self>,
+        batches: Vec<LoggedBatch>,
+    ) -> (Vec<LoggedBatch>, Vec<LoggedBatch>) {
+        let writes: Vec<NamedWrite> =
+            batches.iter().flat_map(|batch| batch.writes.iter().cloned()).collect();
+        let delivery = self.pending.deliver(&writes).await;
+        if delivery.iter().any(|delivery| delivery.void) {
+            self.reserve_batches_again(&batches, &delivery).await;
+        }
+        let view = self.cluster.catalog();
+        let mut whole = writes.iter().zip(&delivery).map(|(write, Delivery { holders, .. })| {
+            let Some(keyspace) = view.keyspace(write.row.keyspace) else { return false };
+            is_whole(write, keyspace.placement.replicas(write.row.vnode), holders)
+        });
+        batches.into_iter().partition(|batch| {
+            // Every write is looked at, whichever of them are not whole.
+            whole.by_ref().take(batch.writes.len()).filter(|whole| !whole).count() == 0
+        })
+    }
+
+    /// Gives writes another dot whose own is void, in the batches that this node keeps: another round
+    /// brings them about. Several nodes may do so, each with a dot of its own: what is stored twice
+    /// is shown once (rule 11).
+    async fn reserve_batches_again(
+        self: &Arc<Self>,
+        batches: &[LoggedBatch],
+        delivery: &[Delivery],
+    ) {
+        let mut delivery = delivery.iter();
+        for batch in batches {
+            let mut writes = batch.writes.clone();
+            for (write, _) in
+                writes.iter_mut().zip(delivery.by_ref()).filter(|(_, delivery)| delivery.void)
+            {
+                let (kept_as, holders) = (KeptAs::Batch(batch.id), batch.holders.clone());
+                if let Some(delta) = self.pending.reserve_again(write, kept_as, holders).await {
+                    write.delta = delta;
+                }
+            }
+            if writes == batch.writes {
+                continue;
+            }
+            let id = batch.id;
+            let replaced = self.off_thread(move |this| {
+                let Some(kept) = this.batchlog.log.batch(id)? else { return Ok(()) };
+                let named = LoggedBatch { writes, ..logged(kept.clone()) };
+                this.batchlog.log.replace(&stored(&named, kept.created))?;
+                this.batchlog.log.flush()
+            });
+            if let Ok(Err(error)) = replaced.await {
+                self.health.note_storage_failure(&error);
+            }
+        }
+    }
+
+    /// Drives a batch to its end.
+    async fn drive(
+        self: Arc<Self>,
+        batching: BatchRequest,
+        reply: oneshot::Sender<Result<BatchDone, RequestError>>,
+    ) {
+        let batching = Arc::new(batching);
+        let id = batching.plan.id;
+        let mut actions = Vec::new();
+        let machine = BatchMachine::start(batching.plan.clone(), self.env.now(), &mut actions);
+        let machine = Arc::new(Mutex::new(machine));
+        self.batchlog.running.lock().insert(id, Arc::clone(&machine));
+        let run = Run { batches: Arc::clone(&self), id, machine };
+        let reasons = Arc::new(Mutex::new(FailureReasons::default()));
+        let mut reply = Some(reply);
+        let mut works: FuturesUnordered<BoxFuture<'static, BatchEvent>> = FuturesUnordered::new();
+        let wake = |at: Millis| -> BoxFuture<'static, BatchEvent> {
+            let sleep = self.env.sleep(at);
+            Box::pin(async move {
+                sleep.await;
+                BatchEvent::TimePassed
+            })
+        };
+        let first = run.machine.lock().next_wakeup();
+        works.extend(first.map(wake));
+        loop {
+            for action in std::mem::take(&mut actions) {
+                match action {
+                    BatchAction::Reply(result) => {
+                        let error = |failure| error_of(failure, batching.level, *reasons.lock());
+                        if let Some(reply) = reply.take() {
+                            // A client that went away is no failure of its batch.
+                            drop(reply.send(result.map_err(error)));
+                        }
+                    }
+                    BatchAction::Done(batch) => {
+                        if let Some(batch) = batch {
+                            self.batchlog.finish_later(batch, self.env.now());
+                        }
+                        return;
+                    }
+                    action => {
+                        let (batching, reasons) = (Arc::clone(&batching), Arc::clone(&reasons));
+                        let event = Arc::clone(&self).batch_event(action, batching, reasons);
+                        works.push(Box::pin(event));
+                    }
+                }
+            }
+            let Some(event) = works.next().await else { return };
+            let is_awake = event == BatchEvent::TimePassed;
+            let mut machine = run.machine.lock();
+            machine.step(event, self.env.now(), &mut actions);
+            works.extend(machine.next_wakeup().filter(|_| is_awake).map(wake));
+        }
+    }
+
+    /// Sees to it that batches of this node's become whole and are forgotten, for as long as it runs.
+    pub(crate) async fn finish(self: Arc<Self>) {
+        loop {
+            if self.batchlog.finishing.lock().is_empty() {
+                self.batchlog.left.notified().await;
+            }
+            self.env.pause(FINISH_EVERY_MS).await;
+            let some: Vec<(LoggedBatch, Millis)> = {
+                let finishing = &mut self.batchlog.finishing.lock();
+                let most = finishing.len().min(AT_ONCE);
+                finishing.drain(..most).collect()
+            };
+            if some.is_empty() {
+                continue;
+            }
+            let since: BTreeMap<BatchId, Millis> =
+                some.iter().map(|(batch, since)| (batch.id, *since)).collect();
+            let batches = some.into_iter().map(|(batch, _)| batch).collect();
+            let (whole, open) = self.deliver_batches(batches).await;
+            self.forget_batches(&whole);
+            let now = self.env.now();
+            for batch in open {
+                let since = since.get(&batch.id).copied().unwrap_or(now);
+                if now.since(since) < SILENCE_MS {
+                    self.batchlog.finish_later(batch, since);
+                }
+            }
+        }
+    }
+
+    /// Brings about the batches that this node keeps and whose coordinators are silent, for as long as
+    /// it runs.
+    pub(crate) async fn replay(self: Arc<Self>) {
+        loop {
+            self.env.pause(REPLAY_EVERY_MS).await;
+            if self.batchlog.log.counters().batches == 0 {
+                continue;
+            }
+            if let Err(error) = self.replay_all().await {
+                tracing::error!(%error, "cannot read the batchlog");
+                self.health.note_storage_failure(&error);
+            }
+        }
+    }
+
+    async fn replay_all(self: &Arc<Self>) -> Result<(), BatchError> {
+        let mut after = None;
+        loop {
+            let read =
+                self.off_thread(move |this| this.batchlog.log.page(after, AT_ONCE, PAGE_BYTES));
+            let Ok(page) = read.await else { return Ok(()) };
+            let page = page?;
+            let mut silent = Vec::new();
+            after = None;
+            for batch in page {
+                match batch {
+                    Ok(batch) => {
+                        after = Some(batch.id);
+                        if self.is_silent(&batch) {
+                            silent.push(logged(batch));
+                        }
+                    }
+                    Err(error @ BatchError::Damaged { id, .. }) => {
+                        after = Some(id);
+                        tracing::error!(%error, "skipping a corrupt batchlog record; replay is left to the other \
+                             batchlog nodes");
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            if !silent.is_empty() {
+                let (whole, _open) = self.deliver_batches(silent).await;
+                self.forget_batches(&whole);
+            }
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Whether a batch's coordinator, and those who keep it and come first, have been silent for long
+    /// enough. A wall clock that stepped makes it early, which does no harm.
+    fn is_silent(&self, batch: &KeptBatch) -> bool {
+        let turns = if batch.holders.first() == Some(&self.env.id()) { 1 } else { 2 };
+        self.env.wall().0.abs_diff(batch.created.0) >= SILENCE_MS * turns
+    }
+}
+
+impl Spawner for BatchCoordinator {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+/// What nodes said that did not do their part of a batch.
+#[derive(Clone, Copy, Debug, Default)]
+struct FailureReasons {
+    /// Somebody's log is full.
+    overloaded: bool,
+    /// A replica lacks what the batch's session has seen.
+    behind: bool,
+    /// An LWW row has a timestamp that the batch cannot supersede.
+    future_row: bool,
+}
+
+fn error_of(
+    failure: BatchFailure,
+    level: ConsistencyLevel,
+    reasons: FailureReasons,
+) -> RequestError {
+    if reasons.behind && matches!(failure, BatchFailure::NotReserved(_)) {
+        return RequestError::SessionBehind { level };
+    }
+    if let (true, BatchFailure::NotReserved(at)) = (reasons.future_row, failure) {
+        let why = format!(
+            "a wrong clock gave the key of write {at} a timestamp in the future; nothing was \
+             written; write that key outside an atomic batch"
+        );
+        return RequestError::Failed { level, acks: Vec::new(), why, write: false };
+    }
+    if reasons.overloaded && !failure.is_unknown() {
+        let limit = usize::try_from(MAX_BATCH_BYTES).unwrap_or(usize::MAX);
+        return RequestError::Overloaded { queue: "atomic batches", limit };
+    }
+    let (why, write) = (failure.to_string(), failure.is_unknown());
+    RequestError::Failed { level, acks: Vec::new(), why, write }
+}
+
+/// When a batch must be decided.
+pub(crate) fn batch_deadline(now: Millis, call: &CallContext) -> Millis {
+    now.plus(millis(call.timeout))
+}

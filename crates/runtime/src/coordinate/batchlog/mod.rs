@@ -1,0 +1,146 @@
+//! The batchlog: atomic batches that this node coordinates or stores for another coordinator.
+
+mod coordinator;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use meridian_coordinator::BatchMachine;
+use meridian_coordinator::message::{LoggedBatch, NamedWrite, VnodeDot};
+use meridian_store::{BatchError, Batches, KeptBatch, KeptWrite};
+use meridian_types::{BatchId, Millis, Mutation, broken};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+pub(crate) use coordinator::{BatchCoordinator, BatchRequest, batch_deadline};
+
+/// Batches that are written and not known to be whole yet. Beyond it those who keep them see to
+/// them.
+const MAX_FINISHING: usize = 4_096;
+
+/// Dots that somebody was told that they are not needed, remembered against a batch with them that
+/// is still on its way here. It is on its way for seconds.
+const MAX_GIVEN_UP: usize = 16_384;
+
+/// What a node has to do with batches.
+#[derive(Debug)]
+pub(crate) struct Batchlog {
+    log: Arc<Batches>,
+    /// Those that this node coordinates.
+    running: Mutex<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
+    finishing: Mutex<VecDeque<(LoggedBatch, Millis)>>,
+    /// Says that there are some.
+    left: Notify,
+    given_up: Mutex<ReleasedDots>,
+}
+
+#[derive(Debug, Default)]
+struct ReleasedDots {
+    dots: BTreeSet<(BatchId, VnodeDot)>,
+    oldest: VecDeque<(BatchId, VnodeDot)>,
+}
+
+impl ReleasedDots {
+    fn insert(&mut self, one: (BatchId, VnodeDot)) {
+        if self.dots.insert(one) {
+            self.oldest.push_back(one);
+        }
+        if self.oldest.len() > MAX_GIVEN_UP
+            && let Some(oldest) = self.oldest.pop_front()
+        {
+            self.dots.remove(&oldest);
+        }
+    }
+}
+
+impl Batchlog {
+    pub(crate) fn new(log: Arc<Batches>) -> Self {
+        let (running, finishing, left) = (Mutex::default(), Mutex::default(), Notify::new());
+        Self { log, running, finishing, left, given_up: Mutex::default() }
+    }
+
+    /// Keeps a batch, durably; or says which other try of it is kept instead. Waits for the disk.
+    pub(crate) fn keep(
+        &self,
+        batch: &LoggedBatch,
+        now: Millis,
+    ) -> Result<Option<LoggedBatch>, BatchlogError> {
+        if broken(Mutation::ForgetBatchLog) {
+            return Ok(None);
+        }
+        let earlier = {
+            let given_up = self.given_up.lock();
+            if batch.writes.iter().any(|write| given_up.dots.contains(&(batch.id, write.dot()))) {
+                return Err(BatchlogError::Released);
+            }
+            self.log.keep(&stored(batch, now))?
+        };
+        self.log.flush()?;
+        Ok(earlier.map(logged))
+    }
+
+    /// Whether a batch has this dot, or may come to have it. If not, it will not be kept here with
+    /// it. Waits for the disk.
+    pub(crate) fn needs(&self, id: BatchId, dot: VnodeDot) -> Result<bool, BatchError> {
+        let machine = self.running.lock().get(&id).cloned();
+        if machine.is_some_and(|machine| machine.lock().needs(dot)) {
+            return Ok(true);
+        }
+        if self.finishing.lock().iter().any(|(batch, _)| batch.id == id) {
+            return Ok(true);
+        }
+        let mut given_up = self.given_up.lock();
+        let kept = self.log.batch(id)?.map(logged);
+        if kept.is_some_and(|batch| batch.writes.iter().any(|write| write.dot() == dot)) {
+            return Ok(true);
+        }
+        given_up.insert((id, dot));
+        Ok(false)
+    }
+
+    /// Leaves a batch to [`BatchCoordinator::finish`].
+    fn finish_later(&self, batch: LoggedBatch, since: Millis) {
+        let mut finishing = self.finishing.lock();
+        if finishing.len() < MAX_FINISHING {
+            finishing.push_back((batch, since));
+            self.left.notify_one();
+        }
+    }
+
+    /// Batches that are not known to be whole: those that this node coordinated and those that it
+    /// keeps.
+    pub(crate) fn open(&self) -> u64 {
+        self.finishing.lock().len() as u64 + self.log.counters().batches
+    }
+}
+
+/// A batch is not kept here.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BatchlogError {
+    /// Somebody was told that it would not be.
+    #[error("a dot reserved for the batch was released")]
+    Released,
+    /// The log does not take it.
+    #[error(transparent)]
+    Log(#[from] BatchError),
+}
+
+fn stored(batch: &LoggedBatch, created: Millis) -> KeptBatch {
+    let one = |write: &NamedWrite| {
+        let NamedWrite { row, delta, write_id } = write.clone();
+        KeptWrite { row, delta, write_id }
+    };
+    let LoggedBatch { id, holders, writes } = batch;
+    KeptBatch {
+        id: *id,
+        holders: holders.clone(),
+        created,
+        writes: writes.iter().map(one).collect(),
+    }
+}
+
+fn logged(batch: KeptBatch) -> LoggedBatch {
+    let KeptBatch { id, holders, created: _, writes } = batch;
+    let one = |KeptWrite { row, delta, write_id }| NamedWrite { row, delta, write_id };
+    LoggedBatch { id, holders, writes: writes.into_iter().map(one).collect() }
+}

@@ -1,0 +1,90 @@
+//! Gets modules that the catalog needs and this node does not have: it was away when they were registered,
+//! or lost its metadata.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_merge_wasm::{Package, module_id};
+use meridian_transport::Class;
+use meridian_types::{ModuleId, NodeId};
+use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
+
+use super::Merger;
+use crate::env::Spawner;
+
+/// How long it waits before it asks the others again.
+const AGAIN_AFTER_MS: u64 = 5_000;
+
+/// How long one other has for an answer: a module of the largest size over a slow link.
+const TIMEOUT_MS: u64 = 30_000;
+
+impl Merger {
+    /// Runs as long as the node.
+    pub(crate) async fn fetch_missing_modules(self: Arc<Self>) {
+        loop {
+            self.functions.lacking.notified().await;
+            while !self.fetch_lacking().await {
+                self.env.pause(AGAIN_AFTER_MS).await;
+            }
+        }
+    }
+
+    /// Whether nothing is lacking any more.
+    async fn fetch_lacking(self: &Arc<Self>) -> bool {
+        let lacking = self.off_thread(|this| this.lacking_modules()).await.unwrap_or_default();
+        if lacking.is_empty() {
+            return true;
+        }
+        let mut found = 0;
+        for id in &lacking {
+            found += usize::from(self.fetch(*id).await);
+        }
+        if found > 0 {
+            // Given up only where the node stops.
+            self.off_thread(|this| this.load_functions()).await.unwrap_or_default();
+        }
+        found == lacking.len()
+    }
+
+    /// Asks one node after the other.
+    async fn fetch(self: &Arc<Self>, id: ModuleId) -> bool {
+        let others: Vec<NodeId> = self.cluster.others().map(|peer| peer.id).collect();
+        for node in others.into_iter().filter(|&node| self.cluster.is_alive(node)) {
+            let body = PeerBody::Catalog(CatalogMessage::Module(id));
+            let answer = self.rpc.ask(node, Class::Control, None, body, TIMEOUT_MS).await;
+            let Ok(PeerBody::CatalogReply(CatalogReply::Module(Some(package)))) = answer else {
+                continue;
+            };
+            let kept = self.off_thread(move |this| this.store_package(&package)).await;
+            match kept {
+                Ok(Ok(kept)) if kept == id => return true,
+                Ok(Ok(other)) => {
+                    let peer = self.cluster.name_of(node);
+                    tracing::error!(
+                        peer, module = %id, %other,
+                        "the peer sent a different merge module than requested"
+                    );
+                }
+                Ok(Err(why)) => tracing::error!(module = %id, why, "cannot store the merge module"),
+                Err(_aborted) => return false,
+            }
+        }
+        false
+    }
+
+    /// The modules that the catalog needs and the store does not have.
+    pub(super) fn lacking_modules(&self) -> Vec<ModuleId> {
+        let catalog = self.store.catalog();
+        let needed = catalog.functions().flat_map(|function| function.needed());
+        let is_here = |id| matches!(self.store.module(id), Ok(Some(_)));
+        needed.map(|module| module.id).filter(|&id| !is_here(id)).collect()
+    }
+
+    /// Keeps a module's package under its own name, which does not depend on who sent it.
+    pub(crate) fn store_package(&self, package: &Bytes) -> Result<ModuleId, String> {
+        let read = Package::from_bytes(package).map_err(|error| error.to_string())?;
+        let id = module_id(&read.wasm);
+        self.store.keep_module(id, package).map_err(|error| error.to_string())?;
+        Ok(id)
+    }
+}

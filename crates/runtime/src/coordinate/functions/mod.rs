@@ -1,0 +1,266 @@
+//! Merge functions as this node has them: those that are part of the program, and the modules that users
+//! registered.
+//!
+//! The catalog says which module a function is; the store keeps the modules themselves. A module answers
+//! readers here when this node has compiled it and it merges the samples of its package as it did where it
+//! was registered. Until then a merge fails in good order, and readers get what the table says.
+
+mod fetch;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use meridian_merge::{BUILTINS, MergeFault, builtin, resolve};
+use meridian_merge_wasm::{Guarded, Limits, MergeModule, Package};
+use meridian_store::{Store, StoreError};
+use meridian_telemetry::{MergeMetrics, Merges};
+use meridian_types::{Millis, ModuleId, Strength};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::cluster::ClusterView;
+use crate::env::{Env, Host, OwnFunctions, Spawner};
+use crate::net::Rpc;
+
+/// Most bytes of siblings that a function of the program merges: a thread is held for some ten
+/// milliseconds.
+const MAX_MERGED_BYTES: usize = 1 << 20;
+
+/// What is loaded.
+pub(crate) struct Functions {
+    /// The active modules, by the names of their functions. Never changed, only replaced.
+    active: ArcSwap<BTreeMap<String, Active>>,
+    /// Held while they are replaced.
+    change: Mutex<()>,
+    /// Told when a module is needed that is not here.
+    lacking: Notify,
+    /// Of the functions that are part of the program: ready ones, and its own.
+    here: BTreeMap<String, MergeMetrics>,
+}
+
+/// The module that a function is.
+#[derive(Clone)]
+struct Active {
+    module: Compiled,
+    /// The one that it takes over from, where that was still to come when they were loaded, and when it does.
+    before: Option<(Millis, Compiled)>,
+}
+
+impl Active {
+    fn at(&self, now: Millis) -> &Compiled {
+        match &self.before {
+            Some((until, before)) if now < *until => before,
+            _ => &self.module,
+        }
+    }
+
+    fn both(&self) -> impl Iterator<Item = &Compiled> {
+        std::iter::once(&self.module).chain(self.before.iter().map(|(_, before)| before))
+    }
+}
+
+#[derive(Clone)]
+struct Compiled {
+    id: ModuleId,
+    /// Or why it cannot be used.
+    module: Result<Arc<Loaded>, String>,
+}
+
+struct Loaded {
+    module: Guarded,
+    metrics: MergeMetrics,
+}
+
+impl Functions {
+    pub(crate) fn new(metrics: &Merges, own: &OwnFunctions) -> Self {
+        let names = BUILTINS.iter().map(|it| it.name).chain(own.names());
+        let here = names.map(|name| (name.to_owned(), metrics.function(name)));
+        Self {
+            active: ArcSwap::default(),
+            change: Mutex::default(),
+            lacking: Notify::default(),
+            here: here.collect(),
+        }
+    }
+
+    /// Whether a module can be used, or why not; `None` if it is not loaded.
+    pub(crate) fn is_usable(&self, id: ModuleId) -> Option<Result<(), String>> {
+        let active = self.active.load();
+        let loaded = active.values().flat_map(Active::both).find(|loaded| loaded.id == id)?;
+        Some(loaded.module.as_ref().map(drop).map_err(String::clone))
+    }
+}
+
+/// Loads merge functions and applies them to siblings.
+pub(crate) struct Merger {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    functions: Functions,
+}
+
+impl Merger {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+    ) -> Self {
+        Self {
+            functions: Functions::new(env.metrics().merges(), &env.options().merge_functions),
+            env,
+            store,
+            cluster,
+            rpc,
+        }
+    }
+
+    /// To be called before anybody can ask this node.
+    pub(crate) fn load_at_startup(&self) -> Result<(), StoreError> {
+        self.store.drop_other_modules()?;
+        self.load_functions();
+        Ok(())
+    }
+
+    /// Loads the modules that the catalog calls active. Compiles, and reads the metadata: not for a thread that
+    /// runs tasks.
+    pub(crate) fn load_functions(&self) {
+        let _change = self.functions.change.lock();
+        let before = self.functions.active.load_full();
+        let catalog = self.store.catalog();
+        let load = |name: &str, id: ModuleId| {
+            let mut known = before.get(name).into_iter().flat_map(Active::both);
+            let known = known.find(|known| known.id == id && known.module.is_ok());
+            known.cloned().unwrap_or_else(|| {
+                let module = self.prove_module(id).map(|module| {
+                    let metrics = self.env.metrics().merges().function(name);
+                    Arc::new(Loaded { module: Guarded::new(module), metrics })
+                });
+                if let Err(why) = &module {
+                    tracing::warn!(
+                        function = name, module = %id, why,
+                        "the merge function is currently unavailable on this node"
+                    );
+                }
+                Compiled { id, module }
+            })
+        };
+        let now = self.env.wall();
+        let active = catalog.functions().map(|it| {
+            let (module, since) = (load(&it.name, it.active.module.id), it.active.since());
+            let before = it.active.before.as_ref().filter(|_| now < since);
+            let before = before.map(|before| (since, load(&it.name, before.id)));
+            (it.name.clone(), Active { module, before })
+        });
+        self.functions.active.store(Arc::new(active.collect()));
+        if !self.lacking_modules().is_empty() {
+            self.functions.lacking.notify_one();
+        }
+    }
+
+    /// Compiles a module that is kept here, and has it merge its samples.
+    pub(crate) fn prove_module(&self, id: ModuleId) -> Result<MergeModule, String> {
+        let package = self.store.module(id).map_err(|error| error.to_string())?;
+        let package =
+            package.ok_or_else(|| "the module has not reached this node yet".to_owned())?;
+        let package = Package::from_bytes(&package).map_err(|error| error.to_string())?;
+        package.prove(Limits::default()).map_err(|error| error.to_string())
+    }
+
+    /// What a function was checked as; `None` where this node does not have it.
+    pub(crate) fn strength_of(&self, function: &str) -> Option<Strength> {
+        match self.store.catalog().function(function) {
+            Some(registered) => Some(registered.active.at(self.env.wall()).strength),
+            None => match self.env.options().merge_functions.get(function) {
+                Some(own) => Some(own.strength),
+                None => builtin(function).map(|builtin| builtin.strength),
+            },
+        }
+    }
+
+    /// Merges siblings for a reader.
+    ///
+    /// # Errors
+    /// Why there is no merged value. A function that this node does not have is a fault like another.
+    pub(crate) async fn merge(
+        self: &Arc<Self>,
+        function: &str,
+        siblings: Vec<Bytes>,
+    ) -> Result<Bytes, MergeFault> {
+        let active = self.functions.active.load_full();
+        if let Some(active) = active.get(function) {
+            let compiled = active.at(self.env.wall()).module.clone();
+            let loaded = compiled.map_err(MergeFault::Crashed)?;
+            let metrics = loaded.metrics.clone();
+            let merge = move |them: &[Bytes], now| loaded.module.merge(them, now);
+            return self.merge_apart(metrics, siblings, merge).await;
+        }
+        // A newer node may know functions that this one does not.
+        let unknown =
+            || MergeFault::Crashed("the function is not available on this node".to_owned());
+        let metrics = self.functions.here.get(function).ok_or_else(unknown)?;
+        if let Some(own) = self.env.options().merge_functions.get(function).cloned() {
+            let merge = move |them: &[Bytes], _| own.merge(them);
+            return self.merge_apart(metrics.clone(), siblings, merge).await;
+        }
+        let builtin = builtin(function).ok_or_else(unknown)?;
+        self.counted(metrics, &siblings, |them, _| {
+            let bytes = them.iter().map(Bytes::len).sum();
+            if bytes > MAX_MERGED_BYTES {
+                let (what, most) = ("siblings", MAX_MERGED_BYTES);
+                return Err(MergeFault::TooLarge { what, bytes, most });
+            }
+            resolve(builtin, them)
+        })
+    }
+
+    /// Runs a function that may take its time: a thread that runs tasks has others waiting.
+    async fn merge_apart(
+        self: &Arc<Self>,
+        metrics: MergeMetrics,
+        siblings: Vec<Bytes>,
+        merge: impl FnOnce(&[Bytes], Millis) -> Result<Bytes, MergeFault> + Send + 'static,
+    ) -> Result<Bytes, MergeFault> {
+        let merged = self.off_thread(move |this| this.counted(&metrics, &siblings, merge));
+        merged.await.unwrap_or_else(|_aborted| Err(MergeFault::Suspended))
+    }
+
+    fn counted(
+        &self,
+        metrics: &MergeMetrics,
+        siblings: &[Bytes],
+        merge: impl FnOnce(&[Bytes], Millis) -> Result<Bytes, MergeFault>,
+    ) -> Result<Bytes, MergeFault> {
+        let began = self.env.now();
+        let merged = merge(siblings, began);
+        // A clock of milliseconds: one merge is told as too short or too long, the sum is right.
+        metrics.time.inc_by(seconds(began, self.env.now()));
+        metrics.siblings.inc_by(siblings.len() as u64);
+        let count = if merged.is_ok() { &metrics.merged } else { &metrics.failed };
+        count.inc();
+        merged
+    }
+
+    /// Those of these modules that cannot answer readers here. Compiles those that are not active.
+    pub(crate) fn unusable_modules(&self, modules: &[ModuleId]) -> Vec<(ModuleId, String)> {
+        let usable = |id| {
+            let active = self.functions.is_usable(id);
+            active.unwrap_or_else(|| self.prove_module(id).map(drop))
+        };
+        modules.iter().filter_map(|&id| Some((id, usable(id).err()?))).collect()
+    }
+}
+
+impl Spawner for Merger {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a merge takes less than 2^53 milliseconds")]
+fn seconds(began: Millis, ended: Millis) -> f64 {
+    ended.0.saturating_sub(began.0) as f64 / 1_000.0
+}

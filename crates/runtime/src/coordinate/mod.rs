@@ -1,0 +1,24 @@
+//! Coordination: runs reads and writes on the replicas that their consistency level requires.
+//!
+//! Owns the batchlog, the pending ANY writes and the loaded merge functions. The quorum rules are
+//! in `meridian-coordinator`; this subsystem performs the actions of its state machines.
+//!
+//! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints` and `paxos`.
+
+mod batchlog;
+mod functions;
+mod intents;
+mod pending;
+mod put;
+mod read;
+mod running;
+mod session;
+
+pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadline};
+pub(crate) use functions::Merger;
+pub(crate) use intents::{IntentCalls, Intents};
+pub(crate) use pending::PendingWrites;
+pub(crate) use put::{PutAnswer, WriteCoordinator};
+pub(crate) use read::ReadCoordinator;
+pub(crate) use running::Waiting;
+pub(crate) use session::{MaybeSession, Need, OpenSession};

@@ -1,0 +1,281 @@
+//! Writes that a node keeps until they are done and repeats until then (rule 14): intents of ANY,
+//! atomic batches.
+//!
+//! A replica reserves a dot, the dot becomes durable beside the write, and from then on the write is
+//! a delta that may be sent to anybody, as often as it takes ([`PendingWrites::deliver`]). It is done when the
+//! disk of the replica that reserved the dot has it. The other way round a replica asks the keepers
+//! of dots that have not come ([`PendingWrites::release_unused_reservations`]).
+
+mod serve;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::stream;
+use futures::stream::StreamExt;
+use meridian_coordinator::message::{
+    NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta,
+};
+use meridian_crdt::{Delta, Entry};
+use meridian_store::{ReservedDot, Store};
+use meridian_transport::Class;
+use meridian_types::{KeptAs, NodeId, WriteId};
+use meridian_wire::replica::PeerBody;
+
+use super::batchlog::Batchlog;
+use super::intents::IntentCalls;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Health, Host, Spawner};
+use crate::hints::Hints;
+use crate::load::Load;
+use crate::net::{Rpc, RpcError};
+use crate::replica::Replica;
+
+/// How long an answer about a kept write is waited for.
+const TIMEOUT_MS: u64 = 10_000;
+
+/// Deltas of kept writes that are under way at once from one round.
+const SENDS_AT_ONCE: usize = 64;
+
+/// Dots that one message asks about.
+const DOTS_AT_ONCE: usize = 1_024;
+
+/// How old a reserved dot is before its keeper is asked whether it needs it: longer than a keeper
+/// that lives takes, and short beside what a gap in a clock costs.
+const ASK_AFTER_MS: u64 = 30_000;
+
+/// How often keepers are asked.
+const ASK_EVERY_MS: u64 = 10_000;
+
+/// Reserved dots that keepers are asked about at once.
+const ASKED_AT_ONCE: usize = 64;
+
+/// What became of a kept write that replicas were asked to apply.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Delivery {
+    /// Who durably has it.
+    pub(crate) holders: BTreeSet<NodeId>,
+    /// Its dot is of a life that is closed, and nobody had it then: nobody ever will (rule 13). The
+    /// write needs another one.
+    pub(crate) void: bool,
+}
+
+/// Reserves dots for logged writes and delivers them until they are durable.
+pub(crate) struct PendingWrites {
+    env: Arc<Env>,
+    store: Store,
+    batchlog: Arc<Batchlog>,
+    intent_calls: Arc<IntentCalls>,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    replica: Arc<Replica>,
+    hints: Arc<Hints>,
+}
+
+impl PendingWrites {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        batchlog: Arc<Batchlog>,
+        intent_calls: Arc<IntentCalls>,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        replica: Arc<Replica>,
+        hints: Arc<Hints>,
+    ) -> Self {
+        Self { env, store, batchlog, intent_calls, health, cluster, rpc, load, replica, hints }
+    }
+
+    /// Whether a kept write may be forgotten: the replica that reserved its dot durably has it,
+    /// whatever its life is now. Not when another has it, for the one that reserved would take the
+    /// dot for unused; unless that one is no replica any more.
+    pub(super) fn is_done(&self, write: &NamedWrite, holders: &BTreeSet<NodeId>) -> bool {
+        let reserver = write.delta.entry.dot.actor.node;
+        let view = self.cluster.catalog();
+        let Some(keyspace) = view.keyspace(write.row.keyspace) else { return false };
+        let replicas = keyspace.placement.replicas(write.row.vnode);
+        if replicas.contains(reserver) {
+            return holders.contains(&reserver);
+        }
+        !holders.is_empty()
+    }
+
+    /// Asks a node, which may be this one, about a kept write.
+    pub(super) async fn ask_about_pending(
+        self: &Arc<Self>,
+        to: NodeId,
+        class: Class,
+        request: ReplicaRequest,
+    ) -> Result<ReplicaReply, RpcError> {
+        if to == self.env.id() {
+            return Ok(self.serve_pending(to, request).await);
+        }
+        let body = PeerBody::Request(request);
+        match self.rpc.ask(to, class, None, body, TIMEOUT_MS).await? {
+            PeerBody::Reply(reply) => Ok(reply),
+            _ => Err(RpcError::Down),
+        }
+    }
+
+    /// Has replicas apply kept writes that they lack; who durably has each of them then. Those that
+    /// cannot be reached get them by hints and anti-entropy, or in a later round.
+    pub(super) async fn deliver(self: &Arc<Self>, writes: &[NamedWrite]) -> Vec<Delivery> {
+        let targets = writes.iter().map(|write| self.cluster.live_replicas(&write.row));
+        let targets: Vec<Vec<NodeId>> = targets.collect();
+        let mut held = self.who_holds(writes, &targets).await;
+        let pairs = targets.iter().enumerate();
+        let lacking = pairs.flat_map(|(at, nodes)| nodes.iter().map(move |node| (at, *node)));
+        let lacking = lacking.filter(|(at, node)| !held[*at].contains(node));
+        let sends = lacking.map(|(at, node)| async move {
+            let request = ReplicaRequest::Write(self.replica_write(&writes[at], node));
+            match self.ask_about_pending(node, Class::Background, request).await {
+                Ok(ReplicaReply::Written(_)) => Some((at, Some(node))),
+                Ok(ReplicaReply::Refused(Refusal::GivenUp)) => Some((at, None)),
+                Ok(_) | Err(_) => None,
+            }
+        });
+        let mut applied = vec![Vec::new(); writes.len()];
+        let mut void = vec![false; writes.len()];
+        let sent: Vec<_> =
+            stream::iter(sends.collect::<Vec<_>>()).buffered(SENDS_AT_ONCE).collect().await;
+        for (at, node) in sent.into_iter().flatten() {
+            match node {
+                Some(node) => applied[at].push(node),
+                None => void[at] = true,
+            }
+        }
+        for (held, more) in held.iter_mut().zip(self.who_holds(writes, &applied).await) {
+            held.extend(more);
+        }
+        held.into_iter().zip(void).map(|(holders, void)| Delivery { holders, void }).collect()
+    }
+
+    /// The delta of a kept write under another dot; under that which it has by now, where another one
+    /// of those who keep it has stored it so.
+    pub(super) async fn reserve_again(
+        self: &Arc<Self>,
+        write: &NamedWrite,
+        kept_as: KeptAs,
+        holders: Vec<NodeId>,
+    ) -> Option<Delta> {
+        let replica = *self.cluster.live_replicas(&write.row).first()?;
+        let request = ReplicaRequest::Reserve(Reserve {
+            row: write.row.clone(),
+            write_id: write.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid())),
+            kept_as,
+            holders,
+            over_what_is_here: false,
+            seen: None,
+        });
+        let Delta { entry, context } = write.delta.clone();
+        match self.ask_about_pending(replica, Class::Background, request).await {
+            Ok(ReplicaReply::Reserved { dot, context: _, not_below }) => {
+                let stamp = entry.stamp.max(not_below);
+                Some(Delta { entry: Entry { dot, stamp, ..entry }, context })
+            }
+            Ok(ReplicaReply::Named(delta)) => Some(delta),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    fn replica_write(&self, write: &NamedWrite, to: NodeId) -> WriteDelta {
+        let epoch = self.cluster.epoch_for(write.row.keyspace, write.row.vnode, to);
+        let NamedWrite { row, delta, write_id } = write.clone();
+        WriteDelta {
+            row,
+            delta,
+            write_id,
+            forward_to: Vec::new(),
+            reply_to: self.env.id(),
+            hinted: false,
+            epoch,
+        }
+    }
+
+    /// Which of these nodes durably have each write: one message a node.
+    async fn who_holds(
+        self: &Arc<Self>,
+        writes: &[NamedWrite],
+        nodes: &[Vec<NodeId>],
+    ) -> Vec<BTreeSet<NodeId>> {
+        let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        for (at, nodes) in nodes.iter().enumerate() {
+            for node in nodes {
+                by_node.entry(*node).or_default().push(at);
+            }
+        }
+        let mut questions = Vec::new();
+        for (node, all) in &by_node {
+            questions.extend(all.chunks(DOTS_AT_ONCE).map(|some| (*node, some)));
+        }
+        let asked = questions.into_iter().map(|(node, some)| async move {
+            let dots = some.iter().map(|&at| writes[at].dot()).collect();
+            let answer =
+                self.ask_about_pending(node, Class::Background, ReplicaRequest::Holds(dots)).await;
+            let Ok(ReplicaReply::Held(held)) = answer else { return (node, Vec::new()) };
+            let held = some.iter().zip(held).filter(|(_, held)| *held).map(|(at, _)| *at);
+            (node, held.collect::<Vec<_>>())
+        });
+        let mut holders = vec![BTreeSet::new(); writes.len()];
+        let answers: Vec<_> =
+            stream::iter(asked.collect::<Vec<_>>()).buffered(SENDS_AT_ONCE).collect().await;
+        for (node, held) in answers {
+            for at in held {
+                holders[at].insert(node);
+            }
+        }
+        holders
+    }
+
+    /// Asks keepers about dots that this replica gave out and that have not come, for as long as the
+    /// node runs.
+    pub(crate) async fn release_unused_reservations(self: Arc<Self>) {
+        loop {
+            self.env.pause(ASK_EVERY_MS).await;
+            let mut after: Option<ReservedDot> = None;
+            loop {
+                let now = self.env.wall();
+                let page = self.store.unused_reservations(
+                    after.as_ref(),
+                    ASKED_AT_ONCE,
+                    ASK_AFTER_MS,
+                    now,
+                );
+                let Some(last) = page.last() else { break };
+                after = Some(last.clone());
+                let asked = page.into_iter().map(|reserved| self.settle_reservation(reserved));
+                let asked: Vec<_> = asked.collect();
+                stream::iter(asked).buffered(ASKED_AT_ONCE).collect::<()>().await;
+            }
+        }
+    }
+
+    /// A dot that nobody needs is counted as seen. Whoever asked for it is asked first: once that one
+    /// has given it up, nobody else can come to have it.
+    async fn settle_reservation(self: &Arc<Self>, reserved: ReservedDot) {
+        let ReservedDot { keyspace, vnode, dot, keeper, kept_as, .. } = reserved;
+        let dot = VnodeDot { keyspace, vnode, dot };
+        for node in [keeper].into_iter().chain(reserved.holders.iter().copied()) {
+            let question = ReplicaRequest::StillNeeded { kept_as, dot };
+            let answer = self.ask_about_pending(node, Class::Background, question).await;
+            if !matches!(answer, Ok(ReplicaReply::Needed(false))) {
+                return;
+            }
+        }
+        let given_up = self.off_thread(move |this| this.store.give_up_reserved(&reserved)).await;
+        if let Ok(Err(error)) = given_up {
+            self.health.note_storage_error(&error);
+        }
+    }
+}
+
+impl Spawner for PendingWrites {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

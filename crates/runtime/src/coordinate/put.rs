@@ -1,0 +1,352 @@
+//! Runs put machines: mints on this node's store, sends copies, keeps hints, answers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_coordinator::message::{
+    NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
+};
+use meridian_coordinator::{
+    Failure, PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite, WritePlan,
+};
+use meridian_crdt::{Context, Delta};
+use meridian_service::{CallContext, RequestError};
+use meridian_store::{Commit, LocalWrite, Minted, Store};
+use meridian_transport::Class;
+use meridian_types::{
+    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, broken,
+};
+use meridian_wire::replica::PeerBody;
+
+use super::running::{Running, Waiting};
+use crate::cluster::{ClusterView, TableRef};
+use crate::env::{Env, millis};
+use crate::hints::Hints;
+use crate::load::Load;
+use crate::net::{Call, Exchange, Rpc, encode};
+use crate::paxos::LayoutChain;
+use crate::replica::Replica;
+
+/// A write that the level's replicas have.
+#[derive(Debug)]
+pub(crate) struct Written {
+    pub(crate) done: PutDone,
+    /// What the writer has seen now.
+    pub(crate) context: Context,
+}
+
+pub(crate) type PutAnswer = Result<Written, RequestError>;
+
+type RunningPut = Running<PutMachine, PutAnswer>;
+
+/// A put that waits for its replicas.
+struct PutExchange {
+    /// Dropping the node closes the table of requests, which ends this reference cycle.
+    coordinator: Arc<WriteCoordinator>,
+    put: RunningPut,
+}
+
+impl Exchange for PutExchange {
+    fn replied(&mut self, rpc: &Rpc, call: Call, from: NodeId, reply: ReplicaReply) {
+        let event = match reply {
+            ReplicaReply::Written(_) => PutEvent::ReplicaAcked { from },
+            ReplicaReply::Refused(refusal) => PutEvent::ReplicaRefused { from, refusal },
+            _ => return rpc.note_mismatched_reply(from),
+        };
+        self.coordinator.step_put_locked(call, &mut self.put, event);
+    }
+
+    fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
+        self.coordinator.step_put_locked(call, &mut self.put, PutEvent::NodeDown { node });
+    }
+
+    fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
+        self.put.scheduled = None;
+        self.coordinator.step_put_locked(call, &mut self.put, PutEvent::TimePassed);
+    }
+
+    fn hint_stored(&mut self, call: Call, target: NodeId) {
+        self.coordinator.step_put_locked(call, &mut self.put, PutEvent::HintStored { target });
+    }
+}
+
+/// Replicates a write and waits for the acknowledgements that its level requires.
+pub(crate) struct WriteCoordinator {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    replica: Arc<Replica>,
+    hints: Arc<Hints>,
+    layout_chain: Arc<LayoutChain>,
+}
+
+impl WriteCoordinator {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        replica: Arc<Replica>,
+        hints: Arc<Hints>,
+        layout_chain: Arc<LayoutChain>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, load, replica, hints, layout_chain }
+    }
+
+    /// Writes one row at a level, with this node as its leading replica.
+    ///
+    /// Everything up to the first wait happens on the caller's stack, and a write that needs no
+    /// other node never enters the table of waiting requests.
+    pub(crate) fn put_row(
+        self: &Arc<Self>,
+        call: &CallContext,
+        table: &TableRef,
+        key: Bytes,
+        write: LocalWrite,
+        level: ConsistencyLevel,
+    ) -> Result<Waiting<PutAnswer>, RequestError> {
+        let row = self.store.row_key(&table.def, key);
+        let write_id = write.write_id;
+        let replicas = table.keyspace.placement.replicas(row.vnode);
+        let alive = |node| self.cluster.is_alive(node);
+        let plan = WritePlan::new(
+            level,
+            self.env.dc(),
+            self.env.id(),
+            replicas,
+            alive,
+            self.cluster.topology(),
+        )?;
+        self.load.check_time(call, level)?;
+        let write = LocalWrite { epoch: Some(plan.epochs.of(self.env.dc())), ..write };
+        self.begin_put(call, plan, PutWrite { row, write_id }, |row| {
+            let minted = self.replica.timed(row, |store| store.mint(row, write, self.env.wall()));
+            let Minted { delta, commit, .. } =
+                minted.map_err(|error| self.replica.refusal(&error))?;
+            Ok((delta, Some(commit)))
+        })
+    }
+
+    /// Writes one row at a level whose dot was reserved: this node need not be a replica.
+    pub(super) fn put_named(
+        self: &Arc<Self>,
+        call: &CallContext,
+        table: &TableRef,
+        named: NamedWrite,
+        level: ConsistencyLevel,
+    ) -> Result<Waiting<PutAnswer>, RequestError> {
+        let NamedWrite { row, delta, write_id } = named;
+        let replicas = table.keyspace.placement.replicas(row.vnode);
+        let alive = |node| self.cluster.is_alive(node);
+        let plan = WritePlan::named(
+            level,
+            self.env.dc(),
+            self.env.id(),
+            replicas,
+            alive,
+            self.cluster.topology(),
+        )?;
+        let is_replica = replicas.contains(self.env.id());
+        let epoch = plan.epochs.of(self.env.dc());
+        self.begin_put(call, plan, PutWrite { row, write_id }, |row| {
+            if !is_replica {
+                return Ok((delta, None));
+            }
+            let now = self.env.wall();
+            let applied = self.replica.timed(row, |store| store.apply(row, &delta, write_id, now));
+            let applied = applied.map_err(|error| self.replica.refusal(&error))?;
+            self.replica.check_epoch(row.keyspace, row.vnode, epoch)?;
+            Ok((delta, Some(applied.commit)))
+        })
+    }
+
+    /// Starts a put whose delta comes from `mint`, with what to wait for before it leaves.
+    fn begin_put(
+        self: &Arc<Self>,
+        call: &CallContext,
+        plan: WritePlan,
+        what: PutWrite,
+        mint: impl FnOnce(&RowKey) -> Result<(Delta, Option<Commit>), Refusal>,
+    ) -> Result<Waiting<PutAnswer>, RequestError> {
+        self.rpc.check_room()?;
+        let minted = mint(&what.row);
+        Ok(self.replicate(call, plan, what, minted))
+    }
+
+    /// Has the other replicas get a write that this node has just applied, or that has its dot: what
+    /// is minted is always spread.
+    pub(crate) fn replicate(
+        self: &Arc<Self>,
+        call: &CallContext,
+        plan: WritePlan,
+        what: PutWrite,
+        minted: Result<(Delta, Option<Commit>), Refusal>,
+    ) -> Waiting<PutAnswer> {
+        let (level, mut bytes) = (plan.level, what.row.key.len());
+        let now = self.env.now();
+        let timing = PutTiming {
+            deadline: now.plus(millis(call.timeout)),
+            hint_after_ms: millis(self.env.options().hint_after),
+        };
+        // The first action is always `Mint`, and it is done here.
+        let machine = PutMachine::start(plan, what, timing, &mut PutActions::new());
+        let mut put = Running::new(machine, call.id, timing.deadline);
+        put.counts_hints = level == ConsistencyLevel::Any;
+        let (event, unsettled) = match minted {
+            Ok((delta, commit)) => {
+                bytes += delta.entry.value.as_ref().map_or(0, Bytes::len);
+                let settled = commit.as_ref().is_none_or(|commit| self.store.is_settled(commit));
+                let waits = !settled && !broken(Mutation::AckBeforeSettled);
+                (PutEvent::Minted(delta), commit.filter(|_| waits))
+            }
+            Err(refusal) => (PutEvent::MintFailed(refusal), None),
+        };
+        match unsettled {
+            Some(commit) => self.wait_for_mint(put, bytes, event, &commit),
+            None => {
+                let mut actions = PutActions::new();
+                put.machine.step(event, now, &mut actions);
+                self.run_put(put, bytes, actions, now)
+            }
+        }
+    }
+
+    /// Runs a put whose dot is minted.
+    fn run_put(
+        self: &Arc<Self>,
+        mut put: RunningPut,
+        bytes: usize,
+        actions: PutActions,
+        now: Millis,
+    ) -> Waiting<PutAnswer> {
+        let call = self.rpc.next_call();
+        if put.machine.is_done() {
+            self.perform_put(call, &mut put, actions, now);
+            return put.wait();
+        }
+        let waiting = put.wait();
+        let exchange = PutExchange { coordinator: Arc::clone(self), put };
+        let exchange = self.rpc.register(call, exchange, bytes);
+        {
+            let PutExchange { put, .. } = &mut *exchange.lock();
+            self.perform_put(call, put, actions, now);
+            self.put_stepped(call, put);
+        }
+        waiting
+    }
+
+    /// With a log that is synced before the answer, the dot leaves the node after the sync only.
+    fn wait_for_mint(
+        self: &Arc<Self>,
+        mut put: RunningPut,
+        bytes: usize,
+        event: PutEvent,
+        commit: &Commit,
+    ) -> Waiting<PutAnswer> {
+        let call = self.rpc.next_call();
+        let waiting = put.wait();
+        let exchange = PutExchange { coordinator: Arc::clone(self), put };
+        let exchange = self.rpc.register(call, exchange, bytes);
+        {
+            let PutExchange { put, .. } = &mut *exchange.lock();
+            self.put_stepped(call, put);
+        }
+        self.replica.when_committed(commit, self, move |this, settled| {
+            this.step_put(call, settled.map_or_else(PutEvent::MintFailed, |()| event));
+        });
+        waiting
+    }
+
+    /// Steps a waiting put. Events for puts that are over do nothing.
+    fn step_put(self: &Arc<Self>, call: Call, event: PutEvent) {
+        self.rpc.with_exchange(call, |PutExchange { put, .. }| {
+            self.step_put_locked(call, put, event);
+        });
+    }
+
+    fn step_put_locked(self: &Arc<Self>, call: Call, put: &mut RunningPut, event: PutEvent) {
+        let now = self.env.now();
+        let mut actions = PutActions::new();
+        put.machine.step(event, now, &mut actions);
+        self.perform_put(call, put, actions, now);
+        self.put_stepped(call, put);
+    }
+
+    fn put_stepped(&self, call: Call, put: &mut RunningPut) {
+        let (done, wakeup) = (put.machine.is_done(), put.machine.next_wakeup());
+        self.rpc.after_step(call, done, wakeup, &mut put.scheduled);
+    }
+
+    /// Does what the machine asks for, and what it asks for because of that.
+    fn perform_put(
+        self: &Arc<Self>,
+        call: Call,
+        put: &mut RunningPut,
+        mut actions: PutActions,
+        now: Millis,
+    ) {
+        let mut copies = EncodedCopies { call, trace: put.trace, plain: None };
+        while !actions.is_empty() {
+            let mut next = PutActions::new();
+            for action in actions {
+                match action {
+                    PutAction::Mint | PutAction::Done => {}
+                    PutAction::Send { to, write } => {
+                        if self.rpc.send(to, Class::Foreground, copies.of(write)).is_err() {
+                            put.machine.step(PutEvent::SendRefused { to }, now, &mut next);
+                        }
+                    }
+                    PutAction::StoreHint { target, write } => {
+                        let counts = put.counts_hints && !put.is_answered();
+                        self.hints.store(target, write, call, counts);
+                    }
+                    PutAction::Reply(result) => {
+                        let answer = self.put_answer(&put.machine, result);
+                        put.reply(answer);
+                    }
+                }
+            }
+            actions = next;
+        }
+    }
+
+    fn put_answer(
+        self: &Arc<Self>,
+        machine: &PutMachine,
+        result: Result<PutDone, Failure>,
+    ) -> PutAnswer {
+        let done = result.map_err(|failure| {
+            self.layout_chain.note_owners(&machine.write().row, &failure);
+            failure.into_error(self.cluster.topology())
+        })?;
+        Ok(Written { done, context: machine.written_context().unwrap_or_default() })
+    }
+}
+
+/// The copies of one write differ only in whom they are forwarded to, and in the layouts of their
+/// datacenters: those that are forwarded to nobody are encoded once for each.
+struct EncodedCopies {
+    call: Call,
+    trace: RequestId,
+    /// With what it carries.
+    plain: Option<(Epoch, Bytes)>,
+}
+
+impl EncodedCopies {
+    fn of(&mut self, write: WriteDelta) -> Bytes {
+        let (forwarded, epoch) = (!write.forward_to.is_empty(), write.epoch);
+        if let Some((_, plain)) = self.plain.as_ref().filter(|it| !forwarded && it.0 == epoch) {
+            return plain.clone();
+        }
+        let body = PeerBody::Request(ReplicaRequest::Write(write));
+        let encoded = encode(self.call, Some(self.trace), body);
+        if !forwarded {
+            self.plain = Some((epoch, encoded.clone()));
+        }
+        encoded
+    }
+}

@@ -1,0 +1,395 @@
+//! Runs get machines: reads this node's store, asks other replicas, repairs the stale, answers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_coordinator::message::{ReadKind, Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::{
+    Failure, GetAction, GetActions, GetDone, GetEvent, GetMachine, GetOptions,
+};
+use meridian_crdt::{Context, Row};
+use meridian_service::{CallContext, RequestError};
+use meridian_store::Commit;
+use meridian_transport::Class;
+use meridian_types::{ConsistencyLevel, Epoch, Millis, NodeId, ReadClass, RowKey};
+use meridian_wire::replica::PeerBody;
+
+use super::ReadCoordinator;
+use crate::cluster::TableRef;
+use crate::coordinate::running::{Running, Waiting};
+use crate::env::{Spawner, millis};
+use crate::net::{Call, Exchange, Rpc, encode, encode_by};
+use crate::replica::Reading;
+
+pub(crate) type GetAnswer = Result<GetDone, RequestError>;
+
+type RunningGet = Running<GetMachine, GetAnswer>;
+
+/// The row that a read reads, and the layout that it was planned with.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadRow {
+    pub(crate) row: RowKey,
+    pub(crate) class: ReadClass,
+    /// The layout that it was planned with here.
+    pub(crate) epoch: Epoch,
+    /// What the reader's session has seen of the vnode, where it is read in one.
+    pub(crate) seen: Option<Arc<Context>>,
+}
+
+/// A get that waits for its replicas.
+struct GetExchange {
+    /// Dropping the node closes the table of requests, which ends this reference cycle.
+    coordinator: Arc<ReadCoordinator>,
+    get: RunningGet,
+    target: ReadRow,
+}
+
+impl Exchange for GetExchange {
+    fn replied(&mut self, _rpc: &Rpc, call: Call, from: NodeId, reply: ReplicaReply) {
+        for event in get_events(from, reply) {
+            self.coordinator.step_get_locked(call, &mut self.get, &self.target, event);
+        }
+    }
+
+    fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
+        self.coordinator.step_get_locked(
+            call,
+            &mut self.get,
+            &self.target,
+            GetEvent::NodeDown { node },
+        );
+    }
+
+    fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
+        self.get.scheduled = None;
+        self.coordinator.step_get_locked(call, &mut self.get, &self.target, GetEvent::TimePassed);
+    }
+}
+
+impl ReadCoordinator {
+    /// Reads one row at a level.
+    ///
+    /// As with writes, everything up to the first wait happens on the caller's stack.
+    pub(crate) fn get_row(
+        self: &Arc<Self>,
+        call: &CallContext,
+        table: &TableRef,
+        key: Bytes,
+        level: ConsistencyLevel,
+        with_context: bool,
+        seen: Option<Arc<Context>>,
+    ) -> Result<Waiting<GetAnswer>, RequestError> {
+        let row = self.store.row_key(&table.def, key);
+        let class = ReadClass::of(level);
+        let plan = self.plan_read(table, row.vnode, level)?;
+        self.load.check_time(call, level)?;
+        self.rpc.check_room()?;
+        let now = self.env.now();
+        let options = GetOptions {
+            policy: table.def.options.policy,
+            with_context,
+            deadline: now.plus(millis(call.timeout)),
+            hedge_at: self.schedule_hedge(now),
+        };
+        let mut actions = GetActions::new();
+        let machine = GetMachine::start_in_session(&plan, options, seen.clone(), &mut actions);
+        let mut get = Running::new(machine, call.id, options.deadline);
+        get.machine.set_wall_clock(self.env.wall());
+        let epoch = get.machine.epoch_for(self.env.id());
+        let bytes = row.key.len();
+        let target = ReadRow { row, class, epoch, seen };
+        let number = self.rpc.next_call();
+        let actions = self.read_here(&mut get, &target, actions, now);
+        if get.machine.is_done() {
+            self.perform_get(number, &mut get, &target, actions, now);
+            return Ok(get.wait());
+        }
+        let waiting = get.wait();
+        let exchange = GetExchange { coordinator: Arc::clone(self), get, target };
+        let exchange = self.rpc.register(number, exchange, bytes);
+        {
+            let GetExchange { get, target, .. } = &mut *exchange.lock();
+            self.perform_get(number, get, target, actions, now);
+            self.get_stepped(number, get);
+        }
+        Ok(waiting)
+    }
+
+    /// Reads what this node is asked for; what is left to do goes over links, and may be answered
+    /// as soon as it is sent.
+    fn read_here(
+        &self,
+        get: &mut RunningGet,
+        target: &ReadRow,
+        actions: GetActions,
+        now: Millis,
+    ) -> GetActions {
+        let mut rest = GetActions::new();
+        for action in actions {
+            match action {
+                GetAction::Read { from, kind, covering }
+                    if from == self.env.id() && !(covering && self.is_behind(target)) =>
+                {
+                    match self.read_store(target, kind) {
+                        (event, None) => get.machine.step(event, now, &mut rest),
+                        // Read again by whoever can wait for it.
+                        (_, Some(_)) => rest.push(GetAction::Read { from, kind, covering }),
+                    }
+                }
+                other => rest.push(other),
+            }
+        }
+        rest
+    }
+
+    /// Whether this node lacks something that the reader's session has seen.
+    fn is_behind(&self, target: &ReadRow) -> bool {
+        let ReadRow { row, seen, .. } = target;
+        seen.as_ref().is_some_and(|seen| !self.store.has_seen(row.keyspace, row.vnode, seen))
+    }
+
+    /// Reads once this node has what the session has seen, or says that it is behind.
+    fn read_when_seen(self: &Arc<Self>, call: Call, target: ReadRow, kind: ReadKind) {
+        self.spawn(move |this| async move {
+            let (from, until) = (this.env.id(), this.replica.session_wait());
+            let RowKey { keyspace, vnode, .. } = target.row;
+            let (mut event, unsettled) = match &target.seen {
+                Some(seen) if !this.replica.wait_for_seen(keyspace, vnode, seen, until).await => {
+                    (GetEvent::ReadRefused { from, refusal: Refusal::Behind }, None)
+                }
+                _ => this.read_store(&target, kind),
+            };
+            if let Some(commit) = unsettled
+                && let Err(refusal) = this.replica.committed(&commit).await
+            {
+                event = GetEvent::ReadRefused { from, refusal };
+            }
+            this.step_get(call, event);
+        });
+    }
+
+    /// What the store has, and what must settle before that is shown.
+    fn read_store(&self, target: &ReadRow, kind: ReadKind) -> (GetEvent, Option<Commit>) {
+        let from = self.env.id();
+        let Reading { version, unsettled } = match self.replica.read_as(
+            &target.row,
+            target.class,
+            target.epoch,
+            target.seen.is_some(),
+        ) {
+            Ok(reading) => reading,
+            Err(refusal) => return (GetEvent::ReadRefused { from, refusal }, None),
+        };
+        let event = match kind {
+            ReadKind::Data => GetEvent::DataArrived { from, version },
+            ReadKind::Digest => GetEvent::DigestArrived { from, digest: version.row.digest() },
+        };
+        (event, unsettled)
+    }
+
+    /// Steps a get with what the store had, when that has settled. Whoever calls this may hold the
+    /// get's lock, and it may have settled just now.
+    fn step_get_when_committed(
+        self: &Arc<Self>,
+        call: Call,
+        commit: &Commit,
+        event: impl FnOnce(Result<(), Refusal>) -> GetEvent + Send + 'static,
+    ) {
+        self.replica.when_committed(commit, self, move |this, settled| {
+            let event = event(settled);
+            this.spawn(move |this| async move { this.step_get(call, event) });
+        });
+    }
+
+    /// Steps a waiting get. Events for gets that are over do nothing.
+    fn step_get(self: &Arc<Self>, call: Call, event: GetEvent) {
+        self.rpc.with_exchange(call, |GetExchange { get, target, .. }| {
+            self.step_get_locked(call, get, target, event);
+        });
+    }
+
+    fn step_get_locked(
+        self: &Arc<Self>,
+        call: Call,
+        get: &mut RunningGet,
+        row: &ReadRow,
+        event: GetEvent,
+    ) {
+        let now = self.env.now();
+        if get.machine.hedge_is_due(now) && !self.may_hedge(get.machine.awaited(), now) {
+            get.machine.forgo_hedge();
+        }
+        let mut actions = GetActions::new();
+        get.machine.step(event, now, &mut actions);
+        self.perform_get(call, get, row, actions, now);
+        self.get_stepped(call, get);
+    }
+
+    fn get_stepped(&self, call: Call, get: &mut RunningGet) {
+        let (done, wakeup) = (get.machine.is_done(), get.machine.next_wakeup());
+        self.rpc.after_step(call, done, wakeup, &mut get.scheduled);
+    }
+
+    fn perform_get(
+        self: &Arc<Self>,
+        call: Call,
+        get: &mut RunningGet,
+        target: &ReadRow,
+        mut actions: GetActions,
+        now: Millis,
+    ) {
+        while !actions.is_empty() {
+            let mut next = GetActions::new();
+            for action in actions {
+                let event = match action {
+                    GetAction::Read { from, kind, covering } => {
+                        self.read(call, get, target, from, kind, covering)
+                    }
+                    GetAction::Repair { to, version, coverage } => {
+                        self.repair(call, get, target, to, version, coverage)
+                    }
+                    GetAction::Reply(result) => {
+                        let answer = self.get_answer(&target.row, result);
+                        get.reply(answer);
+                        None
+                    }
+                    GetAction::Done => {
+                        if get.machine.suspects_loss() {
+                            self.store.suspect_loss(&target.row);
+                        }
+                        None
+                    }
+                };
+                if let Some(event) = event {
+                    get.machine.step(event, now, &mut next);
+                }
+            }
+            actions = next;
+        }
+    }
+
+    /// Reads here, or asks another replica; what is known at once comes back as an event.
+    fn read(
+        self: &Arc<Self>,
+        call: Call,
+        get: &RunningGet,
+        target: &ReadRow,
+        from: NodeId,
+        kind: ReadKind,
+        covering: bool,
+    ) -> Option<GetEvent> {
+        if from == self.env.id() {
+            if covering && self.is_behind(target) {
+                self.read_when_seen(call, target.clone(), kind);
+                return None;
+            }
+            let (event, unsettled) = self.read_store(target, kind);
+            let Some(commit) = unsettled else { return Some(event) };
+            let refused = move |refusal| GetEvent::ReadRefused { from, refusal };
+            self.step_get_when_committed(call, &commit, move |settled| {
+                settled.map_or_else(refused, |()| event)
+            });
+            return None;
+        }
+        let ReadRow { row, class, seen, .. } = target.clone();
+        let epoch = get.machine.epoch_for(from);
+        let seen = seen.filter(|_| covering).map(|seen| Context::clone(&seen));
+        let request = ReplicaRequest::Read { row, kind, class, epoch, seen };
+        let (trace, body) = (Some(get.trace), PeerBody::Request(request));
+        let left = get.deadline.since(self.env.now());
+        let message = encode_by(call, trace, left, body);
+        let sent = self.rpc.send(from, Class::Foreground, message);
+        sent.err().map(|_| GetEvent::SendRefused { to: from })
+    }
+
+    fn repair(
+        self: &Arc<Self>,
+        call: Call,
+        get: &RunningGet,
+        target: &ReadRow,
+        to: NodeId,
+        version: Row,
+        coverage: Context,
+    ) -> Option<GetEvent> {
+        if !get.machine.is_done() {
+            self.env.metrics().repairs().blocking.inc();
+        } else if self.load.repair_budget().take(self.env.now()) {
+            self.env.metrics().repairs().background.inc();
+        } else {
+            self.env.metrics().repairs().given_up.inc();
+            return None;
+        }
+        if to == self.env.id() {
+            return self.repair_here(call, target, &version, &coverage);
+        }
+        let (row, epoch) = (target.row.clone(), get.machine.epoch_for(to));
+        let request = ReplicaRequest::Join { row, version, coverage, epoch };
+        let message = encode(call, Some(get.trace), PeerBody::Request(request));
+        let sent = self.rpc.send(to, Class::Foreground, message);
+        sent.err().map(|_| GetEvent::SendRefused { to })
+    }
+
+    /// Counts as done when it is as durable as the sync policy says, like any other replica's.
+    fn repair_here(
+        self: &Arc<Self>,
+        call: Call,
+        target: &ReadRow,
+        version: &Row,
+        coverage: &Context,
+    ) -> Option<GetEvent> {
+        let from = self.env.id();
+        let RowKey { keyspace, vnode, .. } = target.row;
+        let joined = self.store.join(&target.row, version, coverage);
+        let joined = joined.map_err(|error| self.replica.refusal(&error));
+        let admitted =
+            |commit| self.replica.check_epoch(keyspace, vnode, target.epoch).map(|()| commit);
+        let commit = match joined.and_then(admitted) {
+            Ok(commit) => commit,
+            Err(refusal) => return Some(GetEvent::RepairRefused { from, refusal }),
+        };
+        if self.store.is_settled(&commit) {
+            return Some(GetEvent::Repaired { from });
+        }
+        self.step_get_when_committed(call, &commit, move |settled| {
+            let refused = |refusal| GetEvent::RepairRefused { from, refusal };
+            settled.map_or_else(refused, |()| GetEvent::Repaired { from })
+        });
+        None
+    }
+
+    fn get_answer(self: &Arc<Self>, row: &RowKey, result: Result<GetDone, Failure>) -> GetAnswer {
+        let done = result.map_err(|failure| {
+            self.layout_chain.note_owners(row, &failure);
+            failure.into_error(self.cluster.topology())
+        })?;
+        if done.differed {
+            self.env.metrics().repairs().digest_mismatches.inc();
+        }
+        Ok(done)
+    }
+}
+
+/// A refusal does not say what was refused; the machine ignores the event that does not fit.
+fn get_events(from: NodeId, reply: ReplicaReply) -> impl Iterator<Item = GetEvent> {
+    let (first, second) = match reply {
+        ReplicaReply::Row(version) => (Some(GetEvent::DataArrived { from, version }), None),
+        ReplicaReply::Digest(digest) => (Some(GetEvent::DigestArrived { from, digest }), None),
+        ReplicaReply::Joined => (Some(GetEvent::Repaired { from }), None),
+        ReplicaReply::Refused(refusal) => (
+            Some(GetEvent::ReadRefused { from, refusal: refusal.clone() }),
+            Some(GetEvent::RepairRefused { from, refusal }),
+        ),
+        ReplicaReply::Written(_)
+        | ReplicaReply::Page(_)
+        | ReplicaReply::Counted(_)
+        | ReplicaReply::Coordinated(_)
+        | ReplicaReply::Reserved { .. }
+        | ReplicaReply::Named(_)
+        | ReplicaReply::Needed(_)
+        | ReplicaReply::Held(_)
+        | ReplicaReply::Clock { .. }
+        | ReplicaReply::BatchKept
+        | ReplicaReply::KeptBefore(_) => (None, None),
+    };
+    first.into_iter().chain(second)
+}

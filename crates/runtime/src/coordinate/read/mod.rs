@@ -1,0 +1,47 @@
+//! Coordinates reads of single rows and of pages.
+
+mod get;
+mod hedging;
+mod page;
+
+use std::sync::Arc;
+
+use meridian_store::Store;
+
+use crate::cluster::ClusterView;
+use crate::env::{Env, Host, Spawner};
+use crate::load::Load;
+use crate::net::Rpc;
+use crate::paxos::LayoutChain;
+use crate::replica::Replica;
+
+/// Reads rows and pages from the replicas that a level requires.
+pub(crate) struct ReadCoordinator {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    replica: Arc<Replica>,
+    layout_chain: Arc<LayoutChain>,
+}
+
+impl ReadCoordinator {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        replica: Arc<Replica>,
+        layout_chain: Arc<LayoutChain>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, load, replica, layout_chain }
+    }
+}
+
+impl Spawner for ReadCoordinator {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

@@ -1,0 +1,196 @@
+//! Runs page machines: one page of a run of the ring, agreed on by a level's replicas.
+
+use std::sync::Arc;
+
+use meridian_coordinator::message::{PageRequest, Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::page::{
+    PageAction, PageActions, PageDone, PageEvent, PageMachine, PageTiming,
+};
+use meridian_coordinator::{ReadPlan, Segment};
+use meridian_service::{CallContext, RequestError};
+use meridian_transport::Class;
+use meridian_types::{ConsistencyLevel, Millis, NodeId};
+use meridian_wire::replica::PeerBody;
+
+use super::ReadCoordinator;
+use crate::cluster::TableRef;
+use crate::coordinate::running::Running;
+use crate::env::{Spawner, millis};
+use crate::net::{Call, Exchange, Rpc, encode_by};
+
+pub(crate) type PageAnswer = Result<PageDone, RequestError>;
+
+type RunningPage = Running<PageMachine, PageAnswer>;
+
+/// A page read that waits for its replicas.
+struct PageExchange {
+    /// Dropping the node closes the table of requests, which ends this reference cycle.
+    coordinator: Arc<ReadCoordinator>,
+    page: RunningPage,
+}
+
+impl Exchange for PageExchange {
+    fn replied(&mut self, rpc: &Rpc, call: Call, from: NodeId, reply: ReplicaReply) {
+        let event = match reply {
+            ReplicaReply::Page(page) => PageEvent::PageArrived { from, page },
+            ReplicaReply::Refused(refusal) => PageEvent::ReadRefused { from, refusal },
+            _ => return rpc.note_mismatched_reply(from),
+        };
+        self.coordinator.step_page_locked(call, &mut self.page, event);
+    }
+
+    fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
+        self.coordinator.step_page_locked(call, &mut self.page, PageEvent::NodeDown { node });
+    }
+
+    fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
+        self.page.scheduled = None;
+        self.coordinator.step_page_locked(call, &mut self.page, PageEvent::TimePassed);
+    }
+}
+
+impl ReadCoordinator {
+    /// Reads a page of one segment of the ring at a level.
+    pub(crate) async fn page_of(
+        self: &Arc<Self>,
+        call: &CallContext,
+        table: &TableRef,
+        segment: Segment,
+        request: PageRequest,
+        level: ConsistencyLevel,
+    ) -> PageAnswer {
+        // Planned for the first vnode only; a replica that refuses another one is replaced.
+        let mut plan = self.plan_read(table, segment.vnode, level)?;
+        self.load.check_time(call, level)?;
+        self.rpc.check_room()?;
+        let deadline = self.env.now().plus(millis(call.timeout));
+        let mut answer = self.run_page(call, &plan, request.clone(), deadline).await;
+        // A replica that is behind the session cannot send the rows, but its digests still count
+        // for the level. So each contact gets a turn at sending the rows.
+        for _ in 1..plan.contacts {
+            let is_behind = matches!(answer, Err(RequestError::SessionBehind { .. }));
+            if !is_behind || self.env.now() >= deadline {
+                break;
+            }
+            plan.replicas[..plan.contacts].rotate_left(1);
+            answer = self.run_page(call, &plan, request.clone(), deadline).await;
+        }
+        if matches!(answer, Err(RequestError::OwnersChanged { .. })) {
+            self.cluster.sealed().note(request.keyspace, segment.vnode);
+        }
+        answer
+    }
+
+    async fn run_page(
+        self: &Arc<Self>,
+        call: &CallContext,
+        plan: &ReadPlan,
+        request: PageRequest,
+        deadline: Millis,
+    ) -> PageAnswer {
+        let now = self.env.now();
+        let timing = PageTiming { deadline, hedge_at: self.schedule_hedge(now) };
+        let mut actions = PageActions::new();
+        let machine = PageMachine::start(plan, request, timing, &mut actions);
+        let mut page = Running::new(machine, call.id, timing.deadline);
+        let waiting = page.wait();
+        let number = self.rpc.next_call();
+        let exchange = PageExchange { coordinator: Arc::clone(self), page };
+        let exchange = self.rpc.register(number, exchange, 0);
+        {
+            let PageExchange { page, .. } = &mut *exchange.lock();
+            self.perform_page(number, page, actions, now);
+            self.page_stepped(number, page);
+        }
+        waiting.answer().await
+    }
+
+    fn step_page(self: &Arc<Self>, call: Call, event: PageEvent) {
+        self.rpc.with_exchange(call, |PageExchange { page, .. }| {
+            self.step_page_locked(call, page, event);
+        });
+    }
+
+    fn step_page_locked(self: &Arc<Self>, call: Call, page: &mut RunningPage, event: PageEvent) {
+        let now = self.env.now();
+        if page.machine.hedge_is_due(now) && !self.may_hedge(page.machine.awaited(), now) {
+            page.machine.forgo_hedge();
+        }
+        let mut actions = PageActions::new();
+        page.machine.step(event, now, &mut actions);
+        self.perform_page(call, page, actions, now);
+        self.page_stepped(call, page);
+    }
+
+    fn page_stepped(&self, call: Call, page: &mut RunningPage) {
+        let (done, wakeup) = (page.machine.is_done(), page.machine.next_wakeup());
+        self.rpc.after_step(call, done, wakeup, &mut page.scheduled);
+    }
+
+    fn perform_page(
+        self: &Arc<Self>,
+        call: Call,
+        page: &mut RunningPage,
+        mut actions: PageActions,
+        now: Millis,
+    ) {
+        while !actions.is_empty() {
+            let mut next = PageActions::new();
+            for action in actions {
+                match action {
+                    PageAction::Read { from, request } if from == self.env.id() => {
+                        self.read_own_page(call, request);
+                    }
+                    PageAction::Read { from, request } => {
+                        let body = PeerBody::Request(ReplicaRequest::Page(request));
+                        let left = page.deadline.since(now);
+                        let trace = Some(page.trace);
+                        let message = encode_by(call, trace, left, body);
+                        if self.rpc.send(from, Class::Foreground, message).is_err() {
+                            let event = PageEvent::SendRefused { to: from };
+                            page.machine.step(event, now, &mut next);
+                        }
+                    }
+                    PageAction::Reply(result) => {
+                        let answer =
+                            result.map_err(|failure| failure.into_error(self.cluster.topology()));
+                        page.reply(answer);
+                    }
+                    PageAction::Done => {}
+                }
+            }
+            actions = next;
+        }
+    }
+
+    /// A page reads many blocks, so also the node's own is read on a thread that may wait.
+    fn read_own_page(self: &Arc<Self>, call: Call, request: PageRequest) {
+        if request.seen.is_empty() {
+            return self.read_own_page_now(call, request);
+        }
+        self.spawn(move |this| async move {
+            if this.replica.wait_for_page(&request).await {
+                this.read_own_page_now(call, request);
+            } else {
+                let (from, refusal) = (this.env.id(), Refusal::Behind);
+                this.step_page(call, PageEvent::ReadRefused { from, refusal });
+            }
+        });
+    }
+
+    fn read_own_page_now(self: &Arc<Self>, call: Call, request: PageRequest) {
+        self.block(move |this| {
+            let from = this.env.id();
+            let refused = move |refusal| PageEvent::ReadRefused { from, refusal };
+            match this.replica.read_page(&request) {
+                Ok((page, commit)) => {
+                    this.replica.when_committed(&commit, this, move |this, settled| {
+                        let arrived = |()| PageEvent::PageArrived { from, page };
+                        this.step_page(call, settled.map_or_else(refused, arrived));
+                    })
+                }
+                Err(refusal) => this.step_page(call, refused(refusal)),
+            }
+        });
+    }
+}

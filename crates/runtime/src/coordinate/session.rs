@@ -1,0 +1,158 @@
+//! Sessions on this node: what a request of one must meet, and what it has seen by its end.
+//!
+//! A reader at any level gets its answer from somebody whose clock has everything that the session
+//! has seen of the vnode; a write gets its dot from a replica that has it. Whoever lacks something
+//! waits a little for it, and then leaves it to others. See `docs/consistency.md`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{
+    Context, Demand, Dot, Quorums, Session, SessionLimits, SessionToken, SessionTokenError,
+    TokenKey,
+};
+use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Mutation, VnodeId, broken};
+use parking_lot::Mutex;
+
+use crate::api::read_level;
+
+/// The session that a request is part of, where it is part of one.
+pub(crate) type MaybeSession<'a> = Option<&'a OpenSession>;
+
+/// A session while one of its requests is served. The parts of a request may run beside each other.
+pub(crate) struct OpenSession {
+    seen: Mutex<Session>,
+    limits: SessionLimits,
+    /// This node's datacenter, which local levels refer to.
+    dc: DcId,
+}
+
+/// What must be met before something of a vnode is shown, or written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Nothing,
+    /// Whoever answers has these.
+    Dots(Arc<Context>),
+    /// The token no longer lists the vnode's dots: read at [`OpenSession::level_for_folded`].
+    Folded,
+}
+
+impl OpenSession {
+    pub(crate) fn open(
+        key: &TokenKey,
+        tokens: &[Bytes],
+        limits: SessionLimits,
+        dc: DcId,
+    ) -> Result<Self, SessionTokenError> {
+        let mut seen = Session::default();
+        for token in tokens {
+            seen.join(&SessionToken::open(key, token)?);
+        }
+        Ok(Self { seen: Mutex::new(seen), limits, dc })
+    }
+
+    /// For its next request, or for another node that serves a part of this one.
+    pub(crate) fn seal(&self, key: &TokenKey) -> Bytes {
+        let mut seen = self.seen.lock();
+        seen.trim(self.limits);
+        SessionToken::seal(key, &seen).into_bytes().into()
+    }
+
+    /// Adds what another node has added for a part of this request.
+    pub(crate) fn join(&self, key: &TokenKey, token: &[u8]) -> Result<(), SessionTokenError> {
+        let theirs = SessionToken::open(key, token)?;
+        self.seen.lock().join(&theirs);
+        Ok(())
+    }
+
+    pub(crate) fn need(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Need {
+        match self.seen.lock().demand(keyspace, vnode) {
+            Demand::Nothing => Need::Nothing,
+            Demand::Dots(seen) => Need::Dots(Arc::new(seen.clone())),
+            Demand::Everything => Need::Folded,
+        }
+    }
+
+    /// The level that satisfies `level` and finds what the session has seen of folded vnodes.
+    pub(crate) fn level_for_folded(&self, level: ConsistencyLevel) -> ConsistencyLevel {
+        self.seen.lock().quorums().read_level(level, self.dc)
+    }
+
+    /// Splits off the session of one write to a vnode; [`Self::merge`] it afterwards. It is never
+    /// folded, so the leading replica can always wait for its dots.
+    ///
+    /// If the vnode is folded here, the new session is empty and comes with a level. The caller must
+    /// first read the rows that it will write at that level, in the new session.
+    pub(crate) fn split_for_write(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> (Self, Option<ConsistencyLevel>) {
+        let seen = self.seen.lock().only(keyspace, vnode);
+        let reread_at = seen.is_none().then(|| self.level_for_folded(read_level(level)));
+        let limits = SessionLimits { vnodes: 1, bytes: usize::MAX };
+        (Self { seen: Mutex::new(seen.unwrap_or_default()), limits, dc: self.dc }, reread_at)
+    }
+
+    /// Adds what the session of one write has seen.
+    pub(crate) fn merge(&self, part: Self) {
+        let (mut merged, mut seen) = (part.seen.into_inner(), self.seen.lock());
+        // In this order the written vnode becomes the most recent one.
+        merged.join(&seen);
+        *seen = merged;
+        self.bound(&mut seen);
+    }
+
+    /// What was seen of some of a keyspace's vnodes, or nothing where not all of it is remembered.
+    pub(crate) fn needs(
+        &self,
+        keyspace: KeyspaceId,
+        wanted: impl Fn(VnodeId) -> bool,
+    ) -> Option<Vec<(VnodeId, Context)>> {
+        let seen = self.seen.lock();
+        if seen.is_folded() {
+            return None;
+        }
+        let vnodes = seen.vnodes(keyspace).filter(|vnode| wanted(*vnode));
+        let dots = vnodes.filter_map(|vnode| match seen.demand(keyspace, vnode) {
+            Demand::Dots(dots) => Some((vnode, dots.clone())),
+            Demand::Nothing | Demand::Everything => None,
+        });
+        Some(dots.collect())
+    }
+
+    /// Notes a write of the session that was acknowledged at `level`.
+    pub(crate) fn note_written(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        dot: Dot,
+        level: ConsistencyLevel,
+    ) {
+        if !broken(Mutation::SessionWithoutWrites) {
+            self.note(keyspace, vnode, [dot], None, level);
+        }
+    }
+
+    /// Notes what the session read or wrote at `level`. `known`: see [`Session::note`].
+    pub(crate) fn note(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        dots: impl IntoIterator<Item = Dot>,
+        known: Option<&Context>,
+        level: ConsistencyLevel,
+    ) {
+        let mut seen = self.seen.lock();
+        seen.note_in_quorums(keyspace, vnode, dots, known, Quorums::after(level, self.dc));
+        self.bound(&mut seen);
+    }
+
+    /// Trims only now and then, because a page touches one vnode after another.
+    fn bound(&self, seen: &mut Session) {
+        if seen.len() > 2 * self.limits.vnodes {
+            seen.trim(self.limits);
+        }
+    }
+}

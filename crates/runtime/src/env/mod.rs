@@ -1,0 +1,218 @@
+//! The environment: what every other subsystem needs from the process around it.
+//!
+//! Owns the node's identity and options, the host (time, randomness, tasks), the checked wall
+//! clock, the metrics, the queue to the control plane and the record of storage failures.
+//!
+//! Calls no other subsystem.
+
+mod alarm;
+mod append_only;
+mod clock;
+mod control;
+mod disk_reserve;
+mod duty_cycle;
+mod error;
+mod health;
+mod host;
+mod options;
+mod own_functions;
+mod placements;
+mod tasks;
+mod tokio_host;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::BoxFuture;
+use meridian_telemetry::Metrics;
+use meridian_types::{DcId, Millis, NodeId, RequestId};
+use tokio::sync::oneshot;
+use uuid::{Builder, Uuid};
+
+use control::ControlSender;
+
+pub(crate) use alarm::Alarm;
+pub(crate) use append_only::AppendOnly;
+pub use clock::ClockBehind;
+pub(crate) use clock::{Clock, TimeUnknown, offset_of, wall_at};
+pub(crate) use control::{ControlEvent, ControlReceiver, control_queue};
+pub(crate) use disk_reserve::DiskReserve;
+pub use error::{StartError, StopError};
+pub(crate) use health::Health;
+pub(crate) use host::Aborted;
+pub use host::{Host, Linker, Network};
+pub use options::{ForgettingSettings, NodeOptions, VerificationSettings};
+pub use own_functions::OwnFunctions;
+pub use placements::PlacementCache;
+pub(crate) use placements::{Placed, SharedVnodes};
+pub(crate) use tasks::Tasks;
+pub use tokio_host::TokioHost;
+pub(crate) use tokio_host::block_in_place;
+
+/// Lets a component run tasks and blocking jobs that hold a reference to it.
+pub(crate) trait Spawner: Send + Sync + Sized + 'static {
+    /// The host that runs them.
+    fn host(&self) -> &dyn Host;
+
+    /// Starts a task.
+    fn spawn<F>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.host().spawn(Box::pin(task(Arc::clone(self))));
+    }
+
+    /// Starts a job that may wait for the disk; see [`Host::block`].
+    fn block(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let this = Arc::clone(self);
+        self.host().block(Box::new(move || work(&this)));
+    }
+
+    /// Runs a job that may wait for the disk, and waits for its result.
+    async fn off_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Arc<Self>) -> T + Send + 'static,
+    ) -> Result<T, Aborted> {
+        let (sender, receiver) = oneshot::channel();
+        // The caller may have stopped waiting.
+        self.block(move |this| drop(sender.send(work(this))));
+        receiver.await.map_err(|_closed| Aborted)
+    }
+}
+
+/// The node's identity and settings, and its access to time, randomness and tasks.
+pub(crate) struct Env {
+    id: NodeId,
+    dc: DcId,
+    options: NodeOptions,
+    /// When the node started, on the monotonic clock.
+    started: Millis,
+    /// The host, whose wall clock is the checked one of `clock`.
+    host: Arc<dyn Host>,
+    clock: Arc<Clock>,
+    metrics: Arc<Metrics>,
+    /// The queue of the control plane task.
+    control: ControlSender,
+    stopping: AtomicBool,
+}
+
+impl Env {
+    pub(crate) fn new(
+        (id, dc): (NodeId, DcId),
+        options: NodeOptions,
+        clock: Arc<Clock>,
+        metrics: Arc<Metrics>,
+        control: ControlSender,
+    ) -> Self {
+        Self {
+            id,
+            dc,
+            options,
+            started: clock.now(),
+            host: clock.clone(),
+            clock,
+            metrics,
+            control,
+            stopping: AtomicBool::default(),
+        }
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        self.id
+    }
+
+    pub(crate) fn dc(&self) -> DcId {
+        self.dc
+    }
+
+    pub(crate) fn options(&self) -> &NodeOptions {
+        &self.options
+    }
+
+    pub(crate) fn started(&self) -> Millis {
+        self.started
+    }
+
+    pub(crate) fn host(&self) -> &Arc<dyn Host> {
+        &self.host
+    }
+
+    pub(crate) fn clock(&self) -> &Arc<Clock> {
+        &self.clock
+    }
+
+    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
+        &self.metrics
+    }
+
+    pub(crate) fn control(&self) -> &ControlSender {
+        &self.control
+    }
+
+    /// The monotonic time.
+    pub(crate) fn now(&self) -> Millis {
+        self.host.now()
+    }
+
+    /// The checked wall-clock time.
+    pub(crate) fn wall(&self) -> Millis {
+        self.host.wall()
+    }
+
+    /// The monotonic time in nanoseconds.
+    pub(crate) fn nanos(&self) -> u64 {
+        self.host.nanos()
+    }
+
+    pub(crate) fn random(&self) -> u64 {
+        self.host.random()
+    }
+
+    /// Sleeps for `millis` milliseconds.
+    pub(crate) async fn pause(&self, millis: u64) {
+        self.host.pause(millis).await;
+    }
+
+    /// Sleeps until a monotonic time.
+    pub(crate) fn sleep(&self, until: Millis) -> BoxFuture<'static, ()> {
+        self.host.sleep(until)
+    }
+
+    /// Makes the node refuse new requests.
+    pub(crate) fn mark_stopping(&self) {
+        self.stopping.store(true, Ordering::Release);
+    }
+
+    /// Begins something that nobody waits for; see [`Host::behind`].
+    pub(crate) fn in_background(&self, begin: impl FnOnce()) {
+        let mut begin = Some(begin);
+        self.host.behind(&mut || {
+            if let Some(begin) = begin.take() {
+                begin();
+            }
+        });
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    /// A name that nobody else gives, for a request or a write that came without one.
+    pub(crate) fn fresh_uuid(&self) -> Uuid {
+        let (high, low) = (self.host.random().to_be_bytes(), self.host.random().to_be_bytes());
+        let mut random = [0; 10];
+        random[..8].copy_from_slice(&high);
+        random[8..].copy_from_slice(&low[..2]);
+        Builder::from_unix_timestamp_millis(self.host.wall().0, &random).into_uuid()
+    }
+
+    /// A name for a request that came without one.
+    pub(crate) fn fresh_request_id(&self) -> RequestId {
+        RequestId(self.fresh_uuid())
+    }
+}
+
+/// A duration in whole milliseconds, saturating.
+pub(crate) fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,318 @@
+//! The real world: tokio's tasks and timers, the system's clocks and chance.
+//!
+//! The only place of the runtime that asks what time it is, or starts anything on tokio.
+//!
+//! There are two sets of threads. Clients wait for what runs on those of the process. Hints, repair and vnodes that move
+//! have threads of their own, which rest after they have worked while clients would wait for them otherwise
+//! ([`DutyCycle`]). A task rests between its steps and a work after its end: nobody has a lock then.
+#![expect(clippy::disallowed_methods, reason = "this is what the rest of the crate uses instead")]
+
+use std::cell::Cell;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures::future::BoxFuture;
+use meridian_types::Millis;
+use parking_lot::Mutex;
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::duty_cycle::DutyCycle;
+use super::error::StartError;
+use super::host::Host;
+
+/// How often it is looked how late tasks begin, while clients ask.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// What a thread owes in rest before it takes it: the system wakes nobody more exactly.
+const LEAST_REST: Duration = Duration::from_millis(1);
+
+/// What a thread rests at most at a time: links must hear from it.
+const LONGEST_REST: Duration = Duration::from_millis(250);
+
+thread_local! {
+    /// Whether what this thread begins is what nobody waits for: always on the threads behind.
+    static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
+    /// The rest that this thread has earned and not taken.
+    static OWED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// A node's host on a tokio runtime. [`Host::now`] counts from when it was made.
+#[derive(Debug)]
+pub struct TokioHost {
+    /// Tasks are also started from threads of the storage engine, which are not tokio's.
+    runtime: Handle,
+    /// For what nobody waits for. There until the host is dropped.
+    behind: Option<Runtime>,
+    duty_cycle: Arc<DutyCycle>,
+    clients_ask: watch::Sender<bool>,
+    started: Instant,
+    random: Mutex<ChaCha8Rng>,
+}
+
+impl TokioHost {
+    /// A host on the present runtime.
+    ///
+    /// # Errors
+    /// There is no runtime, or the system gives no random numbers or no threads.
+    pub fn new() -> Result<Self, StartError> {
+        let runtime = Handle::try_current().map_err(StartError::NoRuntime)?;
+        let mut seed = <ChaCha8Rng as SeedableRng>::Seed::default();
+        getrandom::fill(&mut seed).map_err(StartError::Randomness)?;
+        let random = Mutex::new(ChaCha8Rng::from_seed(seed));
+        let threads = runtime.metrics().num_workers();
+        let mut behind = Builder::new_multi_thread();
+        behind.worker_threads(threads).max_blocking_threads(threads).thread_name("behind");
+        behind.on_thread_start(|| IS_BACKGROUND.set(true)).enable_all();
+        let behind = Some(behind.build().map_err(StartError::Threads)?);
+        let (clients_ask, asked) = watch::channel(false);
+        let duty_cycle = Arc::default();
+        runtime.spawn(measure_scheduling_delay(asked, Arc::clone(&duty_cycle)));
+        Ok(Self { runtime, behind, duty_cycle, clients_ask, started: Instant::now(), random })
+    }
+
+    /// The threads for what nobody waits for.
+    pub(crate) fn background_threads(&self) -> &Handle {
+        self.behind.as_ref().map_or(&self.runtime, Runtime::handle)
+    }
+}
+
+/// Does something that may take long, such as a read from the disk, in the midst of a task: another thread goes on with the
+/// tasks of this one meanwhile.
+pub(crate) fn block_in_place(wait: &mut dyn FnMut()) {
+    let is_worker = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    match Handle::try_current().is_ok_and(is_worker) {
+        true => tokio::task::block_in_place(wait),
+        false => wait(),
+    }
+}
+
+impl Drop for TokioHost {
+    fn drop(&mut self) {
+        // Its last task may be what drops it, and cannot wait for itself.
+        if let Some(behind) = self.behind.take() {
+            behind.shutdown_background();
+        }
+    }
+}
+
+/// Measures how late tasks begin that clients wait for, while they ask; ends with the host.
+async fn measure_scheduling_delay(mut asked: watch::Receiver<bool>, duty_cycle: Arc<DutyCycle>) {
+    while asked.wait_for(|ask| *ask).await.is_ok() {
+        duty_cycle.make_way();
+        while *asked.borrow() {
+            // What was said last outlives who said it.
+            if asked.has_changed().is_err() {
+                return;
+            }
+            let due = Instant::now() + LOOK_EVERY;
+            tokio::time::sleep_until(due).await;
+            duty_cycle.began_late(due.elapsed());
+        }
+        duty_cycle.give_all();
+    }
+}
+
+/// Does something on a thread behind, and has it rest then.
+fn run_throttled<T>(duty_cycle: &DutyCycle, work: impl FnOnce() -> T) -> T {
+    if duty_cycle.is_all() {
+        return work();
+    }
+    let begun = Instant::now();
+    let done = work();
+    let owed = OWED.get() + duty_cycle.rest_after(begun.elapsed());
+    let rest = if owed < LEAST_REST { Duration::ZERO } else { owed.min(LONGEST_REST) };
+    // What is more than the longest rest is forgiven.
+    OWED.set(if rest.is_zero() { owed } else { Duration::ZERO });
+    if !rest.is_zero() {
+        duty_cycle.rested();
+        std::thread::sleep(rest);
+    }
+    done
+}
+
+/// Has this thread begin things behind, or in front, for the length of a call.
+fn start_on_pool(behind: bool, begin: &mut dyn FnMut()) {
+    /// As it was before, also after a panic.
+    struct Restored(bool);
+    impl Drop for Restored {
+        fn drop(&mut self) {
+            IS_BACKGROUND.set(self.0);
+        }
+    }
+    let _restored = Restored(IS_BACKGROUND.replace(behind));
+    begin();
+}
+
+/// A task behind: its thread rests after each of its steps.
+struct Throttled {
+    task: BoxFuture<'static, ()>,
+    duty_cycle: Arc<DutyCycle>,
+}
+
+impl Future for Throttled {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let Self { task, duty_cycle } = self.get_mut();
+        run_throttled(duty_cycle, || task.as_mut().poll(context))
+    }
+}
+
+impl Host for TokioHost {
+    fn wall(&self) -> Millis {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn now(&self) -> Millis {
+        Millis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn nanos(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    fn random(&self) -> u64 {
+        self.random.lock().next_u64()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        match IS_BACKGROUND.get() {
+            true => {
+                let duty_cycle = Arc::clone(&self.duty_cycle);
+                drop(self.background_threads().spawn(Throttled { task, duty_cycle }));
+            }
+            false => drop(self.runtime.spawn(task)),
+        }
+    }
+
+    fn block(&self, work: Box<dyn FnOnce() + Send>) {
+        match IS_BACKGROUND.get() {
+            true => {
+                let duty_cycle = Arc::clone(&self.duty_cycle);
+                drop(
+                    self.background_threads()
+                        .spawn_blocking(move || run_throttled(&duty_cycle, work)),
+                );
+            }
+            false => drop(self.runtime.spawn_blocking(work)),
+        }
+    }
+
+    fn behind(&self, begin: &mut dyn FnMut()) {
+        start_on_pool(true, begin);
+    }
+
+    fn in_front(&self, begin: &mut dyn FnMut()) {
+        start_on_pool(false, begin);
+    }
+
+    fn clients_ask(&self, ask: bool) {
+        self.clients_ask.send_if_modified(|asked| std::mem::replace(asked, ask) != ask);
+    }
+
+    fn sleep(&self, until: Millis) -> BoxFuture<'static, ()> {
+        let until = self.started + Duration::from_millis(until.0);
+        // Made where it is polled: a timer can be made on a runtime only.
+        Box::pin(async move { tokio::time::sleep_until(until).await })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn nobody_looks_for_a_host_that_is_gone() {
+        let host = TokioHost::new().unwrap();
+        host.clients_ask(true);
+        let duty_cycle = Arc::clone(&host.duty_cycle);
+        drop(host);
+        let ended = async {
+            while Arc::strong_count(&duty_cycle) > 1 {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(10), ended).await.unwrap();
+    }
+
+    #[test]
+    fn a_task_that_waits_for_the_disk_keeps_no_other_waiting() {
+        let runtime = Builder::new_multi_thread().worker_threads(1).build().unwrap();
+        let (tell, told) = std::sync::mpsc::channel();
+        let mut went_on = None;
+        let waits = runtime.spawn(async move {
+            // It goes where this one is, and nowhere else.
+            let other = tokio::spawn(async move { tell.send(()).unwrap() });
+            block_in_place(&mut || went_on = Some(told.recv_timeout(Duration::from_secs(60))));
+            other.await.unwrap();
+            went_on
+        });
+        assert_eq!(runtime.block_on(waits).unwrap(), Some(Ok(())));
+        let mut done = false;
+        block_in_place(&mut || done = true);
+        assert!(done, "here is no task");
+    }
+
+    fn stands_back() -> bool {
+        std::thread::current().name() == Some("behind")
+    }
+
+    /// Begins a task that begins another one and a work. Each tells where it runs.
+    fn begin(host: &Arc<TokioHost>, told: &UnboundedSender<bool>) {
+        let (own, told) = (Arc::clone(host), told.clone());
+        host.spawn(Box::pin(async move {
+            told.send(stands_back()).unwrap();
+            let by_task = told.clone();
+            own.spawn(Box::pin(async move { by_task.send(stands_back()).unwrap() }));
+            own.block(Box::new(move || told.send(stands_back()).unwrap()));
+        }));
+    }
+
+    #[tokio::test]
+    async fn what_is_begun_behind_stays_there_and_nothing_else_goes_there() {
+        let host = Arc::new(TokioHost::new().unwrap());
+        for behind in [false, true, false] {
+            let (tell, mut told) = unbounded_channel();
+            match behind {
+                true => host.behind(&mut || begin(&host, &tell)),
+                false => begin(&host, &tell),
+            }
+            drop(tell);
+            let mut seen = Vec::new();
+            while let Some(stood_back) = told.recv().await {
+                seen.push(stood_back);
+            }
+            assert_eq!(seen, [behind; 3]);
+        }
+    }
+
+    #[tokio::test]
+    async fn clients_may_wait_for_what_is_begun_behind() {
+        let host = Arc::new(TokioHost::new().unwrap());
+        let (tell, mut told) = unbounded_channel();
+        let own = Arc::clone(&host);
+        host.behind(&mut || {
+            let (own, tell) = (Arc::clone(&own), tell.clone());
+            host.block(Box::new(move || {
+                own.in_front(&mut || begin(&own, &tell));
+                begin(&own, &tell);
+            }));
+        });
+        drop(tell);
+        let mut seen = Vec::new();
+        while let Some(stood_back) = told.recv().await {
+            seen.push(stood_back);
+        }
+        seen.sort_unstable();
+        assert_eq!(seen, [false, false, false, true, true, true]);
+    }
+}

@@ -1,0 +1,164 @@
+//! Does what the machine asks for that delivers hints: reads them, asks their replica which of them it
+//! has by another way, sends the others, and removes what it has.
+
+use std::sync::Arc;
+
+use meridian_coordinator::message::{ReplicaReply, ReplicaRequest, VnodeDot, WriteDelta, Written};
+use meridian_node::{HandoffEvent, NodeEvent};
+use meridian_store::{Fulfilment, Hint, HintId};
+use meridian_transport::Class;
+use meridian_types::NodeId;
+use meridian_wire::replica::PeerBody;
+
+use super::queue::Hints;
+use crate::cluster::ClusterView;
+use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::net::Rpc;
+
+/// Most bytes of hints that are loaded at a time, for one replica.
+const HINT_PAGE_BYTES: usize = 4 << 20;
+
+/// How long one hint waits for its answer. The machine gives up at about the same time.
+const HINT_TIMEOUT_MS: u64 = meridian_node::limits::HINT_TIMEOUT_MS;
+
+/// From so many hints on it is worth a question which of them are needed: it takes a round trip, and
+/// a seventh of the bytes of a small hint for each.
+const ASKED_FROM: usize = 8;
+
+/// How long a replica may take to report which hints it already has.
+const HOLDS_TIMEOUT_MS: u64 = 10_000;
+
+/// Delivers stored hints to their replicas.
+pub(crate) struct Handoff {
+    env: Arc<Env>,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    hints: Arc<Hints>,
+}
+
+impl Handoff {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        hints: Arc<Hints>,
+    ) -> Self {
+        Self { env, health, cluster, rpc, hints }
+    }
+
+    /// Reads hints behind `after`, and finds out which of them their replica has.
+    pub(crate) fn load(self: &Arc<Self>, target: NodeId, after: Option<HintId>, limit: usize) {
+        self.spawn(move |this| async move {
+            let read = move |this: &Arc<Self>| {
+                let page = this.hints.log().page(target, after, limit, HINT_PAGE_BYTES);
+                // One that was damaged was given up.
+                this.hints.report_undelivered();
+                page
+            };
+            let event = match this.off_thread(read).await {
+                Ok(Ok(hints)) => {
+                    let known = this.known_to(target, &hints).await;
+                    ControlEvent::Loaded { target, after, hints, known }
+                }
+                Ok(Err(error)) => {
+                    tracing::error!(%error, "cannot read hints");
+                    this.health.note_storage_failure(&error);
+                    ControlEvent::Node(NodeEvent::Handoff(HandoffEvent::LoadFailed { target }))
+                }
+                Err(_aborted) => {
+                    ControlEvent::Node(NodeEvent::Handoff(HandoffEvent::LoadFailed { target }))
+                }
+            };
+            this.env.control().tell(event);
+        });
+    }
+
+    /// Which of these hints need not be sent. Where nothing is heard all of them are: a delta that comes
+    /// twice does no harm.
+    async fn known_to(self: &Arc<Self>, target: NodeId, hints: &[(HintId, Hint)]) -> Vec<HintId> {
+        if hints.len() < ASKED_FROM {
+            return Vec::new();
+        }
+        let dot = |(_, hint): &(HintId, Hint)| VnodeDot {
+            keyspace: hint.row.keyspace,
+            vnode: hint.row.vnode,
+            dot: hint.delta.entry.dot,
+        };
+        let holds = ReplicaRequest::Holds(hints.iter().map(dot).collect());
+        match self
+            .rpc
+            .ask(target, Class::Background, None, PeerBody::Request(holds), HOLDS_TIMEOUT_MS)
+            .await
+        {
+            Ok(PeerBody::Reply(ReplicaReply::Held(held))) => {
+                let held = hints.iter().zip(held).filter(|(_, held)| *held);
+                held.map(|((id, _), _)| *id).collect()
+            }
+            Ok(_) | Err(_) => Vec::new(),
+        }
+    }
+
+    /// Sends a hint, and tells the control plane what became of it.
+    pub(crate) fn deliver(self: &Arc<Self>, target: NodeId, id: meridian_node::HintId, hint: Hint) {
+        self.spawn(move |this| async move {
+            let Some(epoch) = this.cluster.epoch_for_owner(&hint.row, target) else {
+                // The vnode has moved on, and with it whatever was acknowledged. Replicas compare the rest.
+                let (known, credit) = (true, None);
+                let event = HandoffEvent::Delivered { target, id, known, credit };
+                return this.env.control().tell(ControlEvent::Node(NodeEvent::Handoff(event)));
+            };
+            let write = WriteDelta {
+                row: hint.row,
+                delta: hint.delta,
+                write_id: hint.write_id,
+                forward_to: Vec::new(),
+                reply_to: this.env.id(),
+                hinted: true,
+                epoch,
+            };
+            let body = PeerBody::Request(ReplicaRequest::Write(write));
+            let answer = this.rpc.ask(target, Class::Background, None, body, HINT_TIMEOUT_MS).await;
+            let event = match answer {
+                Ok(PeerBody::Reply(ReplicaReply::Written(Written { known, credit }))) => {
+                    HandoffEvent::Delivered { target, id, known, credit }
+                }
+                _ => HandoffEvent::Refused { target, id },
+            };
+            this.env.control().tell(ControlEvent::Node(NodeEvent::Handoff(event)));
+        });
+    }
+
+    /// Removes hints whose deltas their replica has.
+    pub(crate) fn remove(
+        self: &Arc<Self>,
+        target: NodeId,
+        delivered: &[meridian_node::HintId],
+        superseded: &[meridian_node::HintId],
+    ) {
+        let of =
+            |ids: &[meridian_node::HintId]| ids.iter().map(|id| HintId(id.0)).collect::<Vec<_>>();
+        let (delivered, superseded) = (of(delivered), of(superseded));
+        self.cluster.peers().delivered(target, delivered.len() + superseded.len());
+        self.block(move |this| {
+            let log = this.hints.log();
+            let removed = log
+                .remove(target, &delivered, Fulfilment::Delivered)
+                .and_then(|()| log.remove(target, &superseded, Fulfilment::Superseded));
+            if let Err(error) = removed {
+                tracing::error!(
+                    %error,
+                    "cannot remove delivered hints; they will be delivered again"
+                );
+                this.health.note_storage_failure(&error);
+            }
+        });
+    }
+}
+
+impl Spawner for Handoff {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

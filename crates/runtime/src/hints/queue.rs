@@ -1,0 +1,336 @@
+//! Keeps hints, away from the data path: they wait in a bounded queue, and one work at a time
+//! appends them to the log, which waits for the disk.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use meridian_coordinator::message::WriteDelta;
+use meridian_node::{AntiEntropyEvent, NodeEvent};
+use meridian_store::{Hint, HintError, HintLog, Undelivered};
+use meridian_types::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::cluster::ClusterView;
+use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::net::{Call, Rpc};
+
+/// How often hints whose window has closed are dropped.
+const EXPIRE_EVERY_MS: u64 = 60_000;
+
+/// Most hints that wait for the log. Beyond it a hint is dropped and counted: anti-entropy brings
+/// its write, and user writes are never refused because hints are many.
+const MAX_QUEUED: usize = 16_384;
+
+/// How often the log frees the space of delivered hints.
+const MAINTAIN_EVERY_MS: u64 = 1_000;
+
+/// What a hint weighs beside its key and value.
+const HINT_WEIGHT: usize = 256;
+
+/// Most hints that are appended before those who wait are told.
+const BATCH: usize = 256;
+
+/// A hint on its way to the log.
+struct QueuedHint {
+    target: NodeId,
+    hint: Box<Hint>,
+    bytes: usize,
+    call: Call,
+    durable: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    hints: VecDeque<QueuedHint>,
+    /// The size of the orders, including those that are being appended.
+    bytes: usize,
+    /// Whether a work is on its way that will look here again.
+    running: bool,
+    stopped: bool,
+    /// Hints that found no room.
+    given_up: Undelivered,
+}
+
+/// Queues hints and appends them to the hint log, off the request path.
+pub(crate) struct Hints {
+    env: Arc<Env>,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    log: Arc<dyn HintLog>,
+    queue: Mutex<Queue>,
+    /// Notified when the append job ends.
+    idle: Notify,
+    /// Notified when a node with pending hints no longer owns any vnode.
+    obsolete: Notify,
+    /// Hints dropped because the queue was full.
+    dropped: AtomicU64,
+}
+
+impl Hints {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        log: Arc<dyn HintLog>,
+    ) -> Self {
+        Self {
+            log,
+            queue: Mutex::default(),
+            idle: Notify::new(),
+            obsolete: Notify::new(),
+            dropped: AtomicU64::new(0),
+            env,
+            health,
+            cluster,
+            rpc,
+        }
+    }
+
+    /// Hands a hint in. Whoever coordinates `call` is told when it is kept, and durable where that
+    /// matters: a level that counts hints.
+    pub(crate) fn store(
+        self: &Arc<Self>,
+        target: NodeId,
+        write: WriteDelta,
+        call: Call,
+        durable: bool,
+    ) {
+        let WriteDelta { row, delta, write_id, .. } = write;
+        let hint = Box::new(Hint { row, delta, write_id, created: self.env.wall() });
+        let value = hint.delta.entry.value.as_ref().map_or(0, Bytes::len);
+        let bytes = HINT_WEIGHT + hint.row.key.len() + value;
+        let mut queue = self.queue.lock();
+        let fits = queue.hints.is_empty() || queue.bytes + bytes <= self.log.memory().queue_bytes();
+        let full = queue.hints.len() == MAX_QUEUED || !fits;
+        if queue.stopped || full {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+            // Told by the work that makes room.
+            queue.given_up.entry(target).or_default().insert(Some(hint.row.keyspace));
+            return;
+        }
+        queue.bytes += bytes;
+        queue.hints.push_back(QueuedHint { target, hint, bytes, call, durable });
+        let first = !std::mem::replace(&mut queue.running, true);
+        drop(queue);
+        if first {
+            self.append_next();
+        }
+    }
+
+    /// How many hints wait, by target.
+    pub(crate) fn counts(&self) -> BTreeMap<NodeId, u64> {
+        self.log.counts()
+    }
+
+    /// Hints that were dropped because the queue was full.
+    pub(crate) fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
+    }
+
+    /// Hints that are not in the log yet.
+    pub(crate) fn queued(&self) -> usize {
+        self.queue.lock().hints.len()
+    }
+
+    /// Where hints were given up since this was last asked, for whatever reason.
+    fn take_given_up(&self) -> Undelivered {
+        let mut given_up = std::mem::take(&mut self.queue.lock().given_up);
+        for (target, keyspaces) in self.log.take_undelivered() {
+            given_up.entry(target).or_default().extend(keyspaces);
+        }
+        given_up
+    }
+
+    /// To be called when who holds what has changed.
+    pub(crate) fn check_for_obsolete(&self) {
+        if self.counts().into_keys().any(|node| self.cluster.holds_nothing(node)) {
+            self.obsolete.notify_one();
+        }
+    }
+
+    /// Waits until there are hints for a node that holds nothing any more.
+    async fn obsolete_found(&self) {
+        self.obsolete.notified().await;
+    }
+
+    pub(crate) fn log(&self) -> &Arc<dyn HintLog> {
+        &self.log
+    }
+
+    /// Takes no more hints, and waits until nothing appends any.
+    pub(crate) async fn stopped(&self) {
+        self.queue.lock().stopped = true;
+        loop {
+            let idle = self.idle.notified();
+            if !self.queue.lock().running {
+                return;
+            }
+            idle.await;
+        }
+    }
+
+    /// Appends what is left, and makes the log durable. Waits for the disk.
+    pub(crate) fn flush_queue(self: &Arc<Self>) -> Result<(), HintError> {
+        while self.append_batch() {}
+        self.log.flush()
+    }
+
+    /// Ends a turn, or goes on to the next one.
+    fn give_back(&self, goes_on: impl FnOnce(&Queue) -> bool) -> bool {
+        let mut queue = self.queue.lock();
+        queue.running = goes_on(&queue);
+        if !queue.running {
+            self.idle.notify_waiters();
+        }
+        queue.running
+    }
+
+    /// Appends a batch, and tells those who wait; whether there are more.
+    fn append_batch(self: &Arc<Self>) -> bool {
+        let batch: Vec<QueuedHint> = {
+            let mut queue = self.queue.lock();
+            let most = queue.hints.len().min(BATCH);
+            queue.hints.drain(..most).collect()
+        };
+        let mut waiting: Vec<(Call, NodeId)> = Vec::new();
+        let mut targets = BTreeMap::<NodeId, usize>::new();
+        for QueuedHint { target, hint, call, durable, bytes } in batch {
+            let appended = match durable {
+                true => self.log.append(target, &hint),
+                false => self.log.append_best_effort(target, &hint),
+            };
+            self.queue.lock().bytes -= bytes;
+            match appended {
+                Ok(_) => {
+                    *targets.entry(target).or_insert(0) += 1;
+                    if durable {
+                        waiting.push((call, target));
+                    }
+                }
+                Err(error) => {
+                    let keyspace = Some(hint.row.keyspace);
+                    self.queue.lock().given_up.entry(target).or_default().insert(keyspace);
+                    self.note_append_failure(&error);
+                }
+            }
+        }
+        if !waiting.is_empty()
+            && let Err(error) = self.log.flush()
+        {
+            self.note_append_failure(&error);
+            waiting.clear();
+        }
+        self.report_undelivered();
+        for (target, hints) in targets {
+            self.cluster.peers().hints_kept(target, hints);
+            self.env.control().tell_hints_kept(target);
+        }
+        for (call, target) in waiting {
+            self.rpc.hint_stored(call, target);
+        }
+        !self.queue.lock().hints.is_empty()
+    }
+
+    /// Runs [`HintLog::maintain`] for as long as the node runs.
+    pub(crate) async fn maintain(self: Arc<Self>) {
+        loop {
+            self.env.pause(MAINTAIN_EVERY_MS).await;
+            if let Ok(Err(error)) = self.off_thread(|this| this.log.maintain()).await {
+                self.health.note_storage_failure(&error);
+            }
+            self.report_undelivered();
+        }
+    }
+
+    /// Appends the next batch, as a work, and the one after it as another. Puts wait for some of the hints, so this makes
+    /// way for nobody, also where the first hint comes from what heals.
+    fn append_next(self: &Arc<Self>) {
+        self.env.host().in_front(&mut || {
+            let job = AppendJob { hints: Arc::clone(self), ended: false };
+            self.env.host().block(Box::new(move || {
+                job.hints.append_batch();
+                job.end();
+            }));
+        });
+    }
+
+    /// Lets the replicas compare for which hints were given up.
+    pub(super) fn report_undelivered(&self) {
+        for (peer, keyspaces) in self.take_given_up() {
+            for keyspace in keyspaces {
+                let given_up = AntiEntropyEvent::HintsGivenUp { peer, keyspace };
+                self.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(given_up)));
+            }
+        }
+    }
+
+    fn note_append_failure(&self, error: &HintError) {
+        tracing::error!(%error, "cannot store a hint");
+        self.health.note_storage_failure(error);
+    }
+
+    pub(crate) async fn expire_hints(self: Arc<Self>) {
+        self.env.clock().confirmed().await;
+        loop {
+            let expired = self.off_thread(|this| {
+                // Whoever holds nothing any more needs nothing that was written before.
+                let is_gone = |node| this.cluster.holds_nothing(node);
+                this.log().expire(this.env.wall(), &is_gone)
+            });
+            match expired.await {
+                Ok(Ok(by_target)) => {
+                    self.report_undelivered();
+                    for (target, hints) in by_target {
+                        tracing::warn!(
+                            peer = self.cluster.name_of(target),
+                            hints,
+                            "dropped hints because the hint window expired or the peer owns no \
+                             vnodes; anti-entropy will repair the affected replicas"
+                        );
+                    }
+                }
+                Ok(Err(error)) => self.health.note_storage_failure(&error),
+                Err(_) => {}
+            }
+            tokio::select! {
+                biased;
+                () = self.obsolete_found() => {}
+                () = self.env.pause(EXPIRE_EVERY_MS) => {}
+            }
+        }
+    }
+}
+
+impl Spawner for Hints {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+/// The right to append: one at a time. Given back also when the work panics or is never done.
+struct AppendJob {
+    hints: Arc<Hints>,
+    ended: bool,
+}
+
+impl AppendJob {
+    fn end(mut self) {
+        self.ended = true;
+        if self.hints.give_back(|queue| !queue.hints.is_empty()) {
+            self.hints.append_next();
+        }
+    }
+}
+
+impl Drop for AppendJob {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.hints.give_back(|_| false);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Checks before a request starts: capacity, remaining time and a usable clock.
+
+use meridian_service::{CallContext, Request, RequestError};
+use meridian_types::{ConsistencyLevel, Mutation, broken};
+
+use super::Load;
+use super::admission::{Admission, MAX_BYTES, Overloaded, WEIGHT};
+use super::budget::{Budget, Forwarded};
+use crate::env::millis;
+
+/// A request that was let in, until it is answered or given up.
+pub(crate) struct Permit<'a> {
+    admission: &'a Admission,
+    bytes: u64,
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        self.admission.ended(self.bytes);
+    }
+}
+
+impl Load {
+    /// Waits for the clock check of a starting node, and returns the time that is left.
+    pub(crate) async fn await_clock(
+        &self,
+        context: &CallContext,
+        forwarded: Forwarded,
+    ) -> Result<CallContext, RequestError> {
+        let budget = Budget::new(context, self.env.now());
+        self.env.clock().usable(forwarded == Forwarded::Yes, context.timeout).await.map_err(
+            |why| {
+                let why = format!(
+                    "{}: {why}; the request had no effect",
+                    self.cluster.name_of(self.env.id())
+                );
+                let level = self.env.options().default_consistency;
+                RequestError::Failed { level, acks: Vec::new(), why, write: false }
+            },
+        )?;
+        Ok(budget.left(self.env.now()))
+    }
+
+    pub(crate) fn admit(
+        &self,
+        context: &CallContext,
+        request: &Request,
+    ) -> Result<Permit<'_>, RequestError> {
+        let bytes = WEIGHT * request.keys() as u64 + request.bytes() as u64;
+        let admission = &self.admission;
+        let now = self.env.now();
+        match admission.admit(bytes, millis(context.timeout), now) {
+            Ok(()) => Ok(Permit { admission, bytes }),
+            Err(why) => {
+                self.env.metrics().admission().refused.inc();
+                Err(overloaded(why))
+            }
+        }
+    }
+
+    /// Refuses a step of a request that has no time left: nobody waits for what it would do.
+    pub(crate) fn check_time(
+        &self,
+        context: &CallContext,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
+        if !context.timeout.is_zero() || broken(Mutation::WorkPastDeadline) {
+            return Ok(());
+        }
+        self.env.metrics().admission().late.inc();
+        Err(RequestError::Timeout { level, acks: Vec::new(), write: false })
+    }
+}
+
+fn overloaded(why: Overloaded) -> RequestError {
+    let (queue, limit) = match why {
+        Overloaded::Bytes => ("bytes of requests that wait", MAX_BYTES),
+        Overloaded::Wait { at_most_ms } => ("milliseconds that it may wait", at_most_ms),
+    };
+    RequestError::Overloaded { queue, limit: usize::try_from(limit).unwrap_or(usize::MAX) }
+}

@@ -1,0 +1,136 @@
+//! Load control: which requests start, and how fast background work may run.
+//!
+//! Owns admission, the budgets for hedges and read repair, the concurrency limits for peer
+//! requests, and the rate limits of hints, repair and migration.
+//!
+//! Calls `env`, `cluster` and `net`.
+
+mod admission;
+mod admit;
+mod budget;
+mod hint_credit;
+mod peer_limits;
+mod rate_limit;
+mod repair_budget;
+mod shares;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use meridian_coordinator::HedgeBudget;
+use meridian_store::TableStats;
+use meridian_types::Millis;
+use meridian_vfs::DiskRoom;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::cluster::ClusterView;
+use crate::env::Env;
+use admission::Admission;
+use hint_credit::HintCredit;
+use peer_limits::PeerLimits;
+use rate_limit::RateLimits;
+use repair_budget::RepairBudget;
+use shares::Shares;
+
+pub(crate) use budget::{Budget, Forwarded};
+pub(crate) use rate_limit::{FAR_BYTES_A_SECOND, NEAR_BYTES_A_SECOND};
+
+/// What was seen of the storage when figures were shown last.
+#[derive(Debug, Default)]
+pub(crate) struct StorageLoad {
+    pub(crate) stall_permille: u64,
+    pub(crate) disk: Option<DiskRoom>,
+    pub(crate) tables: Vec<TableStats>,
+}
+
+/// Admits client requests and throttles background work.
+pub(crate) struct Load {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    admission: Admission,
+    hedges: HedgeBudget,
+    repair_budget: RepairBudget,
+    peer_limits: PeerLimits,
+    shares: Shares,
+    rate_limits: RateLimits,
+    hint_credit: HintCredit,
+    /// Peers hold back hints until this monotonic time, while anti-entropy pulls the same rows.
+    hints_paused_until: AtomicU64,
+    /// Bytes of foreground messages received from peers.
+    foreground_bytes: AtomicU64,
+    storage: Mutex<StorageLoad>,
+}
+
+impl Load {
+    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>) -> Self {
+        Self {
+            admission: Admission::default(),
+            hedges: HedgeBudget::default(),
+            repair_budget: RepairBudget::new(env.now()),
+            peer_limits: PeerLimits::default(),
+            shares: Shares::default(),
+            rate_limits: RateLimits::default(),
+            hint_credit: HintCredit::new(),
+            hints_paused_until: AtomicU64::new(0),
+            foreground_bytes: AtomicU64::new(0),
+            storage: Mutex::default(),
+            env,
+            cluster,
+        }
+    }
+
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    pub(crate) fn hedges(&self) -> &HedgeBudget {
+        &self.hedges
+    }
+
+    pub(crate) fn repair_budget(&self) -> &RepairBudget {
+        &self.repair_budget
+    }
+
+    pub(crate) fn peer_limits(&self) -> &PeerLimits {
+        &self.peer_limits
+    }
+
+    pub(crate) fn shares(&self) -> &Shares {
+        &self.shares
+    }
+
+    pub(crate) fn rate_limits(&self) -> &RateLimits {
+        &self.rate_limits
+    }
+
+    /// Measures how late the node's timers are, and how much it answers, while it has something to do.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        loop {
+            match self.admission.tick(self.env.now()) {
+                Some(next) => self.env.sleep(next).await,
+                None => self.admission.asked().await,
+            }
+        }
+    }
+
+    /// Adjusts the hint credit and the shares of background work to a new sample of the load.
+    pub(crate) fn observe(&self, in_flight_permille: u64, storage: StorageLoad, now: Millis) {
+        let requests = in_flight_permille.max(self.admission.load_permille(now));
+        let stall = storage.stall_permille;
+        *self.storage.lock() = storage;
+        self.hint_credit.follow(stall, requests);
+        let bytes = self.foreground_bytes.load(Ordering::Relaxed) + self.admission.answered();
+        self.shares.follow(stall.max(requests), bytes, now);
+        self.env.host().clients_ask(self.shares.is_asked());
+    }
+
+    /// The last sample of the storage load.
+    pub(crate) fn storage_load(&self) -> MutexGuard<'_, StorageLoad> {
+        self.storage.lock()
+    }
+
+    /// Counts the bytes of a foreground message from a peer.
+    pub(crate) fn note_foreground(&self, bytes: u64) {
+        self.foreground_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+}

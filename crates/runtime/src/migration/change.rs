@@ -1,0 +1,225 @@
+//! Setting off for other owners, and stopping on the way.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use meridian_node::layouts::{MovesReply, MovesRequest};
+use meridian_service::RequestError;
+use meridian_topology::change::{KeyspaceNow, SetOffError};
+use meridian_topology::plan::{Edit, Knowledge, Plan};
+use meridian_topology::{DcLayouts, KeyspaceMap, PlacementError, Transition};
+use meridian_transport::Class;
+use meridian_types::{ConsistencyLevel, DcId, KeyspaceDef, KeyspaceId, NodeId, WriteId};
+use meridian_wire::replica::PeerBody;
+
+use crate::cluster::{ClusterView, KeyspaceView, KnownLayouts};
+use crate::env::Env;
+use crate::net::Rpc;
+use crate::paxos::{DecideError, LayoutChain};
+
+/// How long another datacenter may take to give a keyspace its first layout, in milliseconds.
+const BEGIN_TIMEOUT_MS: u64 = 5_000;
+
+/// Why owners cannot be changed so. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// The change does not fit the cluster.
+    #[error(transparent)]
+    SetOff(#[from] SetOffError),
+    /// A node is to be forgotten that others still need.
+    #[error(
+        "`{node}` still owns vnodes of keyspace `{keyspace}`; decommission or replace it and \
+         wait for the migration to finish"
+    )]
+    StillHolds {
+        /// Who.
+        node: String,
+        /// What it has.
+        keyspace: String,
+    },
+    /// A keyspace does not fit it.
+    #[error(transparent)]
+    Placement(#[from] PlacementError),
+}
+
+/// What is to become otherwise in a datacenter.
+#[derive(Clone, Debug, Default)]
+pub struct OwnersChange {
+    /// Who takes what.
+    pub edits: Vec<Edit>,
+    /// What is known of the cluster.
+    pub known: Knowledge,
+    /// Where new nodes are reached.
+    pub addresses: Vec<(NodeId, String)>,
+    /// Nodes that have left and are not spoken of any more.
+    pub forget: Vec<NodeId>,
+}
+
+/// Nothing is to be decided.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotBegun {
+    #[error("the keyspace uses the cluster's initial layout")]
+    AsItWas,
+    #[error(transparent)]
+    SetOff(#[from] SetOffError),
+}
+
+/// Plans, commits and stops changes of vnode ownership.
+pub(crate) struct TopologyChanges {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    layout_chain: Arc<LayoutChain>,
+}
+
+impl TopologyChanges {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        layout_chain: Arc<LayoutChain>,
+    ) -> Self {
+        Self { env, cluster, rpc, layout_chain }
+    }
+
+    /// Has every datacenter give a keyspace its first layout, before anybody can write to it.
+    pub(crate) async fn begin_layouts_of(
+        self: &Arc<Self>,
+        keyspace: &KeyspaceDef,
+    ) -> Result<(), RequestError> {
+        let id = keyspace.id;
+        let dcs = keyspace.replication.iter();
+        let dcs = dcs
+            .filter_map(|(name, &replicas)| Some((self.cluster.topology().dc_id(name)?, replicas)));
+        let has_decided = |dc| self.cluster.layouts().of(dc).is_some_and(|known| known.version > 1);
+        for (dc, replicas) in dcs.filter(|(dc, _)| has_decided(*dc)) {
+            let begun = if dc == self.env.dc() {
+                self.begin_keyspace(id, replicas).await.map_err(|error| error.to_string())
+            } else {
+                self.ask_to_begin(dc, id, replicas).await
+            };
+            begun.map_err(|why| RequestError::Failed {
+                level: ConsistencyLevel::EachQuorum,
+                acks: Vec::new(),
+                why,
+                write: false,
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn ask_to_begin(
+        self: &Arc<Self>,
+        dc: DcId,
+        keyspace: KeyspaceId,
+        replicas: u8,
+    ) -> Result<(), String> {
+        let name = self.cluster.topology().dc_name(dc).unwrap_or("?");
+        let there = self.cluster.topology().nodes_in(dc).map(|node| node.id);
+        let there: Vec<NodeId> = there.filter(|node| self.cluster.is_alive(*node)).collect();
+        for node in there {
+            let body = PeerBody::Moves(MovesRequest::Begin { keyspace, replicas });
+            let answer = self.rpc.ask(node, Class::Control, None, body, BEGIN_TIMEOUT_MS).await;
+            if matches!(answer, Ok(PeerBody::MovesReply(MovesReply::Taken(true)))) {
+                return Ok(());
+            }
+        }
+        Err(format!("datacenter `{name}` has not assigned replicas for the keyspace"))
+    }
+
+    /// Has this datacenter give a keyspace its first layout, if it needs one.
+    pub(super) async fn begin_keyspace(
+        self: &Arc<Self>,
+        keyspace: KeyspaceId,
+        replicas: u8,
+    ) -> Result<(), DecideError<NotBegun>> {
+        let id = WriteId(self.env.fresh_uuid());
+        let begin = |latest: &DcLayouts| {
+            latest
+                .begun(self.cluster.initial_topology(), keyspace, replicas)?
+                .ok_or(NotBegun::AsItWas)
+        };
+        match self.layout_chain.decide_layouts(id, begin).await {
+            Ok(_) | Err(DecideError::Refused(NotBegun::AsItWas)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn plan_owners(
+        &self,
+        edits: &[Edit],
+        known: &Knowledge,
+    ) -> Result<Vec<(KeyspaceId, Plan)>, ChangeError> {
+        Ok(self.set_off(&self.cluster.own_layouts().1, edits, known)?.1)
+    }
+
+    pub(crate) async fn change_owners(
+        self: &Arc<Self>,
+        id: WriteId,
+        change: &OwnersChange,
+    ) -> Result<KnownLayouts, DecideError<ChangeError>> {
+        let next = |latest: &DcLayouts| {
+            let (mut after, _) = self.set_off(latest, &change.edits, &change.known)?;
+            for (node, address) in &change.addresses {
+                after.set_address(*node, address.clone()).map_err(SetOffError::from)?;
+            }
+            change.forget.iter().try_for_each(|node| self.forget_node(&mut after, *node))?;
+            Ok(after)
+        };
+        self.layout_chain.decide_layouts(id, next).await
+    }
+
+    fn forget_node(&self, layouts: &mut DcLayouts, node: NodeId) -> Result<(), ChangeError> {
+        let view = self.cluster.catalog();
+        for keyspace in view.keyspaces() {
+            let now = self.keyspace_now(layouts, keyspace)?;
+            if now.layouts.values().any(|layout| layout.names(node)) {
+                let (node, keyspace) =
+                    (self.cluster.name_of(node).to_owned(), keyspace.def.name.clone());
+                return Err(ChangeError::StillHolds { node, keyspace });
+            }
+        }
+        Ok(layouts.remove_node(node).map_err(SetOffError::from)?)
+    }
+
+    /// Stops whatever is on its way in this node's datacenter: what has moved stays there.
+    pub(crate) async fn stop_changes(
+        self: &Arc<Self>,
+        id: WriteId,
+    ) -> Result<KnownLayouts, DecideError<ChangeError>> {
+        self.layout_chain.decide_layouts(id, |latest| Ok(latest.stopped()?)).await
+    }
+
+    fn set_off(
+        &self,
+        latest: &DcLayouts,
+        edits: &[Edit],
+        known: &Knowledge,
+    ) -> Result<(DcLayouts, Vec<(KeyspaceId, Plan)>), ChangeError> {
+        let view = self.cluster.catalog();
+        let keyspaces: Result<Vec<_>, ChangeError> =
+            view.keyspaces().map(|keyspace| self.keyspace_now(latest, keyspace)).collect();
+        Ok(latest.set_off(self.cluster.topology(), &keyspaces?, edits, known)?)
+    }
+
+    pub(crate) fn keyspace_now(
+        &self,
+        latest: &DcLayouts,
+        keyspace: &KeyspaceView,
+    ) -> Result<KeyspaceNow, ChangeError> {
+        let id = keyspace.def.id;
+        let now = |dc: DcId| Ok((dc, self.cluster.layout_by(latest, keyspace, dc)?));
+        let dcs = keyspace.placement.dcs().chain([self.env.dc()]);
+        let layouts: Result<BTreeMap<_, _>, PlacementError> = dcs.map(now).collect();
+        let mut layouts = layouts?;
+        layouts.retain(|_, layout| !layout.is_nowhere());
+        // Who joins or leaves changes no number of replicas.
+        let uneven = || SetOffError::Uneven(id);
+        let replicas = |(dc, layout): (&DcId, &Arc<Transition>)| {
+            Some((*dc, u8::try_from(layout.aimed()?.width()).ok()?))
+        };
+        let map: Option<Vec<_>> = layouts.iter().map(replicas).collect();
+        let map = KeyspaceMap::new(map.ok_or_else(uneven)?);
+        Ok(KeyspaceNow { id, layouts, map })
+    }
+}

@@ -1,0 +1,191 @@
+//! Vnode migration: performs the actions of the state machines in `meridian_node::layouts`.
+
+mod progress;
+mod records;
+mod transfer;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use meridian_node::layouts::{MovesEvent, MovesReply, MovesRequest, Own};
+use meridian_store::{Store, TableStats};
+use meridian_transport::Class;
+use meridian_types::{KeyspaceId, NodeId};
+use meridian_wire::replica::PeerBody;
+use parking_lot::Mutex;
+
+use super::change::TopologyChanges;
+use super::replication::ReplicationFactors;
+use crate::cluster::ClusterView;
+use crate::coordinate::Batchlog;
+use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::hints::Hints;
+use crate::load::Load;
+use crate::net::{Caller, Rpc, encode};
+use crate::paxos::{LayoutChain, Reconfiguration};
+use crate::repair::{AntiEntropy, RebuildState};
+use crate::replica::Replica;
+
+/// Performs this node's part in vnode migrations.
+pub(crate) struct VnodeMigration {
+    env: Arc<Env>,
+    store: Store,
+    batchlog: Arc<Batchlog>,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    replica: Arc<Replica>,
+    hints: Arc<Hints>,
+    rebuild_state: Arc<RebuildState>,
+    anti_entropy: Arc<AntiEntropy>,
+    reconfiguration: Arc<Reconfiguration>,
+    layout_chain: Arc<LayoutChain>,
+    topology_changes: Arc<TopologyChanges>,
+    replication: Arc<ReplicationFactors>,
+    /// Keyspaces whose ownership records the control plane has received.
+    reported: Mutex<BTreeSet<KeyspaceId>>,
+}
+
+impl VnodeMigration {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        batchlog: Arc<Batchlog>,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        replica: Arc<Replica>,
+        hints: Arc<Hints>,
+        rebuild_state: Arc<RebuildState>,
+        anti_entropy: Arc<AntiEntropy>,
+        reconfiguration: Arc<Reconfiguration>,
+        layout_chain: Arc<LayoutChain>,
+        topology_changes: Arc<TopologyChanges>,
+        replication: Arc<ReplicationFactors>,
+    ) -> Self {
+        Self {
+            reported: Mutex::default(),
+            env,
+            store,
+            batchlog,
+            health,
+            cluster,
+            rpc,
+            load,
+            replica,
+            hints,
+            rebuild_state,
+            anti_entropy,
+            reconfiguration,
+            layout_chain,
+            topology_changes,
+            replication,
+        }
+    }
+
+    /// Another node of the datacenter asks, or tells something.
+    pub(crate) fn migration_asked(self: &Arc<Self>, caller: Caller, request: MovesRequest) {
+        match request {
+            MovesRequest::Seal { keyspace, vnodes } => {
+                self.env.control().tell_moves([MovesEvent::SealAsked {
+                    by: caller.node,
+                    keyspace,
+                    vnodes,
+                }]);
+            }
+            MovesRequest::Sealed { keyspace, vnodes } => {
+                let sealed = |(vnode, since)| MovesEvent::Sealed {
+                    node: caller.node,
+                    place: (keyspace, vnode),
+                    since,
+                };
+                self.env.control().tell_moves(vnodes.into_iter().map(sealed));
+            }
+            MovesRequest::Report { keyspace } => {
+                let rpc = Arc::clone(&self.rpc);
+                let reply = Box::new(move |report| {
+                    rpc.send_back(caller, PeerBody::MovesReply(MovesReply::Reported(report)));
+                });
+                self.env.control().tell(ControlEvent::ReportAsked { keyspace, reply });
+            }
+            MovesRequest::Begin { keyspace, replicas } => self.spawn(move |this| async move {
+                let begun = this.topology_changes.begin_keyspace(keyspace, replicas).await;
+                let begun = begun.inspect_err(|error| {
+                    tracing::warn!(%keyspace, %error, "cannot create the layout of a new keyspace");
+                });
+                this.rpc.send_back(caller, PeerBody::MovesReply(MovesReply::Taken(begun.is_ok())));
+            }),
+            MovesRequest::Knows { .. } | MovesRequest::Compare { .. } => {
+                self.spawn(move |this| async move {
+                    let is_so = this.replication.answer_about_replicas(request).await;
+                    this.rpc.send_back(caller, PeerBody::MovesReply(MovesReply::Taken(is_so)));
+                });
+            }
+            MovesRequest::Take { keyspace, vnodes } => {
+                self.spawn(move |this| async move {
+                    let taken = this.pull_all(caller.node, keyspace, vnodes, |_| ()).await;
+                    let reply = MovesReply::Taken(taken);
+                    this.rpc.send_back(caller, PeerBody::MovesReply(reply));
+                });
+            }
+        }
+    }
+
+    /// What others must know of this node before they can do without it, or give it more.
+    pub(crate) fn own_part(&self, keyspace: KeyspaceId) -> Own {
+        let catalog = self.store.catalog();
+        let is_of = |table: &&TableStats| {
+            catalog.table(&table.name).is_some_and(|table| table.keyspace == keyspace)
+        };
+        let (bytes, free) = {
+            let strain = self.load.storage_load();
+            let of = strain.tables.iter().filter(is_of);
+            let bytes = of.map(|it| it.disk_bytes + it.memtable_bytes).sum();
+            (bytes, strain.disk.map(|room| room.free))
+        };
+        let keeps = self.hints.log().counters().intents + self.batchlog.open();
+        Own { keeps, bytes, free, a_minute: None }
+    }
+
+    /// Tells a node something that it does not answer. What is lost is said again.
+    fn send_request(&self, to: NodeId, request: MovesRequest) {
+        let call = self.rpc.next_call();
+        let message = encode(call, None, PeerBody::Moves(request));
+        if let Err(why) = self.rpc.send(to, Class::Control, message) {
+            tracing::debug!(
+                peer = self.cluster.name_of(to),
+                ?why,
+                "cannot send a vnode migration message; will retry"
+            );
+        }
+    }
+
+    /// Takes note of newer layouts of this node's datacenter. Waits for the disk.
+    pub(crate) fn start_migrations(&self) {
+        let known = self.cluster.layouts();
+        let Some(known) = known.of(self.env.dc()) else { return };
+        let view = self.cluster.catalog();
+        // What the catalog does not know yet comes with it.
+        let keyspaces = known.layouts.keyspaces().iter();
+        let keyspaces = keyspaces.filter(|(id, _)| view.keyspace(**id).is_some());
+        for (keyspace, layout) in keyspaces.map(|(id, layout)| (*id, Arc::clone(layout))) {
+            if let Err(error) = self.report_ownership_records(keyspace, &layout) {
+                self.health.note_storage_error(&error);
+                continue;
+            }
+            self.env.control().tell_moves([MovesEvent::Learned { keyspace, layout }]);
+            if let Err(error) = self.rebuild_state.judge_taken_over(keyspace) {
+                self.health.note_storage_error(&error);
+            }
+        }
+    }
+}
+
+impl Spawner for VnodeMigration {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

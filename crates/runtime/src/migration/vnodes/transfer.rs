@@ -1,0 +1,302 @@
+//! This node's part in a change of owners.
+//!
+//! Vnodes go through it in groups: a message, a sync or a change of threads costs more than what is done with it for one
+//! of them.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use meridian_node::layouts::{
+    MovesAction, MovesEvent, MovesReply, MovesRequest, Place, Source, Targets, Tenure,
+};
+use meridian_node::limits::PULL_BATCH;
+use meridian_repair::{PullKind, Pulled};
+use meridian_store::{Promise, StoreError};
+use meridian_topology::Gate;
+use meridian_transport::Class;
+use meridian_types::{Epoch, KeyspaceId, NodeId, VnodeId};
+use meridian_wire::replica::PeerBody;
+
+use super::VnodeMigration;
+use crate::env::Spawner;
+
+/// How long an owner may take to pull what this node has left of some vnodes, in milliseconds. It is mostly
+/// little: the last writes.
+const TAKE_TIMEOUT_MS: u64 = 600_000;
+
+/// Of how many vnodes' registers a node that joins hears at a time.
+const HEARD_AT_ONCE: usize = 256;
+
+/// How long after it heard too little of them it asks again, in milliseconds.
+const HEAR_AGAIN_MS: u64 = 1_000;
+
+impl VnodeMigration {
+    /// Does what the machine asks for.
+    pub(crate) fn perform(self: &Arc<Self>, actions: Vec<MovesAction>) {
+        let mut groups = Groups::default();
+        for action in actions {
+            groups.add(self, action);
+        }
+        groups.begin(self);
+    }
+
+    /// Pulls vnodes that move here. `sealed`: what is left of them, for others wait for it.
+    async fn pull_some(
+        self: Arc<Self>,
+        from: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: Vec<VnodeId>,
+        sealed: bool,
+    ) {
+        if !sealed {
+            self.load.throttle_migration(vnodes.len()).await;
+        }
+        let told = |pulled: Vec<(VnodeId, Option<Source>)>| {
+            let event =
+                |(vnode, source)| MovesEvent::Pulled { place: (keyspace, vnode), from, source };
+            self.env.control().tell_moves(pulled.into_iter().map(event));
+        };
+        self.pull_all(from, keyspace, vnodes, told).await;
+    }
+
+    /// Keeps promises that others will rely on, each once this node has heard of the vnode's registers.
+    async fn store_records_when_heard(self: Arc<Self>, mut promises: Vec<(Place, Tenure)>) {
+        while !self.env.is_stopping() {
+            let places: Vec<Place> = promises.iter().map(|(place, _)| *place).collect();
+            let open = self.reconfiguration.hear_of_registers(&places).await;
+            let heard = promises.extract_if(.., |(place, _)| !open.contains(place));
+            let heard: Vec<_> = heard.collect();
+            if !heard.is_empty() {
+                self.block(move |this| this.store_records(heard));
+            }
+            if promises.is_empty() {
+                return;
+            }
+            self.env.pause(HEAR_AGAIN_MS).await;
+        }
+    }
+
+    /// Drops vnodes that have left, each once its registers have passed on. Most have none.
+    fn drop_when_passed_on(self: &Arc<Self>, places: Vec<Place>) {
+        let has_registers =
+            |place: &Place| self.reconfiguration.remembers_registers(*place).unwrap_or(true);
+        let (passing, free): (Vec<Place>, Vec<Place>) = places.into_iter().partition(has_registers);
+        for place in passing {
+            self.spawn(move |this| async move {
+                if this.reconfiguration.pass_registers_on(place).await {
+                    this.block(move |this| this.drop_all(vec![place]));
+                }
+            });
+        }
+        self.drop_all(free);
+    }
+
+    /// What is not dropped now is dropped after the next start.
+    fn drop_all(self: &Arc<Self>, mut places: Vec<Place>) {
+        places.retain(|(keyspace, vnode)| match self.store.drop_vnode(*keyspace, *vnode) {
+            Ok(()) => true,
+            Err(error) => {
+                self.health.note_storage_error(&error);
+                false
+            }
+        });
+        self.report_missing(places.iter().copied());
+        self.env
+            .control()
+            .tell_moves(places.into_iter().map(|place| MovesEvent::Dropped { place }));
+    }
+
+    /// Has an owner pull what this node has left of some vnodes; whether it has everything of all.
+    async fn offer(
+        self: &Arc<Self>,
+        keyspace: KeyspaceId,
+        vnodes: Vec<VnodeId>,
+        to: NodeId,
+    ) -> bool {
+        let body = PeerBody::Moves(MovesRequest::Take { keyspace, vnodes });
+        let answer = self.rpc.ask(to, Class::Background, None, body, TAKE_TIMEOUT_MS).await;
+        matches!(answer, Ok(PeerBody::MovesReply(MovesReply::Taken(true))))
+    }
+
+    /// The same for a keyspace that has left this datacenter: all who hold the vnodes elsewhere.
+    async fn offer_elsewhere(self: &Arc<Self>, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> bool {
+        let view = self.cluster.catalog_snapshot();
+        let Some(view) = view.keyspace(keyspace) else { return false };
+        let mut owners = BTreeMap::<NodeId, Vec<VnodeId>>::new();
+        for vnode in vnodes {
+            let replicas = view.placement.replicas(*vnode);
+            if replicas.all().is_empty() {
+                // This is the only copy.
+                return false;
+            }
+            for owner in replicas.all() {
+                owners.entry(*owner).or_default().push(*vnode);
+            }
+        }
+        let offers = owners.into_iter().map(|(to, vnodes)| self.offer(keyspace, vnodes, to));
+        join_all(offers).await.into_iter().all(|taken| taken)
+    }
+
+    /// Keeps promises: in force, then durable, then known to the machine. One sync for all of them.
+    fn store_records(self: &Arc<Self>, promises: Vec<(Place, Tenure)>) {
+        let promise = |((keyspace, vnode), tenure): &(Place, Tenure)| {
+            let Source { gate, sound } = tenure.source();
+            // Who joins is sound when it has what those had whose place it takes.
+            let sound = sound && gate.complete > Epoch(0);
+            let record = tenure.to_bytes();
+            self.store.promise(*keyspace, *vnode, Promise { gate, sound, record: &record })
+        };
+        let kept: Result<Vec<bool>, StoreError> = promises.iter().map(promise).collect();
+        let became_sound = match kept.and_then(|kept| self.store.sync().map(|()| kept)) {
+            Ok(became_sound) => became_sound,
+            // The machine waits: nobody is told of a promise that may not be kept.
+            Err(error) => return self.health.note_storage_error(&error),
+        };
+        self.env
+            .control()
+            .tell_moves(promises.iter().map(|(place, _)| MovesEvent::Stored { place: *place }));
+        let mut sound = Vec::new();
+        for ((place, tenure), became_sound) in promises.into_iter().zip(became_sound) {
+            if !tenure.source().sound {
+                self.prove(place);
+            } else if became_sound {
+                // Rule 10 may have begun to make good what is here by now.
+                sound.push(place);
+            }
+        }
+        self.report_missing(sound);
+    }
+
+    /// Tells of each vnode whether anything is to be made good.
+    fn report_missing(&self, places: impl IntoIterator<Item = Place>) {
+        let mut keyspaces = BTreeMap::<KeyspaceId, Vec<VnodeId>>::new();
+        for (keyspace, vnode) in places {
+            keyspaces.entry(keyspace).or_default().push(vnode);
+        }
+        for (keyspace, vnodes) in keyspaces {
+            self.rebuild_state.report_missing(keyspace, &vnodes);
+        }
+    }
+
+    /// Pulls whatever a node has of some vnodes; whether everything came of all. Of each it is told when that is durable,
+    /// and what the node said of itself with the first page; `None` if not everything came.
+    pub(super) async fn pull_all(
+        self: &Arc<Self>,
+        from: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: Vec<VnodeId>,
+        told: impl Fn(Vec<(VnodeId, Option<Source>)>),
+    ) -> bool {
+        let mut all = true;
+        let mut pulls =
+            pin!(self.anti_entropy.pull_each(from, keyspace, vnodes, PullKind::Missing));
+        while let Some(ended) = pulls.next().await {
+            let is_durable = match self.off_thread(|this| this.store.sync()).await {
+                Ok(Ok(())) => true,
+                Ok(Err(error)) => {
+                    self.health.note_storage_error(&error);
+                    false
+                }
+                Err(_aborted) => false,
+            };
+            let source = |Pulled { fence, from_sound: sound, .. }| {
+                let gate = Gate { fence, complete: Epoch(0) };
+                Source { gate, sound }
+            };
+            let durable = |(vnode, pulled): (VnodeId, Option<Pulled>)| {
+                (vnode, pulled.filter(|_| is_durable).map(source))
+            };
+            let sources: Vec<_> = ended.into_iter().map(durable).collect();
+            all &= sources.iter().all(|(_, source)| source.is_some());
+            told(sources);
+        }
+        all
+    }
+
+    /// Has rule 10 make good what a vnode lacks, if it is this node's to do.
+    fn prove(&self, (keyspace, vnode): Place) {
+        if !self.replica.is_joining(keyspace, vnode)
+            && let Err(error) = self.rebuild_state.judge_some(keyspace, &[vnode])
+        {
+            return self.health.note_storage_error(&error);
+        }
+        self.rebuild_state.report_missing(keyspace, &[vnode]);
+    }
+}
+
+/// What can be done together.
+#[derive(Default)]
+struct Groups {
+    promises: Vec<(Place, Tenure)>,
+    /// Promises that others will rely on.
+    joined: Vec<(Place, Tenure)>,
+    confirms: BTreeMap<(NodeId, KeyspaceId), Targets>,
+    /// From whom, and whether that one is sealed.
+    pulls: BTreeMap<(NodeId, KeyspaceId, bool), Vec<VnodeId>>,
+    offers: BTreeMap<(NodeId, KeyspaceId), Vec<VnodeId>>,
+    drops: Vec<Place>,
+}
+
+impl Groups {
+    fn add(&mut self, migration: &Arc<VnodeMigration>, action: MovesAction) {
+        match action {
+            MovesAction::Store { place, tenure }
+                if tenure.gate().complete > Epoch(0)
+                    && migration.replica.is_joining(place.0, place.1) =>
+            {
+                self.joined.push((place, tenure));
+            }
+            MovesAction::Store { place, tenure } => self.promises.push((place, tenure)),
+            MovesAction::AskSeal { node, keyspace, vnodes } => {
+                migration.send_request(node, MovesRequest::Seal { keyspace, vnodes });
+            }
+            MovesAction::ConfirmSeal { to, place: (keyspace, vnode), since } => {
+                self.confirms.entry((to, keyspace)).or_default().push((vnode, since));
+            }
+            MovesAction::Pull { place: (keyspace, vnode), from, sealed } => {
+                self.pulls.entry((from, keyspace, sealed)).or_default().push(vnode);
+            }
+            MovesAction::Offer { place: (keyspace, vnode), to } => {
+                self.offers.entry((to, keyspace)).or_default().push(vnode);
+            }
+            MovesAction::Drop { place } => self.drops.push(place),
+            MovesAction::Learn { keyspace: _, from } => {
+                migration.layout_chain.ask_for_layouts(from, migration.env.dc())
+            }
+        }
+    }
+
+    fn begin(self, migration: &Arc<VnodeMigration>) {
+        let Self { promises, joined, confirms, pulls, offers, drops } = self;
+        if !promises.is_empty() {
+            migration.block(move |this| this.store_records(promises));
+        }
+        for some in joined.chunks(HEARD_AT_ONCE).map(<[_]>::to_vec) {
+            migration.spawn(move |this| this.store_records_when_heard(some));
+        }
+        for ((to, keyspace), vnodes) in confirms {
+            migration.send_request(to, MovesRequest::Sealed { keyspace, vnodes });
+        }
+        for ((from, keyspace, sealed), vnodes) in pulls {
+            for some in vnodes.chunks(PULL_BATCH).map(<[_]>::to_vec) {
+                migration.spawn(move |this| this.pull_some(from, keyspace, some, sealed));
+            }
+        }
+        for ((to, keyspace), vnodes) in offers {
+            migration.spawn(move |this| async move {
+                let done = match to == this.env.id() {
+                    true => this.offer_elsewhere(keyspace, &vnodes).await,
+                    false => this.offer(keyspace, vnodes.clone(), to).await,
+                };
+                let taken = |vnode| MovesEvent::Taken { place: (keyspace, vnode), by: to, done };
+                this.env.control().tell_moves(vnodes.into_iter().map(taken));
+            });
+        }
+        if !drops.is_empty() {
+            migration.block(move |this| this.drop_when_passed_on(drops));
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! What gossip needs of the world, and who is told what it thinks (docs/internals/membership.md).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_gossip::{Gossip, GossipOptions, Identity, Message};
+use meridian_store::Store;
+use meridian_transport::Class;
+use meridian_types::{Incarnation, NodeId, NodeState};
+use meridian_wire::replica::PeerBody;
+
+use super::pubsub::PUBSUB_FACT;
+use super::rpc::{Rpc, encode};
+use crate::cluster::{ClusterView, PeerStatus};
+use crate::env::{Env, millis};
+
+/// Sends gossip and publishes its results to the cluster view.
+pub(crate) struct Gossiper {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+}
+
+impl Gossiper {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+    ) -> Self {
+        Self { env, store, cluster, rpc }
+    }
+
+    /// A node's gossip at its start.
+    pub(crate) fn start_gossip(&self, seed: u64) -> Gossip {
+        let identity = Identity {
+            node: self.env.id(),
+            dc: self.env.dc(),
+            incarnation: self.store.actor().incarnation,
+            wall: self.env.wall(),
+        };
+        let interval_ms = millis(self.env.options().gossip_every);
+        let options = GossipOptions { interval_ms, ..GossipOptions::default() };
+        let mut gossip = Gossip::new(identity, options, seed, self.env.now());
+        if let Err(why) = gossip.set_fact(PUBSUB_FACT, Bytes::new()) {
+            tracing::error!(
+                %why,
+                "cannot advertise pub/sub support; other nodes will not forward published messages"
+            );
+        }
+        gossip
+    }
+
+    /// Sends a message of gossip. One that the link does not take is lost, like any other may be.
+    pub(crate) fn send_gossip(&self, to: NodeId, message: Message) {
+        let message = encode(0, None, PeerBody::Gossip(message));
+        if let Err(why) = self.rpc.send(to, Class::Control, message) {
+            tracing::trace!(
+                peer = self.cluster.name_of(to),
+                ?why,
+                "cannot send gossip to the peer"
+            );
+        }
+    }
+
+    /// Shows what the control plane thinks of the others: to plans, `status` and the metrics.
+    pub(crate) fn publish_members(&self, node: &meridian_node::Node) {
+        self.cluster.set_alive(node.liveness().view());
+        for (id, known) in node.liveness().peers() {
+            let Some(peer) = self.cluster.peers().get(id) else { continue };
+            let by_link = if known.linked { NodeState::Up } else { NodeState::Down };
+            let (state, since) =
+                known.judged.map_or((by_link, known.since), |judged| (judged.state, judged.since));
+            peer.set_status(PeerStatus { linked: known.linked, state, since, phi: 0.0 });
+        }
+        let known = node.gossip().members(self.env.now()).map(|member| member.node);
+        self.cluster.resp_listeners().show(node.gossip(), known);
+        for member in node.gossip().members(self.env.now()) {
+            if let Some(peer) = self.cluster.peers().get(member.node) {
+                peer.set_status(PeerStatus { phi: member.phi, ..peer.status() });
+                peer.set_takes_channels(node.gossip().fact(member.node, PUBSUB_FACT).is_some());
+            }
+        }
+    }
+
+    pub(crate) fn note_judged(&self, node: NodeId, state: NodeState) {
+        if !self.env.is_stopping() {
+            tracing::info!(
+                peer = self.cluster.name_of(node),
+                %state,
+                "gossip: peer status changed"
+            );
+        }
+    }
+
+    pub(crate) fn note_outlived(&self, life: Incarnation, removed: bool) {
+        if removed {
+            tracing::error!(%life, "this node was removed from the cluster; rejoining");
+        } else {
+            tracing::error!(
+                %life,
+                "peers know a newer incarnation of this node: either its clock went backwards, \
+                 or a second process is using its identity and must be stopped"
+            );
+        }
+    }
+}

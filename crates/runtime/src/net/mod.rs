@@ -1,0 +1,24 @@
+//! Communication with peers.
+//!
+//! Owns the links, the table of requests that wait for replies, and the local subscribers. It
+//! also sends gossip, compares clocks and interprets refused handshakes. Waiting requests are
+//! held as [`Exchange`] objects, so this subsystem does not know their protocols.
+//!
+//! Calls `env` and `cluster`.
+
+mod clock_poll;
+mod handshake;
+mod identity_check;
+mod membership;
+mod pubsub;
+mod rpc;
+
+pub(crate) use clock_poll::ClockPoller;
+pub(crate) use handshake::{handshake_findings, handshake_profile};
+pub(crate) use identity_check::IdentityCheck;
+pub use identity_check::Misplaced;
+pub(crate) use membership::Gossiper;
+pub(crate) use pubsub::PubSub;
+pub(crate) use rpc::{
+    Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode, encode_by,
+};

@@ -1,0 +1,249 @@
+//! Requests that wait for replies, and the events that reach them.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use meridian_coordinator::message::ReplicaReply;
+use meridian_transport::Class;
+use meridian_types::{Millis, NodeId, RequestId};
+use meridian_wire::replica::PeerBody;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::Rpc;
+use super::in_flight::Call;
+use super::reply::encode_by;
+use crate::env::Alarm;
+
+/// How much longer a background request waits each time its link is found moving a large message.
+const EXTENSION_MS: u64 = 10_000;
+
+/// The limit of all extensions together: enough for the largest message at 2.4 Mbit/s.
+const MAX_EXTENSION_MS: u64 = 3_600_000;
+
+/// A request that waits for replies.
+///
+/// The RPC layer calls these methods under the request's own lock, on the task that brought the
+/// event. They must not lock another request.
+pub(crate) trait Exchange: Any + Send {
+    /// A replica has replied.
+    fn replied(&mut self, rpc: &Rpc, call: Call, from: NodeId, reply: ReplicaReply);
+
+    /// A peer has become unreachable or has restarted.
+    fn node_down(&mut self, rpc: &Rpc, call: Call, node: NodeId);
+
+    /// The request's timer has fired.
+    fn time_passed(&mut self, rpc: &Rpc, call: Call);
+
+    /// A hint that the request stored for `target` is durable.
+    fn hint_stored(&mut self, _call: Call, _target: NodeId) {}
+}
+
+/// What one node is asked without a machine: repair, catalogs, requests that are handed on.
+struct Ask {
+    to: NodeId,
+    reply: Option<oneshot::Sender<Result<PeerBody, RpcError>>>,
+    deadline: Millis,
+    /// Only background requests have one: no client waits for them.
+    extension: Option<Extension>,
+}
+
+/// Extends a deadline while large messages move over the link. With a fixed timeout, a row above
+/// some size would never be repaired over a slow link.
+struct Extension {
+    fragments: u64,
+    until: Millis,
+}
+
+impl Extension {
+    /// The new deadline, if the link's fragment count has changed since the last call.
+    fn grant(&mut self, fragments: u64, now: Millis) -> Option<Millis> {
+        let has_moved = std::mem::replace(&mut self.fragments, fragments) != fragments;
+        (has_moved && now < self.until).then(|| now.plus(EXTENSION_MS))
+    }
+}
+
+/// A question that was not answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RpcError {
+    /// Nothing was sent: the link is down or its queue is full.
+    #[error("the message could not be sent")]
+    NotSent,
+    /// The link went down after it was sent.
+    #[error("the link went down")]
+    Down,
+    /// No answer came in time.
+    #[error("the request timed out")]
+    Late,
+}
+
+impl Rpc {
+    /// Adds a request to the table. The caller locks it before it sends the first message, so that
+    /// no reply overtakes the first step.
+    pub(crate) fn register<X: Exchange>(
+        &self,
+        call: Call,
+        exchange: X,
+        bytes: usize,
+    ) -> Arc<Mutex<X>> {
+        let exchange = Arc::new(Mutex::new(exchange));
+        self.in_flight.insert(call, exchange.clone(), bytes);
+        exchange
+    }
+
+    /// After a step: moves the wake-up, and forgets the request at its end.
+    pub(crate) fn after_step(
+        &self,
+        call: Call,
+        done: bool,
+        wakeup: Option<Millis>,
+        scheduled: &mut Option<Millis>,
+    ) {
+        let wakeup = if done { None } else { wakeup };
+        self.in_flight.timers().reschedule(call, *scheduled, wakeup);
+        *scheduled = wakeup;
+        if done {
+            self.in_flight.remove(call);
+        }
+    }
+
+    /// Tells every waiting request that a node is gone.
+    pub(crate) fn tell_node_down(&self, node: NodeId) {
+        for (call, exchange) in self.in_flight.all() {
+            exchange.lock().node_down(self, call, node);
+        }
+    }
+
+    /// Wakes a request whose timer has fired.
+    fn wake(&self, call: Call) {
+        let Some(exchange) = self.in_flight.get(call) else { return };
+        exchange.lock().time_passed(self, call);
+    }
+
+    /// Tells a request that its hint for `target` is durable.
+    pub(crate) fn hint_stored(&self, call: Call, target: NodeId) {
+        let Some(exchange) = self.in_flight.get(call) else { return };
+        exchange.lock().hint_stored(call, target);
+    }
+
+    /// Passes a reply to the [`Self::ask`] that waits for it.
+    pub(crate) fn ask_answered(&self, call: Call, body: PeerBody) {
+        self.with_exchange(call, |ask| self.end_ask(call, ask, Ok(body)));
+    }
+
+    /// Extends the deadline of an ask whose link is making progress, or ends it.
+    fn ask_timed_out(&self, call: Call, ask: &mut Ask) {
+        let (fragments, now) = (self.background_fragments(ask.to), self.env.now());
+        let extension = ask.extension.as_mut().filter(|_| ask.reply.is_some());
+        match extension.and_then(|extension| extension.grant(fragments, now)) {
+            Some(later) => {
+                self.in_flight.timers().reschedule(call, Some(ask.deadline), Some(later));
+                ask.deadline = later;
+            }
+            None => self.end_ask(call, ask, Err(RpcError::Late)),
+        }
+    }
+
+    fn background_fragments(&self, peer: NodeId) -> u64 {
+        self.links().map_or(0, |links| links.fragments_moved(peer, Class::Background))
+    }
+
+    fn end_ask(&self, call: Call, ask: &mut Ask, answer: Result<PeerBody, RpcError>) {
+        self.in_flight.timers().reschedule(call, Some(ask.deadline), None);
+        self.in_flight.remove(call);
+        if let Some(reply) = ask.reply.take() {
+            // Whoever asked may have stopped waiting.
+            drop(reply.send(answer));
+        }
+    }
+
+    /// Asks one node and waits for its answer, at most `timeout_ms` plus any [`Extension`].
+    pub(crate) async fn ask(
+        self: &Arc<Self>,
+        to: NodeId,
+        class: Class,
+        trace: Option<RequestId>,
+        body: PeerBody,
+        timeout_ms: u64,
+    ) -> Result<PeerBody, RpcError> {
+        let call = self.in_flight.next_call();
+        let (sender, receiver) = oneshot::channel();
+        let deadline = self.env.now().plus(timeout_ms);
+        let extension = (class == Class::Background).then(|| Extension {
+            fragments: self.background_fragments(to),
+            until: deadline.plus(MAX_EXTENSION_MS),
+        });
+        self.register(call, Ask { to, reply: Some(sender), deadline, extension }, 0);
+        self.in_flight.timers().reschedule(call, None, Some(deadline));
+        let message = encode_by(call, trace, timeout_ms, body);
+        if self.send(to, class, message).is_err() {
+            self.with_exchange(call, |ask| self.end_ask(call, ask, Err(RpcError::NotSent)));
+        }
+        receiver.await.unwrap_or(Err(RpcError::Down))
+    }
+
+    /// Runs `then` on a request under its lock, if the request still waits.
+    pub(crate) fn with_exchange<X: Exchange>(&self, call: Call, then: impl FnOnce(&mut X)) {
+        let Some(exchange) = self.in_flight.get(call) else { return };
+        let mut locked = exchange.lock();
+        let any: &mut dyn Any = &mut *locked;
+        if let Some(exchange) = any.downcast_mut() {
+            then(exchange);
+        }
+    }
+
+    /// Wakes waiting requests when their time has come.
+    pub(crate) async fn wake_requests(self: Arc<Self>) {
+        let timers = self.in_flight.timers();
+        let mut alarm = Alarm::new(Arc::clone(self.env.host()));
+        loop {
+            match timers.pop_due(self.env.now()) {
+                Ok(call) => self.wake(call),
+                Err(until) => {
+                    tokio::select! {
+                        biased;
+                        () = alarm.until(until) => {}
+                        () = timers.earlier() => {}
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn replica_answered(&self, from: NodeId, call: Call, reply: ReplicaReply) {
+        if let Some(peer) = self.cluster.peers().get(from)
+            && !matches!(reply, ReplicaReply::Clock { .. })
+        {
+            match &reply {
+                ReplicaReply::Refused(_) => peer.metrics.failures.inc(),
+                _ => peer.metrics.acks.inc(),
+            };
+        }
+        let Some(exchange) = self.in_flight.get(call) else { return };
+        exchange.lock().replied(self, call, from, reply);
+    }
+
+    /// Logs a reply of a kind that the waiting request did not ask for.
+    pub(crate) fn note_mismatched_reply(&self, from: NodeId) {
+        tracing::warn!(
+            peer = %self.cluster.name_of(from),
+            "the replica's reply does not match the request"
+        );
+    }
+}
+
+impl Exchange for Ask {
+    fn replied(&mut self, rpc: &Rpc, call: Call, _from: NodeId, reply: ReplicaReply) {
+        rpc.end_ask(call, self, Ok(PeerBody::Reply(reply)));
+    }
+
+    fn node_down(&mut self, rpc: &Rpc, call: Call, node: NodeId) {
+        if self.to == node {
+            rpc.end_ask(call, self, Err(RpcError::Down));
+        }
+    }
+
+    fn time_passed(&mut self, rpc: &Rpc, call: Call) {
+        rpc.ask_timed_out(call, self);
+    }
+}

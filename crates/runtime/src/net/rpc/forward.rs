@@ -1,0 +1,68 @@
+//! Forwards a client request to another node, which coordinates it.
+
+use std::sync::Arc;
+
+use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_service::{CallContext, Effect, Outcome, Request, RequestError};
+use meridian_transport::Class;
+use meridian_types::{ConsistencyLevel, NodeId};
+use meridian_wire::replica::PeerBody;
+
+use super::Rpc;
+use super::exchange::RpcError;
+use crate::env::millis;
+
+/// Most requests that others have handed on to this node at once.
+pub(crate) const MAX_FORWARDED: usize = 4_096;
+
+impl Rpc {
+    /// What a node's answer to another question is for a client.
+    pub(crate) fn unexpected_reply(&self, node: NodeId) -> RequestError {
+        let why = format!("{} sent an unexpected reply", self.cluster.name_of(node));
+        RequestError::Storage { why, effect: Effect::Unknown }
+    }
+
+    /// Has another node serve the request, as a replica of its key.
+    pub(crate) async fn forward(
+        self: &Arc<Self>,
+        context: &CallContext,
+        node: NodeId,
+        level: ConsistencyLevel,
+        request: Request,
+    ) -> Result<Outcome, RequestError> {
+        self.check_room()?;
+        let body = PeerBody::Request(ReplicaRequest::Coordinate(request));
+        let timeout = millis(context.timeout);
+        let answer = self.ask(node, Class::Foreground, Some(context.id), body, timeout).await;
+        match answer {
+            Ok(PeerBody::Reply(ReplicaReply::Coordinated(result))) => *result,
+            // It did nothing. But this node has waited for as long, and may have been heard twice.
+            Ok(PeerBody::Reply(ReplicaReply::Refused(refusal @ Refusal::DeadlinePassed))) => {
+                let why = format!("{}: {refusal}", self.cluster.name_of(node));
+                Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
+            }
+            Ok(PeerBody::Reply(ReplicaReply::Refused(Refusal::Overloaded))) => {
+                let queue = "requests handed on";
+                Err(RequestError::Overloaded { queue, limit: MAX_FORWARDED })
+            }
+            Ok(other) => {
+                tracing::warn!(
+                    peer = %self.cluster.name_of(node), ?other,
+                    "unexpected reply to a forwarded request"
+                );
+                Err(self.unexpected_reply(node))
+            }
+            Err(RpcError::NotSent) => {
+                let why = format!(
+                    "cannot forward the request to {}; it had no effect",
+                    self.cluster.name_of(node)
+                );
+                Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
+            }
+            Err(why @ (RpcError::Down | RpcError::Late)) => {
+                let why = format!("forwarded to {}: {why}", self.cluster.name_of(node));
+                Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Requests and replies between nodes.
+
+mod exchange;
+mod forward;
+mod in_flight;
+mod reply;
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use meridian_service::RequestError;
+use meridian_store::Store;
+use meridian_transport::{Class, SendRefused};
+use meridian_types::{Incarnation, NodeId};
+
+use crate::cluster::ClusterView;
+use crate::env::{Env, Network};
+use in_flight::{InFlight, MAX_BYTES_IN_FLIGHT};
+
+pub(crate) use exchange::{Exchange, RpcError};
+pub(crate) use forward::MAX_FORWARDED;
+pub(crate) use in_flight::{Call, MAX_IN_FLIGHT};
+pub(crate) use reply::{Caller, encode, encode_by};
+
+/// Sends messages to peers and matches their replies with waiting requests.
+pub(crate) struct Rpc {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    /// Empty until the node has started its transport.
+    links: OnceLock<Arc<dyn Network>>,
+    in_flight: InFlight<dyn Exchange>,
+}
+
+impl Rpc {
+    pub(crate) fn new(env: Arc<Env>, store: Store, cluster: Arc<ClusterView>) -> Self {
+        Self { links: OnceLock::new(), in_flight: InFlight::new(env.random()), env, store, cluster }
+    }
+
+    /// A number for a new request.
+    pub(crate) fn next_call(&self) -> Call {
+        self.in_flight.next_call()
+    }
+
+    pub(crate) fn in_flight(&self) -> &InFlight<dyn Exchange> {
+        &self.in_flight
+    }
+
+    /// The transport, once it has started.
+    pub(crate) fn links(&self) -> Option<&Arc<dyn Network>> {
+        self.links.get()
+    }
+
+    /// Installs the transport and connects to the peers.
+    pub(crate) fn set_network(&self, links: Arc<dyn Network>) {
+        // The transport is installed first, so that a peer's first message can be answered.
+        self.links.get_or_init(|| links);
+        self.refresh_peers();
+    }
+
+    /// Gives the transport the current list of peers.
+    pub(crate) fn refresh_peers(&self) {
+        if let Some(links) = self.links.get() {
+            links.set_peers(self.cluster.link_peers());
+        }
+    }
+
+    pub(crate) fn send(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {
+        match self.links() {
+            Some(links) => links.send(to, class, message),
+            None => Err(SendRefused::Down),
+        }
+    }
+
+    pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
+        if node == self.env.id() {
+            return Some(self.store.actor().incarnation);
+        }
+        self.links()?.incarnation_of(node)
+    }
+
+    /// Refuses a request when too many wait already.
+    pub(crate) fn check_room(&self) -> Result<(), RequestError> {
+        if self.in_flight.has_room() {
+            return Ok(());
+        }
+        let (queue, limit) = if self.in_flight.len() < MAX_IN_FLIGHT {
+            ("bytes in flight", MAX_BYTES_IN_FLIGHT)
+        } else {
+            ("requests in flight", MAX_IN_FLIGHT)
+        };
+        Err(RequestError::Overloaded { queue, limit })
+    }
+}

@@ -1,0 +1,331 @@
+//! The control plane task: steps the state machines of `meridian-node` and dispatches their actions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use meridian_node::layouts::{Own, Report, StewardAction, StewardEvent};
+use meridian_node::{
+    AntiEntropyEvent, AntiEntropyOptions, HandoffAction, HandoffEvent, LivenessChange, Node,
+    NodeAction, NodeEvent, RebuildEvent,
+};
+use meridian_store::{Hint, HintId, Store};
+use meridian_types::{KeyspaceId, Millis, NodeId};
+
+use crate::cluster::ClusterView;
+use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Host, Spawner, millis};
+use crate::hints::{Handoff, Hints};
+use crate::load::Load;
+use crate::migration::VnodeMigration;
+use crate::net::{Gossiper, Rpc};
+use crate::paxos::Reconfiguration;
+use crate::repair::{AntiEntropy, Lacks, RebuildState, Rebuilder};
+
+/// Vnodes that may have lost something, up to which every change is shown.
+const FEW_VNODES: usize = 64;
+
+/// How often it is shown where there are more.
+const REBUILD_STATUS_EVERY_MS: u64 = 500;
+
+/// The machine, and what it holds on to.
+struct ControlLoop {
+    plane: Arc<ControlPlane>,
+    node: Node,
+    /// Hints that are loaded and not delivered yet; bounded by the machine's page.
+    loaded: BTreeMap<(NodeId, HintId), Hint>,
+    /// When it was last shown what may be lost.
+    shown: Millis,
+    /// The round of gossip after which it was last shown who runs.
+    round: Option<Millis>,
+}
+
+/// The components that carry out the control plane's actions.
+pub(crate) struct ControlPlane {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    gossiper: Arc<Gossiper>,
+    load: Arc<Load>,
+    hints: Arc<Hints>,
+    handoff: Arc<Handoff>,
+    rebuild_state: Arc<RebuildState>,
+    anti_entropy: Arc<AntiEntropy>,
+    rebuilder: Arc<Rebuilder>,
+    reconfiguration: Arc<Reconfiguration>,
+    migration: Arc<VnodeMigration>,
+}
+
+impl ControlPlane {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        gossiper: Arc<Gossiper>,
+        load: Arc<Load>,
+        hints: Arc<Hints>,
+        handoff: Arc<Handoff>,
+        rebuild_state: Arc<RebuildState>,
+        anti_entropy: Arc<AntiEntropy>,
+        rebuilder: Arc<Rebuilder>,
+        reconfiguration: Arc<Reconfiguration>,
+        migration: Arc<VnodeMigration>,
+    ) -> Self {
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            gossiper,
+            load,
+            hints,
+            handoff,
+            rebuild_state,
+            anti_entropy,
+            rebuilder,
+            reconfiguration,
+            migration,
+        }
+    }
+
+    /// Runs until the node is dropped. `lacks` is what the start found of its vnodes.
+    pub(super) async fn run(
+        self: Arc<Self>,
+        mut queue: ControlReceiver,
+        seed: u64,
+        lacks: BTreeMap<KeyspaceId, Lacks>,
+    ) {
+        let options = AntiEntropyOptions {
+            interval_ms: millis(self.env.options().anti_entropy_every),
+            ..AntiEntropyOptions::new(seed)
+        };
+        let peers = self.cluster.topology().nodes().iter().map(|node| node.id);
+        let near = self.cluster.topology().nodes_in(self.env.dc()).map(|node| node.id);
+        let gossip = self.gossiper.start_gossip(seed);
+        let node = Node::new(self.env.id(), peers, near, gossip, options, self.env.now());
+        let mut alarm = Alarm::new(Arc::clone(self.env.host()));
+        let shown = self.env.now();
+        let mut control =
+            ControlLoop { plane: self, node, loaded: BTreeMap::new(), shown, round: None };
+        for peer in control.plane.cluster.topology().clone().nodes() {
+            control.step(NodeEvent::PeerFound { node: peer.id, dc: peer.dc });
+        }
+        for target in control.plane.hints.counts().into_keys() {
+            control.step(NodeEvent::Handoff(HandoffEvent::HintsKept { target }));
+        }
+        control.share_keyspaces();
+        control.plane.block(|this| {
+            this.migration.start_migrations();
+            this.reconfiguration.reconfigure_groups();
+        });
+        for (keyspace, vnodes) in lacks {
+            control.step(NodeEvent::Rebuild(RebuildEvent::Judged { keyspace, vnodes }));
+        }
+        loop {
+            let wakeup = control.node.next_wakeup();
+            tokio::select! {
+                biased;
+                // First: events may come without end, and this at most once a millisecond.
+                () = alarm.until(wakeup) => control.step(NodeEvent::TimePassed),
+                // Seldom, and a heartbeat that waits is a node that is doubted.
+                Some((from, message)) = queue.gossip.recv() => {
+                    control.step(NodeEvent::Gossiped { from, message });
+                }
+                event = queue.events.recv() => match event {
+                    Some(event) => control.take(event),
+                    None => return,
+                },
+            }
+        }
+    }
+}
+
+impl Spawner for ControlPlane {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+impl ControlLoop {
+    /// How far this node is with a change of owners, and how it stands beside that.
+    fn report(&self, keyspace: KeyspaceId) -> Report {
+        let watched = self.node.steward().progress(keyspace);
+        let a_minute = watched.and_then(|progress| progress.a_minute);
+        let own = Own { a_minute, ..self.plane.migration.own_part(keyspace) };
+        Report { own, ..self.node.moves().report(keyspace) }
+    }
+
+    fn take(&mut self, event: ControlEvent) {
+        match event {
+            ControlEvent::CatalogChanged => self.share_keyspaces(),
+            ControlEvent::Tell { fact, value } => {
+                if let Err(why) = self.node.set_fact(fact, value) {
+                    tracing::error!(fact, %why, "cannot publish a gossip value");
+                }
+                self.plane.gossiper.publish_members(&self.node);
+            }
+            ControlEvent::ReportWanted { keyspace, reply } => {
+                // Whoever asked may have stopped waiting.
+                drop(reply.send(self.report(keyspace)));
+            }
+            ControlEvent::ReportAsked { keyspace, reply } => reply(self.report(keyspace)),
+            ControlEvent::Loaded { target, after, hints, known } => {
+                let named = |id: HintId| meridian_node::HintId(id.0);
+                let ids = hints.iter().map(|(id, _)| named(*id)).collect();
+                let needed = hints.into_iter().filter(|(id, _)| known.binary_search(id).is_err());
+                self.loaded.extend(needed.map(|(id, hint)| ((target, id), hint)));
+                let (after, known) = (after.map(named), known.into_iter().map(named).collect());
+                let loaded = HandoffEvent::PageLoaded { target, after, ids, known };
+                self.step(NodeEvent::Handoff(loaded));
+            }
+            ControlEvent::Node(event) => {
+                if let NodeEvent::Handoff(
+                    HandoffEvent::Delivered { target, id, .. }
+                    | HandoffEvent::Refused { target, id },
+                ) = &event
+                {
+                    self.loaded.remove(&(*target, HintId(id.0)));
+                }
+                self.step(event);
+            }
+        }
+    }
+
+    fn step(&mut self, event: NodeEvent) {
+        // What differs from a peer changes with its comparisons only.
+        let compared = match &event {
+            NodeEvent::AntiEntropy(
+                AntiEntropyEvent::Compared { peer, .. } | AntiEntropyEvent::Asked { peer, .. },
+            ) => Some(*peer),
+            _ => None,
+        };
+        let mut rebuilding = matches!(event, NodeEvent::Rebuild(RebuildEvent::Judged { .. }));
+        let mut regrouped = matches!(event, NodeEvent::Link(_));
+        let (mut actions, mut moves, mut rebuilds) = (Vec::new(), Vec::new(), Vec::new());
+        self.node.step(event, self.plane.env.now(), &mut actions);
+        for action in actions {
+            match action {
+                NodeAction::Liveness(change) => {
+                    rebuilding = true;
+                    self.publish_liveness(change);
+                }
+                NodeAction::Judged { node, state } => {
+                    regrouped = true;
+                    self.plane.gossiper.note_judged(node, state);
+                }
+                NodeAction::Gossip { to, message } => self.plane.gossiper.send_gossip(to, message),
+                NodeAction::Outlived { life, removed } => {
+                    self.plane.gossiper.note_outlived(life, removed)
+                }
+                NodeAction::Handoff(action) => {
+                    self.plane.env.in_background(|| self.hand_off(action))
+                }
+                NodeAction::AntiEntropy(action) => {
+                    self.plane.env.in_background(|| self.plane.anti_entropy.perform(action));
+                }
+                NodeAction::Rebuild(action) => rebuilds.push(action),
+                NodeAction::Moves(action) => moves.push(action),
+                NodeAction::Steward(StewardAction::Ask { node, keyspace })
+                    if node == self.plane.env.id() =>
+                {
+                    let report = self.node.moves().report(keyspace);
+                    self.plane.env.control().tell_steward(StewardEvent::Reported {
+                        node,
+                        keyspace,
+                        report,
+                    });
+                }
+                NodeAction::Steward(action) => self.plane.migration.coordinate(action),
+            }
+        }
+        if !rebuilds.is_empty() {
+            self.plane.env.in_background(|| self.plane.rebuilder.perform(rebuilds));
+        }
+        if !moves.is_empty() {
+            self.plane.env.in_background(|| self.plane.migration.perform(moves));
+        }
+        if let Some(peer) = compared.and_then(|peer| self.plane.cluster.peers().get(peer)) {
+            peer.set_differing(self.node.anti_entropy().differing(peer.id));
+        }
+        let round = self.node.gossip().next_wakeup();
+        if regrouped || round != self.round {
+            self.round = round;
+            self.plane.gossiper.publish_members(&self.node);
+        }
+        let wait = self.node.hints_wait().unwrap_or_default();
+        self.plane.load.pause_hints_until(wait);
+        if rebuilding {
+            self.publish_rebuild_status();
+        }
+    }
+
+    /// Shows what may be lost: seldom while there is much of it, for all of it is looked at.
+    fn publish_rebuild_status(&mut self) {
+        let now = self.plane.env.now();
+        let lacking = self.node.rebuild().lacking();
+        if lacking <= FEW_VNODES || now.since(self.shown) >= REBUILD_STATUS_EVERY_MS {
+            self.shown = now;
+            self.plane.rebuild_state.set_status(self.node.rebuild().outlook());
+        }
+    }
+
+    fn publish_liveness(&mut self, change: LivenessChange) {
+        self.plane.cluster.set_alive(self.node.liveness().view());
+        let (LivenessChange::Rose { node, .. } | LivenessChange::Fell { node }) = change;
+        self.plane.store.void_evidence(node);
+        match change {
+            LivenessChange::Rose { node, restarted } => {
+                tracing::info!(
+                    peer = self.plane.cluster.name_of(node),
+                    restarted,
+                    "peer is reachable"
+                );
+                if restarted {
+                    // What was sent to its last life is not answered any more.
+                    self.plane.rpc.tell_node_down(node);
+                }
+            }
+            LivenessChange::Fell { node } => {
+                if !self.plane.env.is_stopping() {
+                    tracing::warn!(peer = self.plane.cluster.name_of(node), "peer is unreachable");
+                }
+                // They are read again, from the start of the log, when it is back.
+                self.loaded.retain(|(target, _), _| *target != node);
+                self.plane.rpc.tell_node_down(node);
+            }
+        }
+    }
+
+    fn hand_off(&self, action: HandoffAction) {
+        match action {
+            HandoffAction::Load { target, after, limit } => {
+                self.plane.handoff.load(target, after.map(|id| HintId(id.0)), limit);
+            }
+            HandoffAction::Deliver { target, id } => {
+                match self.loaded.get(&(target, HintId(id.0))) {
+                    Some(hint) => self.plane.handoff.deliver(target, id, hint.clone()),
+                    None => {
+                        let refused = HandoffEvent::Refused { target, id };
+                        self.plane
+                            .env
+                            .control()
+                            .tell(ControlEvent::Node(NodeEvent::Handoff(refused)));
+                    }
+                }
+            }
+            HandoffAction::Remove { target, delivered, superseded } => {
+                self.plane.handoff.remove(target, &delivered, &superseded);
+            }
+        }
+    }
+
+    /// Tells the machine which keyspaces are compared with whom.
+    fn share_keyspaces(&mut self) {
+        let shares = self.plane.anti_entropy.shared_keyspaces();
+        self.step(NodeEvent::AntiEntropy(AntiEntropyEvent::SharesChanged { shares }));
+        for peer in self.plane.cluster.peers().iter() {
+            peer.set_differing(self.node.anti_entropy().differing(peer.id));
+        }
+    }
+}

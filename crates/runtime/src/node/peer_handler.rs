@@ -1,0 +1,285 @@
+//! Receives messages and link events from the transport and dispatches them.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_node::{LinkEvent, NodeEvent};
+use meridian_service::{CallContext, Request};
+use meridian_store::Store;
+use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
+use meridian_types::{Millis, NodeId, TableId};
+use meridian_wire::replica::{PeerBody, PeerMessage};
+
+use crate::api::Router;
+use crate::cluster::{ClusterView, Peer};
+use crate::coordinate::{BatchCoordinator, PendingWrites};
+use crate::env::{ControlEvent, Env, Host, Spawner};
+use crate::load::{Forwarded, Load};
+use crate::migration::{CatalogServer, VnodeMigration};
+use crate::net::{Caller, PubSub, Rpc, handshake_profile};
+use crate::paxos::{Acceptor, CatalogSync};
+use crate::repair::RepairServer;
+use crate::replica::ReplicaServer;
+
+/// Takes messages from the links.
+pub(crate) struct WeakPeerHandler(pub(crate) Weak<PeerHandler>);
+
+impl Inbound for WeakPeerHandler {
+    fn received(&self, from: NodeId, class: Class, message: Bytes) {
+        let Some(handler) = self.0.upgrade() else { return };
+        if let Some(peer) = handler.cluster.peers().get(from) {
+            peer.silence.heard(handler.env.now());
+        }
+        if class == Class::Foreground {
+            handler.load.note_foreground(message.len() as u64);
+        }
+        match PeerMessage::decode(message) {
+            Ok(PeerMessage { call, trace, deadline_ms, body }) => {
+                let deadline = deadline_ms.map(|left| handler.deadline_of(from, left));
+                handler.dispatch(Caller { node: from, class, call, trace, deadline }, body);
+            }
+            Err(error) => {
+                tracing::warn!(
+                    peer = %handler.cluster.name_of(from),
+                    %error,
+                    "dropped a malformed message"
+                );
+                if let Some(call) = error.asked {
+                    let refusal = Refusal::Malformed(error.to_string());
+                    let caller = Caller { node: from, class, call, trace: None, deadline: None };
+                    handler.rpc.answer(caller, ReplicaReply::Refused(refusal));
+                }
+            }
+        }
+    }
+
+    fn node_name(&self, node: NodeId) -> Option<String> {
+        let handler = self.0.upgrade()?;
+        Some(handler.cluster.topology().node(node)?.name.clone())
+    }
+
+    fn profile(&self) -> Option<NodeProfile> {
+        let handler = self.0.upgrade()?;
+        Some(handshake_profile(handler.env.options(), handler.env.random()))
+    }
+
+    fn link_changed(&self, peer: NodeId, state: LinkState) {
+        if let Some(handler) = self.0.upgrade() {
+            handler.link_changed(peer, state);
+        }
+    }
+}
+
+/// The table whose rows a request is about.
+fn table_of(request: &ReplicaRequest) -> Option<TableId> {
+    match request {
+        ReplicaRequest::Write(write) => Some(write.row.table),
+        ReplicaRequest::Read { row, .. } | ReplicaRequest::Join { row, .. } => Some(row.table),
+        ReplicaRequest::Page(page) => Some(page.table),
+        ReplicaRequest::Count(count) => Some(count.head.table),
+        _ => None,
+    }
+}
+
+/// Passes each message from a peer to the component that serves it.
+pub(crate) struct PeerHandler {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    pubsub: Arc<PubSub>,
+    load: Arc<Load>,
+    replica_server: Arc<ReplicaServer>,
+    repair_server: Arc<RepairServer>,
+    catalog_sync: Arc<CatalogSync>,
+    acceptor: Arc<Acceptor>,
+    pending: Arc<PendingWrites>,
+    batches: Arc<BatchCoordinator>,
+    migration: Arc<VnodeMigration>,
+    catalog_server: Arc<CatalogServer>,
+    router: Arc<Router>,
+}
+
+impl PeerHandler {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        pubsub: Arc<PubSub>,
+        load: Arc<Load>,
+        replica_server: Arc<ReplicaServer>,
+        repair_server: Arc<RepairServer>,
+        catalog_sync: Arc<CatalogSync>,
+        acceptor: Arc<Acceptor>,
+        pending: Arc<PendingWrites>,
+        batches: Arc<BatchCoordinator>,
+        migration: Arc<VnodeMigration>,
+        catalog_server: Arc<CatalogServer>,
+        router: Arc<Router>,
+    ) -> Self {
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            pubsub,
+            load,
+            replica_server,
+            repair_server,
+            catalog_sync,
+            acceptor,
+            pending,
+            batches,
+            migration,
+            catalog_server,
+            router,
+        }
+    }
+
+    /// When whoever asked stops waiting, who would wait for so long when it asked. The clocks of
+    /// two nodes are not compared: what the message needed is half a round trip, or as long as
+    /// everything waits on this node.
+    fn deadline_of(&self, from: NodeId, left_ms: u32) -> Millis {
+        let now = self.env.now();
+        let way = self.cluster.peers().get(from).map_or(0, Peer::half_round_trip_ms);
+        let took = way.max(self.load.admission().lag_ms(now));
+        now.plus(u64::from(left_ms).saturating_sub(took))
+    }
+
+    fn dispatch(self: &Arc<Self>, caller: Caller, body: PeerBody) {
+        match body {
+            PeerBody::Request(request) => self.peer_asked(caller, request),
+            PeerBody::Reply(reply) => self.rpc.replica_answered(caller.node, caller.call, reply),
+            PeerBody::Repair(request) => self.repair_server.repair_asked(caller, request),
+            PeerBody::Catalog(message) => self.catalog_server.catalog_asked(caller, message),
+            PeerBody::Gossip(message) => self.env.control().tell_gossip(caller.node, message),
+            PeerBody::Register(request) => self.acceptor.register_asked(caller, request),
+            PeerBody::Moves(request) => self.migration.migration_asked(caller, request),
+            PeerBody::Published(said) => self.pubsub.subscribers().hear(&said),
+            body @ (PeerBody::RepairReply(_)
+            | PeerBody::MovesReply(_)
+            | PeerBody::CatalogReply(_)
+            | PeerBody::RegisterReply(_)) => {
+                self.rpc.ask_answered(caller.call, body);
+            }
+        }
+    }
+
+    fn peer_asked(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
+        if let Some(id) = caller.trace {
+            tracing::debug!(
+                request_id = %id,
+                peer = %self.cluster.name_of(caller.node),
+                "replica request"
+            );
+        }
+        if self.rpc.is_late(caller) {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));
+        }
+        // A node that has just joined may be asked before it has heard of any table.
+        let is_news = |table| self.store.table(table).is_none() && !self.store.is_dropped(table);
+        if table_of(&request).is_some_and(is_news)
+            && let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned()
+        {
+            return self.spawn(move |this| async move {
+                this.catalog_sync.compare_catalog(caller.node).await;
+                this.serve_peer(caller, request);
+                drop(permit);
+            });
+        }
+        self.serve_peer(caller, request);
+    }
+
+    fn serve_peer(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
+        match request {
+            ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write),
+            ReplicaRequest::Read { row, kind, class, epoch, seen: None } => {
+                self.replica_server.serve_read(caller, &row, (kind, class, epoch), false);
+            }
+            ReplicaRequest::Read { row, kind, class, epoch, seen: Some(seen) } => {
+                self.replica_server.serve_read_in_session(caller, row, (kind, class, epoch), seen);
+            }
+            ReplicaRequest::Join { row, version, coverage, epoch } => {
+                self.replica_server.serve_read_repair(caller, &row, &version, &coverage, epoch);
+            }
+            ReplicaRequest::Page(request) if request.seen.is_empty() => {
+                self.replica_server.answer_page(caller, request);
+            }
+            ReplicaRequest::Page(request) => {
+                self.replica_server.read_page_in_session(caller, request)
+            }
+            ReplicaRequest::ReadClock => self.rpc.answer(caller, self.env.clock().reply()),
+            ReplicaRequest::Count(request) if !self.env.clock().is_confirmed() => {
+                self.once_clock_is_usable(caller, move |this| {
+                    this.replica_server.count_asked(caller, request)
+                });
+            }
+            ReplicaRequest::Count(request) => self.replica_server.count_asked(caller, request),
+            ReplicaRequest::Coordinate(request) => self.coordinate(caller, request),
+            request @ (ReplicaRequest::Reserve(_)
+            | ReplicaRequest::StillNeeded { .. }
+            | ReplicaRequest::Holds(_)
+            | ReplicaRequest::KeepBatch(_)) => self.pending.pending_asked(caller, request),
+            ReplicaRequest::ForgetBatches(ids) => {
+                self.block(move |this| this.batches.forget_own_batches(&ids));
+            }
+        }
+    }
+
+    /// Defers a request for which this replica, and not the coordinator, decides what has expired.
+    fn once_clock_is_usable(
+        self: &Arc<Self>,
+        caller: Caller,
+        serve: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned() else {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
+        };
+        self.spawn(move |this| async move {
+            match this.env.clock().usable(true, this.env.options().request_timeout).await {
+                Ok(()) => serve(&this),
+                Err(_) => this.rpc.answer(caller, ReplicaReply::Refused(Refusal::Rebuilding)),
+            }
+            drop(permit);
+        });
+    }
+
+    /// Serves a request whose coordinator is no replica of its key.
+    fn coordinate(self: &Arc<Self>, caller: Caller, request: Request) {
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned() else {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
+        };
+        let left = caller.deadline.map(|deadline| deadline.since(self.env.now()));
+        let timeout = left.map_or(self.env.options().request_timeout, Duration::from_millis);
+        let timeout = timeout.min(self.env.options().max_timeout);
+        let id = caller.trace.unwrap_or_else(|| self.env.fresh_request_id());
+        self.spawn(move |this| async move {
+            let context = CallContext { id, timeout };
+            let result = this.router.admit_and_serve(context, request, Forwarded::Yes).await;
+            this.rpc.answer(caller, ReplicaReply::Coordinated(Box::new(result)));
+            drop(permit);
+        });
+    }
+
+    /// The control plane decides what a link's change means, and publishes who is alive.
+    fn link_changed(&self, peer: NodeId, state: LinkState) {
+        let event = match state {
+            LinkState::Up { incarnation } => {
+                self.env.clock().link_came_up();
+                LinkEvent::Up { peer, incarnation }
+            }
+            LinkState::Down => LinkEvent::Down { peer },
+        };
+        self.env.control().tell(ControlEvent::Node(NodeEvent::Link(event)));
+    }
+}
+
+impl Spawner for PeerHandler {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

@@ -1,0 +1,44 @@
+//! The node as a [`Service`].
+
+use std::sync::Arc;
+
+use meridian_service::{
+    Audience, CallContext, Publication, Request, RequestError, Service, Serving, Shard,
+};
+use meridian_types::{Millis, TableName};
+
+use super::Node;
+use crate::load::Forwarded;
+
+impl Service for Node {
+    fn call(&self, context: CallContext, request: Request) -> Serving<'_> {
+        Box::pin(async move {
+            if self.subsystems.env.is_stopping() {
+                return Err(RequestError::Stopping);
+            }
+            let timeout = context.timeout.min(self.subsystems.env.options().max_timeout);
+            let context = CallContext { timeout, ..context };
+            self.subsystems.router.admit_and_serve(context, request, Forwarded::No).await
+        })
+    }
+
+    fn time(&self) -> Option<Millis> {
+        Some(self.subsystems.env.wall())
+    }
+
+    fn publish(&self, said: &Publication) {
+        self.subsystems.pubsub.publish(said);
+    }
+
+    fn attend(&self, audience: Arc<dyn Audience>) {
+        self.subsystems.pubsub.subscribers().subscribe(audience);
+    }
+
+    fn announce(&self, address: String) {
+        self.subsystems.cluster.announce(address);
+    }
+
+    fn shards(&self, table: &TableName) -> Vec<Shard> {
+        self.subsystems.cluster.shards(table)
+    }
+}

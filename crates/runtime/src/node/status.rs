@@ -1,0 +1,96 @@
+//! The node's public status checks.
+
+use meridian_service::Finding;
+
+use super::Node;
+use crate::api::admin::Condition;
+use crate::cluster::Peer;
+use crate::env::ClockBehind;
+use crate::net::Misplaced;
+use crate::repair::Verified;
+
+impl Node {
+    /// Waits for the first handshakes. Call it before accepting clients. It returns when a link is
+    /// up, when every peer has refused or is unreachable, or after two seconds.
+    ///
+    /// # Errors
+    /// See [`Misplaced`].
+    pub async fn first_contact(&self) -> Result<(), Misplaced> {
+        self.subsystems.identity_check.first_contact().await
+    }
+
+    /// Why this node must stop, if it must.
+    #[must_use]
+    pub fn misplaced(&self) -> Option<Misplaced> {
+        self.subsystems.identity_check.misplaced()
+    }
+}
+
+impl Node {
+    /// Waits until the node has compared its clock with a peer, or has found none reachable.
+    /// Call this before accepting clients.
+    ///
+    /// # Errors
+    /// See [`Self::clock_fault`].
+    pub async fn check_clock(&self) -> Result<(), ClockBehind> {
+        self.subsystems.clock_poller.check_clock().await
+    }
+
+    /// Why the node must stop, if it must. The next start begins another incarnation.
+    #[must_use]
+    pub fn clock_fault(&self) -> Option<ClockBehind> {
+        self.subsystems.env.clock().fault()
+    }
+}
+
+impl Node {
+    /// Why the process must stop and be started again, if it must: after a failed write or sync of
+    /// the log nothing that it says is durable can be believed; and a damaged file is left out, and
+    /// what it held rebuilt, by the next start.
+    #[must_use]
+    pub fn poisoned(&self) -> Option<String> {
+        self.subsystems.store.must_stop()
+    }
+
+    /// [`Condition::failure`].
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        self.subsystems.health.first_failure()
+    }
+
+    /// Requests that wait for other nodes, and questions of the node's own.
+    #[must_use]
+    pub fn in_flight(&self) -> usize {
+        self.subsystems.rpc.in_flight().len()
+    }
+
+    /// Hints that are not in the log yet.
+    #[must_use]
+    pub fn hints_queued(&self) -> usize {
+        self.subsystems.hints.queued()
+    }
+
+    /// Vnodes that differed from another node's when they were compared last, over all nodes.
+    #[must_use]
+    pub fn differing_vnodes(&self) -> u64 {
+        self.subsystems.cluster.peers().iter().map(Peer::differing).sum()
+    }
+
+    /// What comparing what replicas store has found so far.
+    #[must_use]
+    pub fn verified(&self) -> Verified {
+        self.subsystems.verifier.results().get()
+    }
+
+    /// How the node is now.
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        self.subsystems.status.condition()
+    }
+
+    /// Everything that the health page and `doctor` report about this node.
+    #[must_use]
+    pub fn findings(&self) -> Vec<Finding> {
+        self.subsystems.status.findings()
+    }
+}

@@ -1,0 +1,229 @@
+//! Builds the components, lowest layer first.
+
+use std::sync::Arc;
+
+use meridian_store::{Batches, HintLog, Opened, Registers, Store};
+
+use super::control::ControlPlane;
+use super::peer_handler::PeerHandler;
+use crate::api::Router;
+use crate::api::admin::{
+    Diagnostics, FunctionAdmin, Gauges, HotSpots, LayoutAdmin, RepairAdmin, Schema, Status,
+};
+use crate::api::data::{
+    MultiKey, Reads, Resolver, RowReader, Scans, SerialOps, SiblingCaps, TypedWrites, Writes,
+};
+use crate::cluster::{ClusterView, KnownTopology, Peers};
+use crate::coordinate::{
+    BatchCoordinator, Batchlog, IntentCalls, Intents, Merger, PendingWrites, ReadCoordinator,
+    WriteCoordinator,
+};
+use crate::env::{Env, Health, StartError};
+use crate::hints::{Handoff, Hints};
+use crate::load::Load;
+use crate::migration::{
+    CatalogServer, ChangeApplier, ReplicationFactors, TopologyChanges, VnodeMigration,
+};
+use crate::net::{ClockPoller, Gossiper, IdentityCheck, PubSub, Rpc};
+use crate::paxos::{
+    Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
+};
+use crate::repair::{
+    ActorRetirement, AntiEntropy, RebuildState, Rebuilder, RepairServer, TombstoneGc, Verifier,
+};
+use crate::replica::{Replica, ReplicaServer};
+
+/// Builds a component from clones of the handles that it depends on, followed by its own arguments.
+macro_rules! build {
+    ($component:ident: $($handle:ident)* $(; $($argument:expr),*)?) => {
+        Arc::new($component::new($($handle.clone(),)* $($($argument),*)?))
+    };
+}
+
+/// The node's open storage.
+pub(super) struct Storage {
+    pub(super) store: Store,
+    pub(super) hints: Arc<dyn HintLog>,
+    pub(super) batches: Arc<Batches>,
+    pub(super) registers: Arc<Registers>,
+}
+
+/// The components that the node itself starts, stops or exposes.
+pub(super) struct Subsystems {
+    pub(super) env: Arc<Env>,
+    pub(super) store: Store,
+    pub(super) batchlog: Arc<Batchlog>,
+    pub(super) health: Arc<Health>,
+    pub(super) cluster: Arc<ClusterView>,
+    pub(super) rpc: Arc<Rpc>,
+    pub(super) pubsub: Arc<PubSub>,
+    pub(super) clock_poller: Arc<ClockPoller>,
+    pub(super) identity_check: Arc<IdentityCheck>,
+    pub(super) load: Arc<Load>,
+    pub(super) replica: Arc<Replica>,
+    pub(super) hints: Arc<Hints>,
+    pub(super) rebuild_state: Arc<RebuildState>,
+    pub(super) gc: Arc<TombstoneGc>,
+    pub(super) retirement: Arc<ActorRetirement>,
+    pub(super) verifier: Arc<Verifier>,
+    pub(super) catalog_sync: Arc<CatalogSync>,
+    pub(super) layout_chain: Arc<LayoutChain>,
+    pub(super) pending: Arc<PendingWrites>,
+    pub(super) intents: Arc<Intents>,
+    pub(super) batches: Arc<BatchCoordinator>,
+    pub(super) merger: Arc<Merger>,
+    pub(super) topology_changes: Arc<TopologyChanges>,
+    pub(super) replication: Arc<ReplicationFactors>,
+    pub(super) applier: Arc<ChangeApplier>,
+    pub(super) status: Arc<Status>,
+    pub(super) gauges: Arc<Gauges>,
+    pub(super) schema: Arc<Schema>,
+    pub(super) hot_spots: Arc<HotSpots>,
+    pub(super) router: Arc<Router>,
+    pub(super) peer_handler: Arc<PeerHandler>,
+    pub(super) control_plane: Arc<ControlPlane>,
+}
+
+impl Subsystems {
+    /// Builds every component from those below it, and installs the one upward call.
+    #[expect(clippy::too_many_lines, reason = "the whole dependency graph is in one place")]
+    pub(super) fn wire(
+        env: Arc<Env>,
+        storage: Storage,
+        opened: &Opened,
+    ) -> Result<Self, StartError> {
+        let Storage { store, hints, batches, registers } = storage;
+        let (topology, layouts) = KnownTopology::open(env.options(), &store, &registers, opened)?;
+        let peers = Peers::new(env.id(), topology.now(), env.metrics(), env.now());
+        let observer = Arc::new(ObserverSlot::default());
+        let batchlog = Arc::new(Batchlog::new(batches));
+        let intent_calls = Arc::new(IntentCalls::default());
+
+        let health = build!(Health: env store);
+
+        let cluster = build!(ClusterView: env store; topology, layouts, peers);
+
+        let rpc = build!(Rpc: env store cluster);
+        let pubsub = build!(PubSub: cluster rpc);
+        let gossiper = build!(Gossiper: env store cluster rpc);
+        let clock_poller = build!(ClockPoller: env store health cluster rpc);
+        let identity_check = build!(IdentityCheck: env store cluster rpc; opened.first);
+
+        let load = build!(Load: env cluster);
+
+        let replica = build!(Replica: env store health cluster);
+        let replica_server = build!(ReplicaServer: env store cluster rpc load replica);
+
+        let hints = build!(Hints: env health cluster rpc; hints);
+        let handoff = build!(Handoff: env health cluster rpc hints);
+
+        let rebuild_state = build!(RebuildState: env store health cluster replica);
+        let anti_entropy = build!(AntiEntropy: env store health cluster rpc load rebuild_state);
+        let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
+        let gc = build!(TombstoneGc: env store health cluster rpc);
+        let retirement = build!(ActorRetirement: env store health cluster rpc);
+        let verifier = build!(Verifier: env store health cluster rpc load);
+        let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc
+            retirement verifier);
+
+        let catalog_sync = build!(CatalogSync: env store observer cluster rpc);
+        let learner = build!(LayoutLearner: env registers observer health cluster);
+        let acceptor = build!(Acceptor: env store registers health cluster rpc load learner);
+        let proposer = build!(Proposer: env store cluster catalog_sync acceptor);
+        let reconfiguration = build!(Reconfiguration: env registers health cluster replica acceptor
+            proposer);
+        let layout_chain = build!(LayoutChain: env registers cluster catalog_sync learner acceptor
+            proposer);
+
+        let write_coordinator = build!(WriteCoordinator: env store cluster rpc load replica hints
+            layout_chain);
+        let read_coordinator = build!(ReadCoordinator: env store cluster rpc load replica
+            layout_chain);
+        let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
+            replica hints);
+        let intents = build!(Intents: env store intent_calls health cluster hints pending);
+        let batches = build!(BatchCoordinator: env batchlog health cluster rpc write_coordinator
+            pending);
+        let merger = build!(Merger: env store cluster rpc);
+
+        let topology_changes = build!(TopologyChanges: env cluster rpc layout_chain);
+        let replication = build!(ReplicationFactors: env store health cluster rpc anti_entropy
+            layout_chain);
+        let migration = build!(VnodeMigration: env store batchlog health cluster rpc load replica
+            hints rebuild_state anti_entropy reconfiguration layout_chain topology_changes
+            replication);
+        let applier = build!(ChangeApplier: env store cluster rpc hints rebuild_state
+            reconfiguration merger migration);
+        let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
+
+        let resolver = build!(Resolver: env cluster);
+        let row_reader = build!(RowReader: store read_coordinator merger resolver);
+        let serial = build!(SerialOps: env store cluster rpc proposer resolver);
+        let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);
+        let reads = build!(Reads: env store cluster rpc replica read_coordinator resolver row_reader
+            serial);
+        let typed_writes = build!(TypedWrites: env store cluster rpc load replica write_coordinator
+            resolver row_reader reads);
+        let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
+            row_reader serial sibling_caps reads typed_writes);
+        let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
+        let multi_key = build!(MultiKey: env store cluster batches resolver sibling_caps reads
+            writes);
+        let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
+            verifier);
+        let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state anti_entropy
+            verifier);
+        let schema = build!(Schema: env store cluster rpc load catalog_sync acceptor proposer
+            topology_changes);
+        let function_admin = build!(FunctionAdmin: env store cluster rpc merger schema);
+        let hot_spots = build!(HotSpots: env store cluster rpc);
+        let layout_admin = build!(LayoutAdmin: env store cluster rpc layout_chain topology_changes
+            replication migration schema hot_spots);
+        let repair_admin = build!(RepairAdmin: env store cluster rpc replica rebuild_state verifier
+            migration resolver);
+        let diagnostics = build!(Diagnostics: env cluster rpc status layout_admin);
+        let router = build!(Router: env cluster load resolver reads typed_writes writes scans
+            multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
+
+        let peer_handler = build!(PeerHandler: env store cluster rpc pubsub load replica_server
+            repair_server catalog_sync acceptor pending batches migration catalog_server router);
+        let control_plane = build!(ControlPlane: env store cluster rpc gossiper load hints handoff
+            rebuild_state anti_entropy rebuilder reconfiguration migration);
+
+        observer.install(Arc::<ChangeApplier>::downgrade(&applier));
+        Ok(Self {
+            env,
+            store,
+            batchlog,
+            health,
+            cluster,
+            rpc,
+            pubsub,
+            clock_poller,
+            identity_check,
+            load,
+            replica,
+            hints,
+            rebuild_state,
+            gc,
+            retirement,
+            verifier,
+            catalog_sync,
+            layout_chain,
+            pending,
+            intents,
+            batches,
+            merger,
+            topology_changes,
+            replication,
+            applier,
+            status,
+            gauges,
+            schema,
+            hot_spots,
+            router,
+            peer_handler,
+            control_plane,
+        })
+    }
+}

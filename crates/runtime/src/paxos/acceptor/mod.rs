@@ -1,0 +1,174 @@
+//! This node as an acceptor: for other nodes' proposers, and for its own.
+
+mod catalog;
+mod seats;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use meridian_register::{
+    ChainRequest, FoundingRequest, RegisterReply, RegisterRequest, answer_for_key, answer_for_vnode,
+};
+use meridian_store::{RegisterError, Registers, Store};
+use meridian_transport::Class;
+use meridian_types::{Millis, NodeId, RequestId};
+use meridian_wire::replica::PeerBody;
+
+use super::key::RegisterGroup;
+use super::learner::LayoutLearner;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Health, Host, Spawner};
+use crate::load::Load;
+use crate::net::{Caller, Rpc};
+use catalog::vote_on_catalog;
+
+pub(crate) use catalog::{CATALOG_EPOCH, CATALOG_ROW};
+pub(crate) use seats::{SCOPES, SEAT_MS, read_membership};
+
+/// This node's Paxos acceptor, and the route to the acceptors on other nodes.
+pub(crate) struct Acceptor {
+    env: Arc<Env>,
+    store: Store,
+    registers: Arc<Registers>,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    learner: Arc<LayoutLearner>,
+}
+
+impl Acceptor {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        registers: Arc<Registers>,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        learner: Arc<LayoutLearner>,
+    ) -> Self {
+        Self { env, store, registers, health, cluster, rpc, load, learner }
+    }
+
+    /// Answers another node's proposer, when what the answer rests on is durable.
+    pub(crate) fn register_asked(self: &Arc<Self>, caller: Caller, request: RegisterRequest) {
+        if self.rpc.is_late(caller) {
+            return;
+        }
+        if let RegisterRequest::Chain { chain, request: ChainRequest::Tell { above } } = &request
+            && let Some(reply) = self.learner.knows_no_later(chain, *above)
+        {
+            return self.rpc.send_back(caller, PeerBody::RegisterReply(reply));
+        }
+        if let RegisterRequest::Succeed { keyspace, vnode, scope, from, to } = request {
+            let of = RegisterGroup { keyspace, vnode, scope };
+            return self.spawn(move |this| async move {
+                let reply = this.take_seat(of, from, to).await;
+                this.rpc.send_back(caller, PeerBody::RegisterReply(reply));
+            });
+        }
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
+            let busy = RegisterReply::Failed("the node is overloaded".to_owned());
+            return self.rpc.send_back(caller, PeerBody::RegisterReply(busy));
+        };
+        self.block(move |this| {
+            this.rpc.send_back(caller, PeerBody::RegisterReply(this.answer_as_acceptor(request)));
+            drop(permit);
+        });
+    }
+
+    /// This node's answer. Blocks for a sync.
+    fn answer_as_acceptor(self: &Arc<Self>, request: RegisterRequest) -> RegisterReply {
+        self.try_answer(request).unwrap_or_else(|error| {
+            self.health.note_storage_failure(&error);
+            RegisterReply::Failed(error.to_string())
+        })
+    }
+
+    fn try_answer(
+        self: &Arc<Self>,
+        request: RegisterRequest,
+    ) -> Result<RegisterReply, RegisterError> {
+        let me = (self.env.id(), self.registers.life());
+        match request {
+            RegisterRequest::Key { row, request, .. } if row == CATALOG_ROW => {
+                vote_on_catalog(&self.registers, request).map(RegisterReply::Key)
+            }
+            RegisterRequest::Key { row, scope, among, request } => {
+                let answer = |membership: Option<_>, votes: Option<_>| {
+                    answer_for_key(membership.as_ref(), votes.as_ref(), &among, request)
+                };
+                self.registers.answer(&row, scope as u8, answer).map(RegisterReply::Key)
+            }
+            RegisterRequest::Vnode { keyspace, vnode, scope, request } => {
+                let of = RegisterGroup { keyspace, vnode, scope };
+                let answer = |membership: Option<_>| {
+                    // Under the seat's lock: whoever looks after the vnode was sealed finds every agreement.
+                    let is_refused = matches!(request, FoundingRequest::Agree(_))
+                        && !self.may_begin_registers(of);
+                    let request = if is_refused { FoundingRequest::Look } else { request };
+                    answer_for_vnode(me, membership.as_ref(), request)
+                };
+                self.registers.change_seat(of.kept(), answer).map(RegisterReply::Founding)
+            }
+            RegisterRequest::Pull { keyspace, vnode, scope, from, to, after } => {
+                let of = RegisterGroup { keyspace, vnode, scope };
+                self.answer_to_pull(of, (from.as_ref(), &to), after)
+            }
+            RegisterRequest::Foundings { keyspace, vnodes } => {
+                self.foundings(keyspace, &vnodes).map(RegisterReply::Foundings)
+            }
+            // It waits for other nodes, so it is answered where that blocks nobody.
+            RegisterRequest::Succeed { .. } => Ok(RegisterReply::Failed(
+                "a Paxos reconfiguration cannot be handled synchronously".to_owned(),
+            )),
+            RegisterRequest::Chain { chain, request } => {
+                self.learner.answer_for_layouts(&chain, request)
+            }
+            RegisterRequest::Beginning { chain, request } => {
+                self.learner.answer_about_beginning(&chain, request)
+            }
+        }
+    }
+
+    /// Asks an acceptor, which may be this node, for a client's request or for the cluster. `None`: it
+    /// will not answer this.
+    pub(super) fn ask_acceptor(
+        self: &Arc<Self>,
+        client: Option<RequestId>,
+        to: NodeId,
+        request: RegisterRequest,
+        deadline: Millis,
+    ) -> BoxFuture<'static, Answer> {
+        let this = Arc::clone(self);
+        Box::pin(async move {
+            if to == this.env.id() {
+                if let RegisterRequest::Succeed { keyspace, vnode, scope, from, to: next } = request
+                {
+                    let of = RegisterGroup { keyspace, vnode, scope };
+                    return (to, Some(this.take_seat(of, from, next).await));
+                }
+                let own = this.off_thread(move |this| this.answer_as_acceptor(request));
+                return (to, own.await.ok());
+            }
+            let left = deadline.since(this.env.now());
+            let body = PeerBody::Register(request);
+            let class = client.map_or(Class::Control, |_| Class::Foreground);
+            match this.rpc.ask(to, class, client, body, left).await {
+                Ok(PeerBody::RegisterReply(reply)) => (to, Some(reply)),
+                _ => (to, None),
+            }
+        })
+    }
+}
+
+impl Spawner for Acceptor {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+/// Who was asked, and the answer.
+pub(crate) type Answer = (NodeId, Option<RegisterReply>);

@@ -1,0 +1,170 @@
+//! This node as one of those that follow the acceptors of a vnode's registers, and as one of those before.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use meridian_register::{
+    Encoded, Founding, FoundingReply, HandOver, KeptRegister, Membership, RegisterReply,
+    RegisterRequest, Scope, Seat, answer_to_successor, join_votes,
+};
+use meridian_store::{KeptVotes, RegisterError};
+use meridian_types::varint::DecodeError;
+use meridian_types::{Epoch, KeyspaceId, Millis, NodeId, TableId, VnodeId};
+
+use super::Acceptor;
+use crate::env::Spawner;
+use crate::paxos::key::RegisterGroup;
+
+pub(crate) const SCOPES: [Scope; 2] = [Scope::Datacenter, Scope::Cluster];
+
+/// Bytes of votes in one message.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// How long a replica may take to pull what others remember of a vnode's registers, in milliseconds.
+pub(crate) const SEAT_MS: u64 = 30_000;
+
+impl Acceptor {
+    /// Takes this node's seat among those that follow, when it has what those before remember.
+    pub(super) async fn take_seat(
+        self: &Arc<Self>,
+        of: RegisterGroup,
+        from: Option<Founding>,
+        to: Founding,
+    ) -> RegisterReply {
+        let (me, life) = (self.env.id(), self.registers.life());
+        let acceptors = &to.acceptors;
+        let begun = match &from {
+            Some(from) => {
+                let before = (from.epoch, from.acceptors.clone());
+                HandOver::new(before, (to.epoch, acceptors), me, life)
+            }
+            None => HandOver::late((to.epoch, acceptors), me, life),
+        };
+        let mut mine = None;
+        if let Ok(mut hand_over) = begun {
+            let deadline = self.env.now().plus(SEAT_MS);
+            let sources: Vec<_> = hand_over.open().collect();
+            let pulls = sources.into_iter().map(|source| {
+                let (from, to) = (from.clone(), to.clone());
+                async move { (source, self.pull_registers(source, of, (from, to), deadline).await) }
+            });
+            for (source, seat) in join_all(pulls).await {
+                mine = mine.or(seat.and_then(|seat| hand_over.pulled(source, seat)));
+            }
+        }
+        let seated = self.off_thread(move |this| this.sit(of, &to, mine)).await;
+        match seated {
+            Ok(Ok(membership)) => RegisterReply::Founding(FoundingReply { life, membership }),
+            Ok(Err(error)) => {
+                self.health.note_storage_failure(&error);
+                RegisterReply::Failed(error.to_string())
+            }
+            Err(aborted) => RegisterReply::Failed(aborted.to_string()),
+        }
+    }
+
+    fn sit(
+        &self,
+        of: RegisterGroup,
+        to: &Founding,
+        seat: Option<Seat>,
+    ) -> Result<Membership, RegisterError> {
+        self.registers.change_seat(of.kept(), |stored| {
+            let mut membership = read_membership(stored.as_ref())?;
+            let changed = seat.is_some_and(|seat| membership.sit(to, seat));
+            Ok((changed.then(|| membership.to_bytes()), membership))
+        })
+    }
+
+    /// Joins everything that an acceptor remembers, durably. How it stood before it began to tell; `None` if not
+    /// everything came.
+    async fn pull_registers(
+        self: &Arc<Self>,
+        source: NodeId,
+        of: RegisterGroup,
+        (from, to): (Option<Founding>, Founding),
+        deadline: Millis,
+    ) -> Option<Seat> {
+        let RegisterGroup { keyspace, vnode, scope } = of;
+        let (mut seat, mut after) = (None, None);
+        loop {
+            let (from, to) = (from.clone(), to.clone());
+            let request = RegisterRequest::Pull { keyspace, vnode, scope, from, to, after };
+            let (_, reply) = self.ask_acceptor(None, source, request, deadline).await;
+            let Some(RegisterReply::Pulled { membership, registers }) = reply else { return None };
+            seat.get_or_insert(membership.seat);
+            let Some(KeptRegister { table, key, .. }) = registers.last() else { return seat };
+            after = Some((*table, key.clone()));
+            if source == self.env.id() {
+                continue;
+            }
+            let kept =
+                |it: KeptRegister| KeptVotes { table: it.table, key: it.key, votes: it.votes };
+            let votes: Vec<_> = registers.into_iter().map(kept).collect();
+            let joined =
+                self.off_thread(move |this| this.registers.join(of.kept(), &votes, join_votes));
+            match joined.await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => {
+                    self.health.note_storage_failure(&error);
+                    return None;
+                }
+                Err(_aborted) => return None,
+            }
+        }
+    }
+
+    /// Leaves those before for those that follow, if this node is one of them, and tells what it remembers.
+    pub(super) fn answer_to_pull(
+        &self,
+        of: RegisterGroup,
+        (from, to): (Option<&Founding>, &Founding),
+        after: Option<(TableId, Bytes)>,
+    ) -> Result<RegisterReply, RegisterError> {
+        let left = |stored: Option<Bytes>| answer_to_successor(stored.as_ref(), from, to);
+        let membership = self.registers.change_seat(of.kept(), left)?;
+        let after = after.as_ref().map(|(table, key)| (*table, &key[..]));
+        let page = self.registers.page(of.kept(), after, PAGE_BYTES)?.into_iter();
+        let kept = |it: KeptVotes| KeptRegister { table: it.table, key: it.key, votes: it.votes };
+        Ok(RegisterReply::Pulled { membership, registers: page.map(kept).collect() })
+    }
+
+    /// Whether this node may agree to begin a vnode's registers: nobody who joins the vnode would hear of it, if it
+    /// is about to leave.
+    pub(super) fn may_begin_registers(&self, of: RegisterGroup) -> bool {
+        if !self.cluster.has_changed(of.keyspace) {
+            return true;
+        }
+        let view = self.cluster.catalog();
+        let Some(keyspace) = view.keyspace(of.keyspace) else { return false };
+        let ownership = keyspace.placement.replicas(of.vnode).ownership(self.env.dc());
+        let fence = self.store.gate(of.keyspace, of.vnode).map_or(Epoch(0), |gate| gate.fence);
+        ownership.is_some_and(|it| {
+            it.held.contains(self.env.id()) && fence <= it.alone.max(it.held.since)
+        })
+    }
+
+    /// Who decides the registers of some vnodes, as far as this node has heard. Waits for the disk.
+    pub(super) fn foundings(
+        &self,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+    ) -> Result<Vec<(VnodeId, Scope, Founding)>, RegisterError> {
+        let mut known = Vec::new();
+        for (vnode, scope) in vnodes.iter().flat_map(|vnode| SCOPES.map(|scope| (*vnode, scope))) {
+            let part = self.part_in(RegisterGroup { keyspace, vnode, scope })?;
+            known.extend(part.founding.map(|founding| (vnode, scope, founding)));
+        }
+        Ok(known)
+    }
+
+    pub(crate) fn part_in(&self, of: RegisterGroup) -> Result<Membership, RegisterError> {
+        self.registers
+            .change_seat(of.kept(), |stored| Ok((None, read_membership(stored.as_ref())?)))
+    }
+}
+
+pub(crate) fn read_membership(stored: Option<&Bytes>) -> Result<Membership, DecodeError> {
+    stored.map_or_else(|| Ok(Membership::default()), Membership::from_bytes)
+}

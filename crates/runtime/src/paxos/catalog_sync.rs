@@ -1,0 +1,100 @@
+//! Spreads the decided catalog: each node periodically compares its catalog with one peer's.
+
+use std::sync::Arc;
+
+use meridian_store::{Store, StoreError};
+use meridian_transport::Class;
+use meridian_types::{Catalog, KeyspaceId, NodeId};
+use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody, catalog_digest};
+
+use super::observer::ObserverSlot;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Host, Spawner};
+use crate::net::Rpc;
+
+/// How often a node asks one other for its catalog's digest.
+const CATALOG_EVERY_MS: u64 = 2_000;
+
+/// How long it waits for the answer.
+const CATALOG_TIMEOUT_MS: u64 = 5_000;
+
+/// Merges decided catalogs into this node's catalog, and compares it with those of peers.
+pub(crate) struct CatalogSync {
+    env: Arc<Env>,
+    store: Store,
+    observer: Arc<ObserverSlot>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+}
+
+impl CatalogSync {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        observer: Arc<ObserverSlot>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+    ) -> Self {
+        Self { env, store, observer, cluster, rpc }
+    }
+
+    /// Compares catalogs with one node after the other.
+    pub(crate) async fn compare_catalogs(self: Arc<Self>) {
+        // Nodes that start together begin with different peers.
+        let mut last = self.env.id();
+        loop {
+            self.env.pause(CATALOG_EVERY_MS).await;
+            let nodes = self.cluster.topology().nodes();
+            let next = nodes.iter().find(|node| node.id > last).or_else(|| nodes.first());
+            let Some(peer) = next.map(|node| node.id) else { continue };
+            last = peer;
+            if peer != self.env.id() && self.cluster.is_alive(peer) {
+                self.compare_catalog(peer).await;
+            }
+        }
+    }
+
+    /// Takes what a node's catalog has and this node's lacks; whether it has all of it now.
+    pub(crate) async fn compare_catalog(self: &Arc<Self>, peer: NodeId) -> bool {
+        let digest = CatalogMessage::Digest(catalog_digest(&self.store.catalog()));
+        let body = PeerBody::Catalog(digest);
+        let answer = self.rpc.ask(peer, Class::Control, None, body, CATALOG_TIMEOUT_MS).await;
+        let theirs = match answer {
+            Ok(PeerBody::CatalogReply(CatalogReply::Catalog(theirs))) => theirs,
+            Ok(PeerBody::CatalogReply(CatalogReply::Same)) => return true,
+            _ => return false,
+        };
+        let joined = self.off_thread(move |this| this.join_catalog(&theirs, None)).await;
+        if let Ok(Err(error)) = &joined {
+            tracing::error!(
+                peer = self.cluster.name_of(peer),
+                %error,
+                "cannot merge the peer's catalog"
+            );
+        }
+        matches!(joined, Ok(Ok(_)))
+    }
+
+    /// Merges a catalog into this node's and applies what is new. Returns whether anything changed.
+    ///
+    /// `created` names a keyspace that the sender has just created. If this node did not know it,
+    /// it cannot have lost any of its data, so the keyspace needs no rebuild.
+    pub(crate) fn join_catalog(
+        &self,
+        theirs: &Catalog,
+        created: Option<KeyspaceId>,
+    ) -> Result<bool, StoreError> {
+        let (before, known) = (self.cluster.catalog_snapshot(), self.store.catalog());
+        let changed = self.store.join_catalog(theirs)?;
+        if changed && let Some(observer) = self.observer.get() {
+            observer.catalog_changed(&before, &known, created)?;
+        }
+        Ok(changed)
+    }
+}
+
+impl Spawner for CatalogSync {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

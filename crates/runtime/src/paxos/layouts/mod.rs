@@ -1,0 +1,72 @@
+//! The layout chain of each datacenter (`docs/internals/paxos.md`).
+//!
+//! Each decree is one version of a datacenter's [`DcLayouts`](meridian_topology::DcLayouts). Every
+//! node stores the latest decree of every datacenter. Until its second version, a datacenter has
+//! the layouts that its keyspaces started with.
+
+mod acceptors;
+mod bootstrap;
+mod decide;
+mod recovery;
+mod spread;
+mod upkeep;
+
+use std::sync::Arc;
+
+use meridian_store::Registers;
+
+use super::acceptor::Acceptor;
+use super::catalog_sync::CatalogSync;
+use super::learner::LayoutLearner;
+use super::proposer::Proposer;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Host, Spawner};
+
+pub use bootstrap::BeginError;
+pub use decide::DecideError;
+
+/// Most bytes of a DC's layouts. A decree travels in one message, of 16 MiB at most, and an acceptor
+/// stores two.
+const MAX_BYTES: usize = 8 << 20;
+
+/// Decides this datacenter's layouts and spreads the decrees of all datacenters.
+pub(crate) struct LayoutChain {
+    env: Arc<Env>,
+    registers: Arc<Registers>,
+    cluster: Arc<ClusterView>,
+    catalog_sync: Arc<CatalogSync>,
+    learner: Arc<LayoutLearner>,
+    acceptor: Arc<Acceptor>,
+    proposer: Arc<Proposer>,
+    /// Held while this node replaces a lost majority of acceptors.
+    recovering: tokio::sync::Mutex<()>,
+}
+
+impl LayoutChain {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        registers: Arc<Registers>,
+        cluster: Arc<ClusterView>,
+        catalog_sync: Arc<CatalogSync>,
+        learner: Arc<LayoutLearner>,
+        acceptor: Arc<Acceptor>,
+        proposer: Arc<Proposer>,
+    ) -> Self {
+        Self {
+            recovering: tokio::sync::Mutex::default(),
+            env,
+            registers,
+            cluster,
+            catalog_sync,
+            learner,
+            acceptor,
+            proposer,
+        }
+    }
+}
+
+impl Spawner for LayoutChain {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

@@ -1,0 +1,182 @@
+//! How everybody hears of newer layouts, in all datacenters.
+//!
+//! Whoever learns something tells a few others at once, who do the same: so it is everywhere after few
+//! round trips. Whoever missed that learns it when it compares versions with one other node, which each
+//! node does all the time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::future::{Either, join_all, select};
+use meridian_coordinator::Failure;
+use meridian_register::{ChainReply, ChainRequest, RegisterReply, RegisterRequest};
+use meridian_types::{DcId, NodeId, RowKey};
+
+use super::LayoutChain;
+use crate::cluster::chain_of;
+use crate::env::Spawner;
+use crate::paxos::learner::LearnError;
+
+/// How often a node compares what it knows with one other.
+const COMPARE_EVERY_MS: u64 = 2_000;
+
+/// How long a node asks who owns what before it goes on by what it remembers; how long it waits for one
+/// answer, which may be lost; and the pause before it asks again.
+const INFORMED_WITHIN_MS: u64 = 1_000;
+
+const ASK_MS: u64 = 300;
+
+const ASK_AGAIN_MS: u64 = 20;
+
+/// How many others are told of what is new.
+const TELL: usize = 3;
+
+/// How long an answer may take.
+const ANSWER_MS: u64 = 5_000;
+
+/// Nothing was learned from a node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AskError {
+    /// It does not answer, or not to this.
+    #[error("the peer did not report its layout versions")]
+    Silent,
+    /// What it said could not be kept.
+    #[error(transparent)]
+    Learn(#[from] LearnError),
+}
+
+impl LayoutChain {
+    /// Runs until the node stops.
+    pub(crate) async fn spread(self: Arc<Self>) {
+        self.catch_up().await;
+        loop {
+            let news = std::pin::pin!(self.learner.new_decree());
+            let pause = self.env.sleep(self.env.now().plus(COMPARE_EVERY_MS));
+            let count = match select(news, pause).await {
+                Either::Left(_) => TELL,
+                Either::Right(_) => 1,
+            };
+            let peers = self.some_peers(count);
+            join_all(peers.into_iter().map(|peer| self.compare_layouts(peer))).await;
+        }
+    }
+
+    /// Learns the latest layouts of a datacenter that a node knows, if they are later than those known
+    /// here: for whoever was told that it is behind. Returns the version that the node knows.
+    pub(super) async fn learn_layouts_from(
+        self: &Arc<Self>,
+        node: NodeId,
+        dc: DcId,
+    ) -> Result<u64, AskError> {
+        let above = self.cluster.layouts().version(dc);
+        match self.ask_about_layouts(node, dc, ChainRequest::Tell { above }).await {
+            Some(ChainReply::Superseded(decree)) => {
+                let version = decree.version();
+                self.learner.learn_off_thread(dc, decree).await?;
+                Ok(version)
+            }
+            Some(ChainReply::Knows { version }) => Ok(version),
+            _ => Err(AskError::Silent),
+        }
+    }
+
+    /// As [`Self::learn_layouts_from`], for whoever does not wait for it.
+    pub(crate) fn ask_for_layouts(self: &Arc<Self>, node: NodeId, dc: DcId) {
+        self.spawn(move |this| async move {
+            if let Err(error) = this.learn_layouts_from(node, dc).await {
+                tracing::debug!(
+                    peer = this.cluster.name_of(node), %error,
+                    "cannot fetch newer layouts from the peer"
+                );
+            }
+        });
+    }
+
+    /// Asks others until one has answered. Who comes back from an older copy of its disk has forgotten what it
+    /// promised, and would count itself among owners that others have replaced.
+    async fn catch_up(self: &Arc<Self>) {
+        let until = self.env.now().plus(INFORMED_WITHIN_MS);
+        while !self.cluster.is_informed() {
+            let peers = self.some_peers(TELL);
+            let asked = join_all(peers.into_iter().map(|peer| self.hear_all(peer)));
+            let patience = if self.cluster.remembers() { ASK_MS } else { COMPARE_EVERY_MS };
+            let late = self.env.now().plus(patience);
+            select(std::pin::pin!(asked), self.env.sleep(late)).await;
+            if self.cluster.remembers() && self.env.now() >= until {
+                self.cluster.mark_informed();
+            }
+            self.env.pause(ASK_AGAIN_MS).await;
+        }
+    }
+
+    /// Hears from one other which datacenters there are, and then who owns what in them.
+    async fn hear_all(self: &Arc<Self>, peer: NodeId) {
+        if self.catalog_sync.compare_catalog(peer).await && self.compare_layouts(peer).await {
+            self.cluster.mark_informed();
+        }
+    }
+
+    /// Whether the peer has answered for all datacenters.
+    async fn compare_layouts(self: &Arc<Self>, peer: NodeId) -> bool {
+        let dcs: Vec<DcId> = self.cluster.topology().dcs().iter().map(|dc| dc.id).collect();
+        let compared = dcs.into_iter().map(|dc| async move {
+            let compared = self.compare_layouts_of(peer, dc).await;
+            if let Err(error) = &compared {
+                tracing::debug!(
+                    peer = self.cluster.name_of(peer), %error,
+                    "cannot compare layouts with the peer"
+                );
+            }
+            compared.is_ok()
+        });
+        join_all(compared).await.into_iter().all(|compared| compared)
+    }
+
+    /// Takes what the other knows, or tells it what it does not.
+    async fn compare_layouts_of(self: &Arc<Self>, peer: NodeId, dc: DcId) -> Result<(), AskError> {
+        let theirs = self.learn_layouts_from(peer, dc).await?;
+        if theirs >= self.cluster.layouts().version(dc) {
+            return Ok(());
+        }
+        let Some(latest) = self.learner.latest_decree(dc).await? else { return Ok(()) };
+        let told = self.ask_about_layouts(peer, dc, ChainRequest::Learn(latest)).await;
+        told.map(|_| ()).ok_or(AskError::Silent)
+    }
+
+    async fn ask_about_layouts(
+        self: &Arc<Self>,
+        node: NodeId,
+        dc: DcId,
+        request: ChainRequest,
+    ) -> Option<ChainReply> {
+        let request = RegisterRequest::Chain { chain: chain_of(dc), request };
+        let deadline = self.env.now().plus(ANSWER_MS);
+        match self.acceptor.ask_acceptor(None, node, request, deadline).await {
+            (_, Some(RegisterReply::Chain(reply))) => Some(reply),
+            _ => None,
+        }
+    }
+
+    /// Some other nodes that can be reached, at random, so that no order of theirs keeps news from
+    /// anybody.
+    fn some_peers(&self, count: usize) -> BTreeSet<NodeId> {
+        let alive = |node: &NodeId| *node != self.env.id() && self.cluster.is_alive(*node);
+        let others: Vec<NodeId> =
+            self.cluster.topology().nodes().iter().map(|node| node.id).filter(alive).collect();
+        let one = |_| {
+            let at = self.env.random().checked_rem(others.len() as u64)?;
+            usize::try_from(at).ok().and_then(|at| others.get(at)).copied()
+        };
+        (0..count).filter_map(one).collect()
+    }
+
+    /// A request failed. If that is because a replica knows newer owners, the next one asks them all, and
+    /// this node learns who they are.
+    pub(crate) fn note_owners(self: &Arc<Self>, row: &RowKey, failure: &Failure) {
+        let Some(node) = failure.knows_newer_owners() else { return };
+        self.cluster.sealed().note(row.keyspace, row.vnode);
+        if let Some(dc) = self.cluster.topology().dc_of(node).filter(|_| node != self.env.id()) {
+            self.ask_for_layouts(node, dc);
+        }
+    }
+}

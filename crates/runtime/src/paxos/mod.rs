@@ -1,0 +1,32 @@
+//! Paxos: the registers of keys, the catalog register and the layout chains
+//! (`docs/internals/paxos.md`).
+//!
+//! Owns the acceptor and proposer state. Any node may propose, whether or not it is a replica. A
+//! decided value lives only in its register; ordinary reads do not see it. A new catalog or layout
+//! reaches the higher subsystems through the [`ChangeObserver`] that the node installs.
+//!
+//! Calls `env`, `cluster`, `net`, `load` and `replica`.
+
+mod acceptor;
+mod catalog_sync;
+mod cell;
+mod key;
+mod layouts;
+mod learner;
+mod observer;
+mod operation;
+mod proposer;
+mod reconfiguration;
+
+pub(crate) use acceptor::Acceptor;
+pub(crate) use catalog_sync::CatalogSync;
+pub(crate) use cell::Cell;
+pub(crate) use key::SerialKey;
+pub(crate) use layouts::LayoutChain;
+pub use layouts::{BeginError, DecideError};
+pub(crate) use learner::LayoutLearner;
+pub use learner::LearnError;
+pub(crate) use observer::{ChangeObserver, ObserverSlot};
+pub(crate) use operation::{Edit, Make};
+pub(crate) use proposer::{CatalogProposer, Decision, Proposer, SerialError};
+pub(crate) use reconfiguration::Reconfiguration;

@@ -1,0 +1,251 @@
+//! Registers of vnodes that change their owners: nobody who joins begins others, and nobody who leaves drops what
+//! has not passed on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use meridian_node::layouts::Place;
+use meridian_register::{
+    Encoded, Founding, Membership, RegisterReply, RegisterRequest, Scope, Seat,
+};
+use meridian_service::CallContext;
+use meridian_store::{RegisterError, Registers, VnodeRegisters};
+use meridian_types::{Epoch, KeyspaceId, NodeId, RequestId, VnodeId};
+
+use super::acceptor::{Acceptor, SCOPES, SEAT_MS, read_membership};
+use super::key::RegisterGroup;
+use super::proposer::Proposer;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Health, Host, Spawner, millis};
+use crate::replica::Replica;
+
+/// How long after an attempt that failed the next one begins, in milliseconds.
+const AGAIN_MS: u64 = 1_000;
+
+/// Moves the Paxos groups of migrating vnodes to their new replicas.
+pub(crate) struct Reconfiguration {
+    env: Arc<Env>,
+    registers: Arc<Registers>,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    replica: Arc<Replica>,
+    acceptor: Arc<Acceptor>,
+    proposer: Arc<Proposer>,
+    /// Whether the task that reconfigures groups is running.
+    is_running: AtomicBool,
+}
+
+impl Reconfiguration {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        registers: Arc<Registers>,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        replica: Arc<Replica>,
+        acceptor: Arc<Acceptor>,
+        proposer: Arc<Proposer>,
+    ) -> Self {
+        Self {
+            is_running: AtomicBool::new(false),
+            env,
+            registers,
+            health,
+            cluster,
+            replica,
+            acceptor,
+            proposer,
+        }
+    }
+
+    /// Has this node hear of the registers of some vnodes from those whose place it takes, before anybody relies on it:
+    /// otherwise it would begin others. The vnodes that it must hear more of.
+    pub(crate) async fn hear_of_registers(self: &Arc<Self>, places: &[Place]) -> BTreeSet<Place> {
+        let joining =
+            places.iter().filter(|(keyspace, vnode)| self.replica.is_joining(*keyspace, *vnode));
+        let holders: Vec<_> = joining.map(|place| (*place, self.holders(*place))).collect();
+        let mut asks = BTreeMap::<(NodeId, KeyspaceId), Vec<VnodeId>>::new();
+        for ((keyspace, vnode), (must, may)) in &holders {
+            for node in must.iter().chain(may) {
+                asks.entry((*node, *keyspace)).or_default().push(*vnode);
+            }
+        }
+        let deadline = self.env.now().plus(AGAIN_MS);
+        let asked = asks.into_iter().map(|((node, keyspace), vnodes)| async move {
+            let request = RegisterRequest::Foundings { keyspace, vnodes };
+            match self.acceptor.ask_acceptor(None, node, request, deadline).await.1 {
+                Some(RegisterReply::Foundings(known)) => Some(((node, keyspace), known)),
+                _ => None,
+            }
+        });
+        let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
+        let mut latest = BTreeMap::<RegisterGroup, Founding>::new();
+        for ((_, keyspace), known) in &answers {
+            for (vnode, scope, founding) in known {
+                let of = RegisterGroup { keyspace: *keyspace, vnode: *vnode, scope: *scope };
+                if latest.get(&of).is_none_or(|it| it.epoch < founding.epoch) {
+                    latest.insert(of, founding.clone());
+                }
+            }
+        }
+        if !latest.is_empty() && !self.note_foundings(latest).await {
+            return holders.into_iter().map(|(place, _)| place).collect();
+        }
+        let is_open = |((keyspace, _), (must, may)): &(Place, (Vec<NodeId>, Vec<NodeId>))| {
+            let has_said = |node: &NodeId| answers.contains_key(&(*node, *keyspace));
+            let any_other = may.is_empty() || may.iter().any(has_said);
+            !must.iter().all(has_said) || (must.is_empty() && !any_other)
+        };
+        holders.into_iter().filter(is_open).map(|(place, _)| place).collect()
+    }
+
+    /// Remembers who decides registers; whether that is durable.
+    async fn note_foundings(self: &Arc<Self>, latest: BTreeMap<RegisterGroup, Founding>) -> bool {
+        let noted = self.off_thread(move |this| {
+            latest.iter().try_for_each(|(of, founding)| this.note_acceptors(*of, founding))
+        });
+        match noted.await {
+            Ok(Ok(())) => true,
+            Ok(Err(error)) => {
+                self.health.note_storage_failure(&error);
+                false
+            }
+            Err(_aborted) => false,
+        }
+    }
+
+    /// Whether this node remembers anything of a vnode's registers. Waits for the disk.
+    pub(crate) fn remembers_registers(
+        &self,
+        (keyspace, vnode): Place,
+    ) -> Result<bool, RegisterError> {
+        for scope in SCOPES {
+            let of = RegisterGroup { keyspace, vnode, scope }.kept();
+            let has_seat = self.registers.change_seat(of, |it| Ok((None, it.is_some())))?;
+            if has_seat || !self.registers.page(of, None, 0)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn note_acceptors(&self, of: RegisterGroup, founding: &Founding) -> Result<(), RegisterError> {
+        self.registers.change_seat(of.kept(), |stored| {
+            let mut membership = read_membership(stored.as_ref())?;
+            let is_news = membership.hear(founding);
+            Ok((is_news.then(|| membership.to_bytes()), ()))
+        })
+    }
+
+    /// Who holds a vnode in this datacenter and can still be asked: those that leave, and the others.
+    fn holders(&self, (keyspace, vnode): Place) -> (Vec<NodeId>, Vec<NodeId>) {
+        let (view, layouts) = (self.cluster.catalog(), self.cluster.layouts());
+        let ownership = view
+            .keyspace(keyspace)
+            .and_then(|it| it.placement.replicas(vnode).ownership(self.env.dc()));
+        let Some(ownership) = ownership else { return <_>::default() };
+        let layout = layouts.of(self.env.dc()).and_then(|it| it.layouts.keyspaces().get(&keyspace));
+        let gone = layout.map_or(&[][..], |layout| layout.gone());
+        let held = ownership.held.nodes.iter().copied();
+        let held = held.filter(|node| *node != self.env.id() && !gone.contains(node));
+        held.partition(|node| ownership.leaving().any(|leaving| leaving == *node))
+    }
+
+    /// Has the registers of a vnode that has left this node pass on to its owners, and forgets them. Waits for as
+    /// long as that takes. Whether the vnode may be dropped: what has not passed on when the node stops, it keeps
+    /// and passes on after its next start.
+    pub(crate) async fn pass_registers_on(self: &Arc<Self>, place: Place) -> bool {
+        let (keyspace, vnode) = place;
+        for scope in SCOPES {
+            let of = RegisterGroup { keyspace, vnode, scope };
+            loop {
+                let part = self.off_thread(move |this| this.acceptor.part_in(of)).await;
+                let Ok(Ok(part)) = part else { return false };
+                let owners = self.proposer.acceptors_of(of);
+                // Where nobody holds the vnode, nobody will ask for them.
+                if part.seat == Seat::default() || owners.is_empty() {
+                    break;
+                }
+                if owners.contains(&self.env.id()) {
+                    return true;
+                }
+                if self.reconfigure(of).await {
+                    break;
+                }
+                if self.env.is_stopping() {
+                    return false;
+                }
+                self.env.pause(AGAIN_MS).await;
+            }
+            let forgotten = self.off_thread(move |this| this.registers.forget(of.kept())).await;
+            if let Ok(Err(error)) = forgotten {
+                self.health.note_storage_failure(&error);
+            }
+        }
+        true
+    }
+
+    /// Has the replicas of a vnode decide its registers, if these have begun; whether they do.
+    async fn reconfigure(self: &Arc<Self>, of: RegisterGroup) -> bool {
+        let timeout = Duration::from_millis(SEAT_MS);
+        let context = CallContext { id: RequestId(self.env.fresh_uuid()), timeout };
+        let deadline = self.env.now().plus(millis(timeout));
+        match self.proposer.settle_registers(&context, of, Epoch(0), deadline).await {
+            Ok(_epoch) => true,
+            Err(error) => {
+                tracing::debug!(
+                    %error, vnode = %of.vnode,
+                    "Paxos reconfiguration is waiting for replicas"
+                );
+                false
+            }
+        }
+    }
+
+    /// Looks after the registers that this node has a part in, when others may hold their vnodes: of each vnode
+    /// the first replica that runs does it.
+    pub(crate) fn reconfigure_groups(self: &Arc<Self>) {
+        if self.is_running.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        self.spawn(|this| async move {
+            while !this.env.is_stopping() {
+                let known = this.cluster.layouts().versions();
+                let all_settled = this.reconfigure_all().await;
+                if all_settled && this.cluster.layouts().versions() == known {
+                    break;
+                }
+                this.env.pause(AGAIN_MS).await;
+            }
+            this.is_running.store(false, Ordering::Release);
+        });
+    }
+
+    async fn reconfigure_all(self: &Arc<Self>) -> bool {
+        let seats = self.off_thread(|this| this.registers.seats()).await;
+        let mut all_settled = true;
+        for (of, seat) in seats.ok().and_then(Result::ok).unwrap_or_default() {
+            let VnodeRegisters { keyspace, vnode, scope } = of;
+            let Some(scope) = Scope::from_number(scope.into()) else { continue };
+            let of = RegisterGroup { keyspace, vnode, scope };
+            let Ok(Membership { founding: Some(founding), .. }) = Membership::from_bytes(&seat)
+            else {
+                continue;
+            };
+            let owners = self.proposer.acceptors_of(of);
+            let first = owners.iter().find(|node| self.cluster.is_alive(**node));
+            if !founding.acceptors.is_of(&owners) && first == Some(&self.env.id()) {
+                all_settled &= self.reconfigure(of).await;
+            }
+        }
+        all_settled
+    }
+}
+
+impl Spawner for Reconfiguration {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

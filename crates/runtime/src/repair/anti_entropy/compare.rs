@@ -1,0 +1,83 @@
+//! Asks a peer whether its clocks are this node's.
+
+use std::sync::Arc;
+
+use meridian_repair::differing;
+use meridian_repair::message::{RepairReply, RepairRequest};
+use meridian_transport::Class;
+use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId};
+use meridian_wire::replica::PeerBody;
+
+use super::AntiEntropy;
+use super::clocks::OwnClocks;
+use crate::env::Spawner;
+
+/// What a comparison has shown.
+pub(crate) struct Comparison {
+    /// Over all own clocks.
+    pub(super) digest: u128,
+    /// Digests of the own clocks: as they were when the peer was asked, if that was about losses.
+    mine: Vec<(VnodeId, u128)>,
+    /// Those of the peer's, later; `None`: all are the same.
+    theirs: Option<Vec<(VnodeId, u128)>>,
+    /// What the peer is not sound for.
+    pub(crate) unsound: Vec<(VnodeId, PeerStanding)>,
+}
+
+impl Comparison {
+    /// The vnodes whose clocks differ.
+    pub(crate) fn differing(&self) -> Vec<VnodeId> {
+        self.theirs.as_ref().map_or_else(Vec::new, |theirs| differing(&self.mine, theirs))
+    }
+
+    /// The digest of a vnode's clock, if the peer's is the same.
+    pub(crate) fn same(&self, vnode: VnodeId) -> Option<u128> {
+        let digest = |list: &[(VnodeId, u128)]| {
+            let at = list.binary_search_by_key(&vnode, |(vnode, _)| *vnode).ok()?;
+            Some(list[at].1)
+        };
+        let mine = digest(&self.mine)?;
+        let theirs = self.theirs.as_ref().map_or(Some(mine), |theirs| digest(theirs));
+        (theirs == Some(mine)).then_some(mine)
+    }
+
+    /// What the peer could prove of a vnode, before its clock was looked at.
+    pub(crate) fn standing_of(&self, vnode: VnodeId) -> PeerStanding {
+        let at = self.unsound.binary_search_by_key(&vnode, |(vnode, _)| *vnode);
+        at.map_or(PeerStanding::SOUND, |at| self.unsound[at].1)
+    }
+}
+
+impl AntiEntropy {
+    /// Compares the clocks of all vnodes that are shared with a peer; `None` where no answer came.
+    pub(crate) async fn compare(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        (gaps, losses): (bool, bool),
+        timeout_ms: u64,
+    ) -> Option<Comparison> {
+        let look = move |this: &Arc<Self>| this.own_clocks(keyspace, peer, false);
+        // Who has losses in mind goes by each of the clocks.
+        let known = self.cached_digest(keyspace, peer).filter(|_| !losses);
+        let OwnClocks { digest, each: mut mine, unsound } = match known {
+            Some(digest) => OwnClocks { digest, ..OwnClocks::default() },
+            None => self.off_thread(look).await.ok()?,
+        };
+        let unsound = Some(unsound);
+        let request = RepairRequest::Compare { keyspace, digest, gaps, losses, unsound };
+        let body = PeerBody::Repair(request);
+        match self.rpc.ask(peer, Class::Background, None, body, timeout_ms).await {
+            Ok(PeerBody::RepairReply(RepairReply::Same { unsound })) => {
+                Some(Comparison { digest, mine, theirs: None, unsound })
+            }
+            Ok(PeerBody::RepairReply(RepairReply::Differs { digests, unsound })) => {
+                if known.is_some() {
+                    mine = self.off_thread(look).await.ok()?.each;
+                }
+                Some(Comparison { digest, mine, theirs: Some(digests), unsound })
+            }
+            _ => None,
+        }
+    }
+}

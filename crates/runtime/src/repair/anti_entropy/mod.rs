@@ -1,0 +1,125 @@
+//! Compares clocks with peers and pulls what differs (rule 7); serves the same to them.
+
+mod clocks;
+mod compare;
+mod lag;
+mod pull;
+mod resume;
+mod serve;
+mod session;
+
+use std::sync::Arc;
+
+use meridian_node::limits::COMPARE_TIMEOUT_MS;
+use meridian_node::{AntiEntropyAction, AntiEntropyEvent, NodeEvent};
+use meridian_store::Store;
+use meridian_types::{KeyspaceId, NodeId};
+
+use super::rebuild_state::RebuildState;
+use crate::cluster::ClusterView;
+use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::load::Load;
+use crate::net::Rpc;
+use clocks::DigestCache;
+use lag::Lags;
+use resume::ResumePoints;
+
+pub(crate) use compare::Comparison;
+
+/// Compares vnode clocks with peers, pulls missing rows, and serves the peers' pulls.
+pub(crate) struct AntiEntropy {
+    env: Arc<Env>,
+    store: Store,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    rebuild_state: Arc<RebuildState>,
+    digests: DigestCache,
+    lags: Lags,
+    resume_points: ResumePoints,
+}
+
+impl AntiEntropy {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        rebuild_state: Arc<RebuildState>,
+    ) -> Self {
+        Self {
+            digests: DigestCache::default(),
+            lags: Lags::default(),
+            resume_points: ResumePoints::default(),
+            env,
+            store,
+            health,
+            cluster,
+            rpc,
+            load,
+            rebuild_state,
+        }
+    }
+
+    pub(crate) fn lags(&self) -> &Lags {
+        &self.lags
+    }
+
+    /// The keyspaces of which this node has vnodes in common with each peer.
+    pub(crate) fn shared_keyspaces(&self) -> Vec<(NodeId, KeyspaceId)> {
+        let view = self.cluster.catalog();
+        let mut shares = Vec::new();
+        for keyspace in view.keyspaces() {
+            shares.extend(keyspace.shared.peers().map(|peer| (peer, keyspace.def.id)));
+        }
+        shares
+    }
+
+    /// Does what the machine asks for, in a task of its own.
+    pub(crate) fn perform(self: &Arc<Self>, action: AntiEntropyAction) {
+        match action {
+            AntiEntropyAction::Compare { peer, keyspace, gaps } => {
+                self.spawn(move |this| async move {
+                    let compared =
+                        this.compare(peer, keyspace, (gaps, false), COMPARE_TIMEOUT_MS).await;
+                    let event = match compared {
+                        Some(compared) => {
+                            let (digest, differing) = (compared.digest, compared.differing());
+                            this.cluster.peers().note_replica_states(
+                                peer,
+                                keyspace,
+                                &compared.unsound,
+                            );
+                            this.cluster.peers().compared(peer);
+                            this.lags.compared(peer, keyspace, &differing);
+                            AntiEntropyEvent::Compared { peer, keyspace, digest, differing }
+                        }
+                        None => {
+                            this.cluster.peers().exchange_failed(peer);
+                            AntiEntropyEvent::CompareFailed { peer, keyspace }
+                        }
+                    };
+                    this.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(event)));
+                });
+            }
+            AntiEntropyAction::Pull { peer, keyspace, vnodes } => {
+                self.spawn(move |this| async move {
+                    if let Err(error) = this.pull_many(peer, keyspace, &vnodes).await {
+                        this.pull_failed(peer, keyspace, &vnodes, &error);
+                    }
+                    let ended = AntiEntropyEvent::PullEnded { keyspace, vnodes };
+                    this.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(ended)));
+                });
+            }
+        }
+    }
+}
+
+impl Spawner for AntiEntropy {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

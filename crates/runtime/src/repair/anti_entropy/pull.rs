@@ -1,0 +1,376 @@
+//! Brings the rows of one vnode that a peer has and this node lacks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream;
+use futures::stream::{Stream, StreamExt};
+use meridian_crdt::{Entry, VnodeClock};
+use meridian_node::limits::PULL_BATCH;
+use meridian_repair::message::{
+    HeldSpan, PullMany, PullPage, PullRequest, PulledPages, PulledRow, RepairReply, RepairRequest,
+};
+use meridian_repair::{
+    PullAction, PullError, PullEvent, PullKind, PullOptions, PullSession, Pulled, Rest,
+};
+use meridian_store::StoreError;
+use meridian_transport::Class;
+use meridian_types::{KeyspaceId, Mutation, NodeId, VnodeId, broken};
+use meridian_wire::replica::PeerBody;
+
+use super::AntiEntropy;
+use super::session::{Before, Session};
+use crate::env::Spawner;
+use crate::load::{FAR_BYTES_A_SECOND, NEAR_BYTES_A_SECOND};
+use crate::net::RpcError;
+use crate::repair::PAGE_BYTES;
+
+/// How long a pull waits for one page.
+const PAGE_TIMEOUT_MS: u64 = 10_000;
+
+/// Vnodes of one group that are pulled at the same time where their first pages were not all: each has a page in memory.
+const TOGETHER: usize = 8;
+
+impl AntiEntropy {
+    /// Brings what a peer has of several vnodes, each in a session of its own whose first page comes
+    /// with those of the others. Sessions that broke off before go on first.
+    pub(crate) async fn pull_many(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+    ) -> Result<(), PullError> {
+        for &vnode in vnodes {
+            if let Some(rest) = self.take_resume_point((peer, keyspace, vnode)) {
+                let pulled = self.finish(peer, keyspace, vnode, rest).await?;
+                self.cluster.peers().pulled(peer, pulled.rows);
+            }
+        }
+        let mut left = self.before(keyspace, vnodes);
+        while !left.is_empty() {
+            let asked = left.len();
+            for session in self.first_pages(peer, keyspace, &mut left, None).await? {
+                let vnode = session.place().2;
+                let pulled = self.run(session).await?;
+                self.lags.brought(peer, (keyspace, vnode));
+                self.cluster.peers().pulled(peer, pulled.rows);
+            }
+            if left.len() == asked {
+                return Err(PullError::NoProgress { page: 1 });
+            }
+        }
+        Ok(())
+    }
+
+    /// Pulls several vnodes, their first pages together. Each comes to its own end, and those that do so at the same time are
+    /// told together; `None`: it broke off.
+    pub(crate) fn pull_each(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: Vec<VnodeId>,
+        kind: PullKind,
+    ) -> impl Stream<Item = Vec<(VnodeId, Option<Pulled>)>> {
+        let begun = async move {
+            let mut left = self.before(keyspace, &vnodes);
+            let begun = self.first_pages(peer, keyspace, &mut left, Some(kind)).await;
+            let mut begun: BTreeMap<VnodeId, Result<Session, PullError>> = match begun {
+                Ok(begun) => begun.into_iter().map(|it| (it.place().2, Ok(it))).collect(),
+                Err(error) => vnodes.iter().map(|vnode| (*vnode, Err(error.clone()))).collect(),
+            };
+            stream::iter(vnodes.into_iter().map(move |vnode| (vnode, begun.remove(&vnode))))
+        };
+        let end = move |(vnode, begun)| async move {
+            let ended = match begun {
+                Some(Ok(session)) => self.run(session).await,
+                Some(Err(error)) => Err(error),
+                // It found no room in the answer, or the peer has an older version and knows only one at a time.
+                None => self.pull(peer, keyspace, vnode, kind).await,
+            };
+            match &ended {
+                Ok(pulled) => self.cluster.peers().pulled(peer, pulled.rows),
+                Err(error) => self.pull_failed(peer, keyspace, &[vnode], error),
+            }
+            (vnode, ended.ok())
+        };
+        stream::once(begun).flatten().map(end).buffer_unordered(TOGETHER).ready_chunks(PULL_BATCH)
+    }
+
+    fn before(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> BTreeMap<VnodeId, Before> {
+        vnodes.iter().map(|vnode| (*vnode, Before::of(self, keyspace, *vnode))).collect()
+    }
+
+    /// Asks for the first pages of several vnodes at once, and joins what comes with them. `all`: also where nothing is missing
+    /// here, in pulls of this kind. What the peer does not tell of stays in `left`.
+    async fn first_pages(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        left: &mut BTreeMap<VnodeId, Before>,
+        all: Option<PullKind>,
+    ) -> Result<Vec<Session>, PullError> {
+        let kind = all.unwrap_or(PullKind::Missing);
+        let vnodes = left.iter().map(|(vnode, before)| (*vnode, before.own.clone())).collect();
+        // Half a pull is the first row.
+        let max_bytes = if broken(Mutation::JoinClockOfHalfPull) { 1 } else { PAGE_BYTES };
+        let (all, full) = (all.is_some(), kind == PullKind::Full);
+        let held = match full {
+            true => self.held_of(keyspace, left.keys().copied().collect()).await?,
+            false => Vec::new(),
+        };
+        let request = PullMany { keyspace, vnodes, max_bytes, all, full, held: held.clone() };
+        let body = PeerBody::Repair(RepairRequest::PullMany(request));
+        self.wait_turn(peer).await;
+        let answer = self.rpc.ask(peer, Class::Background, None, body, PAGE_TIMEOUT_MS).await;
+        if full && matches!(answer, Ok(PeerBody::Reply(_))) {
+            // It does not know the question.
+            return Ok(Vec::new());
+        }
+        let PulledPages { covered, pages } = told(answer)?;
+        for vnode in covered {
+            left.remove(&vnode);
+            self.lags.brought(peer, (keyspace, vnode));
+        }
+        let mut sessions = Vec::with_capacity(pages.len());
+        for (vnode, page) in pages {
+            if let Some(before) = left.remove(&vnode) {
+                self.note_page(peer, (keyspace, vnode), &page, &before.own);
+                self.meet((keyspace, vnode), &page).await.map_err(PullError::Store)?;
+                let (options, now) = (options(keyspace, vnode, kind), self.env.now());
+                let told = held.iter().find(|(of, _)| *of == vnode).map(|(_, span)| span.clone());
+                let told = told.into_iter().collect();
+                sessions.push(Session::begin(peer, before, |own, out| {
+                    PullSession::with_page(options, own, told, page, now, out)
+                }));
+            }
+        }
+        self.join_all(sessions).await
+    }
+
+    /// The first span of what is here of each vnode.
+    async fn held_of(
+        self: &Arc<Self>,
+        keyspace: KeyspaceId,
+        vnodes: Vec<VnodeId>,
+    ) -> Result<Vec<(VnodeId, HeldSpan)>, PullError> {
+        let first = move |this: &Arc<Self>| {
+            let mut first = Vec::with_capacity(vnodes.len());
+            for vnode in vnodes {
+                let (_, spans) = this.held((keyspace, vnode), None, 1)?;
+                first.extend(spans.into_iter().map(|span| (vnode, span)));
+            }
+            Ok(first)
+        };
+        let found = self.off_thread(first).await;
+        let found = found.map_err(|aborted| PullError::Store(aborted.to_string()))?;
+        found.map_err(|error: StoreError| PullError::Store(error.to_string()))
+    }
+
+    /// Goes on with a session that broke off.
+    async fn finish(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        rest: Rest,
+    ) -> Result<Pulled, PullError> {
+        let options = options(keyspace, vnode, PullKind::Missing);
+        let begin =
+            |own, out: &mut _| PullSession::go_on_with(options, own, rest, self.env.now(), out);
+        self.run(Session::begin(peer, Before::of(self, keyspace, vnode), begin)).await
+    }
+
+    /// Pulls a vnode in a session of its own.
+    async fn pull(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        kind: PullKind,
+    ) -> Result<Pulled, PullError> {
+        self.run(self.start(peer, keyspace, vnode, kind)).await
+    }
+
+    fn start(&self, peer: NodeId, keyspace: KeyspaceId, vnode: VnodeId, kind: PullKind) -> Session {
+        let options = options(keyspace, vnode, kind);
+        let begin = |own, out: &mut _| PullSession::start(options, own, self.env.now(), out);
+        Session::begin(peer, Before::of(self, keyspace, vnode), begin)
+    }
+
+    /// Runs a session to its end. Where the peer has forgotten what is missing here, the vnode is pulled in full.
+    async fn run(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
+        let (peer, keyspace, vnode) = session.place();
+        let ended = self.run_to_end(session).await;
+        if !matches!(ended, Err(PullError::MustSweep)) {
+            return ended;
+        }
+        let peer_name = self.cluster.name_of(peer);
+        tracing::info!(
+            peer = peer_name,
+            %vnode,
+            "the vnode is behind the peer's tombstone garbage collection; starting a full sync"
+        );
+        self.run_to_end(self.start(peer, keyspace, vnode, PullKind::Full)).await
+    }
+
+    async fn run_to_end(self: &Arc<Self>, mut session: Session) -> Result<Pulled, PullError> {
+        loop {
+            match session.actions.pop() {
+                None => return Err(PullError::PeerDown),
+                Some(PullAction::Request(request)) => {
+                    let event = self.ask_page(session.peer, request).await;
+                    session.step(self, event);
+                }
+                Some(PullAction::Ended(result)) => {
+                    if let Some(rest) = session.machine.rest() {
+                        self.save_resume_point(session.place(), rest);
+                    }
+                    return result;
+                }
+                Some(to_be_done) => {
+                    session.actions.push(to_be_done);
+                    let joined = self.join_all(vec![session]).await?;
+                    let Some(joined) = joined.into_iter().next() else {
+                        return Err(PullError::PeerDown);
+                    };
+                    session = joined;
+                }
+            }
+        }
+    }
+
+    /// Joins what sessions have, until each is over or must ask its peer: all in one work, for a vnode that few rows are
+    /// missing of costs less than a change of threads.
+    async fn join_all(
+        self: &Arc<Self>,
+        mut sessions: Vec<Session>,
+    ) -> Result<Vec<Session>, PullError> {
+        self.load.throttle_repair(sessions.iter().map(Session::bytes).sum()).await;
+        let join = move |this: &Arc<Self>| {
+            sessions.iter_mut().try_for_each(|session| session.join(this)).map(|()| sessions)
+        };
+        let joined = self.off_thread(join).await;
+        joined.unwrap_or_else(|aborted| Err(PullError::Store(aborted.to_string())))
+    }
+
+    async fn ask_page(self: &Arc<Self>, peer: NodeId, request: PullRequest) -> PullEvent {
+        let (place, own) = ((request.keyspace, request.vnode), request.clock.clone());
+        let body = PeerBody::Repair(RepairRequest::Pull(request));
+        self.wait_turn(peer).await;
+        match self.rpc.ask(peer, Class::Background, None, body, PAGE_TIMEOUT_MS).await {
+            Ok(PeerBody::RepairReply(RepairReply::Page(page))) => {
+                self.note_page(peer, place, &page, &own);
+                match self.meet(place, &page).await {
+                    Ok(()) => PullEvent::PageArrived(page),
+                    Err(why) => PullEvent::JoinFailed(why),
+                }
+            }
+            Ok(PeerBody::RepairReply(RepairReply::Refused(why))) => PullEvent::Refused(why),
+            Ok(_) => PullEvent::Refused("unexpected reply".to_owned()),
+            Err(RpcError::Late) => PullEvent::Refused("timed out waiting for a page".to_owned()),
+            Err(RpcError::Down | RpcError::NotSent) => PullEvent::PeerDown,
+        }
+    }
+
+    /// How many bytes of rows may come from a peer or go to it in a second; `None`: as many as can.
+    pub(super) fn rows_a_second(&self, peer: NodeId) -> Option<u64> {
+        match self.cluster.is_near(peer) {
+            true => self.load.shares().is_asked().then_some(NEAR_BYTES_A_SECOND),
+            false => Some(FAR_BYTES_A_SECOND),
+        }
+    }
+
+    /// Waits until what came from a peer is paid for.
+    async fn wait_turn(&self, peer: NodeId) {
+        let pause = self.load.rate_limits().incoming.pause(peer, self.env.now());
+        if pause > 0 {
+            self.env.pause(pause).await;
+        }
+    }
+
+    /// A page came: what it cost, and what was missing.
+    fn note_page(
+        &self,
+        peer: NodeId,
+        place: (KeyspaceId, VnodeId),
+        page: &PullPage,
+        own: &VnodeClock,
+    ) {
+        if let Some(rate) = self.rows_a_second(peer) {
+            self.load.rate_limits().incoming.came(peer, bytes_of(&page.rows), rate, self.env.now());
+        }
+        let (behind, ahead) = (page.clock.beyond(own).len(), own.beyond(&page.clock).len());
+        self.lags.seen(peer, place, behind, ahead);
+        let entries = page.rows.iter().flat_map(|row| row.row.entries());
+        let missing = entries.filter(|entry| !own.contains(entry.dot));
+        if let Some(oldest) = missing.map(|entry| entry.stamp.millis()).min() {
+            self.lags.saw_row(peer, place, oldest);
+        }
+    }
+
+    /// Before a page is joined: whether what it says of closed lives is the same here (rule 13).
+    async fn meet(
+        self: &Arc<Self>,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        page: &PullPage,
+    ) -> Result<(), String> {
+        let own = self.store.clock(keyspace, vnode);
+        let mut lives = page.clock.dots().actors().map(|(actor, _)| actor);
+        if page.closings.is_empty() && !lives.any(|life| own.dots().is_closed(life)) {
+            return Ok(());
+        }
+        let (clock, closings) = (page.clock.clone(), page.closings.clone());
+        let met = self.off_thread(move |this| {
+            this.store.meet(keyspace, vnode, &clock, &closings).map_err(|error| error.to_string())
+        });
+        met.await.unwrap_or_else(|aborted| Err(aborted.to_string()))
+    }
+
+    /// Counts and logs a failed pull.
+    pub(super) fn pull_failed(
+        &self,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+        error: &PullError,
+    ) {
+        self.cluster.peers().exchange_failed(peer);
+        // The transport logs lost links.
+        if *error == PullError::PeerDown || self.env.is_stopping() {
+            return;
+        }
+        let view = self.cluster.catalog();
+        let Some(keyspace) = view.keyspace(keyspace) else { return };
+        let vnodes: Vec<_> = vnodes.iter().map(|vnode| vnode.0).collect();
+        let name = &keyspace.def.name;
+        self.cluster.log_repair_failure(
+            peer,
+            &format_args!("cannot pull vnodes {vnodes:?} of keyspace {name}: {error}"),
+        );
+    }
+}
+
+fn told(answer: Result<PeerBody, RpcError>) -> Result<PulledPages, PullError> {
+    match answer {
+        Ok(PeerBody::RepairReply(RepairReply::Pages(pages))) => Ok(pages),
+        Ok(PeerBody::RepairReply(RepairReply::Refused(why))) => Err(PullError::Refused(why)),
+        Ok(_) => Err(PullError::Refused("unexpected reply".to_owned())),
+        Err(RpcError::Late) => Err(PullError::Timeout { page: 1, timeout_ms: PAGE_TIMEOUT_MS }),
+        Err(RpcError::Down | RpcError::NotSent) => Err(PullError::PeerDown),
+    }
+}
+
+fn options(keyspace: KeyspaceId, vnode: VnodeId, kind: PullKind) -> PullOptions {
+    let (page_bytes, page_timeout_ms) = (PAGE_BYTES, PAGE_TIMEOUT_MS);
+    PullOptions { keyspace, vnode, kind, page_bytes, page_timeout_ms }
+}
+
+/// What rows bring, about.
+pub(super) fn bytes_of(rows: &[PulledRow]) -> u64 {
+    let value = |entry: &Entry| entry.value.as_ref().map_or(0, Bytes::len);
+    let row = |PulledRow { key, row, .. }: &PulledRow| {
+        key.len() + row.entries().iter().map(value).sum::<usize>()
+    };
+    rows.iter().map(row).sum::<usize>() as u64
+}

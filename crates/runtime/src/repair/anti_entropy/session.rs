@@ -1,0 +1,194 @@
+//! One pull of one vnode: the machine, and what it goes by.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Row, VnodeClock};
+use meridian_repair::message::{HeldSpan, PullPosition, PulledRow};
+use meridian_repair::{PullAction, PullError, PullEvent, PullOptions, PullSession, Sweep};
+use meridian_store::{EndedPull, FullPull, PagePosition, StoreError};
+use meridian_types::{KeyspaceId, NodeId, TableId, VnodeId};
+
+use super::AntiEntropy;
+use super::pull::bytes_of;
+use crate::repair::PAGE_BYTES;
+
+/// A vnode as it was before a peer was asked for it.
+pub(super) struct Before {
+    /// What this node had.
+    pub(super) own: VnodeClock,
+    /// The [`meridian_store::VnodeState::round`].
+    round: usize,
+    /// How often the vnode had been dropped.
+    drops: u64,
+}
+
+impl Before {
+    pub(super) fn of(anti_entropy: &AntiEntropy, keyspace: KeyspaceId, vnode: VnodeId) -> Self {
+        // First: whoever drops the vnode from here on has the pull end.
+        let drops = anti_entropy.store.drops(keyspace, vnode);
+        let round = anti_entropy.store.state(keyspace, vnode).round();
+        Self { own: VnodeClock::clone(&anti_entropy.store.clock(keyspace, vnode)), round, drops }
+    }
+}
+
+/// See the module.
+pub(super) struct Session {
+    pub(super) peer: NodeId,
+    pub(super) machine: PullSession,
+    pub(super) actions: Vec<PullAction>,
+    /// As in [`Before`].
+    round: usize,
+    drops: u64,
+    /// The clock when the peer was told last what is here.
+    told_at: Arc<VnodeClock>,
+    /// Until the pull has ended or broken off, what it has gone by is guarded (rule 10).
+    guard: Option<FullPull>,
+}
+
+impl AntiEntropy {
+    /// What is here of a vnode behind a position, for a peer that is pulled from in full; and the clock of the moment.
+    pub(super) fn held(
+        &self,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        after: Option<PullPosition>,
+        spans: usize,
+    ) -> Result<(Arc<VnodeClock>, Vec<HeldSpan>), StoreError> {
+        let (after, room) = (after.map(stored_position), (spans, PAGE_BYTES));
+        let (clock, held) = self.store.held(keyspace, vnode, after.as_ref(), room)?;
+        let told = |(until, digest): (Option<PagePosition>, u128)| {
+            let until = until.map(|(table, at)| PullPosition { table, at });
+            HeldSpan { until, digest }
+        };
+        Ok((clock, held.into_iter().map(told).collect()))
+    }
+}
+
+fn stored_position(PullPosition { table, at }: PullPosition) -> PagePosition {
+    (table, at)
+}
+
+impl Session {
+    pub(super) fn begin(
+        peer: NodeId,
+        before: Before,
+        begin: impl FnOnce(VnodeClock, &mut Vec<PullAction>) -> PullSession,
+    ) -> Self {
+        let Before { own, round, drops } = before;
+        let (mut actions, told_at) = (Vec::new(), Arc::new(own.clone()));
+        let machine = begin(own, &mut actions);
+        Self { peer, machine, actions, round, drops, told_at, guard: None }
+    }
+
+    /// Whom it pulls from, and what.
+    pub(super) fn place(&self) -> (NodeId, KeyspaceId, VnodeId) {
+        let PullOptions { keyspace, vnode, .. } = *self.machine.options();
+        (self.peer, keyspace, vnode)
+    }
+
+    pub(super) fn step(&mut self, anti_entropy: &AntiEntropy, event: PullEvent) {
+        self.machine.step(event, anti_entropy.env.now(), &mut self.actions);
+    }
+
+    /// What the rows that are to be joined bring, about.
+    pub(super) fn bytes(&self) -> u64 {
+        match self.actions.last() {
+            Some(PullAction::Join { rows, .. }) => bytes_of(rows),
+            _ => 0,
+        }
+    }
+
+    /// Joins what is to be joined, until the peer must be asked or the session is over. Waits for the disk.
+    ///
+    /// # Errors
+    /// The session is over, and nobody may go on with it.
+    pub(super) fn join(&mut self, anti_entropy: &AntiEntropy) -> Result<(), PullError> {
+        let (_, keyspace, vnode) = self.place();
+        while let Some(action) = self.actions.pop() {
+            if anti_entropy.store.drops(keyspace, vnode) != self.drops {
+                return Err(PullError::Store("the vnode was dropped during the pull".to_owned()));
+            }
+            let done = match action {
+                PullAction::Join { rows, coverage, sweep: None } => anti_entropy
+                    .store
+                    .join_pulled(keyspace, vnode, &stored(rows), &coverage)
+                    .map(|_| PullEvent::Joined),
+                PullAction::Join { rows, coverage, sweep: Some(span) } => self
+                    .sweep_page(anti_entropy, rows, &span, &coverage)
+                    .map(|()| PullEvent::Joined),
+                PullAction::JoinClock { clock, standing, own_entries } => {
+                    let (peer, round) = (self.peer, self.round);
+                    let ended = EndedPull { peer, at: standing, full: own_entries, round };
+                    anti_entropy
+                        .rebuild_state
+                        .pull_ended(keyspace, vnode, &ended, &clock)
+                        .map(|()| PullEvent::Joined)
+                }
+                PullAction::Digest { after, spans } => {
+                    anti_entropy.held((keyspace, vnode), after, spans).map(|(clock, held)| {
+                        self.told_at = clock;
+                        PullEvent::Digested(held)
+                    })
+                }
+                PullAction::Pass { until, clock } => {
+                    self.pass(anti_entropy, until, &clock).map(PullEvent::Passed)
+                }
+                other @ (PullAction::Request(_) | PullAction::Ended(_)) => {
+                    self.actions.push(other);
+                    return Ok(());
+                }
+            };
+            self.step(
+                anti_entropy,
+                done.unwrap_or_else(|error| PullEvent::JoinFailed(error.to_string())),
+            );
+        }
+        Ok(())
+    }
+
+    /// Joins a page of a full pull: what is here and not there goes where the peer has seen it.
+    fn sweep_page(
+        &mut self,
+        anti_entropy: &AntiEntropy,
+        rows: Vec<PulledRow>,
+        span: &Sweep,
+        coverage: &VnodeClock,
+    ) -> Result<(), StoreError> {
+        let Sweep { after, until } = span.clone();
+        let (after, until) = (after.map(stored_position), until.map(stored_position));
+        let guard = self.guard(anti_entropy, coverage)?;
+        guard.sweep(after.as_ref(), &stored(rows), until.as_ref(), coverage).map(drop)
+    }
+
+    /// Goes by what the peer has alike; whether that may be.
+    fn pass(
+        &mut self,
+        anti_entropy: &AntiEntropy,
+        until: Option<PullPosition>,
+        first: &VnodeClock,
+    ) -> Result<bool, StoreError> {
+        let (until, told_at) = (until.map(stored_position), Arc::clone(&self.told_at));
+        self.guard(anti_entropy, first)?.pass(until.as_ref(), &told_at)
+    }
+
+    /// `first` is the peer's clock at the first page.
+    fn guard(
+        &mut self,
+        anti_entropy: &AntiEntropy,
+        first: &VnodeClock,
+    ) -> Result<&FullPull, StoreError> {
+        let (_, keyspace, vnode) = self.place();
+        Ok(match &mut self.guard {
+            Some(guard) => guard,
+            none => {
+                let first = Arc::new(first.clone());
+                none.insert(anti_entropy.store.begin_full_pull(keyspace, vnode, first)?)
+            }
+        })
+    }
+}
+
+/// Rows as the store takes them.
+fn stored(rows: Vec<PulledRow>) -> Vec<(TableId, Bytes, Row)> {
+    rows.into_iter().map(|PulledRow { table, key, row }| (table, key, row)).collect()
+}

@@ -1,0 +1,169 @@
+//! Performs the comparisons and pulls that rebuild a vnode.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use meridian_crdt::VnodeClock;
+use meridian_node::limits::PULL_BATCH;
+use meridian_node::{RebuildAction, RebuildEvent};
+use meridian_repair::PullKind;
+use meridian_store::{Before, EndedPull, Store};
+use meridian_types::{KeyspaceId, Mutation, NodeId, VnodeId, VnodeKind, broken};
+
+use super::anti_entropy::{AntiEntropy, Comparison};
+use super::rebuild_state::RebuildState;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Health, Host, Spawner};
+
+/// How long a comparison may take, in milliseconds: other vnodes wait for it.
+const COMPARE_TIMEOUT_MS: u64 = 2_000;
+
+/// Rebuilds vnodes from their other replicas.
+pub(crate) struct Rebuilder {
+    env: Arc<Env>,
+    store: Store,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rebuild_state: Arc<RebuildState>,
+    anti_entropy: Arc<AntiEntropy>,
+}
+
+impl Rebuilder {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rebuild_state: Arc<RebuildState>,
+        anti_entropy: Arc<AntiEntropy>,
+    ) -> Self {
+        Self { env, store, health, cluster, rebuild_state, anti_entropy }
+    }
+
+    /// Does what the machine asks for: what it pulls from a peer in as few messages as that takes.
+    pub(crate) fn perform(self: &Arc<Self>, actions: Vec<RebuildAction>) {
+        let mut pulls = BTreeMap::<(NodeId, KeyspaceId, bool), Vec<VnodeId>>::new();
+        for action in actions {
+            match action {
+                RebuildAction::Compare { peer, keyspace, vnodes } => {
+                    self.spawn(move |this| async move {
+                        let unsettled = this.compare_with(peer, keyspace, vnodes).await;
+                        this.env.control().tell_rebuild(RebuildEvent::Compared {
+                            peer,
+                            keyspace,
+                            unsettled,
+                        });
+                    });
+                }
+                RebuildAction::Pull { peer, keyspace, vnode, full } => {
+                    pulls.entry((peer, keyspace, full)).or_default().push(vnode);
+                }
+                RebuildAction::End { keyspace, vnode } => self.block(move |this| {
+                    let others = this.rebuild_state.other_replicas(keyspace, vnode);
+                    let ended = this.store.end_rebuild(keyspace, vnode, &others);
+                    let done = ended.is_ok();
+                    match ended {
+                        Ok(_) => this.rebuild_state.report_missing(keyspace, &[vnode]),
+                        Err(error) => this.health.note_storage_error(&error),
+                    }
+                    this.env.control().tell_rebuild(RebuildEvent::Ended { keyspace, vnode, done });
+                }),
+            }
+        }
+        for ((peer, keyspace, full), vnodes) in pulls {
+            for some in vnodes.chunks(PULL_BATCH).map(<[_]>::to_vec) {
+                self.spawn(move |this| this.pull_some(peer, keyspace, some, full));
+            }
+        }
+    }
+
+    /// Pulls vnodes that may have lost something from a peer.
+    async fn pull_some(
+        self: Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: Vec<VnodeId>,
+        full: bool,
+    ) {
+        let full = full && !broken(Mutation::RebuildWithoutFullPull);
+        let kind = if full { PullKind::Full } else { PullKind::Missing };
+        let mut pulls = pin!(self.anti_entropy.pull_each(peer, keyspace, vnodes, kind));
+        while let Some(ended) = pulls.next().await {
+            let vnodes =
+                ended.into_iter().map(|(vnode, pulled)| (vnode, pulled.is_some())).collect();
+            self.env.control().tell_rebuild(RebuildEvent::PullsEnded { peer, keyspace, vnodes });
+        }
+    }
+
+    /// Compares clocks with a peer, and notes what that alone proves: a replica that lost a tail at most
+    /// has what a peer with the same clock has, and of a peer that has nothing there is nothing to pull.
+    /// The vnodes for which it proves nothing; `None` where no answer came.
+    async fn compare_with(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: Vec<VnodeId>,
+    ) -> Option<BTreeSet<VnodeId>> {
+        // Before the clocks are looked at: what is heard of later began the sweeping anew.
+        let before = move |this: &Arc<Self>| {
+            let others = |vnode| this.rebuild_state.other_replicas(keyspace, vnode);
+            let before = |vnode| this.store.before(keyspace, vnode, &others(vnode)).ok();
+            vnodes.into_iter().filter_map(|vnode| Some((vnode, before(vnode)?))).collect::<Vec<_>>()
+        };
+        let before = self.off_thread(before).await.ok()?;
+        let compared =
+            self.anti_entropy.compare(peer, keyspace, (false, true), COMPARE_TIMEOUT_MS).await?;
+        self.cluster.peers().note_replica_states(peer, keyspace, &compared.unsound);
+        let settle = move |this: &Arc<Self>| {
+            let (mut unsettled, mut shown) = (BTreeSet::new(), BTreeMap::new());
+            for (vnode, before) in before {
+                if before.is_stuck {
+                    // By now the peer may be sound: then it is pulled from once more.
+                    if !compared.standing_of(vnode).kind.is_unproven() {
+                        unsettled.insert(vnode);
+                    }
+                    continue;
+                }
+                match shown_by(peer, vnode, before, &compared) {
+                    Some(pull) => drop(shown.insert(vnode, pull)),
+                    None => drop(unsettled.insert(vnode)),
+                }
+            }
+            let others = |vnode| this.rebuild_state.other_replicas(keyspace, vnode);
+            if let Err(error) = this.store.compared(keyspace, &shown, &others) {
+                this.health.note_storage_error(&error);
+                unsettled.extend(shown.keys());
+            }
+            this.rebuild_state.report_missing(keyspace, &shown.into_keys().collect::<Vec<_>>());
+            unsettled
+        };
+        self.off_thread(settle).await.ok()
+    }
+}
+
+impl Spawner for Rebuilder {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+/// The pull that a comparison is as good as, for a vnode that was like this before it.
+fn shown_by(
+    peer: NodeId,
+    vnode: VnodeId,
+    before: Before,
+    compared: &Comparison,
+) -> Option<EndedPull> {
+    let mine = compared.same(vnode)?;
+    let at = compared.standing_of(vnode);
+    // Loose rows have no clock.
+    let nothing_there = at.kind != VnodeKind::Rebuilding && mine == VnodeClock::default().digest();
+    let (full, proves) = match before.kind {
+        VnodeKind::Sound | VnodeKind::Rebuilding => (false, false),
+        VnodeKind::Suspect => (false, true),
+        VnodeKind::Fresh => (true, nothing_there),
+    };
+    proves.then_some(EndedPull { peer, at, full, round: before.round })
+}

@@ -1,0 +1,219 @@
+//! Determines which local vnodes need a rebuild, and what each one is missing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, Guard};
+use meridian_crdt::VnodeClock;
+use meridian_node::layouts::MovesEvent;
+use meridian_node::{Lack, Outlook, RebuildEvent};
+use meridian_store::{EndedPull, OtherReplicas, Progress, Store, StoreError};
+use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId, VnodeKind};
+
+use super::in_order::InOrder;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Health};
+use crate::replica::Replica;
+
+/// What vnodes of one keyspace lack.
+pub(crate) type Lacks = Vec<(VnodeId, Option<Lack>)>;
+
+/// Tracks which local vnodes may have lost data, and reports them to the control plane.
+pub(crate) struct RebuildState {
+    env: Arc<Env>,
+    store: Store,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    replica: Arc<Replica>,
+    /// Orders the reports, so that the control plane receives the latest state last.
+    reports: InOrder,
+    /// The rebuild status that the control plane published last.
+    status: ArcSwap<Outlook>,
+}
+
+impl RebuildState {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        replica: Arc<Replica>,
+    ) -> Self {
+        Self {
+            reports: InOrder::default(),
+            status: ArcSwap::default(),
+            env,
+            store,
+            health,
+            cluster,
+            replica,
+        }
+    }
+
+    /// Judges every vnode that this node holds, ends at once what nobody else has a part in, and shows how
+    /// many are left.
+    ///
+    /// # Errors
+    /// The store refuses; nothing may be served.
+    pub(crate) fn judge_all(&self) -> Result<BTreeMap<KeyspaceId, Lacks>, StoreError> {
+        let view = self.cluster.catalog();
+        let keyspaces = view.keyspaces().map(|keyspace| keyspace.def.id);
+        let lacks = keyspaces.map(|keyspace| Ok((keyspace, self.judge(keyspace)?)));
+        let lacks: BTreeMap<KeyspaceId, Lacks> = lacks.collect::<Result<_, StoreError>>()?;
+        let vnodes = lacks.values().map(Vec::len).sum();
+        self.set_status(Outlook { vnodes, ..Outlook::default() });
+        Ok(lacks)
+    }
+
+    /// Judges the vnodes of a keyspace that this node holds; those that lack something.
+    fn judge(&self, keyspace: KeyspaceId) -> Result<Lacks, StoreError> {
+        let mut lacks = self.judge_some(keyspace, &self.cluster.own_vnodes(keyspace))?;
+        lacks.retain(|(_, lack)| lack.is_some());
+        Ok(lacks)
+    }
+
+    /// Judges some vnodes; what each lacks.
+    pub(crate) fn judge_some(
+        &self,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+    ) -> Result<Lacks, StoreError> {
+        let judge = |vnode: VnodeId| {
+            let others = self.other_replicas(keyspace, vnode);
+            let mut progress = self.store.judge(keyspace, vnode, &others)?;
+            if progress.through && others.all.is_empty() {
+                progress = self.store.end_rebuild(keyspace, vnode, &others)?;
+            }
+            Ok((vnode, self.lack(keyspace, vnode, progress)))
+        };
+        vnodes.iter().map(|vnode| judge(*vnode)).collect()
+    }
+
+    /// Judges what this node did not hold, or not for good, when it started; and lacks nothing any more of
+    /// what is not its own.
+    ///
+    /// # Errors
+    /// The store refuses; some vnodes may be judged.
+    pub(crate) fn judge_taken_over(&self, keyspace: KeyspaceId) -> Result<(), StoreError> {
+        let view = self.cluster.catalog();
+        let vnodes = view.keyspace(keyspace).map(|it| it.placement.vnode_count().vnodes());
+        let vnodes: Vec<VnodeId> = vnodes.into_iter().flatten().collect();
+        let unsound = self.store.unsound(keyspace, &vnodes);
+        let own = unsound.iter().copied().filter(|vnode| self.rebuilds(keyspace, *vnode));
+        self.judge_some(keyspace, &own.collect::<Vec<_>>())?;
+        self.report_missing(keyspace, &unsound);
+        Ok(())
+    }
+
+    /// Whether it is this node's to make good what it lacks of a vnode: it owns it, and does not wait for it.
+    fn rebuilds(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
+        let view = self.cluster.catalog();
+        view.keyspace(keyspace).is_some_and(|it| it.is_owner(vnode, self.env.id()))
+            && !self.replica.is_joining(keyspace, vnode)
+    }
+
+    pub(super) fn other_replicas(&self, keyspace: KeyspaceId, vnode: VnodeId) -> OtherReplicas {
+        let view = self.cluster.catalog();
+        let Some(keyspace) = view.keyspace(keyspace) else { return OtherReplicas::default() };
+        let replicas = keyspace.placement.replicas(vnode);
+        let is_other = |node: &NodeId| *node != self.env.id() && !keyspace.is_gone(*node);
+        OtherReplicas {
+            local: replicas.in_dc(self.env.dc()).iter().copied().filter(is_other).collect(),
+            all: replicas.all().iter().copied().filter(is_other).collect(),
+        }
+    }
+
+    /// What this node can prove of vnodes that it is not sound for, for a peer; and of those that had
+    /// a loss once, if `losses`.
+    pub(super) fn unsound(
+        &self,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+        losses: bool,
+    ) -> Vec<(VnodeId, PeerStanding)> {
+        let unsound = (!losses).then(|| self.store.unsound(keyspace, vnodes));
+        let looked_at = unsound.as_deref().unwrap_or(vnodes).iter().copied();
+        let told = looked_at.map(|vnode| (vnode, self.store.peer_standing(keyspace, vnode)));
+        told.filter(|(_, standing)| *standing != PeerStanding::SOUND).collect()
+    }
+
+    /// A pull has come to its end: joins the peer's clock, and counts the pull where that matters.
+    pub(super) fn pull_ended(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        pull: &EndedPull,
+        clock: &VnodeClock,
+    ) -> Result<(), StoreError> {
+        let is_sound = self.store.standing(keyspace, vnode).kind() == VnodeKind::Sound;
+        if is_sound || self.replica.is_joining(keyspace, vnode) {
+            return self.store.join_clock(keyspace, vnode, clock);
+        }
+        let others = self.other_replicas(keyspace, vnode);
+        self.store.pull_ended(keyspace, vnode, pull, clock, &others)?;
+        self.report_missing(keyspace, &[vnode]);
+        Ok(())
+    }
+
+    fn lack(&self, keyspace: KeyspaceId, vnode: VnodeId, progress: Progress) -> Option<Lack> {
+        let Progress { kind, mut todo, unheard, through, .. } = progress;
+        let comparable = match kind {
+            VnodeKind::Sound => return None,
+            VnodeKind::Suspect => true,
+            VnodeKind::Fresh => self.store.clock(keyspace, vnode).is_empty(),
+            VnodeKind::Rebuilding => false,
+        };
+        // Each of them may tell of a loss, after which all others are asked once more: that is worth
+        // it when all were heard. Where there are rows it is not put off, for they may have to go.
+        if comparable && !unheard.is_empty() {
+            todo = unheard;
+        }
+        let is_stuck = todo.is_empty() && !through;
+        let others = is_stuck.then(|| self.other_replicas(keyspace, vnode).all);
+        let again = others.into_iter().flatten().collect();
+        let todo = todo.into_iter().collect();
+        Some(Lack { todo, full: kind.is_unproven(), comparable, through, again })
+    }
+
+    /// Tells the control plane what vnodes lack by now, after something was noted of them.
+    pub(crate) fn report_missing(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) {
+        // With each whether it was judged: one that has left, or is about to come with everything, lacks nothing,
+        // and is not good for that.
+        let lack = |vnode: &VnodeId| {
+            if !self.rebuilds(keyspace, *vnode) {
+                return Some(((*vnode, None), false));
+            }
+            let others = self.other_replicas(keyspace, *vnode);
+            match self.store.progress(keyspace, *vnode, &others) {
+                Ok(progress) => Some(((*vnode, self.lack(keyspace, *vnode, progress)), true)),
+                Err(error) => {
+                    self.health.note_storage_error(&error);
+                    None
+                }
+            }
+        };
+        let has_changed = self.cluster.has_changed(keyspace);
+        self.reports.tell(
+            || vnodes.iter().filter_map(lack).collect(),
+            |vnodes: Vec<_>| {
+                // Whoever changes owners waits for that.
+                let is_good = |it: &&((VnodeId, Option<Lack>), bool)| it.1 && it.0.1.is_none();
+                let good = vnodes.iter().filter(is_good).filter(|_| has_changed);
+                let made_good =
+                    |it: &((VnodeId, _), _)| MovesEvent::MadeGood { place: (keyspace, it.0.0) };
+                self.env.control().tell_moves(good.map(made_good));
+                let vnodes = vnodes.into_iter().map(|(lack, _)| lack).collect();
+                self.env.control().tell_rebuild(RebuildEvent::Judged { keyspace, vnodes });
+            },
+        );
+    }
+
+    /// The rebuild status as the control plane last published it.
+    pub(crate) fn status(&self) -> Guard<Arc<Outlook>> {
+        self.status.load()
+    }
+
+    pub(crate) fn set_status(&self, status: Outlook) {
+        self.status.store(Arc::new(status));
+    }
+}

@@ -1,0 +1,279 @@
+//! Closes the ended lives of this node (rule 13), and of others that hold a vnode no more: asks the replicas for what the
+//! machine wants to know, and tells them what becomes of the lives.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use meridian_node::{Closing, ClosingAction, ClosingEvent, ClosingOptions};
+use meridian_repair::message::{RepairReply, RepairRequest};
+use meridian_store::{Store, StoreError};
+use meridian_transport::Class;
+use meridian_types::{
+    Asked, EndedLives, Incarnation, KeyspaceId, Lives, Mutation, NodeId, VnodeId, broken,
+};
+use meridian_wire::replica::PeerBody;
+
+use crate::cluster::ClusterView;
+use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
+use crate::net::Rpc;
+
+/// How long a replica may take to fence lives and sync that.
+const FENCE_TIMEOUT_MS: u64 = 10_000;
+
+/// Who was there, in which life, when this node looked through its vnodes the time before. Only with
+/// these does it close lives: who came back just now has yet to be told what there are hints for.
+#[derive(Clone, Debug, Default)]
+struct StableNodes {
+    before: BTreeMap<NodeId, Incarnation>,
+    now: BTreeMap<NodeId, Incarnation>,
+    /// Who has written to vnodes of this node, and was no member of the cluster the last time: forgotten, or so new that this
+    /// node had yet to hear of it.
+    strangers: BTreeSet<NodeId>,
+}
+
+impl StableNodes {
+    fn look(&mut self, retirement: &ActorRetirement) {
+        let nodes = retirement.cluster.topology().nodes().iter().map(|node| node.id);
+        let there = nodes.filter(|node| retirement.cluster.is_alive(*node));
+        let there =
+            there.filter_map(|node| Some((node, retirement.rpc.incarnation_of(node)?))).collect();
+        self.before = std::mem::replace(&mut self.now, there);
+    }
+
+    fn has(&self, node: NodeId) -> bool {
+        self.now.get(&node).is_some_and(|life| self.before.get(&node) == Some(life))
+    }
+
+    /// Whose lives a node may close that holds vnodes which these have written to. The last life of a node stays open: after a
+    /// tidy stop it goes on with it. One that was forgotten does not, should it be taken in again.
+    fn ended(&mut self, retirement: &ActorRetirement) -> Vec<EndedLives> {
+        let mut writers = retirement.store.writers();
+        writers.entry(retirement.env.id()).or_default();
+        let is_stranger = |node: &NodeId| retirement.cluster.topology().node(*node).is_none();
+        let strangers = writers.keys().copied().filter(is_stranger).collect();
+        let strangers_before = std::mem::replace(&mut self.strangers, strangers);
+        // The next life begins behind this one as long as clocks are no further off than this.
+        let settled = 2 * millis(retirement.env.options().forgetting.max_skew);
+        let has_settled = |life: &Incarnation| life.began().plus(settled) <= retirement.env.wall();
+        let ended = |(node, known): (NodeId, Incarnation)| {
+            if node == retirement.env.id() {
+                return Some(retirement.store.ended_lives());
+            }
+            if is_stranger(&node) {
+                let is_forgotten = strangers_before.contains(&node) && has_settled(&known);
+                return is_forgotten.then_some(EndedLives { node, last: known });
+            }
+            let present = self.now.get(&node).copied().filter(|_| self.has(node));
+            let life = present.filter(has_settled)?;
+            Some(EndedLives { node, last: Incarnation(life.0.saturating_sub(1)) })
+        };
+        writers.into_iter().filter_map(ended).collect()
+    }
+}
+
+/// What a walk over the vnodes goes by.
+#[derive(Clone, Debug)]
+struct Walk {
+    steady: StableNodes,
+    /// Whose lives it is about: another node's each time, where there is something to close.
+    of: EndedLives,
+}
+
+impl Walk {
+    /// The next one.
+    fn next(mut self, retirement: &ActorRetirement) -> Self {
+        self.steady.look(retirement);
+        let (before, behind): (Vec<_>, Vec<_>) =
+            self.steady.ended(retirement).into_iter().partition(|ended| ended.node <= self.of.node);
+        let mut in_turn = behind.into_iter().chain(before);
+        let has_any = |of: &EndedLives| {
+            let found = retirement.store.closable(*of, None, usize::MAX);
+            found.into_iter().any(|vnode| self.with_replicas(retirement, *of, vnode).is_some())
+        };
+        self.of = in_turn.find(has_any).unwrap_or_else(|| retirement.store.ended_lives());
+        self
+    }
+
+    /// All replicas of a vnode, if each is there long enough, and it is for this node to close the lives.
+    fn with_replicas(
+        &self,
+        retirement: &ActorRetirement,
+        of: EndedLives,
+        vnode: (KeyspaceId, VnodeId),
+    ) -> Option<((KeyspaceId, VnodeId), Vec<NodeId>)> {
+        let mut replicas = retirement.cluster.reachable_others(vnode)?;
+        let is_first = replicas.iter().all(|other| retirement.env.id() < *other);
+        let is_due = of.node == retirement.env.id() || (is_first && !replicas.contains(&of.node));
+        replicas.push(retirement.env.id());
+        let are_steady = replicas.iter().all(|node| self.steady.has(*node));
+        (is_due && are_steady).then_some((vnode, replicas))
+    }
+}
+
+/// Retires ended incarnations from vnode clocks.
+pub(crate) struct ActorRetirement {
+    env: Arc<Env>,
+    store: Store,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+}
+
+impl ActorRetirement {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+    ) -> Self {
+        Self { env, store, health, cluster, rpc }
+    }
+
+    /// Runs for as long as the node does, where it forgets: closing is what forgetting on LWW tables waits
+    /// for.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let settings = self.env.options().forgetting;
+        if !settings.enabled || broken(Mutation::KeepEndedLives) {
+            return;
+        }
+        self.env.clock().confirmed().await;
+        let options = ClosingOptions {
+            // The next life begins behind this one as long as clocks are no further off than this.
+            first_ms: 2 * millis(settings.max_skew),
+            interval_ms: millis(settings.every),
+            seed: self.env.random(),
+        };
+        let mut machine = Closing::new(options, self.env.now());
+        let mut alarm = Alarm::new(Arc::clone(self.env.host()));
+        let mut walk = Walk { steady: StableNodes::default(), of: self.store.ended_lives() };
+        loop {
+            alarm.until(machine.next_wakeup()).await;
+            let mut events = VecDeque::from([ClosingEvent::TimePassed]);
+            while let Some(event) = events.pop_front() {
+                let mut actions = Vec::new();
+                machine.step(event, self.env.now(), &mut actions);
+                for action in actions {
+                    events.extend(self.perform(&mut walk, action).await);
+                }
+            }
+        }
+    }
+
+    async fn perform(
+        self: &Arc<Self>,
+        walk: &mut Walk,
+        action: ClosingAction,
+    ) -> Option<ClosingEvent> {
+        match action {
+            ClosingAction::Find { after, limit } => {
+                if after.is_none() {
+                    let before = walk.clone();
+                    let next = self.off_thread(move |this| before.next(this));
+                    *walk = next.await.unwrap_or_else(|_aborted| walk.clone());
+                }
+                let of = walk.of;
+                let found = self.off_thread(move |this| this.store.closable(of, after, limit));
+                let found = found.await.unwrap_or_default();
+                let next = if found.len() < limit { None } else { found.last().copied() };
+                let with_replicas = |vnode| walk.with_replicas(self, of, vnode);
+                let vnodes = found.into_iter().filter_map(with_replicas).collect();
+                Some(ClosingEvent::Found { vnodes, next })
+            }
+            ClosingAction::Ask { replica, keyspace, vnodes, how } => {
+                let lives = self.ask_lives(replica, walk.of, (keyspace, vnodes), how).await;
+                Some(ClosingEvent::Reported { replica, keyspace, lives })
+            }
+            ClosingAction::End { replica, keyspace, vnodes, round, verdict } => {
+                let (of, last) = self.named(walk.of);
+                let end = RepairRequest::EndRound { of, keyspace, vnodes, last, round, verdict };
+                // Who does not hear it learns of a closing by a pull, and of a lifted fence in the next
+                // round.
+                self.lives_of(replica, end).await;
+                None
+            }
+        }
+    }
+
+    async fn ask_lives(
+        self: &Arc<Self>,
+        replica: NodeId,
+        ended: EndedLives,
+        (keyspace, vnodes): (KeyspaceId, Vec<VnodeId>),
+        how: Asked,
+    ) -> Vec<(VnodeId, Lives)> {
+        let Some(layout) = self.cluster.layout_of(keyspace) else { return Vec::new() };
+        let (of, last) = self.named(ended);
+        let ask = RepairRequest::Lives { of, keyspace, layout, vnodes, last, how };
+        self.lives_of(replica, ask).await
+    }
+
+    /// How a request names lives.
+    fn named(&self, EndedLives { node, last }: EndedLives) -> (Option<NodeId>, Incarnation) {
+        (Some(node).filter(|node| *node != self.env.id()), last)
+    }
+
+    /// What a replica, which may be this node, says to a request about ended lives.
+    async fn lives_of(
+        self: &Arc<Self>,
+        replica: NodeId,
+        request: RepairRequest,
+    ) -> Vec<(VnodeId, Lives)> {
+        let answer = if replica == self.env.id() {
+            let served = self.off_thread(move |this| this.serve_lives(this.env.id(), &request));
+            served.await.ok()
+        } else {
+            let body = PeerBody::Repair(request);
+            match self.rpc.ask(replica, Class::Background, None, body, FENCE_TIMEOUT_MS).await {
+                Ok(PeerBody::RepairReply(reply)) => Some(reply),
+                Ok(_) | Err(_) => None,
+            }
+        };
+        match answer {
+            Some(RepairReply::Lives(lives)) => lives,
+            _ => Vec::new(),
+        }
+    }
+
+    /// Answers a node that closes ended lives. Waits for the disk.
+    pub(super) fn serve_lives(&self, caller: NodeId, request: &RepairRequest) -> RepairReply {
+        let ended = |of: &Option<NodeId>, last: &Incarnation| EndedLives {
+            node: of.unwrap_or(caller),
+            last: *last,
+        };
+        let served: Result<_, StoreError> = match request {
+            RepairRequest::Lives { keyspace, layout, .. }
+                if self.cluster.layout_of(*keyspace) != Some(*layout) =>
+            {
+                Ok(Vec::new())
+            }
+            RepairRequest::Lives { of, keyspace, vnodes, last, how, .. } => {
+                let ended = ended(of, last);
+                match *how {
+                    Asked::Now => self.store.lives(*keyspace, vnodes, ended),
+                    Asked::Fenced(round) => self.store.fence(*keyspace, vnodes, ended, round),
+                    Asked::Again(round) => self.store.lives_again(*keyspace, vnodes, ended, round),
+                }
+            }
+            RepairRequest::EndRound { of, keyspace, vnodes, last, round, verdict } => {
+                let lives = ended(of, last);
+                let ended = self.store.end_round(*keyspace, vnodes, lives, *round, *verdict);
+                ended.map(|()| Vec::new())
+            }
+            _ => Ok(Vec::new()),
+        };
+        match served {
+            Ok(lives) => RepairReply::Lives(lives),
+            Err(error) => {
+                self.health.note_storage_error(&error);
+                RepairReply::Refused(error.to_string())
+            }
+        }
+    }
+}
+
+impl Spawner for ActorRetirement {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

@@ -1,0 +1,111 @@
+//! Dispatches repair requests from peers.
+
+use std::sync::Arc;
+
+use meridian_node::{AntiEntropyEvent, NodeEvent};
+use meridian_repair::message::{PullRequest, RepairReply, RepairRequest};
+use meridian_store::Store;
+use meridian_wire::replica::PeerBody;
+
+use super::anti_entropy::AntiEntropy;
+use super::retirement::ActorRetirement;
+use super::tombstone_gc::TombstoneGc;
+use super::verification::Verifier;
+use crate::cluster::ClusterView;
+use crate::env::{ControlEvent, Env, Host, Spawner};
+use crate::load::Load;
+use crate::net::{Caller, Rpc};
+
+/// Routes the repair requests of peers to the component that serves them.
+pub(crate) struct RepairServer {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    anti_entropy: Arc<AntiEntropy>,
+    gc: Arc<TombstoneGc>,
+    retirement: Arc<ActorRetirement>,
+    verifier: Arc<Verifier>,
+}
+
+impl RepairServer {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        anti_entropy: Arc<AntiEntropy>,
+        gc: Arc<TombstoneGc>,
+        retirement: Arc<ActorRetirement>,
+        verifier: Arc<Verifier>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, load, anti_entropy, gc, retirement, verifier }
+    }
+
+    pub(crate) fn repair_asked(self: &Arc<Self>, caller: Caller, request: RepairRequest) {
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().repairs).try_acquire_owned() else {
+            let refused = RepairReply::Refused("overloaded".to_owned());
+            return self.rpc.send_back(caller, PeerBody::RepairReply(refused));
+        };
+        self.block(move |this| {
+            if this.rpc.is_late(caller) {
+                return this.rpc.send_back(caller, PeerBody::RepairReply(too_late()));
+            }
+            let reply = match request {
+                RepairRequest::Compare { keyspace, digest, gaps, losses, unsound } => {
+                    if let Some(unsound) = unsound {
+                        this.cluster.peers().note_replica_states(caller.node, keyspace, &unsound);
+                    }
+                    if gaps {
+                        let told = AntiEntropyEvent::ToldOfGaps { peer: caller.node, keyspace };
+                        this.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(told)));
+                    }
+                    this.anti_entropy.compare_clocks(caller.node, keyspace, (digest, losses))
+                }
+                RepairRequest::Pull(request) => {
+                    if request.full {
+                        let PullRequest { keyspace, vnode, .. } = request;
+                        this.store.void_evidence_of(keyspace, vnode, caller.node);
+                    }
+                    this.anti_entropy.serve_pull(caller.node, &request)
+                }
+                RepairRequest::PullMany(request) => {
+                    if request.full {
+                        for (vnode, _) in &request.vnodes {
+                            this.store.void_evidence_of(request.keyspace, *vnode, caller.node);
+                        }
+                    }
+                    // Otherwise the asker's vnodes are about to move, or it makes them good.
+                    if !request.all {
+                        this.anti_entropy.note_behind(caller.node, &request);
+                    }
+                    this.anti_entropy.serve_pulls(caller.node, &request)
+                }
+                RepairRequest::Evidence { keyspace, layout: _, vnodes } => {
+                    this.gc.report_stability(keyspace, &vnodes)
+                }
+                request @ (RepairRequest::Digest(_)
+                | RepairRequest::Inspect { .. }
+                | RepairRequest::PutBack { .. }) => this.verifier.serve_verification(request),
+                request @ (RepairRequest::Lives { .. } | RepairRequest::EndRound { .. }) => {
+                    this.retirement.serve_lives(caller.node, &request)
+                }
+            };
+            this.anti_entropy.give(caller, reply);
+            drop(permit);
+        });
+    }
+}
+
+impl Spawner for RepairServer {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+fn too_late() -> RepairReply {
+    RepairReply::Refused("the deadline has passed".to_owned())
+}

@@ -1,0 +1,218 @@
+//! Asks replicas what they durably have, and forgets what all of them do (rules 8 and 12).
+
+mod stability;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use meridian_crdt::{Actor, Promise};
+use meridian_node::forgetting::VnodeName;
+use meridian_node::{Forgetting, ForgettingAction, ForgettingEvent, ForgettingOptions};
+use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
+use meridian_store::{Collecting, PagePosition, Store};
+use meridian_transport::Class;
+use meridian_types::{KeyspaceId, NodeId, VnodeId};
+use meridian_wire::replica::PeerBody;
+
+use crate::cluster::ClusterView;
+use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
+use crate::net::Rpc;
+
+/// How long a replica may take to say what it has.
+const TELL_TIMEOUT_MS: u64 = 10_000;
+
+/// Rows that a walk looks at without a pause: some milliseconds of a processor.
+const ROWS_A_PART: usize = 1_000;
+
+/// The pause after them, in milliseconds: a walk takes at most a fifth of a processor.
+const PART_PAUSE_MS: u64 = 20;
+
+/// Collects tombstones that every replica has stored durably.
+pub(crate) struct TombstoneGc {
+    env: Arc<Env>,
+    store: Store,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+}
+
+impl TombstoneGc {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+    ) -> Self {
+        Self { env, store, health, cluster, rpc }
+    }
+
+    /// Runs for as long as the node does.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let settings = self.env.options().forgetting;
+        if !settings.enabled {
+            return;
+        }
+        self.env.clock().confirmed().await;
+        let options = ForgettingOptions {
+            interval_ms: millis(settings.every),
+            part_pause_ms: PART_PAUSE_MS,
+            seed: self.env.random(),
+        };
+        let machine = Forgetting::new(options, self.env.now());
+        let (others, parted) = (BTreeMap::new(), BTreeMap::new());
+        let mut round = Round { gc: self, machine, others, parted, at: None };
+        let mut alarm = Alarm::new(Arc::clone(round.gc.env.host()));
+        loop {
+            alarm.until(round.machine.next_wakeup()).await;
+            round.tell(ForgettingEvent::TimePassed).await;
+        }
+    }
+}
+
+impl Spawner for TombstoneGc {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+/// The machine, and what a round holds on to.
+struct Round {
+    gc: Arc<TombstoneGc>,
+    machine: Forgetting,
+    /// The other replicas of the vnodes that are looked at.
+    others: BTreeMap<VnodeName, Vec<NodeId>>,
+    /// What nodes promise that hold these vnodes no more and have written to them.
+    parted: BTreeMap<VnodeName, Vec<(Actor, Promise)>>,
+    /// Where the walk is.
+    at: Option<PagePosition>,
+}
+
+impl Round {
+    /// Tells the machine something, and does what it asks for until it asks for nothing more.
+    async fn tell(&mut self, event: ForgettingEvent) {
+        let mut actions = Vec::new();
+        self.machine.step(event, self.gc.env.now(), &mut actions);
+        let mut actions = VecDeque::from(actions);
+        while let Some(action) = actions.pop_front() {
+            let event = match action {
+                ForgettingAction::Find { after, limit } => {
+                    let found = self.find(after, limit);
+                    self.ask_parted().await;
+                    found
+                }
+                ForgettingAction::Ask { peer, keyspace, vnodes } => {
+                    let vnodes = self.ask(peer, keyspace, vnodes).await;
+                    ForgettingEvent::Told { peer, keyspace, vnodes }
+                }
+                ForgettingAction::Collect { vnode, first } => self.collect(vnode, first).await,
+                ForgettingAction::Drop { vnode: (keyspace, vnode) } => {
+                    self.gc.store.drop_evidence(keyspace, vnode);
+                    continue;
+                }
+            };
+            let mut more = Vec::new();
+            self.machine.step(event, self.gc.env.now(), &mut more);
+            actions.extend(more);
+        }
+    }
+
+    fn find(&mut self, after: Option<VnodeName>, limit: usize) -> ForgettingEvent {
+        let found = self.gc.store.collectable(after, limit);
+        let next = if found.len() < limit { None } else { found.last().copied() };
+        let with_others = |vnode| Some((vnode, self.gc.cluster.reachable_others(vnode)?));
+        self.others = found.into_iter().filter_map(with_others).collect();
+        let vnodes = self.others.iter().map(|(vnode, others)| (*vnode, others.clone())).collect();
+        ForgettingEvent::Found { vnodes, next }
+    }
+
+    /// Asks who has written to the vnodes that are looked at, and holds them no more. Who does not answer holds back what
+    /// is forgotten of LWW tables, and of no other.
+    async fn ask_parted(&mut self) {
+        let gc = Arc::clone(&self.gc);
+        let mut asks: BTreeMap<(NodeId, KeyspaceId), Vec<VnodeId>> = BTreeMap::new();
+        for (&(keyspace, vnode), others) in &self.others {
+            let clock = gc.store.clock(keyspace, vnode);
+            let writers: BTreeSet<NodeId> =
+                clock.dots().actors().map(|(life, _)| life.node).collect();
+            let holds = |node: &NodeId| *node == gc.env.id() || others.contains(node);
+            for writer in
+                writers.into_iter().filter(|node| !holds(node) && gc.cluster.is_alive(*node))
+            {
+                asks.entry((writer, keyspace)).or_default().push(vnode);
+            }
+        }
+        self.parted.clear();
+        for ((writer, keyspace), vnodes) in asks {
+            let told = self.evidence_of(writer, keyspace, vnodes).await;
+            // By another layout it may be a replica.
+            let told = told.filter(|told| gc.cluster.layout_of(keyspace) == Some(told.layout));
+            for (vnode, evidence) in told.into_iter().flat_map(|told| told.vnodes) {
+                self.parted.entry((keyspace, vnode)).or_default().extend(evidence.promises);
+            }
+        }
+    }
+
+    /// The vnodes that the peer said something of.
+    async fn ask(&self, peer: NodeId, keyspace: KeyspaceId, vnodes: Vec<VnodeId>) -> Vec<VnodeId> {
+        let asked = self.gc.store.asking(peer);
+        let Some(told) = self.evidence_of(peer, keyspace, vnodes).await else { return Vec::new() };
+        let heard = told.vnodes.into_iter().map(|(vnode, evidence)| {
+            self.gc.store.hear(asked, keyspace, vnode, told.layout, evidence);
+            vnode
+        });
+        heard.collect()
+    }
+
+    /// What a peer says in the life that is known of it.
+    async fn evidence_of(
+        &self,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: Vec<VnodeId>,
+    ) -> Option<ToldEvidence> {
+        let gc = &self.gc;
+        let layout = gc.cluster.layout_of(keyspace)?;
+        let body = PeerBody::Repair(RepairRequest::Evidence { keyspace, layout, vnodes });
+        match gc.rpc.ask(peer, Class::Background, None, body, TELL_TIMEOUT_MS).await {
+            Ok(PeerBody::RepairReply(RepairReply::Evidence(told))) => {
+                (gc.rpc.incarnation_of(peer) == Some(told.incarnation)).then_some(told)
+            }
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    async fn collect(&mut self, (keyspace, vnode): VnodeName, first: bool) -> ForgettingEvent {
+        let nothing = ForgettingEvent::Collected { entries: 0, left: 0, more: false };
+        let Some(others) = self.others.get(&(keyspace, vnode)).cloned() else { return nothing };
+        let Some(layout) = self.gc.cluster.layout_of(keyspace) else { return nothing };
+        let after = if first { None } else { self.at.take() };
+        let max_skew_ms = millis(self.gc.env.options().forgetting.max_skew);
+        let parted = self.parted.get(&(keyspace, vnode)).cloned().unwrap_or_default();
+        let walk = move |this: &Arc<TombstoneGc>| {
+            this.store.collect(&Collecting {
+                keyspace,
+                vnode,
+                others: &others,
+                layout,
+                parted: &parted,
+                after,
+                rows: ROWS_A_PART,
+                max_skew_ms,
+                now: this.env.wall(),
+            })
+        };
+        match self.gc.off_thread(walk).await {
+            Ok(Ok(done)) => {
+                let more = done.next.is_some();
+                self.at = done.next;
+                ForgettingEvent::Collected { entries: done.entries, left: done.left, more }
+            }
+            Ok(Err(error)) => {
+                self.gc.health.note_storage_error(&error);
+                nothing
+            }
+            Err(_aborted) => nothing,
+        }
+    }
+}

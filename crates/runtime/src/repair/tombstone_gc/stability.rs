@@ -1,0 +1,41 @@
+//! What this node says to those who want to forget.
+
+use meridian_node::limits::FORGETTING_ROUND;
+use meridian_repair::message::{RepairReply, ToldEvidence};
+use meridian_types::{KeyspaceId, VnodeId};
+
+use super::TombstoneGc;
+
+impl TombstoneGc {
+    /// No more of them than anybody asks of at once.
+    pub(crate) fn report_stability(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> RepairReply {
+        if !self.env.clock().is_confirmed() {
+            return RepairReply::Refused("the node's clock is not confirmed yet".to_owned());
+        }
+        let vnodes = &vnodes[..vnodes.len().min(FORGETTING_ROUND)];
+        let Some(layout) = self.cluster.layout_of(keyspace) else {
+            return RepairReply::Refused(format!(
+                "keyspace {keyspace} is not yet known to this node"
+            ));
+        };
+        let view = self.cluster.catalog();
+        let known = view.keyspace(keyspace);
+        let holds = |vnode: &VnodeId| known.is_some_and(|it| it.is_owner(*vnode, self.env.id()));
+        let (held, parted): (Vec<_>, Vec<_>) = vnodes.iter().copied().partition(holds);
+        let now = self.env.wall();
+        let said = self.store.evidence(keyspace, &held, now).and_then(|mut said| {
+            said.extend(self.store.parting_evidence(keyspace, &parted, now)?);
+            Ok(said)
+        });
+        match said {
+            Ok(vnodes) => {
+                let incarnation = self.store.actor().incarnation;
+                RepairReply::Evidence(ToldEvidence { incarnation, layout, vnodes })
+            }
+            Err(error) => {
+                self.health.note_storage_error(&error);
+                RepairReply::Refused(error.to_string())
+            }
+        }
+    }
+}

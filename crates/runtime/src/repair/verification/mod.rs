@@ -1,0 +1,161 @@
+//! Compares what replicas store, at leisure, and gives back what was lost (`docs/repair.md`).
+//!
+//! Each vnode is led by one of its replicas, another for each, so that a row is read once a round on
+//! every replica that has it.
+
+mod part;
+mod results;
+mod rows;
+mod serve;
+mod suspected;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use meridian_node::forgetting::VnodeName;
+use meridian_node::limits::VERIFICATION_BYTES_A_SECOND;
+use meridian_node::{Verification, VerificationAction, VerificationEvent, VerificationOptions};
+use meridian_repair::message::PullPosition;
+use meridian_store::Store;
+use meridian_types::NodeId;
+
+use crate::cluster::ClusterView;
+use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
+use crate::load::Load;
+use crate::net::Rpc;
+use results::VerificationResults;
+
+pub(crate) use part::{Compared, Part};
+pub use results::Verified;
+pub(crate) use rows::Differing;
+
+/// Compares the rows that replicas store and restores lost ones.
+pub(crate) struct Verifier {
+    env: Arc<Env>,
+    store: Store,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    results: VerificationResults,
+}
+
+impl Verifier {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+    ) -> Self {
+        Self { results: VerificationResults::default(), env, store, health, cluster, rpc, load }
+    }
+
+    pub(crate) fn results(&self) -> &VerificationResults {
+        &self.results
+    }
+
+    /// Runs for as long as the node does.
+    pub(crate) async fn run(self: Arc<Self>) {
+        futures::future::join(Arc::clone(&self).verify_suspected(), self.run_rounds()).await;
+    }
+
+    async fn run_rounds(self: Arc<Self>) {
+        let settings = self.env.options().verification;
+        if !settings.enabled {
+            return;
+        }
+        let options = VerificationOptions {
+            interval_ms: millis(settings.every),
+            bytes_a_second: VERIFICATION_BYTES_A_SECOND,
+            seed: self.env.random(),
+        };
+        let machine = Verification::new(options, self.env.now());
+        let mut round = Round { verifier: self, machine, at: None };
+        let mut alarm = Alarm::new(Arc::clone(round.verifier.env.host()));
+        loop {
+            alarm.until(round.machine.next_wakeup()).await;
+            round.tell(VerificationEvent::TimePassed).await;
+        }
+    }
+
+    /// Vnodes with other replicas that this node leads the verification of, behind one of them.
+    fn led_vnodes(&self, after: Option<VnodeName>, limit: usize) -> Vec<VnodeName> {
+        let view = self.cluster.catalog();
+        let mut keyspaces: Vec<_> = view.keyspaces().collect();
+        keyspaces.sort_by_key(|keyspace| keyspace.def.id);
+        let vnodes = keyspaces.into_iter().flat_map(|keyspace| {
+            let led = keyspace.placement.vnodes_of(self.env.id()).filter(|&vnode| {
+                let replicas = keyspace.placement.replicas(vnode);
+                replicas.all().len() > 1 && self.leads(replicas.all(), vnode.0)
+            });
+            led.map(|vnode| (keyspace.def.id, vnode))
+        });
+        vnodes.filter(|vnode| after.is_none_or(|after| *vnode > after)).take(limit).collect()
+    }
+
+    /// The first that can be reached leads, and the first is another for each vnode. Where two nodes
+    /// see different ones alive, both do, or for once nobody.
+    fn leads(&self, replicas: &[NodeId], vnode: u32) -> bool {
+        let mut replicas = replicas.to_vec();
+        replicas.sort_unstable();
+        let first = vnode as usize % replicas.len();
+        replicas.rotate_left(first);
+        replicas.into_iter().find(|&node| self.cluster.is_alive(node)) == Some(self.env.id())
+    }
+}
+
+impl Spawner for Verifier {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+/// The machine, and where it is.
+struct Round {
+    verifier: Arc<Verifier>,
+    machine: Verification,
+    /// Where the vnode's last part ended.
+    at: Option<PullPosition>,
+}
+
+impl Round {
+    /// Tells the machine something, and does what it asks for until it asks for nothing more.
+    async fn tell(&mut self, event: VerificationEvent) {
+        let mut events = VecDeque::from([event]);
+        while let Some(event) = events.pop_front() {
+            let mut actions = Vec::new();
+            self.machine.step(event, self.verifier.env.now(), &mut actions);
+            for action in actions {
+                match action {
+                    VerificationAction::Find { after, limit } => {
+                        events.push_back(self.find(after, limit));
+                    }
+                    VerificationAction::Compare { vnode, first } => {
+                        events.push_back(self.compare(vnode, first).await);
+                    }
+                    VerificationAction::EndRound => {
+                        self.verifier.results.end_round(self.verifier.env.wall());
+                    }
+                }
+            }
+        }
+    }
+
+    fn find(&self, after: Option<VnodeName>, limit: usize) -> VerificationEvent {
+        let vnodes = self.verifier.led_vnodes(after, limit);
+        let next = if vnodes.len() < limit { None } else { vnodes.last().copied() };
+        VerificationEvent::Found { vnodes, next }
+    }
+
+    async fn compare(&mut self, (keyspace, vnode): VnodeName, first: bool) -> VerificationEvent {
+        let after = if first { None } else { self.at.take() };
+        let part = Part { keyspace, vnode, table: None, after, mend: true };
+        let compared = self.verifier.verify_part(&part).await;
+        self.verifier.load.throttle_repair(compared.bytes).await;
+        self.verifier.note_compared(&part, &compared);
+        self.at = compared.next;
+        VerificationEvent::Compared { bytes: compared.bytes, more: self.at.is_some() }
+    }
+}

@@ -1,0 +1,172 @@
+//! Looks at rows that replicas store differently: whether their clocks say why, and if not, who gets
+//! what back.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use meridian_crdt::RowVersion;
+use meridian_repair::message::{PulledRow, RepairReply, RepairRequest};
+use meridian_repair::verify::{Held, PutBack, Verdict, judge, put_back};
+use meridian_types::{KeyspaceId, Millis, NodeId, TableId, VnodeId};
+
+use super::Verifier;
+use super::part::CUT_AHEAD_MS;
+
+/// Rows that are looked at together.
+const ROWS_AT_ONCE: usize = 64;
+
+/// Pauses after which rows are looked at again whose clocks did not tell, in milliseconds: what is
+/// under way arrives meanwhile.
+const PAUSES_MS: [u64; 4] = [250, 1_000, 2_000, 4_000];
+
+/// A table and a key.
+type Name = (TableId, Bytes);
+
+/// Rows whose digests differ.
+pub(super) struct Suspects {
+    pub(super) place: (KeyspaceId, VnodeId),
+    pub(super) rows: Vec<Name>,
+    /// Who is asked.
+    pub(super) asked: Vec<NodeId>,
+    /// How many replicas there are.
+    pub(super) replicas: usize,
+    pub(super) cut: Millis,
+    pub(super) mend: bool,
+}
+
+/// A row that replicas store differently, against what their clocks say.
+#[derive(Clone, Debug)]
+pub(crate) struct Differing {
+    pub(crate) table: TableId,
+    pub(crate) key: Bytes,
+    /// What each had.
+    pub(crate) held: Vec<Held>,
+    /// Whether it is whole again everywhere.
+    pub(crate) mended: bool,
+}
+
+impl Verifier {
+    /// The rows that differ for no reason, and how many others it is not known of.
+    pub(super) async fn examine(self: &Arc<Self>, suspects: &Suspects) -> (Vec<Differing>, u64) {
+        let (mut differing, mut open) = (Vec::new(), 0);
+        for rows in suspects.rows.chunks(ROWS_AT_ONCE) {
+            let judged = self.judge_rows(suspects, rows).await;
+            for ((table, key), (verdict, held)) in rows.iter().cloned().zip(judged) {
+                match verdict {
+                    Verdict::Explained => {}
+                    Verdict::Open => open += 1,
+                    Verdict::Contradiction => {
+                        let name = (table, key);
+                        let mended =
+                            suspects.mend && self.restore_row(suspects, &name, &held).await;
+                        let (table, key) = name;
+                        differing.push(Differing { table, key, held, mended });
+                    }
+                }
+            }
+        }
+        (differing, open)
+    }
+
+    /// Whether nothing speaks against a row that differed once.
+    pub(super) async fn is_explained(
+        self: &Arc<Self>,
+        place: (KeyspaceId, VnodeId),
+        row: Name,
+    ) -> bool {
+        let asked = self.replicas_from_here(place.0, place.1);
+        let (replicas, cut) = (asked.len(), self.env.wall().plus(CUT_AHEAD_MS));
+        let suspects = Suspects { place, rows: vec![row], asked, replicas, cut, mend: false };
+        let judged = self.judge_rows(&suspects, &suspects.rows).await;
+        let is_whole = |held: &Vec<Held>| held.len() == replicas;
+        judged.iter().all(|(verdict, held)| *verdict == Verdict::Explained && is_whole(held))
+    }
+
+    async fn judge_rows(
+        self: &Arc<Self>,
+        suspects: &Suspects,
+        rows: &[Name],
+    ) -> Vec<(Verdict, Vec<Held>)> {
+        let cut = suspects.cut;
+        let first = self.inspect(suspects, rows).await;
+        let mut judged: Vec<(Verdict, Vec<Held>)> =
+            first.into_iter().map(|held| (judge(&held, &held, cut), held)).collect();
+        for pause in PAUSES_MS {
+            let open = judged.iter().enumerate().filter(|(_, (it, _))| *it == Verdict::Open);
+            let open: Vec<usize> = open.map(|(at, _)| at).collect();
+            if open.is_empty() {
+                break;
+            }
+            self.env.pause(pause).await;
+            let names: Vec<Name> = open.iter().map(|&at| rows[at].clone()).collect();
+            let later = self.inspect(suspects, &names).await;
+            for (at, later) in open.into_iter().zip(later) {
+                judged[at] = (judge(&judged[at].1, &later, cut), later);
+            }
+        }
+        judged
+    }
+
+    /// What all replicas have of some rows, in their order.
+    async fn inspect(self: &Arc<Self>, suspects: &Suspects, rows: &[Name]) -> Vec<Vec<Held>> {
+        let asked = suspects.asked.iter().map(|&node| async move {
+            let versions = self.inspect_at(node, suspects.place, rows).await;
+            (node, versions.unwrap_or_default())
+        });
+        let mut all: BTreeMap<NodeId, Vec<RowVersion>> =
+            join_all(asked).await.into_iter().collect();
+        // Who failed in between is left out of all of them.
+        all.retain(|_, versions| versions.len() == rows.len());
+        let of_row =
+            |at: usize| all.iter().map(|(node, versions)| (*node, versions[at].clone())).collect();
+        (0..rows.len()).map(of_row).collect()
+    }
+
+    async fn inspect_at(
+        self: &Arc<Self>,
+        node: NodeId,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        rows: &[Name],
+    ) -> Result<Vec<RowVersion>, String> {
+        let mut versions = Vec::with_capacity(rows.len());
+        while versions.len() < rows.len() {
+            let rows = rows[versions.len()..].to_vec();
+            let request = RepairRequest::Inspect { keyspace, vnode, rows };
+            match self.ask_stored(node, request).await? {
+                RepairReply::Inspected { clock, rows } if !rows.is_empty() => {
+                    let clock = Arc::new(clock);
+                    let version = |row| RowVersion { row, clock: clock.clone() };
+                    versions.extend(rows.into_iter().map(version));
+                }
+                _ => return Err("unexpected reply".to_owned()),
+            }
+        }
+        Ok(versions)
+    }
+
+    /// Gives replicas back what they have lost of a row; whether nothing speaks against it then.
+    async fn restore_row(
+        self: &Arc<Self>,
+        suspects: &Suspects,
+        name: &Name,
+        held: &[Held],
+    ) -> bool {
+        let (keyspace, vnode) = suspects.place;
+        let (table, key) = name;
+        for back in put_back(held, suspects.replicas, suspects.cut) {
+            let PutBack { node, whole: row, clock } = back;
+            let row = PulledRow { table: *table, key: key.clone(), row };
+            let clock = meridian_crdt::VnodeClock::clone(&clock);
+            let request = RepairRequest::PutBack { keyspace, vnode, row, clock };
+            match self.ask_stored(node, request).await {
+                Ok(RepairReply::PutBack(true)) => {}
+                // It was written to meanwhile, or cannot be reached: the next look finds it.
+                Ok(_) | Err(_) => return false,
+            }
+        }
+        let judged = self.judge_rows(suspects, std::slice::from_ref(name)).await;
+        judged.iter().all(|(verdict, _)| *verdict == Verdict::Explained)
+    }
+}

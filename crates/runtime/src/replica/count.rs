@@ -1,0 +1,93 @@
+//! How many elements a key has in this node's store, for its own readers and for other nodes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_coordinator::message::{CountRequest, KeyCount, Refusal};
+use meridian_crdt::typed::{Kind, Selection, Span};
+use meridian_store::Counted;
+use meridian_types::{ReadClass, RowName, TableDef};
+
+use super::Replica;
+use crate::env::Spawner;
+
+/// How often the order of a key's members is found for one request, while others need its room.
+pub(crate) const MAX_ARRANGED: usize = 8;
+
+impl Replica {
+    /// What this node counts, as durable as the reader needs it.
+    pub(crate) async fn count_here(
+        self: &Arc<Self>,
+        request: CountRequest,
+    ) -> Result<KeyCount, Refusal> {
+        let CountRequest { head, class, epoch, seen, select } = request;
+        let (keyspace, vnode) = (head.keyspace, head.vnode);
+        if let Some(seen) = &seen
+            && !self.wait_for_seen(keyspace, vnode, seen, self.session_wait()).await
+        {
+            return Err(Refusal::Behind);
+        }
+        let table = self.store.table(head.table).ok_or(Refusal::UnknownTable(head.table))?;
+        let (key, _) = RowName::split(&head.key).ok_or_else(|| {
+            Refusal::Malformed("the count request has an invalid row name".to_owned())
+        })?;
+        let counted = match select {
+            Some((kind, selection)) => self.select_here(&table, &key, kind, &selection).await?,
+            None => {
+                let counted = self.off_thread(move |this| {
+                    let counted = this.store.count(&table, &key, this.env.wall());
+                    counted.map_err(|error| this.refusal(&error))
+                });
+                counted.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))??
+            }
+        };
+        let Counted { kind, expires, elements, clock, selected } = counted;
+        self.admit_read(keyspace, vnode, epoch, class)?;
+        if !self.is_eligible(keyspace, vnode, class) {
+            return Err(Refusal::Rebuilding);
+        }
+        if class != ReadClass::One {
+            self.committed(&self.store.latest()).await?;
+        }
+        Ok(KeyCount { kind, expires, elements, clock, selected })
+    }
+
+    /// The first time the order of the members has to be found.
+    async fn select_here(
+        self: &Arc<Self>,
+        table: &Arc<TableDef>,
+        key: &Bytes,
+        kind: Kind,
+        selection: &Selection,
+    ) -> Result<Counted, Refusal> {
+        for _ in 0..MAX_ARRANGED {
+            let counted = self.store.select(table, key, (kind, selection), self.env.wall());
+            if let Some(counted) = counted.map_err(|error| self.refusal(&error))? {
+                return Ok(counted);
+            }
+            // Nothing that a part of them would do for.
+            let whole = Selection { span: Span::All, reversed: false, skip: 0, count: 0 };
+            self.arrange(table, key, kind, &whole).await?;
+        }
+        Err(Refusal::Overloaded)
+    }
+
+    /// Finds the order of a key's members, if it is not known: the first time by a look at all of them.
+    pub(crate) async fn arrange(
+        self: &Arc<Self>,
+        table: &Arc<TableDef>,
+        key: &Bytes,
+        kind: Kind,
+        selection: &Selection,
+    ) -> Result<(), Refusal> {
+        let turn = Arc::clone(&self.arranging).lock_owned().await;
+        let (table, key, selection) = (Arc::clone(table), key.clone(), selection.clone());
+        let arranged = self.off_thread(move |this| {
+            // Also where nobody waits any more: who asks again finds what was begun.
+            let _turn = turn;
+            let arranged = this.store.arrange(&table, &key, kind, &selection);
+            arranged.map_err(|error| this.refusal(&error))
+        });
+        arranged.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?
+    }
+}

@@ -1,0 +1,119 @@
+//! Local reads, and whether this replica is eligible to serve them.
+
+use meridian_coordinator::message::{PageReply, PageRequest, PageRow, ReadKind, Refusal};
+use meridian_crdt::RowVersion;
+use meridian_store::Commit;
+use meridian_types::{
+    Epoch, KeyspaceId, Mutation, NodeId, ReadClass, RowKey, Token, VnodeId, VnodeKind, broken,
+};
+
+use super::Replica;
+
+/// A row as a reader may be shown it.
+pub(crate) struct Reading {
+    pub(crate) version: RowVersion,
+    /// What must settle before anybody is shown it: above ONE another replica's answer may go with
+    /// it, and a power cut must not take back what was shown.
+    pub(crate) unsettled: Option<Commit>,
+}
+
+impl Replica {
+    /// A page, and what must settle before it is shown.
+    pub(crate) fn read_page(&self, request: &PageRequest) -> Result<(PageReply, Commit), Refusal> {
+        let PageRequest { keyspace, table, after, until, limit, prefix, kind, class, .. } = request;
+        let page = self.store.page(*table, after.as_ref(), *until, *limit, prefix);
+        let page = page.map_err(|error| self.refusal(&error))?;
+        let vnode_of =
+            |token: u64| self.cluster.topology().vnode_of(Token(u128::from(token) << 64));
+        let first = vnode_of(after.as_ref().map_or(0, |after| after.token));
+        let last = vnode_of(page.end.as_ref().map_or(*until, |end| end.token));
+        for vnode in (first.0..=last.0).map(VnodeId) {
+            self.admit_read(*keyspace, vnode, request.epoch, *class)?;
+        }
+        if !self.are_all_eligible(*keyspace, first, last, *class) {
+            return Err(Refusal::Rebuilding);
+        }
+        let of_one = *class == ReadClass::One && !request.in_session;
+        let at_once = of_one || broken(Mutation::AnswerUnsynced);
+        let commit = if at_once { Commit::default() } else { self.store.latest() };
+        let rows = page.rows.into_iter().map(|(position, row)| {
+            let digest = row.digest();
+            let row = (*kind == ReadKind::Data).then_some(row);
+            PageRow { position, row, digest }
+        });
+        Ok((PageReply { rows: rows.collect(), end: page.end }, commit))
+    }
+
+    /// Whether this node may answer a read of a row in this vnode.
+    pub(super) fn is_eligible(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        class: ReadClass,
+    ) -> bool {
+        let standing = self.store.standing(keyspace, vnode);
+        // Who joins answers beside a quorum of those who hold the vnode.
+        let joins = || class != ReadClass::One && self.is_joining(keyspace, vnode);
+        standing.answers(class) || is_check_disabled(standing.kind()) || joins()
+    }
+
+    /// Whether others had better be asked such reads: this one is likely to refuse them, or is silent
+    /// for longer than usual.
+    pub(crate) fn is_doubtful(
+        &self,
+        node: NodeId,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        class: ReadClass,
+    ) -> bool {
+        match node == self.env.id() {
+            true => !self.is_eligible(keyspace, vnode, class),
+            false => {
+                self.cluster.is_suspect(node)
+                    || self.cluster.peers().is_doubtful(node, keyspace, vnode, class)
+            }
+        }
+    }
+
+    /// Whether it may answer such reads of all vnodes from `first` to `last`.
+    fn are_all_eligible(
+        &self,
+        keyspace: KeyspaceId,
+        first: VnodeId,
+        last: VnodeId,
+        class: ReadClass,
+    ) -> bool {
+        let one = |vnode: u32| self.is_eligible(keyspace, VnodeId(vnode), class);
+        self.store.all_answer(keyspace, first, last, class) || (first.0..=last.0).all(one)
+    }
+
+    /// Reads the store for a reader of this class: what it has, what settles that for those who wait
+    /// for it, or why it is not answered.
+    pub(crate) fn read_as(
+        &self,
+        row: &RowKey,
+        class: ReadClass,
+        epoch: Epoch,
+        in_session: bool,
+    ) -> Result<Reading, Refusal> {
+        self.admit_read(row.keyspace, row.vnode, epoch, class)?;
+        if !self.is_eligible(row.keyspace, row.vnode, class) {
+            return Err(Refusal::Rebuilding);
+        }
+        let read = self.timed(row, |store| store.read_with_commit(row));
+        let read = read.map_err(|error| self.refusal(&error))?;
+        let at_once = class == ReadClass::One && !in_session || broken(Mutation::AnswerUnsynced);
+        let unsettled = (!at_once && !self.store.is_settled(&read.commit)).then_some(read.commit);
+        Ok(Reading { version: read.version, unsettled })
+    }
+}
+
+/// Whether the rule that a vnode of this kind does not answer is left out.
+fn is_check_disabled(kind: VnodeKind) -> bool {
+    match kind {
+        VnodeKind::Sound => false,
+        VnodeKind::Suspect => broken(Mutation::ServeAfterUnclean),
+        VnodeKind::Fresh => broken(Mutation::FreshAfterWipe),
+        VnodeKind::Rebuilding => broken(Mutation::ReadWhileRebuilding),
+    }
+}

@@ -1,0 +1,76 @@
+//! Serves replica requests from peers.
+//!
+//! Small requests run on the link's task, because a hand-over would cost more than the work.
+//! Requests that wait for the disk run as blocking jobs, so that they do not delay the link.
+
+mod read;
+mod write;
+
+use std::sync::Arc;
+
+use meridian_coordinator::message::ReplicaReply;
+use meridian_store::{Commit, Store};
+use meridian_types::{Mutation, broken};
+
+use super::Replica;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Host, Spawner};
+use crate::load::Load;
+use crate::net::{Caller, Rpc};
+
+/// Serves the reads and writes of coordinators on other nodes.
+pub(crate) struct ReplicaServer {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    replica: Arc<Replica>,
+}
+
+impl ReplicaServer {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        replica: Arc<Replica>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, load, replica }
+    }
+
+    /// Does something that has to wait for the disk. What comes over the same link does not wait with it, unless too much of that
+    /// is under way.
+    fn wait_for_disk(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().from_disk).try_acquire_owned() else {
+            return work(self);
+        };
+        self.block(move |this| {
+            work(this);
+            drop(permit);
+        });
+    }
+
+    /// Answers once a commit is as durable as the sync policy says.
+    fn answer_when_committed(
+        self: &Arc<Self>,
+        caller: Caller,
+        reply: ReplicaReply,
+        commit: &Commit,
+    ) {
+        if self.store.is_settled(commit) || broken(Mutation::AckBeforeSettled) {
+            return self.rpc.answer(caller, reply);
+        }
+        self.replica.when_committed(commit, self, move |this, settled| {
+            let refused = ReplicaReply::Refused;
+            this.rpc.answer(caller, settled.map_or_else(refused, |()| reply));
+        });
+    }
+}
+
+impl Spawner for ReplicaServer {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

@@ -1,0 +1,143 @@
+//! What this node's store has, read and repaired for other nodes.
+
+use std::sync::Arc;
+
+use meridian_coordinator::message::{CountRequest, PageRequest, ReadKind, Refusal, ReplicaReply};
+use meridian_crdt::{Context, Row};
+use meridian_types::{Epoch, ReadClass, RowKey};
+use meridian_vfs::at_once;
+
+use super::ReplicaServer;
+use crate::env::Spawner;
+use crate::net::Caller;
+use crate::replica::read::Reading;
+
+impl ReplicaServer {
+    pub(crate) fn serve_read(
+        self: &Arc<Self>,
+        caller: Caller,
+        row: &RowKey,
+        (kind, class, epoch): (ReadKind, ReadClass, Epoch),
+        in_session: bool,
+    ) {
+        if let Some(read) = at_once(|| self.replica.read_as(row, class, epoch, in_session)) {
+            return self.answer_read(caller, kind, read);
+        }
+        let row = row.clone();
+        self.wait_for_disk(move |this| {
+            let read = match this.rpc.is_late(caller) {
+                true => Err(Refusal::DeadlinePassed),
+                false => this.replica.read_as(&row, class, epoch, in_session),
+            };
+            this.answer_read(caller, kind, read);
+        });
+    }
+
+    fn answer_read(
+        self: &Arc<Self>,
+        caller: Caller,
+        kind: ReadKind,
+        read: Result<Reading, Refusal>,
+    ) {
+        let Reading { version, unsettled } = match read {
+            Ok(reading) => reading,
+            Err(refusal) => return self.rpc.answer(caller, ReplicaReply::Refused(refusal)),
+        };
+        if self.rpc.is_late(caller) {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));
+        }
+        let reply = match kind {
+            ReadKind::Data => ReplicaReply::Row(version),
+            ReadKind::Digest => ReplicaReply::Digest(version.row.digest()),
+        };
+        match unsettled {
+            None => self.rpc.answer(caller, reply),
+            Some(commit) => self.answer_when_committed(caller, reply, &commit),
+        }
+    }
+
+    /// Reads once this node has what the reader's session has seen, or says that it is behind.
+    pub(crate) fn serve_read_in_session(
+        self: &Arc<Self>,
+        caller: Caller,
+        row: RowKey,
+        how: (ReadKind, ReadClass, Epoch),
+        seen: Context,
+    ) {
+        if self.store.has_seen(row.keyspace, row.vnode, &seen) {
+            return self.serve_read(caller, &row, how, true);
+        }
+        self.spawn(move |this| async move {
+            let until = this.replica.session_wait();
+            if this.replica.wait_for_seen(row.keyspace, row.vnode, &seen, until).await {
+                this.serve_read(caller, &row, how, true);
+            } else {
+                this.rpc.answer(caller, ReplicaReply::Refused(Refusal::Behind));
+            }
+        });
+    }
+
+    /// As [`Self::read_copy_in_session`], of a page.
+    pub(crate) fn read_page_in_session(self: &Arc<Self>, caller: Caller, request: PageRequest) {
+        self.spawn(move |this| async move {
+            if this.replica.wait_for_page(&request).await {
+                this.answer_page(caller, request);
+            } else {
+                this.rpc.answer(caller, ReplicaReply::Refused(Refusal::Behind));
+            }
+        });
+    }
+
+    /// Joins what another replica has: a read has found this one behind.
+    pub(crate) fn serve_read_repair(
+        self: &Arc<Self>,
+        caller: Caller,
+        row: &RowKey,
+        version: &Row,
+        coverage: &Context,
+        epoch: Epoch,
+    ) {
+        let joined =
+            self.store.join(row, version, coverage).map_err(|error| self.replica.refusal(&error));
+        let joined = joined.and_then(|commit| {
+            self.replica.check_epoch(row.keyspace, row.vnode, epoch).map(|()| commit)
+        });
+        match joined {
+            Ok(commit) => self.answer_when_committed(caller, ReplicaReply::Joined, &commit),
+            Err(refusal) => self.rpc.answer(caller, ReplicaReply::Refused(refusal)),
+        }
+    }
+
+    /// Answers with a page, as durable as the reader needs it.
+    pub(crate) fn answer_page(self: &Arc<Self>, caller: Caller, request: PageRequest) {
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
+        };
+        self.block(move |this| {
+            let late = || Err(Refusal::DeadlinePassed);
+            let read =
+                if this.rpc.is_late(caller) { late() } else { this.replica.read_page(&request) };
+            let read = if this.rpc.is_late(caller) { late() } else { read };
+            match read {
+                Ok((page, commit)) => {
+                    this.answer_when_committed(caller, ReplicaReply::Page(page), &commit);
+                }
+                Err(refusal) => this.rpc.answer(caller, ReplicaReply::Refused(refusal)),
+            }
+            drop(permit);
+        });
+    }
+
+    /// Answers with a count: the first one of a key looks at all its rows.
+    pub(crate) fn count_asked(self: &Arc<Self>, caller: Caller, request: CountRequest) {
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
+        };
+        self.spawn(move |this| async move {
+            let reply = this.replica.count_here(request).await;
+            this.rpc
+                .answer(caller, reply.map_or_else(ReplicaReply::Refused, ReplicaReply::Counted));
+            drop(permit);
+        });
+    }
+}

@@ -1,0 +1,91 @@
+//! Copies of writes that other nodes minted.
+
+use std::sync::Arc;
+
+use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta, Written};
+use meridian_store::{Applied, StoreError};
+use meridian_types::RowKey;
+use meridian_wire::replica::PeerBody;
+
+use super::ReplicaServer;
+use crate::net::{Caller, encode};
+
+impl ReplicaServer {
+    /// Applies a copy of a write, passes it on inside this datacenter, and acknowledges it to
+    /// whoever collects the acks.
+    pub(crate) fn serve_write(self: &Arc<Self>, caller: Caller, write: WriteDelta) {
+        let (WriteDelta { row, delta, write_id, .. }, now) = (&write, self.env.wall());
+        if self.replica.has_left(row.keyspace, row.vnode, write.epoch) {
+            return self.write_applied(caller, write, Err(None));
+        }
+        match self.replica.timed(row, |store| store.apply_at_once(row, delta, *write_id, now)) {
+            Some(applied) => self.write_applied(caller, write, applied.map_err(Some)),
+            None => self.wait_for_disk(move |this| {
+                let WriteDelta { row, delta, write_id, .. } = &write;
+                let applied =
+                    this.replica.timed(row, |store| store.apply(row, delta, *write_id, now));
+                this.write_applied(caller, write, applied.map_err(Some));
+            }),
+        }
+    }
+
+    /// `applied`: `Err(None)` where the vnode has left this node.
+    fn write_applied(
+        self: &Arc<Self>,
+        caller: Caller,
+        mut write: WriteDelta,
+        applied: Result<Applied, Option<StoreError>>,
+    ) {
+        let forward_to = std::mem::take(&mut write.forward_to);
+        let hinted = write.hinted.then(|| hint_bytes(&write));
+        let RowKey { keyspace, vnode, table, .. } = write.row;
+        let epoch = write.epoch;
+        let ack_to = Caller { node: write.reply_to, ..caller };
+        if !forward_to.is_empty() {
+            let body = PeerBody::Request(ReplicaRequest::Write(write));
+            let copy = encode(caller.call, caller.trace, body);
+            for node in forward_to {
+                // A copy that cannot be passed on is missed by whoever collects the acks, and
+                // becomes a hint there.
+                if let Err(why) = self.rpc.send(node, caller.class, copy.clone()) {
+                    tracing::debug!(
+                        peer = %self.cluster.name_of(node), ?why,
+                        "cannot forward a replica write"
+                    );
+                }
+            }
+        }
+        // A hint is no acknowledgement.
+        if hinted.is_none()
+            && let Err(refusal) = self.replica.check_epoch(keyspace, vnode, epoch)
+        {
+            return self.rpc.answer(ack_to, ReplicaReply::Refused(refusal));
+        }
+        match applied {
+            // Its coordinator has not heard of that yet, and must not tell anybody that it was written.
+            Ok(_) if hinted.is_none() && self.store.is_dropped(table) => {
+                self.rpc.answer(ack_to, ReplicaReply::Refused(Refusal::UnknownTable(table)));
+            }
+            Ok(applied) => {
+                let credit = hinted.map(|bytes| self.load.credit_after(bytes));
+                let written = ReplicaReply::Written(Written { known: !applied.new, credit });
+                self.answer_when_committed(ack_to, written, &applied.commit);
+            }
+            // Nobody will ever have it: the hint has done what it could.
+            Err(None | Some(StoreError::Void { .. })) if hinted.is_some() => {
+                let credit = hinted.map(|bytes| self.load.credit_after(bytes));
+                self.rpc.answer(ack_to, ReplicaReply::Written(Written { known: true, credit }));
+            }
+            Err(Some(error)) => {
+                self.rpc.answer(ack_to, ReplicaReply::Refused(self.replica.refusal(&error)));
+            }
+            // It has come back since it was looked at.
+            Err(None) => self.rpc.answer(ack_to, ReplicaReply::Refused(Refusal::Overloaded)),
+        }
+    }
+}
+
+fn hint_bytes(write: &WriteDelta) -> u64 {
+    let value = write.delta.entry.value.as_ref().map_or(0, bytes::Bytes::len);
+    (write.row.key.len() + value) as u64
+}
