@@ -3,7 +3,8 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use meridian_tests::{Cluster, binary, eventually};
+use meridian_tests::sockets::http;
+use meridian_tests::{Cluster, Newcomer, binary, eventually};
 use meridian_types::ConsistencyLevel;
 use serde_json::Value;
 
@@ -135,4 +136,44 @@ async fn dev_reads_the_health_of_nodes_that_require_a_password() {
     dev.wait().unwrap();
     started.unwrap();
     assert_eq!(code, 0, "{text}");
+}
+
+#[tokio::test]
+async fn a_wrong_password_is_told_apart_from_a_missing_one() {
+    let cluster = Cluster::start_with("one-node", &["listen.password=right"]).await.unwrap();
+    let node = cluster.nodes().unwrap().remove(0);
+    let (_, text) = run(&["status", "--address", &node.grpc, "--password", "other"]);
+    assert!(text.contains("wrong password"), "{text}");
+    let (_, text) = run(&["status", "--address", &node.grpc]);
+    assert!(text.contains("requires a password") && text.contains("--password"), "{text}");
+    for (request, reason) in [
+        ("GET /v1/tables\r\nAuthorization: Bearer other", "wrong password"),
+        ("GET /v1/tables", "requires a password"),
+    ] {
+        let (status, _, body) = http(&node.rest, request, "").unwrap();
+        assert!(status == 401 && body.contains(reason), "{status} {body}");
+    }
+}
+
+#[tokio::test]
+async fn layout_and_serial_errors_name_the_obstacle() {
+    let cluster = Cluster::start("three-node").await.unwrap();
+    cluster.meridian(&["table", "create", "shop.locks"]).unwrap();
+    let grpc = cluster.nodes().unwrap().remove(0).grpc;
+    let (_, text) = run(&["layout", "decommission", "local-3", "--address", &grpc]);
+    assert!(text.contains("`local` could hold at most 2 replicas"), "{text}");
+    cluster.meridian(&["dev", "kill", "local-3"]).unwrap();
+    let (_, text) =
+        run(&["put", "shop.locks", "k", "v", "--consistency=serial", "--address", &grpc]);
+    assert!(text.contains("local-3 is not responding"), "{text}");
+}
+
+#[tokio::test]
+async fn doctor_on_a_node_that_has_not_joined_gives_the_join_command() {
+    let cluster = Cluster::start("three-node").await.unwrap();
+    let newcomer = Newcomer::start(&cluster, "local-4", "local/a/4").unwrap();
+    let doctor = || run(&["doctor", "--json", "--address", &newcomer.grpc]).1;
+    eventually("the node answers", || async { doctor().contains("local-1") }).await.unwrap();
+    let report = doctor();
+    assert!(report.contains("`meridian layout join local-4`"), "{report}");
 }

@@ -33,8 +33,19 @@ async fn check(
         let too_slow = || refuse(tonic::Status::deadline_exceeded(text));
         return http::in_time(&limits, request, next, too_slow).await;
     }
-    let text = format!("{} not_applied: a password is needed", codes::UNAUTHENTICATED.id);
+    let text = format!("{} not_applied: {}", codes::UNAUTHENTICATED.id, why_refused(given));
     refuse(tonic::Status::unauthenticated(text))
+}
+
+/// Explains why a request with this bearer token, or without one, is not authenticated.
+pub(crate) fn why_refused(given: Option<&[u8]>) -> &'static str {
+    match given {
+        Some(_) => "wrong password; it must match the node's `listen.password`",
+        None => {
+            "this node requires a password; send `Authorization: Bearer PASSWORD` (in the CLI, \
+             --password or MERIDIAN_PASSWORD)"
+        }
+    }
 }
 
 fn refuse(status: tonic::Status) -> Response {

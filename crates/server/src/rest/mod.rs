@@ -31,7 +31,7 @@ use meridian_telemetry::Metrics;
 use tokio::net::TcpListener;
 
 use crate::front::Front;
-use crate::grpc::auth::bearer;
+use crate::grpc::auth::{bearer, why_refused};
 use crate::listener::Hall;
 use crate::{HealthSource, codes, http};
 use problem::Problem;
@@ -104,7 +104,7 @@ async fn check(State(desk): State<Desk>, request: Request, next: Next) -> Respon
     if request.uri().path() == "/health/live" || given.is_some_and(|g| password.accepts(g)) {
         return http::in_time(&limits, request, next, too_slow).await;
     }
-    let why = "a password is needed: authorization: Bearer <password>".to_owned();
+    let why = why_refused(given).to_owned();
     let mut response = Problem::door(codes::UNAUTHENTICATED, why).into_response();
     let wanted = axum::http::HeaderValue::from_static("Bearer");
     response.headers_mut().insert(axum::http::header::WWW_AUTHENTICATE, wanted);
