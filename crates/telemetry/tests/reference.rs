@@ -1,0 +1,73 @@
+//! The metrics reference lists exactly the metrics that a node exports.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "a test fails by panicking, and reads UPDATE_DOCS"
+)]
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use meridian_telemetry::{Door, HintFate, Level, Metrics, Operation, RequestResult, StorageGauge};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
+const HEADER: &str = "| Metric | Type | Labels | Description |\n|---|---|---|---|\n";
+
+/// A scrape in which every metric has a series.
+fn scrape() -> String {
+    let metrics = Metrics::new();
+    let (level, failed) = (Level::from_number(7), RequestResult::Error("timeout"));
+    for result in [RequestResult::Ok, failed] {
+        metrics.requests().observe(Operation::Get, level, Duration::from_millis(1), result);
+    }
+    metrics.door(Door::Resp).accepted.inc();
+    metrics.peers().peer("eu-1", "eu").acks.inc();
+    metrics.merges().function("max").siblings.inc();
+    metrics.storage().set(StorageGauge::WalBytes, 1);
+    metrics.hints().set(HintFate::Superseded, 1);
+    metrics.encode().unwrap()
+}
+
+/// The table row of one metric family, from the text after its `# HELP`.
+fn row(family: &str) -> String {
+    let mut lines = family.lines();
+    let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
+    let kind = lines.next().unwrap().rsplit(' ').next().unwrap();
+    let series = lines.find(|line| !line.starts_with('#'));
+    let series = series.unwrap_or_else(|| panic!("use {name} in `scrape`"));
+    let labels = series.split(['{', '}']).nth(1).unwrap_or_default().split(',');
+    let labels = labels.filter_map(|label| Some(label.split_once('=')?.0));
+    let labels: Vec<_> = labels.filter(|it| *it != "le").map(|it| format!("`{it}`")).collect();
+    let suffix = if kind == "counter" { "_total" } else { "" };
+    format!(
+        "| `{name}{suffix}` | {kind} | {} | {} |\n",
+        labels.join(", "),
+        help.trim_end_matches('.')
+    )
+}
+
+#[test]
+fn the_reference_lists_every_metric() {
+    let rows: BTreeSet<String> = scrape().split("# HELP ").skip(1).map(row).collect();
+    let page = std::fs::read_to_string(PAGE).unwrap();
+    let (before, rest) = page.split_once(HEADER).unwrap();
+    let after = &rest[rest.find("\n## ").unwrap()..];
+    let current = format!("{before}{HEADER}{}{after}", String::from_iter(rows));
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return std::fs::write(PAGE, current).unwrap();
+    }
+    assert!(
+        page == current,
+        "docs/reference/metrics.md is out of date; run \
+         `UPDATE_DOCS=1 cargo test -p meridian-telemetry --test reference`"
+    );
+}
+
+#[test]
+fn the_reference_describes_every_storage_statistic() {
+    let page = std::fs::read_to_string(PAGE).unwrap();
+    for gauge in StorageGauge::EVERY {
+        assert!(page.contains(&format!("\n| `{}` |", gauge.name())), "{gauge:?} is missing");
+    }
+}
