@@ -138,16 +138,3 @@ pub(crate) fn delta(dot: Dot, value: &str, context: Context) -> Delta {
     let value = (!value.is_empty()).then(|| Bytes::copy_from_slice(value.as_bytes()));
     Delta { entry: Entry { dot, stamp, expires: None, value }, context }
 }
-
-/// SplitMix64, for walks that repeat with their seed.
-pub(crate) struct Dice(pub(crate) u64);
-
-impl Dice {
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((z ^ (z >> 31)) % bound as u64).unwrap()
-    }
-}

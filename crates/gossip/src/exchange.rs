@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_base::random::SplitMix64;
 use meridian_types::{Millis, NodeId};
 
 use crate::message::{Delta, Digest, Entry, FRAME_BYTES, Life, Message, Summary};
-use crate::random::Random;
 use crate::record::{Record, State};
 
 /// Everything that a node knows, by node; itself included.
@@ -112,14 +112,14 @@ pub(crate) fn digest(
     me: NodeId,
     now: Millis,
     limit: usize,
-    random: &mut Random,
+    random: &mut SplitMix64,
 ) -> Digest {
     let mut letter = Letter::new(limit);
     if let Some(record) = records.get(&me) {
         letter.add_summary(record.summary(me, now));
     }
     let mut others: Vec<_> = records.iter().filter(|(node, _)| **node != me).collect();
-    let start = random.below(others.len());
+    let start = random.index(others.len());
     others.rotate_left(start);
     let mut range = None;
     for (&node, record) in others {
@@ -138,7 +138,7 @@ pub(crate) fn answer(
     digest: &Digest,
     now: Millis,
     limit: usize,
-    random: &mut Random,
+    random: &mut SplitMix64,
 ) -> Message {
     let theirs: BTreeMap<NodeId, &Summary> =
         digest.summaries.iter().map(|summary| (summary.node, summary)).collect();
@@ -148,7 +148,7 @@ pub(crate) fn answer(
         .filter(|(node, _)| spoken_of(node))
         .map(|(&node, record)| (node, record, compare(record, theirs.get(&node).copied())))
         .collect();
-    let start = random.below(about.len());
+    let start = random.index(about.len());
     about.rotate_left(start);
 
     let mut letter = Letter::new(limit);

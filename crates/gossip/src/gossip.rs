@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use meridian_base::random::SplitMix64;
 use meridian_types::{DcId, Incarnation, Millis, NodeId, NodeState};
 
 use crate::detector::Heard;
@@ -14,7 +15,6 @@ use crate::limits::{MAX_COUNT, MAX_NODES};
 use crate::message::{Life, Message, Summary};
 use crate::options::GossipOptions;
 use crate::partners;
-use crate::random::Random;
 use crate::record::{Lived, Record, State};
 
 /// Who a node is when it starts.
@@ -37,7 +37,7 @@ pub struct Identity {
 pub struct Gossip {
     pub(crate) me: NodeId,
     pub(crate) options: GossipOptions,
-    random: Random,
+    random: SplitMix64,
     pub(crate) records: Records,
     /// Who was named, and may never have been heard of.
     pub(crate) contacts: BTreeMap<NodeId, DcId>,
@@ -59,13 +59,13 @@ impl Gossip {
     pub fn new(identity: Identity, options: GossipOptions, seed: u64, now: Millis) -> Self {
         let Identity { node: me, dc, incarnation, wall } = identity;
         let options = options.sound();
-        let mut random = Random::new(seed);
+        let mut random = SplitMix64::new(seed);
         let interval = usize::try_from(options.interval_ms).unwrap_or(usize::MAX);
         // Where no earlier start in this life has counted: that was one a round at most, and far
         // fewer facts than milliseconds pass. If the clock stepped back, two starts may begin at the
         // same time; chance keeps their versions apart, and whichever is lower jumps.
         let lived_ms = wall.since(incarnation.began()).min(MAX_COUNT / 2);
-        let begin = lived_ms + random.below(1 << 16) as u64;
+        let begin = lived_ms + random.index(1 << 16) as u64;
         let own = Lived::new(dc, lived_ms / options.interval_ms, Facts::new(begin));
         let own = Record {
             incarnation,
@@ -76,7 +76,7 @@ impl Gossip {
         };
         Self {
             me,
-            phase_ms: Some(1 + random.below(interval) as u64),
+            phase_ms: Some(1 + random.index(interval) as u64),
             random,
             records: Records::from([(me, own)]),
             contacts: BTreeMap::new(),

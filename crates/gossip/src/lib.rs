@@ -29,7 +29,6 @@ pub mod limits;
 pub mod message;
 mod options;
 mod partners;
-mod random;
 mod record;
 
 pub use event::{GossipAction, GossipEvent, MemberChange};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use meridian_base::random::SplitMix64;
 use meridian_types::{DcId, NodeId, NodeState};
 
 use crate::exchange::Records;
 use crate::options::GossipOptions;
-use crate::random::Random;
 
 /// Some peers of the own datacenter and outside that are not down, and now and then one that is.
 ///
@@ -19,7 +19,7 @@ pub(crate) fn choose(
     contacts: &BTreeMap<NodeId, DcId>,
     me: NodeId,
     options: &GossipOptions,
-    random: &mut Random,
+    random: &mut SplitMix64,
 ) -> Vec<NodeId> {
     let mut peers = contacts.clone();
     for (&node, record) in records {
@@ -40,7 +40,7 @@ pub(crate) fn choose(
     // Who knows nobody speaks to as many all the same.
     let wanted = options.local_peers + options.remote_peers;
     let tries = match wanted.saturating_sub(chosen.len()) {
-        0 => usize::from(random.below(live + 1) < down.len()),
+        0 => usize::from(random.index(live + 1) < down.len()),
         missing => missing,
     };
     chosen.extend(random.draw(&mut down, tries));

@@ -1,29 +1,20 @@
 //! Randomness from a seed, so that nodes that start together do not act together.
 
-/// SplitMix64 (Steele, Lea, Flood, 2014): good enough to spread timers.
+use meridian_base::random::SplitMix64;
+
+/// Spreads timers around their nominal interval.
 #[derive(Clone, Debug)]
-pub(crate) struct Jitter(u64);
+pub(crate) struct Jitter(SplitMix64);
 
 impl Jitter {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(seed)
+        Self(SplitMix64::new(seed))
     }
 
     /// A number from three quarters of `middle` to five quarters of it.
     pub(crate) fn around(&mut self, middle: u64) -> u64 {
         let spread = middle / 2;
-        middle - spread / 2 + self.below(spread + 1)
-    }
-
-    /// A number from 0 to `bound`, excluded.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^= z >> 31;
-        // The bias is far below what a timer can show.
-        z % bound.max(1)
+        middle - spread / 2 + self.0.below(spread + 1)
     }
 }
 

@@ -28,7 +28,6 @@ pub mod chain;
 pub mod codec;
 mod durable;
 pub mod group;
-mod jitter;
 pub mod key;
 pub mod lineage;
 pub mod message;

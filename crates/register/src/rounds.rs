@@ -12,11 +12,11 @@
 
 use std::collections::BTreeSet;
 
+use meridian_base::random::SplitMix64;
 use meridian_types::{Epoch, Millis, NodeId};
 
 use crate::ballot::{Ballot, ProposerId};
 use crate::group::Group;
-use crate::jitter::Jitter;
 use crate::mutation::{Rule, broken};
 use crate::votes::{Reply, Request, Vote, Votes};
 
@@ -67,7 +67,7 @@ pub(crate) struct Rounds<V> {
     epoch: Epoch,
     group: Group,
     attempt: Attempt,
-    jitter: Jitter,
+    jitter: SplitMix64,
     /// The highest counter heard of.
     counter: u64,
     /// Ballots lost in a row.
@@ -90,7 +90,7 @@ impl<V: Clone + PartialEq> Rounds<V> {
             epoch,
             group,
             attempt,
-            jitter: Jitter::new(attempt.seed),
+            jitter: SplitMix64::new(attempt.seed),
             counter: attempt.first_counter,
             losses: 0,
             phase: Phase::Idle,

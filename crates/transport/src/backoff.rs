@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
+use meridian_base::random::SplitMix64;
+
 /// Doubles from the least to the most, with jitter: between half of it and all of it.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
     least: Duration,
     most: Duration,
     next: Duration,
-    random: u64,
+    random: SplitMix64,
 }
 
 impl Backoff {
     pub(crate) fn new(least: Duration, most: Duration, seed: u64) -> Self {
-        Self { least, most, next: least, random: seed }
+        Self { least, most, next: least, random: SplitMix64::new(seed) }
     }
 
     /// Starts again from the least: the last attempt was a success.
@@ -24,17 +26,8 @@ impl Backoff {
     pub(crate) fn next_delay(&mut self) -> Duration {
         let whole = self.next;
         self.next = (self.next * 2).min(self.most);
-        let half = u64::try_from(whole.as_micros() / 2).unwrap_or(u64::MAX).max(1);
-        whole / 2 + Duration::from_micros(self.random() % half)
-    }
-
-    /// SplitMix64 (Steele, Lea, Flood, 2014).
-    fn random(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        let half = u64::try_from(whole.as_micros() / 2).unwrap_or(u64::MAX);
+        whole / 2 + Duration::from_micros(self.random.below(half))
     }
 }
 

@@ -18,9 +18,7 @@ pub const YCSB_THETA: f64 = 0.99;
 /// Lea and Flood 2014).
 #[must_use]
 pub const fn scramble(id: u64) -> u64 {
-    let id = (id ^ (id >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let id = (id ^ (id >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    id ^ (id >> 31)
+    meridian_base::random::mix(id)
 }
 
 /// There is no such law. Nothing was chosen.

@@ -11,7 +11,8 @@
 //! tight it may cost two and more; such moves are made only for loads further than
 //! [`SLACK_PERCENT`] from the fair ones.
 
-use super::draw::Dice;
+use meridian_base::random::SplitMix64;
+
 use super::fair::{NodeIx, Site};
 use super::passes::{Cost, Pass, Passes};
 
@@ -63,7 +64,7 @@ pub(super) struct Board<'a> {
     held: Vec<Vec<usize>>,
     /// Kept up to date once it was needed.
     passes: Option<Passes>,
-    dice: Dice,
+    dice: SplitMix64,
 }
 
 impl<'a> Board<'a> {
@@ -88,7 +89,7 @@ impl<'a> Board<'a> {
             rows: Vec::with_capacity(site.vnodes() * site.width()),
             held: vec![Vec::new(); site.len() + 1],
             passes: None,
-            dice: Dice::new(seed),
+            dice: SplitMix64::new(seed),
         };
         for (vnode, list) in before.iter().enumerate() {
             let mut row = list.clone();
@@ -193,7 +194,7 @@ impl<'a> Board<'a> {
     fn choose(&mut self, takers: &[NodeIx]) -> Option<NodeIx> {
         let surplus = &self.surplus;
         let lacks = |node: NodeIx| surplus[node as usize].min(0).unsigned_abs();
-        let mut point = self.dice.below(takers.iter().map(|&node| lacks(node)).sum());
+        let mut point = self.dice.scaled_below(takers.iter().map(|&node| lacks(node)).sum());
         takers.iter().copied().find(|&node| match point.checked_sub(lacks(node)) {
             None => true,
             Some(rest) => {
@@ -229,7 +230,7 @@ impl<'a> Board<'a> {
     /// Makes a pass with one of the vnodes for which it is possible.
     fn pass_any(&mut self, Pass { giver, taker, cost }: Pass) {
         let held = &self.held[giver as usize];
-        let start = usize::try_from(self.dice.below(held.len() as u64)).unwrap_or(0);
+        let start = self.dice.scaled_index(held.len());
         let found = (start..held.len()).chain(0..start).find(|&at| {
             self.cost(held[at], giver, taker) == cost
                 && self.site.may_pass(self.row(held[at]), giver, taker)

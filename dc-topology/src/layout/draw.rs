@@ -11,6 +11,8 @@
 //! The line is shuffled for every vnode, so that each node shares vnodes with many others: when it
 //! fails, they all take a part of its load.
 
+use meridian_base::random::SplitMix64;
+
 use super::fair::{NodeIx, Site};
 
 /// Draws a list for every vnode. `loads` is how many vnodes each node gets.
@@ -22,11 +24,11 @@ pub(super) fn draw(site: &Site, loads: &[u64], seed: u64) -> Vec<NodeIx> {
     if site.width() == 0 {
         return rows;
     }
-    let mut dice = Dice::new(seed);
+    let mut dice = SplitMix64::new(seed);
     for distance in (1..=site.vnodes() as u64).rev() {
         dice.shuffle(&mut racks);
         let start = rows.len();
-        let mut next_point = dice.below(distance);
+        let mut next_point = dice.scaled_below(distance);
         let mut end = 0;
         for rack in &mut racks {
             dice.shuffle(rack);
@@ -44,37 +46,4 @@ pub(super) fn draw(site: &Site, loads: &[u64], seed: u64) -> Vec<NodeIx> {
         dice.shuffle(&mut rows[start..]);
     }
     rows
-}
-
-/// Numbers without pattern, the same for the same seed (SplitMix64; Steele, Lea and Flood 2014).
-#[derive(Clone, Debug)]
-pub(super) struct Dice(u64);
-
-impl Dice {
-    pub(super) fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
-    }
-
-    /// A number below `bound`; 0 for a bound of 0.
-    pub(super) fn below(&mut self, bound: u64) -> u64 {
-        // The high half of the product, which needs no division.
-        let product = u128::from(self.roll()) * u128::from(bound);
-        u64::try_from(product >> 64).unwrap_or(0)
-    }
-
-    /// Puts items into an order without pattern.
-    pub(super) fn shuffle<T>(&mut self, items: &mut [T]) {
-        for last in (1..items.len()).rev() {
-            let other = usize::try_from(self.below(last as u64 + 1)).unwrap_or(last);
-            items.swap(last, other);
-        }
-    }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use meridian_base::random::SplitMix64;
 use meridian_crdt::{Context, Row};
 use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, NodeId, ReadClass, TableId};
 use proptest::prelude::*;
@@ -10,7 +11,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::message::{PageRow, ReadKind};
 use crate::plan::ReadPlan;
-use crate::testing::{Cluster, Dice, HOME, delta, dot};
+use crate::testing::{Cluster, HOME, delta, dot};
 
 /// What a replica has: which version of the row at each of a few positions.
 type Rows = BTreeMap<u64, u64>;
@@ -86,7 +87,7 @@ fn run(
     stored: &BTreeMap<NodeId, Rows>,
     request: PageRequest,
     faults: usize,
-    dice: &mut Dice,
+    dice: &mut SplitMix64,
 ) -> (Result<PageDone, Failure>, BTreeSet<NodeId>) {
     let (mut actions, mut faults, mut now) = (PageActions::new(), faults, Millis(0));
     let mut machine = PageMachine::start(&plan(cluster, level), request, TIMING, &mut actions);
@@ -102,13 +103,13 @@ fn run(
         if machine.is_done() {
             break;
         }
-        let choice = dice.below(asked.len() + 1);
+        let choice = dice.index(asked.len() + 1);
         let event = if choice == asked.len() {
             now = machine.next_wakeup().unwrap();
             PageEvent::TimePassed
         } else {
             let (from, request) = asked.swap_remove(choice);
-            match dice.below(4) {
+            match dice.index(4) {
                 fault @ 0..3 if faults > 0 => {
                     faults -= 1;
                     match fault {
@@ -153,7 +154,7 @@ proptest! {
     ) {
         let cluster = Cluster::new(&[3]);
         let stored = stored(&cluster, &rows);
-        let mut dice = Dice(seed);
+        let mut dice = SplitMix64::new(seed);
         let (mut after, mut found) = (None, Vec::<u64>::new());
         loop {
             let request = request(after.clone(), until, limit);
@@ -219,7 +220,7 @@ proptest! {
         let stored = stored(&cluster, &rows);
         let request = request(None, u64::MAX, 5);
         let (reply, answered) =
-            run(&cluster, level, &stored, request, faults, &mut Dice(seed));
+            run(&cluster, level, &stored, request, faults, &mut SplitMix64::new(seed));
         if reply.is_ok() {
             prop_assert!(cluster.is_enough(level, &answered));
         }
@@ -269,7 +270,8 @@ fn a_page_ends_where_some_answer_ends() {
     let far: Rows = [(3, 1), (20, 1), (21, 1)].into();
     let stored = stored(&cluster, &[near.clone(), far, near]);
     let request = request(None, u64::MAX, 3);
-    let (reply, answered) = run(&cluster, ConsistencyLevel::All, &stored, request, 0, &mut Dice(3));
+    let (reply, answered) =
+        run(&cluster, ConsistencyLevel::All, &stored, request, 0, &mut SplitMix64::new(3));
     let done = reply.unwrap();
     assert_eq!((done.items.len(), answered.len()), (3, 3));
     assert_eq!(done.next, Some(position(2)));

@@ -2,29 +2,29 @@
 
 use std::fmt::{Debug, Display};
 
+use meridian_base::random::{SplitMix64, mix};
 use meridian_crdt::{Actor, Row, VnodeClock};
 use meridian_types::{Incarnation, NodeId};
 
 /// Histories of one run of the tests, per model.
 pub(crate) const HISTORIES: u64 = 20_000;
 
-/// Seeded choices: splitmix64 (Steele, Lea, Flood, 2014).
-pub(crate) struct Choices(u64);
+/// Seeded choices.
+pub(crate) struct Choices(SplitMix64);
 
 impl Choices {
     pub(crate) fn new(seed: u64) -> Self {
         // Neighbouring seeds must not give shifted copies of one sequence.
-        Self(mixed(seed ^ 0x6d65_7269_6469_616e))
+        Self(SplitMix64::new(mix(seed ^ 0x6d65_7269_6469_616e)))
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mixed(self.0)
+        self.0.next_u64()
     }
 
     /// A number below `n`.
     pub(crate) fn below(&mut self, n: usize) -> usize {
-        usize::try_from(self.next() % n as u64).expect("below a usize")
+        self.0.index(n)
     }
 
     /// A number in `0.0..1.0`.
@@ -41,17 +41,10 @@ impl Choices {
     }
 }
 
-/// The finalizer of splitmix64.
-pub(crate) fn mixed(n: u64) -> u64 {
-    let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    n ^ (n >> 31)
-}
-
 /// The actor of a replica's life of that number.
 pub(crate) fn life(replica: usize, number: u64) -> Actor {
     let node = u32::try_from(replica).expect("few replicas");
-    let incarnation = Incarnation(mixed(u64::from(node + 1) << 32 | number));
+    let incarnation = Incarnation(mix(u64::from(node + 1) << 32 | number));
     Actor { node: NodeId(node), incarnation }
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_base::random::SplitMix64;
 use meridian_gossip::{
     Gossip, GossipAction, GossipEvent, GossipOptions, Identity, Life, MemberChange, Message,
 };
@@ -65,7 +66,7 @@ pub(crate) struct World {
     under_way: BTreeMap<(Millis, u64), (NodeId, NodeId, Message)>,
     wakeups: BTreeSet<(Millis, NodeId)>,
     numbers: u64,
-    seed: u64,
+    random: SplitMix64,
 }
 
 /// The wall clock when the world begins.
@@ -89,17 +90,13 @@ impl World {
             under_way: BTreeMap::new(),
             wakeups: BTreeSet::new(),
             numbers: 0,
-            seed,
+            random: SplitMix64::new(seed),
         }
     }
 
-    /// A number below `bound` (SplitMix64; Steele, Lea, Flood, 2014).
+    /// A number below `bound`.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.seed;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound.max(1)
+        self.random.below(bound)
     }
 
     /// The wall clock.

@@ -11,6 +11,8 @@ use std::cmp::Ordering as Order;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
+use meridian_base::random;
+
 use super::arena::Arena;
 use super::supply::Supply;
 use crate::key::{ValueKind, kind_of, pack, prefix_of, seqno_of};
@@ -343,10 +345,6 @@ impl NodeRef<'_> {
 /// The height of a node from its own content: one in four goes up, no shared state, and a replay
 /// builds the same list.
 fn random_height(seed: u64) -> usize {
-    let mut z = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^= z >> 31;
-    let ups = (z.trailing_ones() / 2) as usize;
+    let ups = (random::nth(seed).trailing_ones() / 2) as usize;
     (1 + ups).min(MAX_HEIGHT)
 }

@@ -5,6 +5,7 @@
 //! with what was edited from it, and mostly relatives meet.
 
 use bytes::Bytes;
+use meridian_base::random::SplitMix64;
 
 use super::edits::edits;
 use super::{Effort, Refusal};
@@ -17,7 +18,7 @@ const MAX_RELATIVES: usize = 48;
 
 pub(super) struct Cases {
     families: Vec<Vec<Bytes>>,
-    chance: Chance,
+    random: SplitMix64,
 }
 
 impl Cases {
@@ -26,7 +27,7 @@ impl Cases {
         samples: &[Bytes],
         effort: Effort,
     ) -> Result<Self, Refusal> {
-        let mut cases = Self { families: Vec::new(), chance: Chance(effort.seed) };
+        let mut cases = Self { families: Vec::new(), random: SplitMix64::new(effort.seed) };
         for (at, sample) in samples.iter().enumerate() {
             if let Err(fault) = function.merge(std::slice::from_ref(sample)) {
                 return Err(Refusal::SampleRefused { value: sample.clone(), fault });
@@ -53,7 +54,7 @@ impl Cases {
             for most in [MAX_RELATIVES / 2, MAX_RELATIVES] {
                 let mut edited: Vec<Bytes> = family.iter().flat_map(|value| edits(value)).collect();
                 while family.len() < most && !edited.is_empty() {
-                    let value = edited.swap_remove(self.chance.below(edited.len()));
+                    let value = edited.swap_remove(self.random.scaled_index(edited.len()));
                     let is_taken = || function.merge(std::slice::from_ref(&value)).is_ok();
                     if !family.contains(&value) && is_taken() {
                         family.push(value);
@@ -65,13 +66,14 @@ impl Cases {
 
     /// One to three values, mostly of one family.
     pub(super) fn next_case(&mut self) -> Vec<Bytes> {
-        let family = self.chance.below(self.families.len());
-        let size = [1, 2, 2, 3, 3, 3][self.chance.below(6)];
+        let family = self.random.scaled_index(self.families.len());
+        let size = [1, 2, 2, 3, 3, 3][self.random.scaled_index(6)];
         let mut value = || {
-            let stranger = self.chance.below(4) == 0;
-            let family = if stranger { self.chance.below(self.families.len()) } else { family };
+            let stranger = self.random.scaled_index(4) == 0;
+            let family =
+                if stranger { self.random.scaled_index(self.families.len()) } else { family };
             let relatives = &self.families[family];
-            relatives[self.chance.below(relatives.len())].clone()
+            relatives[self.random.scaled_index(relatives.len())].clone()
         };
         (0..size).map(|_| value()).collect()
     }
@@ -79,7 +81,7 @@ impl Cases {
     /// Lets what became of a case meet the others: replicas store merged values, and merge those.
     pub(super) fn feed_back(&mut self, function: &dyn MergeFn, case: &[Bytes]) {
         let Ok(merged) = function.merge(case) else { return };
-        let family = self.chance.below(self.families.len());
+        let family = self.random.scaled_index(self.families.len());
         let family = &mut self.families[family];
         // Edits take at most `MAX_RELATIVES`; as many answers come beside them.
         if family.len() < 2 * MAX_RELATIVES && !family.contains(&merged) {
@@ -93,21 +95,5 @@ impl Cases {
         all.sort_unstable();
         all.dedup();
         all.len()
-    }
-}
-
-/// `SplitMix64` (Steele, Lea, Flood, 2014): chance that a seed decides.
-struct Chance(u64);
-
-impl Chance {
-    /// A number below a bound that is not 0.
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^= mixed >> 31;
-        // The high half of the product is below the bound, so it fits.
-        usize::try_from((u128::from(mixed) * bound as u128) >> 64).unwrap_or_default()
     }
 }

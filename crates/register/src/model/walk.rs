@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
+use meridian_base::random::SplitMix64;
+
 use super::explore::{Input, Protocol};
-use crate::jitter::Jitter;
 
 /// Steps of a walk, at most.
 const STEPS: u64 = 4_000;
@@ -11,7 +12,7 @@ const STEPS: u64 = 4_000;
 /// Walks until nothing is left to do, and fails with the way if something was seen that must not
 /// be.
 pub(crate) fn walk<P: Protocol>(protocol: &P, seed: u64) -> Result<P::History, String> {
-    let mut dice = Jitter::new(seed);
+    let mut dice = SplitMix64::new(seed);
     let mut below = |bound: usize| usize::try_from(dice.up_to(bound as u64 - 1)).unwrap();
     let (mut parts, mut history) = protocol.begin();
     let mut messages: Vec<(usize, P::Message)> = Vec::new();

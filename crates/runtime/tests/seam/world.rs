@@ -218,11 +218,7 @@ impl Host for TestHost {
     }
 
     fn random(&self) -> u64 {
-        // SplitMix64 (Steele, Lea, Flood 2014).
-        let mut z = self.random.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        meridian_base::random::nth(self.random.fetch_add(1, Ordering::Relaxed))
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {

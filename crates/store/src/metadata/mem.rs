@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_base::random::SplitMix64;
 use parking_lot::Mutex;
 
 use super::{
@@ -51,7 +52,7 @@ impl MemMetadata {
         let mut durable = state.durable.clone();
         let most = state.unflushed.len() as u64 + 1;
         // No more than there are, so it is a `usize`.
-        let kept = usize::try_from(mixed(seed) % most).unwrap_or(0);
+        let kept = usize::try_from(SplitMix64::new(seed).below(most)).unwrap_or(0);
         for (name, key, value) in state.unflushed.iter().take(kept).cloned() {
             apply(&mut durable, &name, key, value);
         }
@@ -107,14 +108,6 @@ impl MemMetadata {
     fn meta(&self) -> MemTree {
         MemTree { name: META_TREE.to_owned(), metadata: self.clone() }
     }
-}
-
-/// Spreads a seed over all bits (SplitMix64; Steele, Lea, Flood 2014).
-fn mixed(seed: u64) -> u64 {
-    let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use meridian_base::random::SplitMix64;
 use parking_lot::Mutex;
 
 use super::{Inode, InodeRef, MemFs, NameChange, Names};
@@ -24,32 +25,9 @@ pub enum CrashChoice {
     Torn(u64),
 }
 
-/// SplitMix64 (Steele, Lea, Flood 2014): a few good bits from a seed, and no dependency.
-struct Draw(u64);
-
-impl Draw {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// Uniform in `0..=max`, near enough.
-    fn up_to(&mut self, max: usize) -> usize {
-        let span = max as u64 + 1;
-        usize::try_from(self.next() % span).unwrap_or(0)
-    }
-
-    fn coin(&mut self) -> bool {
-        self.next() & 1 == 0
-    }
-}
-
 pub(super) fn clone(fs: &MemFs, choice: CrashChoice) -> MemFs {
     let names = fs.shared.names.lock();
-    let mut draw = Draw(match choice {
+    let mut draw = SplitMix64::new(match choice {
         CrashChoice::Torn(seed) => seed,
         _ => 0,
     });
@@ -58,7 +36,7 @@ pub(super) fn clone(fs: &MemFs, choice: CrashChoice) -> MemFs {
         let keep = match choice {
             CrashChoice::LoseUnsynced => false,
             CrashChoice::KeepEverything => true,
-            CrashChoice::Torn(_) => draw.coin(),
+            CrashChoice::Torn(_) => draw.below(2) == 0,
         };
         if keep {
             change.apply(&mut kept);
@@ -113,20 +91,20 @@ pub(super) fn fork(fs: &MemFs) -> MemFs {
 }
 
 /// A file as the disk has it after the cut; all of that is durable from now on.
-fn survivor(inode: &InodeRef, choice: CrashChoice, draw: &mut Draw) -> InodeRef {
+fn survivor(inode: &InodeRef, choice: CrashChoice, draw: &mut SplitMix64) -> InodeRef {
     let inode = inode.lock();
     let (synced, end) = (inode.synced, inode.end);
     let mut data = match choice {
         CrashChoice::LoseUnsynced => inode.data[..synced].to_vec(),
         CrashChoice::KeepEverything => inode.data.clone(),
-        CrashChoice::Torn(_) => inode.data[..synced + draw.up_to(end - synced)].to_vec(),
+        CrashChoice::Torn(_) => inode.data[..synced + draw.index(end - synced + 1)].to_vec(),
     };
-    if matches!(choice, CrashChoice::Torn(_)) && draw.coin() {
+    if matches!(choice, CrashChoice::Torn(_)) && draw.below(2) == 0 {
         lose_sectors(&mut data, synced, draw);
     }
     // The room reads as zeros, as what was to go into it and did not.
     let len = match choice {
-        CrashChoice::Torn(_) if draw.coin() => inode.data.len(),
+        CrashChoice::Torn(_) if draw.below(2) == 0 => inode.data.len(),
         _ => inode.synced_len,
     };
     data.resize(len.max(data.len()), 0);
@@ -134,11 +112,11 @@ fn survivor(inode: &InodeRef, choice: CrashChoice, draw: &mut Draw) -> InodeRef 
 }
 
 /// The length reached the disk before some of the sectors did: those read as zeros.
-fn lose_sectors(data: &mut [u8], synced: usize, draw: &mut Draw) {
+fn lose_sectors(data: &mut [u8], synced: usize, draw: &mut SplitMix64) {
     let mut start = synced;
     while start < data.len() {
         let end = data.len().min((start / SECTOR + 1) * SECTOR);
-        if draw.up_to(3) == 0 {
+        if draw.index(4) == 0 {
             data[start..end].fill(0);
         }
         start = end;

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use meridian_base::random::SplitMix64;
 use meridian_crdt::{Delta, Dot, Entry, VnodeClock};
 use meridian_types::Hlc;
 
 use super::super::*;
-use crate::testing::{Cluster, Dice, delta, dot};
+use crate::testing::{Cluster, delta, dot};
 
 /// A replica of one row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,24 +45,24 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn random(cluster: &Cluster, policy: ConflictPolicy, dice: &mut Dice) -> Self {
+    pub(super) fn random(cluster: &Cluster, policy: ConflictPolicy, dice: &mut SplitMix64) -> Self {
         let nodes = cluster.replicas().all();
         let replicas = nodes.iter().map(|&node| (node, Replica::default())).collect();
         let (writes, acked) = (BTreeMap::new(), BTreeMap::new());
         let mut history = Self { policy, writes, replicas, acked };
-        for number in 0..1 + dice.below(5) {
-            let leader = nodes[dice.below(nodes.len())];
+        for number in 0..1 + dice.index(5) {
+            let leader = nodes[dice.index(nodes.len())];
             let own = &history.replicas[&leader];
-            let context = match dice.below(3) {
+            let context = match dice.index(3) {
                 0 => Context::default(),
                 _ => own.row.reader_context(&own.clock),
             };
             let counter = own.clock.highest(dot(leader, 1).actor) + 1;
-            let value = if dice.below(4) == 0 { String::new() } else { format!("value {number}") };
+            let value = if dice.index(4) == 0 { String::new() } else { format!("value {number}") };
             let mut write = delta(dot(leader, counter), &value, context);
             write.entry.stamp = Hlc(number as u64 + 1);
             let mut has = BTreeSet::from([leader]);
-            has.extend(nodes.iter().copied().filter(|_| dice.below(2) == 0));
+            has.extend(nodes.iter().copied().filter(|_| dice.index(2) == 0));
             for node in &has {
                 history.replica(*node).apply(policy, &write);
             }
@@ -72,8 +73,8 @@ impl History {
     }
 
     /// What a session may have seen of these writes.
-    pub(super) fn seen_by_somebody(&self, dice: &mut Dice) -> Context {
-        self.writes.keys().copied().filter(|_| dice.below(2) == 0).collect()
+    pub(super) fn seen_by_somebody(&self, dice: &mut SplitMix64) -> Context {
+        self.writes.keys().copied().filter(|_| dice.index(2) == 0).collect()
     }
 
     pub(super) fn replica(&mut self, node: NodeId) -> &mut Replica {

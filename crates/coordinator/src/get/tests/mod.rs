@@ -7,6 +7,7 @@ mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_base::random::SplitMix64;
 use meridian_crdt::ConflictPolicy;
 use meridian_service::RequestError;
 use meridian_types::{ConsistencyLevel, Millis};
@@ -14,7 +15,7 @@ use meridian_types::{ConsistencyLevel, Millis};
 use super::{GetAction, GetActions, GetEvent, GetMachine, GetOptions};
 use crate::message::Refusal;
 use crate::plan::ReadPlan;
-use crate::testing::{Cluster, Dice, HOME, LEVELS};
+use crate::testing::{Cluster, HOME, LEVELS};
 use history::History;
 use world::World;
 
@@ -41,9 +42,9 @@ fn explore_histories(cluster: &Cluster, histories: u64, most_faults: Option<usiz
     let mut states = 0;
     for seed in 0..histories {
         for policy in POLICIES {
-            let history = History::random(cluster, policy, &mut Dice(seed));
+            let history = History::random(cluster, policy, &mut SplitMix64::new(seed));
             for level in LEVELS {
-                for seen in [None, Some(history.seen_by_somebody(&mut Dice(seed)))] {
+                for seen in [None, Some(history.seen_by_somebody(&mut SplitMix64::new(seed)))] {
                     let none = BTreeSet::new();
                     let world = World::start(cluster, level, history.clone(), &none, seen);
                     states += world.map_or(0, |world| explore(world, most_faults));
@@ -115,27 +116,27 @@ fn every_order_with_one_fault_on_two_datacenters_of_two() {
 #[test]
 fn random_orders_on_three_datacenters_of_three() {
     let cluster = Cluster::new(&[3, 3, 3]);
-    let mut dice = Dice(2);
+    let mut dice = SplitMix64::new(2);
     let mut answered = BTreeMap::<(ConsistencyLevel, bool), u32>::new();
     let (mut differed, mut background) = (0, 0);
     for walk in 0..3_000 {
         let level = LEVELS[walk % LEVELS.len()];
-        let policy = POLICIES[dice.below(2)];
+        let policy = POLICIES[dice.index(2)];
         let history = History::random(&cluster, policy, &mut dice);
-        let most_faults = [0, 1, 3, 99][dice.below(4)];
+        let most_faults = [0, 1, 3, 99][dice.index(4)];
         let all = cluster.replicas().all();
-        let down = (0..dice.below(3).min(most_faults))
-            .map(|_| all[dice.below(all.len())])
+        let down = (0..dice.index(3).min(most_faults))
+            .map(|_| all[dice.index(all.len())])
             .filter(|&node| node != cluster.leader())
             .collect();
-        let seen = (dice.below(2) == 0).then(|| history.seen_by_somebody(&mut dice));
+        let seen = (dice.index(2) == 0).then(|| history.seen_by_somebody(&mut dice));
         let Some(mut world) = World::start(&cluster, level, history, &down, seen) else { continue };
         loop {
             let possible = world.possible();
             if possible.is_empty() {
                 break;
             }
-            let next = possible[dice.below(possible.len())];
+            let next = possible[dice.index(possible.len())];
             let bounded = world.faults >= most_faults;
             if next.is_fault() && bounded && possible.iter().any(|next| !next.is_fault()) {
                 continue;

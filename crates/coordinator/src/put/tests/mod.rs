@@ -5,9 +5,10 @@ mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_base::random::SplitMix64;
 use meridian_types::{ConsistencyLevel, DcId, NodeId};
 
-use crate::testing::{Cluster, Dice, LEVELS};
+use crate::testing::{Cluster, LEVELS};
 use world::World;
 
 /// Walks through every order of events, with at most so many faults if a number is given; how many
@@ -89,24 +90,24 @@ fn every_order_with_one_fault_on_two_datacenters_of_three() {
 #[test]
 fn random_orders_on_three_datacenters_of_three() {
     let cluster = Cluster::new(&[3, 3, 3]);
-    let mut dice = Dice(1);
+    let mut dice = SplitMix64::new(1);
     let mut answered = BTreeMap::<(ConsistencyLevel, bool), u32>::new();
     for walk in 0..6_000 {
         let level = LEVELS[walk % LEVELS.len()];
         let all = cluster.replicas().all();
-        let most_faults = [0, 1, 3, 99][dice.below(4)];
-        let down = (0..dice.below(4).min(most_faults))
-            .map(|_| all[dice.below(all.len())])
+        let most_faults = [0, 1, 3, 99][dice.index(4)];
+        let down = (0..dice.index(4).min(most_faults))
+            .map(|_| all[dice.index(all.len())])
             .filter(|&node| node != cluster.leader())
             .collect();
-        let hint_after = HINT_AFTER[dice.below(2)];
+        let hint_after = HINT_AFTER[dice.index(2)];
         let Some(mut world) = World::start(&cluster, level, &down, hint_after) else { continue };
         loop {
             let possible = world.possible();
             if possible.is_empty() {
                 break;
             }
-            let next = possible[dice.below(possible.len())];
+            let next = possible[dice.index(possible.len())];
             let bounded = usize::try_from(world.faults).unwrap() >= most_faults;
             // Time may always pass: somebody may be silent for ever.
             if next.is_fault() && bounded && possible.iter().any(|next| !next.is_fault()) {

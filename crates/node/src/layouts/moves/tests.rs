@@ -1,11 +1,11 @@
 //! Whole changes on small clusters: every node with its [`Moves`] and its [`Steward`], one register,
 //! messages in any order, nodes that crash, and clients that know old layouts.
 
+use meridian_base::random::SplitMix64;
 use meridian_topology::{Admission, Capacity, Gate, Layout, Member, Reach, Transition, VnodeCount};
 use meridian_types::DcId;
 
 use super::*;
-use crate::jitter::Jitter;
 use crate::layouts::{Steward, StewardAction, StewardEvent};
 
 const KEYSPACE: KeyspaceId = KeyspaceId(1);
@@ -63,7 +63,7 @@ struct Cluster {
     acked: BTreeMap<VnodeId, Rows>,
     writes: u32,
     now: Millis,
-    dice: Jitter,
+    dice: SplitMix64,
 }
 
 fn layout(epoch: Epoch, nodes: impl Iterator<Item = u32>, replicas: u8) -> Layout {
@@ -105,7 +105,7 @@ impl Cluster {
         let first = Arc::new(Transition::first(&layout(Epoch(1), 1..4, 3)));
         let nodes = (1..=NODES).map(|id| Node::new(id, &first)).collect();
         let (messages, acked) = (Vec::new(), BTreeMap::new());
-        let (now, dice) = (Millis(1_000_000), Jitter::new(seed));
+        let (now, dice) = (Millis(1_000_000), SplitMix64::new(seed));
         let layouts = vec![first];
         let mut cluster = Self { nodes, layouts, messages, acked, writes: 0, now, dice };
         (1..=NODES).for_each(|id| cluster.start(NodeId(id)));
