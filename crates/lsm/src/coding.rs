@@ -1,22 +1,12 @@
 //! Integers, byte strings and checksums as the formats have them: little endian, LEB128 varints,
 //! CRC-32C. A [`Decoder`] never reads past its slice and never allocates.
 
+use meridian_base::varint;
+pub(crate) use meridian_base::varint::{put_bytes, put_u64 as put_varint};
+
 /// CRC-32C (Castagnoli) of one piece.
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
-}
-
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value.to_le_bytes()[0] | 0x80);
-        value >>= 7;
-    }
-    out.push(value.to_le_bytes()[0]);
-}
-
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_varint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }
 
 /// The input ended early, or a number does not fit.
@@ -91,19 +81,9 @@ impl<'a> Decoder<'a> {
     }
 
     fn long_varint(&mut self) -> Result<u64, Malformed> {
-        let mut value = 0u64;
-        for (at, &byte) in self.rest.iter().take(10).enumerate() {
-            let bits = u64::from(byte & 0x7f);
-            if at == 9 && bits > 1 {
-                return Err(Malformed);
-            }
-            value |= bits << (7 * at);
-            if byte < 0x80 {
-                self.rest = &self.rest[at + 1..];
-                return Ok(value);
-            }
-        }
-        Err(Malformed)
+        let (value, len) = varint::decode(self.rest).map_err(|_cause| Malformed)?;
+        self.rest = &self.rest[len..];
+        Ok(value)
     }
 
     pub(crate) fn varint_u32(&mut self) -> Result<u32, Malformed> {

@@ -4,6 +4,8 @@
 //! states are equal bytes.
 
 use bytes::Bytes;
+use meridian_base::varint::{MAX_LEN, VarintError, decode};
+pub use meridian_base::varint::{len_u64, put_bytes, put_u64};
 
 /// Bytes that are no such encoding. Says where in the buffer, so that a corrupt file can be named
 /// with its offset by whoever knows the file.
@@ -41,28 +43,6 @@ pub enum DecodeError {
         /// The version found.
         version: u8,
     },
-}
-
-/// Appends a number, 7 bits a byte, lowest first.
-#[expect(clippy::cast_possible_truncation, reason = "the low 7 bits are what is meant")]
-pub fn put_u64(out: &mut Vec<u8>, mut n: u64) {
-    while n >= 0x80 {
-        out.push(n as u8 | 0x80);
-        n >>= 7;
-    }
-    out.push(n as u8);
-}
-
-/// Appends a byte string behind its length.
-pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_u64(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-/// How many bytes [`put_u64`] writes for `n`.
-#[must_use]
-pub fn len_u64(n: u64) -> usize {
-    (64 - (n | 1).leading_zeros() as usize).div_ceil(7)
 }
 
 /// Reads fields one after the other and never beyond the end.
@@ -107,19 +87,18 @@ impl<'a> Reader<'a> {
     /// The end of the buffer, a number beyond 64 bits, or one that is not in its shortest spelling.
     pub fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let start = self.at;
-        let mut n = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8(what)?;
-            let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                break;
-            }
-            n |= bits << shift;
-            if byte & 0x80 == 0 {
-                if byte == 0 && shift > 0 {
-                    break;
+        match decode(&self.buf[start..]) {
+            Ok((n, len)) => {
+                self.at += len;
+                // A final zero group is padding.
+                if len == 1 || self.buf[self.at - 1] != 0 {
+                    return Ok(n);
                 }
-                return Ok(n);
+            }
+            Err(VarintError::Overflow) => self.at += MAX_LEN,
+            Err(VarintError::Truncated) => {
+                self.at = self.buf.len();
+                return Err(DecodeError::Truncated { at: self.at, what });
             }
         }
         Err(DecodeError::Invalid { at: start, what })

@@ -21,6 +21,7 @@
 
 mod batch;
 #[path = "../../../src/coding.rs"]
+#[allow(unused_imports, reason = "the models do not use the re-exported varint writers")]
 mod coding;
 mod commit;
 #[path = "../../../src/error.rs"]
