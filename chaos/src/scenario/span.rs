@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use meridian_types::duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::sim::Micros;
@@ -27,13 +28,8 @@ impl FromStr for Micros {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Self, SpanError> {
-        let wrong = || SpanError { text: text.to_owned() };
-        let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-        let unit = text.strip_prefix(digits).ok_or_else(wrong)?;
-        let (_, micros) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
-        let number: u64 = digits.parse().map_err(|_no_number| wrong())?;
-        let span = Self(number.checked_mul(*micros).ok_or_else(wrong)?);
-        if span > LONGEST || digits.starts_with('+') { Err(wrong()) } else { Ok(span) }
+        let span = duration::parse_with_units(text, &UNITS).ok().map(Self);
+        span.filter(|span| *span <= LONGEST).ok_or_else(|| SpanError { text: text.to_owned() })
     }
 }
 

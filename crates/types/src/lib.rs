@@ -8,6 +8,7 @@ pub mod catalog;
 pub mod closing;
 pub mod consistency;
 pub mod crc16;
+pub mod duration;
 pub mod hlc;
 pub mod ids;
 pub mod kept;

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use meridian_client::{Client, ClientError, ClientOptions};
 use meridian_service::{Effect, Outcome, Request, RequestError};
 use meridian_types::ConsistencyLevel;
+use meridian_types::duration::ParseDurationError;
 
 use super::output::Failure;
 use super::probe::other_protocol;
@@ -176,21 +177,13 @@ pub(crate) fn is_unknown_table(failure: &Failure) -> bool {
 
 /// `500ms`, `2s`, `1m`, `3h`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let factor = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err("expected a duration such as 500ms, 2s, 1m, 3h or 1d".to_owned()),
-    };
-    let millis = number.parse::<u64>().ok().and_then(|n| n.checked_mul(factor));
-    millis
-        .filter(|&millis| millis > 0)
-        .map(Duration::from_millis)
-        .ok_or_else(|| "expected a positive duration such as 500ms, 2s, 1m, 3h or 1d".to_owned())
+    meridian_types::duration::parse(text).map_err(|error| {
+        let expected = match error {
+            ParseDurationError::Unit => "a duration",
+            ParseDurationError::Number => "a positive duration",
+        };
+        format!("expected {expected} such as 500ms, 2s, 1m, 3h or 1d")
+    })
 }
 
 #[cfg(test)]

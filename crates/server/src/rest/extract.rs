@@ -203,25 +203,12 @@ fn header_text<'h>(
 
 /// A number and a unit: `500ms`, `2s`, `1.5s` is not one.
 pub(super) fn duration(what: &'static str, text: &str) -> Result<Duration, RequestError> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(digits);
-    let bad = || {
+    meridian_types::duration::parse(text).map_err(|_cause| {
         invalid(
             what,
             format!("invalid duration `{text}`; use a form such as 500ms, 2s, 10m, 1h or 7d"),
         )
-    };
-    let n: u64 = digits.parse().ok().ok_or_else(bad)?;
-    let millis: u64 = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(bad()),
-    };
-    let millis = n.checked_mul(millis).filter(|&millis| millis > 0).ok_or_else(bad)?;
-    Ok(Duration::from_millis(millis))
+    })
 }
 
 /// A JSON body. Fields that are not known are refused by the types themselves.
