@@ -5,6 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use meridian_service::RequestError;
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
 use super::problem::invalid;
@@ -58,21 +59,12 @@ pub(super) fn token_header(bytes: &[u8]) -> Option<HeaderValue> {
 
 /// The bytes behind `%xx`. A path is not a form: `+` is a plus.
 pub(super) fn percent_decode(what: &'static str, text: &str) -> Result<Bytes, RequestError> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        if byte != b'%' {
-            out.push(byte);
-            continue;
-        }
-        let digit = |byte: Option<u8>| char::from(byte?).to_digit(16);
-        let (high, low) = (digit(bytes.next()), digit(bytes.next()));
-        let (Some(high), Some(low)) = (high, low) else {
-            return Err(invalid(what, "a % is not followed by two hexadecimal digits".to_owned()));
-        };
-        out.push(u8::try_from(high << 4 | low).unwrap_or_default());
+    let decoded: Vec<u8> = percent_decode_str(text).collect();
+    // The library passes malformed escapes through; each valid one shortens the text by two bytes.
+    if decoded.len() + 2 * text.matches('%').count() != text.len() {
+        return Err(invalid(what, "a % is not followed by two hexadecimal digits".to_owned()));
     }
-    Ok(out.into())
+    Ok(decoded.into())
 }
 
 #[cfg(test)]
@@ -89,7 +81,8 @@ mod tests {
             assert_eq!(percent_decode("key", &path).unwrap(), bytes);
         }
         assert_eq!(percent_decode("key", "a/b+c").unwrap(), "a/b+c");
-        for bad in ["%", "%4", "%zz", "a%"] {
+        assert_eq!(percent_decode("key", "%2541%2F").unwrap(), "%41/");
+        for bad in ["%", "%4", "%zz", "a%", "%%41", "%41%", "%+1"] {
             assert!(percent_decode("key", bad).is_err());
         }
         assert!(serde_json::from_str::<JsonBytes>("{\"base64\":\"\",\"x\":1}").is_err());
