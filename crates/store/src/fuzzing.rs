@@ -9,11 +9,11 @@ use meridian_crdt::{ConflictPolicy, Row, VnodeClock};
 use meridian_lsm::MergeOperator;
 use meridian_types::Catalog;
 
-use crate::hints::{Hint, Intent};
-use crate::identity::{Life, Record};
-use crate::merge::{RecordMerge, RowMerge, SharedPolicy};
-use crate::store::catalog as definitions;
-use crate::{key, records};
+use crate::format::merge_operators::{RecordMerge, RowMerge, SharedPolicy};
+use crate::format::{key, records};
+use crate::logs::hints::{Hint, Intent};
+use crate::meta::identity::{Life, Record};
+use crate::tables::catalog as definitions;
 
 /// A decoder's body.
 pub type Body = fn(&[u8]);

@@ -4,10 +4,10 @@
 //! A table is a tree of the engine, ordered by the ring, so a vnode is one range of it. Every write
 //! goes with the dot that names it, in one batch: the clock of a vnode says exactly which writes
 //! its rows hold, also after a power cut. Mint, apply and join are one critical section per vnode
-//! (`vnodes`); whoever reads takes row and clock of one moment.
+//! (`vnode`); whoever reads takes row and clock of one moment.
 //!
-//! The way of a write: find the table and the vnode (`store`), lock the vnode, mint the dot and the
-//! stamp, encode, hand the batch to the engine (`store/write.rs`), note the dot, unlock; wait for
+//! The way of a write: find the table and the vnode (`tables`), lock the vnode, mint the dot and the
+//! stamp, encode, hand the batch to the engine (`rows/write.rs`), note the dot, unlock; wait for
 //! durability outside.
 //!
 //! Knows: rows, clocks, tables, the engine, this node's identity; what waits for other replicas.
@@ -16,7 +16,7 @@
 //! Invariants:
 //! - a dot is in the clock of a vnode if and only if its row holds its effect (rules 4 and 6);
 //! - a dot is never minted twice: a new incarnation begins after anything but a tidy stop, durable
-//!   before its first dot (rule 3, `identity`);
+//!   before its first dot (rule 3, `meta/identity.rs`);
 //! - a row that cannot be read is an error, never a missing row.
 //!
 //! ```
@@ -73,62 +73,58 @@
 
 #![deny(missing_docs)]
 
-mod ack_mark;
-mod batches;
-mod closings;
+mod collections;
 mod error;
-mod forgetting;
+mod format;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-mod heat;
-mod hints;
-mod identity;
-mod key;
-mod members;
-mod merge;
-mod metadata;
+mod gc;
+mod logs;
+mod meta;
 mod options;
-mod orders;
-mod passing;
-mod past;
-mod ranked;
-mod recent;
-mod records;
-mod registers;
-mod reservations;
-mod stamps;
-mod standing;
+mod recovery;
+mod rows;
 mod store;
-mod tallies;
-mod vnodes;
-mod waiting;
-mod write_ids;
+mod sync;
+mod tables;
+mod vnode;
 
-pub use batches::{BatchCounters, BatchError, Batches, KeptBatch, KeptWrite, MAX_BATCH_BYTES};
+pub use collections::cardinality::Counted;
+pub use collections::lookup::{Field, Look};
+pub use collections::operations::{KEY_ROWS_EXAMINED, KeyPage, TypedError, TypedWrite};
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
-pub use heat::{COUNTED_KEYS, Heat, VnodeLoad};
-pub use hints::{
+pub use gc::stability::{Asked, MAX_EVIDENCE_VNODES};
+pub use gc::tombstones::{Collected, Collecting};
+pub use logs::batchlog::{
+    BatchCounters, BatchError, Batches, KeptBatch, KeptWrite, MAX_BATCH_BYTES,
+};
+pub use logs::hints::{
     Fulfilment, HINT_WINDOW_MS, Hint, HintCounters, HintError, HintId, HintLimits, HintLog,
     HintMemory, Hints, Intent, Undelivered,
 };
-pub use identity::{Identity, require_new_incarnation};
-pub use members::Members;
-pub use metadata::{MemMetadata, Metadata, MetadataError, SledMetadata};
+pub use logs::registers::{KeptVotes, RegisterError, Registers, VnodeRegisters};
+pub use meta::identity::{Identity, require_new_incarnation};
+pub use meta::metadata::{MemMetadata, Metadata, MetadataError, SledMetadata};
 pub use options::{LogMode, StoreOptions};
-pub use registers::{KeptVotes, RegisterError, Registers, VnodeRegisters};
-pub use standing::{
+pub use recovery::orphans::REISSUED_ROWS;
+pub use recovery::ownership::{DROPPED_ROWS, Promise};
+pub use recovery::rebuild::{Before, Mark, Progress};
+pub use rows::read::Read;
+pub use rows::reserve_dots::{Reserved, ReservedDot, Reserving};
+pub use rows::scan::{PAGE_BYTES, PAGE_ROWS_EXAMINED, StorePage};
+pub use rows::write::{Applied, LocalWrite, Minted, WriteContext};
+pub use store::{Opened, Store};
+pub use sync::full_sync::{FullPull, PagePosition, Swept};
+pub use sync::pull::{PULL_ROWS_EXAMINED, VnodePage};
+pub use sync::span_digests::HeldSpan;
+pub use sync::verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verifying};
+pub use tables::stats::{StoreStats, TableStats};
+pub use vnode::heat::{COUNTED_KEYS, Heat, VnodeLoad};
+pub use vnode::member_selection::Members;
+pub use vnode::replica_state::{
     EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
 };
-pub use store::{
-    Applied, Asked, Before, Collected, Collecting, Counted, DROPPED_ROWS, Digested, Field,
-    FullPull, HeldSpan, Inspected, KEY_ROWS_EXAMINED, KeyPage, LocalWrite, Look,
-    MAX_EVIDENCE_VNODES, Mark, Minted, Opened, PAGE_BYTES, PAGE_ROWS_EXAMINED, PULL_ROWS_EXAMINED,
-    PagePosition, Progress, Promise, REISSUED_ROWS, Read, Reserved, ReservedDot, Reserving, Store,
-    StorePage, StoreStats, Swept, TableStats, TypedError, TypedWrite, VERIFIED_BYTES,
-    VERIFIED_ROWS, Verifying, VnodePage, WriteContext,
-};
-
-pub use waiting::{Awaited, MAX_WAITING};
+pub use vnode::session_waiters::{Awaited, MAX_WAITING};
 
 pub use meridian_lsm::{Commit, LogDriver, SyncPolicy, Unsynced};

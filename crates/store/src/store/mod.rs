@@ -1,99 +1,47 @@
-//! The store: what callers hold, and the state that its verbs share. Each verb is in the room that
-//! its name says.
+//! The `Store` handle and the shared state behind it. The other folders implement its operations.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
-use meridian_crdt::{Actor, ConflictPolicy, DecodeError, Row, RowVersion, VnodeClock};
-use meridian_lsm::{Commit, Db, LogDriver, Snapshot, Tree, Workers};
+use meridian_crdt::{Actor, VnodeClock};
+use meridian_lsm::{Commit, Db, LogDriver, Tree, Workers};
 use meridian_topology::VnodeCount;
 use meridian_types::{
-    Catalog, Epoch, Hlc, Incarnation, KeyspaceId, Limits, Millis, Partitioner, RingPosition,
-    RowKey, RowName, TableDef, TableId, Token, VnodeId,
+    Catalog, Hlc, Incarnation, KeyspaceId, Millis, Partitioner, RowKey, TableDef, TableId, VnodeId,
 };
 use meridian_vfs::Fs;
 use parking_lot::Mutex;
 
-use crate::ack_mark::AckMark;
-use crate::error::{CorruptRow, StoreError};
-use crate::heat::{Heat, TopKeys};
-use crate::identity::Life;
-use crate::key::{self, StoredKey};
-use crate::merge::SharedPolicy;
-use crate::metadata::Metadata;
-use crate::orders::Orders;
-use crate::recent::Recent;
-use crate::reservations::Reservations;
-use crate::stamps::{Carried, Stamps};
-use crate::vnodes::Vnodes;
-use crate::waiting::WaitingRoom;
-use crate::write_ids::WriteIds;
+use crate::error::StoreError;
+use crate::format::key;
+use crate::gc::stability;
+use crate::meta::ack_mark::AckMark;
+use crate::meta::identity::Life;
+use crate::meta::metadata::Metadata;
+use crate::rows::reservation_table::Reservations;
+use crate::rows::write_ids::WriteIds;
+use crate::tables::hlc::{Carried, Stamps};
+use crate::tables::stats::Counters;
+use crate::tables::view::{Place, View};
+use crate::vnode::heat::{Heat, TopKeys};
+use crate::vnode::locks::Vnodes;
+use crate::vnode::member_index::Orders;
+use crate::vnode::recent_dots::Recent;
+use crate::vnode::session_waiters::WaitingRoom;
 
-pub(crate) mod catalog;
-mod catalog_copy;
-mod changed;
-mod closing;
-mod collect;
-mod count;
-mod damaged;
-mod dropped;
-mod evidence;
-mod found;
-mod held;
-mod join;
-mod joining;
-mod kept_contexts;
-mod kept_counts;
-mod left;
-mod look;
-mod loose;
-mod lost;
-mod modules;
-mod next_life;
 mod open;
-mod order;
-mod page;
-mod pull;
-mod reserve;
-mod states;
-mod stats;
-mod sweep;
-mod tenure;
-mod together;
-mod typed;
-mod verify;
-mod write;
 
-pub use collect::{Collected, Collecting};
-pub use count::Counted;
-pub use evidence::{Asked, MAX_EVIDENCE_VNODES};
-pub use held::HeldSpan;
-pub use look::{Field, Look};
-pub use loose::REISSUED_ROWS;
 pub use open::Opened;
-pub use page::{PAGE_BYTES, PAGE_ROWS_EXAMINED, StorePage};
-pub use pull::{PULL_ROWS_EXAMINED, VnodePage};
-pub use reserve::{Reserved, ReservedDot, Reserving};
-pub use states::{Before, Mark, Progress};
-pub use stats::{StoreStats, TableStats};
-pub use sweep::{FullPull, PagePosition, Swept};
-pub use tenure::{DROPPED_ROWS, Promise};
-pub use typed::{KEY_ROWS_EXAMINED, KeyPage, TypedError, TypedWrite};
-pub use verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verifying};
-pub use write::{Applied, LocalWrite, Minted, WriteContext};
-
-use stats::Counters;
 
 /// A replica's own room. Cheap to clone; all clones are one store.
 #[derive(Clone)]
 pub struct Store {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
 impl std::fmt::Debug for Store {
@@ -106,82 +54,47 @@ impl std::fmt::Debug for Store {
 /// Lock order: catalog change, vnode, then stamps, a stripe of write ids or
 /// the reservations or what others told or the orders of members, then those of the
 /// storage engine.
-struct Inner {
-    db: Db,
+pub(crate) struct Inner {
+    pub(crate) db: Db,
     /// The tree of the store's own records.
-    clocks: Tree,
-    metadata: Arc<dyn Metadata>,
-    fs: Arc<dyn Fs>,
-    dir: PathBuf,
-    partitioner: Partitioner,
-    count: VnodeCount,
-    memtable_bytes: usize,
-    actor: Actor,
-    life: Life,
+    pub(crate) clocks: Tree,
+    pub(crate) metadata: Arc<dyn Metadata>,
+    pub(crate) fs: Arc<dyn Fs>,
+    pub(crate) dir: PathBuf,
+    pub(crate) partitioner: Partitioner,
+    pub(crate) count: VnodeCount,
+    pub(crate) memtable_bytes: usize,
+    pub(crate) actor: Actor,
+    pub(crate) life: Life,
     ack_mark: Arc<AckMark>,
     /// No entry that was there when the store was opened has a higher stamp.
-    floor: Hlc,
-    stamps: Stamps,
-    write_ids: WriteIds,
-    counted_anew: u64,
-    recent: Recent,
+    pub(crate) floor: Hlc,
+    pub(crate) stamps: Stamps,
+    pub(crate) write_ids: WriteIds,
+    pub(crate) counted_anew: u64,
+    pub(crate) recent: Recent,
     /// Writes between two clocks of a vnode that are remembered.
-    clocks_apart: u64,
-    reservations: Reservations,
-    told: Mutex<evidence::Told>,
+    pub(crate) clocks_apart: u64,
+    pub(crate) reservations: Reservations,
+    pub(crate) told: Mutex<stability::Told>,
     /// Lives of this node that have ended and that others may have writes of.
-    ended: Vec<Incarnation>,
+    pub(crate) ended: Vec<Incarnation>,
     /// No life before this one promised a higher stamp.
-    promised_before: Hlc,
+    pub(crate) promised_before: Hlc,
     waiting: WaitingRoom,
-    view: ArcSwap<View>,
-    catalog_change: Mutex<()>,
-    closed: AtomicBool,
+    pub(crate) view: ArcSwap<View>,
+    pub(crate) catalog_change: Mutex<()>,
+    pub(crate) closed: AtomicBool,
     /// Whether the next start begins another life, however tidily this one ends.
-    life_ends: AtomicBool,
+    pub(crate) life_ends: AtomicBool,
     /// The first damage that was noted for the next start.
-    damage: Mutex<Option<String>>,
-    workers: Mutex<Option<Workers>>,
+    pub(crate) damage: Mutex<Option<String>>,
+    pub(crate) workers: Mutex<Option<Workers>>,
     /// Until somebody takes it.
     driver: Mutex<Option<LogDriver>>,
-    counters: Counters,
-    orders: Orders,
+    pub(crate) counters: Counters,
+    pub(crate) orders: Orders,
     top_keys: Mutex<TopKeys>,
-}
-
-/// The catalog, and what the store holds for it. Never changed, only replaced.
-struct View {
-    catalog: Arc<Catalog>,
-    tables: BTreeMap<TableId, Arc<Table>>,
-    /// Tables that are gone.
-    dropped: BTreeSet<TableId>,
-    keyspaces: BTreeMap<KeyspaceId, Arc<Vnodes>>,
-}
-
-/// A table and its tree.
-struct Table {
-    def: Arc<TableDef>,
-    tree: Tree,
-    policy: SharedPolicy,
-    vnodes: Arc<Vnodes>,
-}
-
-/// What a read found.
-#[derive(Clone, Debug)]
-pub struct Read {
-    /// The row, and the clock that it was read under.
-    pub version: RowVersion,
-    /// Settled when everything that the version shows is: the last write of the row's vnode, for an
-    /// answer says by its clock what it has seen of other rows, too. What a start found is durable.
-    pub commit: Commit,
-}
-
-/// Where a row is.
-struct Place {
-    table: Arc<Table>,
-    vnode: VnodeId,
-    token: Token,
-    key: StoredKey,
 }
 
 impl Store {
@@ -209,7 +122,7 @@ impl Store {
         self.inner.count.vnode_of(self.inner.partitioner.token(key))
     }
 
-    /// The name of a row; in a typed table its key is a [`RowName`].
+    /// The name of a row; in a typed table its key is a [`meridian_types::RowName`].
     #[must_use]
     pub fn row_key(&self, table: &TableDef, key: Bytes) -> RowKey {
         let token = self.inner.token_of(table, &key).unwrap_or_default();
@@ -229,40 +142,6 @@ impl Store {
             self.inner.write(meridian_lsm::WriteBatch::new(), carried)?;
         }
         Ok(stamp)
-    }
-
-    /// The row, and the clock that it was read under: both of one moment (rule 6). What the clock
-    /// does not prove is left out (rule 10).
-    ///
-    /// # Errors
-    /// A row that cannot be read is an error and never a missing row.
-    pub fn read(&self, row: &RowKey) -> Result<RowVersion, StoreError> {
-        Ok(self.read_with_commit(row)?.version)
-    }
-
-    /// As [`Self::read`], and what settles all that it shows. Whoever answers for more than this
-    /// replica waits for that: a crash can undo an unsettled write, and a later quorum read would
-    /// then return an older value.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn read_with_commit(&self, row: &RowKey) -> Result<Read, StoreError> {
-        let place = self.inner.locate(row)?;
-        let (clock, snapshot, commit, may_have_loose, is_sampled) = {
-            let mut vnode = place.table.vnodes.lock(place.vnode);
-            let (may_have_loose, is_sampled) = (vnode.may_have_loose(), vnode.load.read());
-            let snapshot = self.inner.db.snapshot();
-            (vnode.clock().clone(), snapshot, vnode.commit(), may_have_loose, is_sampled)
-        };
-        let mut row = place.table.row_at(&place.key, &snapshot)?;
-        if is_sampled {
-            place.table.vnodes.lock(place.vnode).load.sampled_read(&row);
-            self.inner.note_key(&place);
-        }
-        if may_have_loose {
-            row = loose::proven(row, &clock);
-        }
-        Ok(Read { version: RowVersion { row, clock }, commit: self.inner.for_readers(commit) })
     }
 
     /// The clock of a vnode; empty where nothing was ever applied.
@@ -428,7 +307,7 @@ impl Store {
 }
 
 impl Inner {
-    fn view(&self) -> Guard<Arc<View>> {
+    pub(crate) fn view(&self) -> Guard<Arc<View>> {
         self.view.load()
     }
 
@@ -436,7 +315,7 @@ impl Inner {
     ///
     /// On a full disk the last writes stay queued. Reads go on regardless, unless the policy is
     /// `Always`. The raised mark makes the replica suspect if a crash then loses those writes.
-    fn for_readers(&self, commit: Commit) -> Commit {
+    pub(crate) fn for_readers(&self, commit: Commit) -> Commit {
         if self.life.synced || !self.db.is_log_full() {
             return commit;
         }
@@ -444,119 +323,15 @@ impl Inner {
         Commit::default()
     }
 
-    fn locate(&self, row: &RowKey) -> Result<Place, StoreError> {
-        let view = self.view();
-        let table = view.tables.get(&row.table).ok_or(StoreError::UnknownTable(row.table))?.clone();
-        drop(view);
-        if table.def.keyspace != row.keyspace {
-            let (given, actual) = (row.keyspace, table.def.keyspace);
-            return Err(StoreError::WrongKeyspace { table: row.table, given, actual });
-        }
-        Limits::DEFAULT.check_key(&row.key)?;
-        let token = self.token_of(&table.def, &row.key)?;
-        let vnode = self.count.vnode_of(token);
-        if vnode != row.vnode {
-            return Err(StoreError::WrongVnode { given: row.vnode, actual: vnode });
-        }
-        let key = table.stored_key(token.high(), &row.key);
-        Ok(Place { table, vnode, token, key })
-    }
-
-    /// Where a key lies on the ring. In a typed table all rows of a key lie together.
-    fn token_of(&self, table: &TableDef, key: &Bytes) -> Result<Token, StoreError> {
-        if table.options.policy == ConflictPolicy::Typed {
-            let (key, _) = RowName::split(key).ok_or(StoreError::NoRowName(table.id))?;
-            return Ok(self.partitioner.token(&key));
-        }
-        Ok(self.partitioner.token(key))
-    }
-
-    /// The stored keys of a vnode; it must be one of the ring's.
-    fn stored_range(&self, vnode: VnodeId) -> (Bound<Bytes>, Bound<Bytes>) {
-        stored_range(self.count, vnode)
-    }
-
     /// Counts a key of the sample. Where others count at this moment, it is left out.
-    fn note_key(&self, place: &Place) {
+    pub(crate) fn note_key(&self, place: &Place) {
         if let Some(mut top) = self.top_keys.try_lock() {
             top.note(place.table.def.id, &place.key);
         }
     }
 
     /// To be called under the lock of a vnode: see [`Store::close`].
-    fn check_open(&self) -> Result<(), StoreError> {
+    pub(crate) fn check_open(&self) -> Result<(), StoreError> {
         if self.closed.load(Ordering::SeqCst) { Err(StoreError::Closed) } else { Ok(()) }
-    }
-}
-
-/// The stored keys of a vnode: none, of one that the ring does not have.
-fn stored_range(count: VnodeCount, vnode: VnodeId) -> (Bound<Bytes>, Bound<Bytes>) {
-    let Some(tokens) = count.token_range(vnode) else {
-        return (Bound::Excluded(Bytes::new()), Bound::Excluded(Bytes::new()));
-    };
-    let first = key::first_of(tokens.start().high());
-    (Bound::Included(first), page::last_bound(tokens.end().high()))
-}
-
-impl Table {
-    /// How versions of a row are joined: never [`ConflictPolicy::Typed`].
-    fn policy(&self) -> ConflictPolicy {
-        self.def.options.policy.of_rows()
-    }
-
-    fn is_typed(&self) -> bool {
-        self.def.options.policy == ConflictPolicy::Typed
-    }
-
-    /// The place that a stored key stands for. In a typed table its key is a [`RowName`].
-    fn position(&self, stored: &Bytes) -> Result<RingPosition, DecodeError> {
-        if self.is_typed() { key::decode_name(stored) } else { key::decode(stored) }
-    }
-
-    /// The stored form of a place.
-    fn stored_key(&self, token: u64, key: &[u8]) -> StoredKey {
-        if self.is_typed() { key::encode_name(token, key) } else { key::encode(token, key) }
-    }
-
-    fn row_at(&self, key: &[u8], at: &Snapshot) -> Result<Row, StoreError> {
-        let stored = self.tree.get(key, at).map_err(|cause| self.failed(key, cause))?;
-        self.decode(key, stored)
-    }
-
-    /// To be called under the vnode's lock, where nobody else writes.
-    fn row_now(&self, key: &[u8]) -> Result<Row, StoreError> {
-        let stored = self.tree.get_latest(key).map_err(|cause| self.failed(key, cause))?;
-        self.decode(key, stored)
-    }
-
-    fn decode(&self, key: &[u8], stored: Option<Bytes>) -> Result<Row, StoreError> {
-        let Some(stored) = stored else { return Ok(Row::default()) };
-        let mut row =
-            Row::from_bytes(&stored).map_err(|cause| self.corrupt(key, None, cause.to_string()))?;
-        if self.policy() == ConflictPolicy::Lww && row.entries().len() > 1 {
-            // Written while the table kept siblings.
-            let mut winner = Row::default();
-            winner.absorb(ConflictPolicy::Lww, row);
-            row = winner;
-        }
-        Ok(row)
-    }
-
-    /// What a failed read of a stored key means.
-    fn failed(&self, key: &[u8], cause: meridian_lsm::Error) -> StoreError {
-        match cause {
-            meridian_lsm::Error::Corruption { file, offset, what } => {
-                self.corrupt(key, Some(file), format!("{what}, at offset {offset}"))
-            }
-            meridian_lsm::Error::Merge { reason, .. } => self.corrupt(key, None, reason),
-            cause => cause.into(),
-        }
-    }
-
-    fn corrupt(&self, stored_key: &[u8], file: Option<PathBuf>, cause: String) -> StoreError {
-        let stored = Bytes::copy_from_slice(stored_key);
-        let key = self.position(&stored).map_or(stored, |position| position.key);
-        let table = self.def.name.clone();
-        StoreError::Corrupt(Box::new(CorruptRow { table, key, file, cause }))
     }
 }

@@ -1,22 +1,41 @@
 //! Opening and closing.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use meridian_lsm::{Recovery, SyncPolicy, TreeConfig, WriteBatch};
-use meridian_types::{Incarnation, Mutation, NodeId, broken};
+use arc_swap::ArcSwap;
+use meridian_crdt::Actor;
+use meridian_lsm::{Db, Recovery, SyncPolicy, Tree, TreeConfig, Workers, WriteBatch};
+use meridian_topology::VnodeCount;
+use meridian_types::{Hlc, Incarnation, Millis, Mutation, NodeId, broken};
+use meridian_vfs::Fs;
+use parking_lot::Mutex;
 
-use super::catalog::FoundCatalog;
-use super::found::FoundVnodes;
-use super::lost::{Losses, Room};
-use super::*;
-use crate::ack_mark::PreviousMark;
-use crate::identity::{self, Identity, Record};
-use crate::merge::RecordMerge;
-use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, LogMode, StoreOptions};
-use crate::records::{
+use super::{Inner, Store};
+use crate::error::StoreError;
+use crate::format::merge_operators::RecordMerge;
+use crate::format::records::{
     self, AHEAD_KEY, CLOCKS_TREE, ENDED_KEY, IDENTITY_KEY, LIFE_BEFORE_KEY, LIFE_KEY, MARK_KEY,
     PROMISED_KEY,
 };
+use crate::meta::ack_mark::PreviousMark;
+use crate::meta::identity::{self, Identity, Life, Record};
+use crate::meta::metadata::Metadata;
+use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, LogMode, StoreOptions};
+use crate::recovery::data_loss::{Losses, Room};
+use crate::recovery::startup::FoundVnodes;
+use crate::rows::reservation_table::Reservations;
+use crate::rows::write_ids::WriteIds;
+use crate::tables::catalog::FoundCatalog;
+use crate::tables::dropped;
+use crate::tables::hlc::Stamps;
+use crate::tables::stats::Counters;
+use crate::tables::view::View;
+use crate::vnode::member_index::Orders;
+use crate::vnode::recent_dots::Recent;
+use crate::vnode::session_waiters::WaitingRoom;
 
 /// What a start found.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,0 +1,17 @@
+//! Typed keys, each of which is stored as a head row followed by its element rows.
+//!
+//! - `operations`: writes and paged reads.
+//! - `lookup`: the local state of a key, for the replica that leads a change.
+//! - `skip_cleared`: iteration that skips cleared elements.
+//! - `cardinality`: counting elements and updating the cardinality cache.
+//! - `index_build`: building a key's member index from its rows.
+//! - `generation`: the elements that survive when an expired key is written again.
+//! - `persisted_counts`: the cardinality cache across a clean shutdown.
+
+pub(crate) mod cardinality;
+mod generation;
+mod index_build;
+pub(crate) mod lookup;
+pub(crate) mod operations;
+pub(crate) mod persisted_counts;
+pub(crate) mod skip_cleared;

@@ -1,0 +1,232 @@
+//! Rows of a typed key, without a step on each that was cleared.
+//!
+//! A `DEL` of a million elements is one small write; they leave later, and lie in everybody's way until
+//! then. But whatever a clear has left has a dot beyond it, and which rows the last dots are in is known
+//! ([`crate::vnode::recent_dots`]). So whoever has passed some cleared rows asks for these, and goes on there. Where
+//! much was written since, he walks.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use meridian_crdt::typed::{Hiding, Kind, Mask, Part, Subkey};
+use meridian_crdt::{DecodeError, Row, VnodeClock};
+use meridian_lsm::{Scan, Snapshot};
+use meridian_types::{RowName, TableId};
+
+use super::operations::end_behind;
+use crate::error::StoreError;
+use crate::format::key;
+use crate::recovery::orphans::proven;
+use crate::store::Inner;
+use crate::tables::view::Table;
+
+/// Cleared rows on end after which it is asked what is left: to pass fewer costs less than that.
+const PASSED_BEFORE_ASKING: usize = 64;
+
+/// What a key's head row hides of the rows behind it, and a field's of those of the field.
+pub(crate) struct Hidden {
+    /// The stored key of the head row.
+    head: Bytes,
+    hiding: Hiding,
+    /// Hidden rows on end.
+    passed: usize,
+    /// `None` until somebody asks, and where it is not known.
+    left: Option<Left>,
+}
+
+/// Rows of a key or of a field that may show something, though others were cleared.
+struct Left {
+    /// The stored key of the head row that they lie behind.
+    head: Bytes,
+    rows: Vec<Bytes>,
+}
+
+impl Hidden {
+    pub(crate) fn by(head: Bytes, mask: Mask) -> Self {
+        Self { head, hiding: Hiding::by(mask), passed: 0, left: None }
+    }
+
+    /// Whether a row lies behind this head row.
+    pub(crate) fn has(&self, stored: &[u8]) -> bool {
+        stored.starts_with(&self.head)
+    }
+
+    /// Whether nothing of a row is left. A field's head row stays as long as it says what nobody else does.
+    pub(crate) fn hides(&mut self, stored: &Bytes, row: &Row) -> Result<bool, DecodeError> {
+        let mut is_head = false;
+        if stored.get(self.head.len()) == Some(&(Kind::Map as u8)) {
+            let subkey = Subkey::from_bytes(&stored.slice(self.head.len()..))?;
+            self.hiding.go_to(&subkey, row)?;
+            is_head = subkey.part == Part::Head;
+        }
+        let (entries, mask) = (row.entries(), self.hiding.mask());
+        let all = !entries.is_empty()
+            && if is_head {
+                self.hiding.covers(row)?
+            } else {
+                entries.iter().all(|entry| mask.hides(entry.dot))
+            };
+        self.passed = if all { self.passed + 1 } else { 0 };
+        Ok(all)
+    }
+
+    /// The stored key of the head row that hides most here, and what it hides.
+    fn scope(&self) -> (Bytes, &Mask) {
+        match self.hiding.of_field() {
+            None => (self.head.clone(), self.hiding.mask()),
+            Some((field, mask)) => {
+                let field = Subkey::head(Some(field.clone())).to_bytes();
+                ([&self.head[..], &field].concat().into(), mask)
+            }
+        }
+    }
+
+    /// Behind a hidden row: the first stored key that is worth a look. `None`: the next one.
+    pub(crate) fn next(&mut self, store: &Inner, table: &Table, stored: &Bytes) -> Option<Bytes> {
+        if self.left.as_ref().is_some_and(|left| !stored.starts_with(&left.head)) {
+            (self.left, self.passed) = (None, 1);
+        }
+        if self.passed == PASSED_BEFORE_ASKING && self.left.is_none() {
+            let (head, mask) = self.scope();
+            let rows = store.written_beyond(table, (&self.head, &head), mask);
+            self.left = rows.map(|rows| Left { head, rows });
+        }
+        let left = self.left.as_ref()?;
+        let next = left.rows.partition_point(|row| row <= stored);
+        Some(left.rows.get(next).cloned().unwrap_or_else(|| end_behind(&left.head)))
+    }
+}
+
+impl Inner {
+    /// The rows of a key behind this head row with a dot that was not cleared, in their order; `None` where
+    /// that is not known any more.
+    fn written_beyond(
+        &self,
+        table: &Table,
+        (key, head): (&Bytes, &Bytes),
+        mask: &Mask,
+    ) -> Option<Vec<Bytes>> {
+        let vnode = self.count.vnode_of(key::token_of(head)?);
+        // It may be later than what is walked through: then there are more rows than needed.
+        let clock = table.vnodes.clock(vnode);
+        let beyond = clock.dots().difference(mask.dots());
+        let rows = self.recent.rows_of((table.vnodes.keyspace, vnode), &beyond)?;
+        let is_behind = |(of, row): &(TableId, Bytes)| *of == table.def.id && row.starts_with(head);
+        let mut rows: Vec<_> = rows.into_iter().filter(is_behind).map(|(_, row)| row).collect();
+        // What hides some of a field is told before its rows.
+        let heads: Vec<_> = rows.iter().filter_map(|row| head_of_field(key, row)).collect();
+        rows.extend(heads.into_iter().filter(|field| field != head));
+        rows.sort_unstable();
+        rows.dedup();
+        Some(rows)
+    }
+}
+
+/// The head row of the field that a row behind this head row belongs to.
+fn head_of_field(key: &Bytes, row: &Bytes) -> Option<Bytes> {
+    if row.get(key.len()) != Some(&(Kind::Map as u8)) {
+        return None;
+    }
+    let field = Subkey::from_bytes(&row.slice(key.len()..)).ok()?.field;
+    Some([&key[..], &Subkey::head(field).to_bytes()].concat().into())
+}
+
+/// What a page passes over, from key to key.
+#[derive(Default)]
+pub(crate) struct Passing(Option<Hidden>);
+
+impl Passing {
+    /// Goes to a row of a typed table, by its stored key and its name; whether nothing is left of it.
+    pub(crate) fn hides(
+        &mut self,
+        (table, at): (&Table, &Snapshot),
+        (stored, name): (&Bytes, &Bytes),
+        row: &Row,
+    ) -> Result<bool, StoreError> {
+        let is_first = self.0.is_none();
+        let corrupt = |cause: DecodeError| table.corrupt(stored, None, cause.to_string());
+        let hidden = match self.0.take().filter(|hidden| hidden.has(stored)) {
+            Some(hidden) => hidden,
+            None => {
+                let (_, subkey) = RowName::split(name).unwrap_or_default();
+                let head = stored.slice(..stored.len() - subkey.len());
+                let mask = match is_first {
+                    _ if subkey.is_empty() => table.mask(stored, row.entries())?,
+                    true => table.mask(&head, table.row_at(&head, at)?.entries())?,
+                    // It lies before the others of its key, so there is none.
+                    false => Mask::default(),
+                };
+                let mut hidden = Hidden::by(head.clone(), mask);
+                if let Some(field) = head_of_field(&head, stored).filter(|_| is_first) {
+                    hidden.hides(&field, &table.row_at(&field, at)?).map_err(corrupt)?;
+                    hidden.passed = 0;
+                }
+                hidden
+            }
+        };
+        let hidden = self.0.insert(hidden);
+        Ok(**stored != *hidden.head && hidden.hides(stored, row).map_err(corrupt)?)
+    }
+
+    /// As [`Hidden::next`].
+    pub(crate) fn next(&mut self, store: &Inner, table: &Table, stored: &Bytes) -> Option<Bytes> {
+        self.0.as_mut()?.next(store, table, stored)
+    }
+}
+
+/// Walks along the rows of a key that a clear has left, without what it took of them.
+pub(crate) struct Walk<'a> {
+    store: &'a Inner,
+    table: &'a Table,
+    clock: &'a VnodeClock,
+    snapshot: &'a Snapshot,
+    hidden: Hidden,
+    end: Bytes,
+    scan: Scan,
+}
+
+impl<'a> Walk<'a> {
+    /// The rows from `start` on, up to `end`. `head` is the stored key of the head row.
+    pub(crate) fn new(
+        (store, table): (&'a Inner, &'a Table),
+        (clock, snapshot): (&'a VnodeClock, &'a Snapshot),
+        (head, mask): (Bytes, Mask),
+        (start, end): (Bound<Bytes>, Bytes),
+    ) -> Self {
+        let range = (start, Bound::Excluded(end.clone()));
+        let scan = table.tree.scan(range, snapshot);
+        Self { store, table, clock, snapshot, hidden: Hidden::by(head, mask), end, scan }
+    }
+
+    fn left_of(&mut self, stored: &Bytes, value: Bytes) -> Result<Option<Row>, StoreError> {
+        let row = proven(self.table.decode(stored, Some(value))?, self.clock);
+        let corrupt = |cause: DecodeError| self.table.corrupt(stored, None, cause.to_string());
+        if !self.hidden.hides(stored, &row).map_err(corrupt)? {
+            return Ok(Some(self.hidden.hiding.mask().left_of(&row)));
+        }
+        if let Some(next) = self.hidden.next(self.store, self.table, stored) {
+            let range =
+                (Bound::Included(next.min(self.end.clone())), Bound::Excluded(self.end.clone()));
+            self.scan = self.table.tree.scan(range, self.snapshot);
+        }
+        Ok(None)
+    }
+}
+
+impl Iterator for Walk<'_> {
+    type Item = Result<(Bytes, Row), StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let (stored, value) = match self.scan.next()? {
+                Ok(found) => found,
+                Err(cause) => return Some(Err(self.table.failed(&self.hidden.head, cause))),
+            };
+            match self.left_of(&stored, value) {
+                Ok(None) => {}
+                Ok(Some(row)) => return Some(Ok((stored, row))),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+    }
+}

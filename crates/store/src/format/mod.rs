@@ -1,0 +1,10 @@
+//! The stored formats of keys, records and merge operands, as `docs/formats/store.md` specifies
+//! them.
+//!
+//! - `key`: the mapping from a ring position to an engine key.
+//! - `records`: the store's own records, such as vnode clocks and replica states.
+//! - `merge_operators`: the engine's merge operators for rows and records.
+
+pub(crate) mod key;
+pub(crate) mod merge_operators;
+pub(crate) mod records;

@@ -1,0 +1,107 @@
+//! Keeps a join from copying a peer's silent loss, and queues the affected rows for verification.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Context, Coverage, Entry, Row, RowVersion, VnodeClock};
+use meridian_types::{RowKey, TableId, VnodeId};
+
+use crate::store::{Inner, Store};
+use crate::tables::view::Place;
+use crate::vnode::locks::{Vnode, Vnodes};
+
+/// Rows of one keyspace that wait for verification, at most. Further ones are left to its next round.
+const MAX_SUSPECTED_ROWS: usize = 1_000;
+
+/// Where a joined row comes from, which decides what its lack of an entry proves.
+#[derive(Clone, Copy)]
+pub(crate) enum Source<'a> {
+    /// An ordinary pull. It sends a row only for its new entries and its context (rule 7), so it
+    /// never depends on removing an entry that neither explains.
+    Pull,
+    /// Read repair, with all that the replicas that were read covered.
+    ReadRepair(&'a Context),
+    /// A full pull, with the peer's clock. The puller may have missed deletes that were collected,
+    /// so its entries give way and the row is only verified.
+    FullPull(&'a VnodeClock),
+}
+
+impl Store {
+    /// Queues a row that some replica may have lost, for [`Self::take_suspected_rows`].
+    pub fn suspect_loss(&self, row: &RowKey) {
+        if let Some(vnodes) = self.vnodes_of(row.keyspace, row.vnode) {
+            queue(&vnodes, (row.vnode, row.table, row.key.clone()));
+        }
+    }
+
+    /// Takes the rows that reads and joins found suspicious, ordered by keyspace and vnode.
+    #[must_use]
+    pub fn take_suspected_rows(&self) -> Vec<RowKey> {
+        let mut rows = Vec::new();
+        for (&keyspace, vnodes) in &self.inner.view().keyspaces {
+            let taken = std::mem::take(&mut *vnodes.suspected.lock());
+            let row = |(vnode, table, key)| RowKey { keyspace, table, vnode, key };
+            rows.extend(taken.into_iter().map(row));
+        }
+        rows
+    }
+}
+
+fn queue(vnodes: &Vnodes, row: (VnodeId, TableId, Bytes)) {
+    let mut suspected = vnodes.suspected.lock();
+    if suspected.len() < MAX_SUSPECTED_ROWS {
+        suspected.insert(row);
+    }
+}
+
+impl Inner {
+    /// Returns to `after` the live entries of `before` that a join with `other` dropped although no
+    /// write can have replaced them.
+    pub(super) fn keep_unreplaced(
+        &self,
+        (place, vnode): (&Place, &Vnode),
+        (other, source): (&Row, Source<'_>),
+        before: &Row,
+        after: &mut Row,
+    ) {
+        let seen = Coverage { clock: Some(vnode.clock()), context: before.context() };
+        let is_unreplaced = |entry: &&Entry| {
+            after.entry(entry.dot).is_none()
+                && vnode.clock().contains(entry.dot)
+                && !other.may_have_replaced(place.table.policy(), entry, &seen)
+        };
+        let mut dropped: Vec<&Entry> = before.entries().iter().filter(is_unreplaced).collect();
+        if dropped.is_empty() {
+            return;
+        }
+        let cut = self.stamps.last().millis();
+        dropped.retain(|entry| entry.is_visible(cut));
+        if let Some(clock) = source.clock() {
+            let own = RowVersion { row: before.clone(), clock: vnode.clock().clone() };
+            let peer = RowVersion { row: other.clone(), clock: Arc::new(clock) };
+            let lost = own.contradictions(&peer, cut).unwrap_or_default();
+            dropped.retain(|entry| lost.contains(&entry.dot));
+        }
+        if dropped.is_empty() {
+            return;
+        }
+        if let Ok(position) = place.table.position(&Bytes::copy_from_slice(&place.key)) {
+            queue(&place.table.vnodes, (place.vnode, place.table.def.id, position.key));
+        }
+        if self.is_proven(vnode) && !matches!(source, Source::FullPull(_)) {
+            let entries = after.entries().iter().chain(dropped).cloned();
+            *after = Row::new(entries, after.context().clone());
+        }
+    }
+}
+
+impl Source<'_> {
+    /// The writes that this replica must have before it can rule out a delete.
+    fn clock(self) -> Option<VnodeClock> {
+        match self {
+            Self::Pull => None,
+            Self::ReadRepair(coverage) => Some(coverage.dots().clone().into()),
+            Self::FullPull(clock) => Some(clock.clone()),
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Reads and writes of rows. A write stores the row and its dot in one batch under the vnode lock.
+//!
+//! - `read`: point reads.
+//! - `scan`: pages of a table in ring order.
+//! - `write`: minting and applying deltas.
+//! - `future_timestamps`: recovery from timestamps that a wrong clock issued.
+//! - `repair`: the entry points that join rows from read repair and pulls.
+//! - `join_batch`: the batch that joins many rows under one vnode lock.
+//! - `reserve_dots`: reserving dots for pending writes.
+//! - `reservation_table`: the reservations that are outstanding.
+//! - `write_ids`: deduplication of retried writes.
+
+mod future_timestamps;
+pub(crate) mod join_batch;
+pub(crate) mod read;
+mod repair;
+pub(crate) mod reservation_table;
+pub(crate) mod reserve_dots;
+pub(crate) mod scan;
+pub(crate) mod write;
+pub(crate) mod write_ids;

@@ -1,0 +1,417 @@
+//! A keyspace's vnodes: for each its lock, and under the lock its clock and what the replica can
+//! prove of it.
+//!
+//! INVARIANT: whoever changes a row or the clock of a vnode holds its lock from before it looks at
+//! either until the storage engine shows the change. So whoever takes a snapshot under the lock has
+//! rows and clock of one moment. The standing, which readers look at without the lock, changes
+//! only under it.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use meridian_crdt::{Dot, VnodeClock};
+use meridian_lsm::{Commit, Seqno};
+use meridian_topology::{Admission, Gate, VnodeCount};
+use meridian_types::{Epoch, Hlc, Incarnation, KeyspaceId, TableId, VnodeId};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::cardinality_cache::Tallies;
+use super::clock_history::Past;
+use super::full_sync_progress::Passing;
+use super::gc_state::Forgetting;
+use super::heat::VnodeLoad;
+use super::replica_state::{Goods, PeerStanding, Standing, VnodeKind, VnodeState};
+use super::retirement_fences::Closings;
+use super::session_waiters::Waiters;
+use crate::error::StoreError;
+
+/// Dots added one by one to the stored clock, after which it is stored whole: fewer than the engine
+/// lets operands pile up before it reads and merges them on the writer's thread.
+const MAX_CLOCK_OPERANDS: u32 = meridian_lsm::MAX_OPERAND_CHAIN - 2;
+
+/// What is known of one vnode.
+#[derive(Debug)]
+pub(crate) struct Vnode {
+    id: (KeyspaceId, VnodeId),
+    clock: Arc<VnodeClock>,
+    /// `None` until the first change: see [`Self::state`].
+    state: Option<Box<VnodeState>>,
+    is_recorded: bool,
+    may_have_loose: bool,
+    /// Of the clock as it is.
+    digest: Option<u128>,
+    /// No entry of its rows has a higher stamp.
+    top: Hlc,
+    /// Dots added to the stored clock since it was stored whole.
+    operands: u32,
+    /// The last write of this life.
+    last: Commit,
+    /// What those who forget must know.
+    pub(crate) forgetting: Forgetting,
+    /// What it knows of the closing of ended lives.
+    pub(crate) closings: Closings,
+    /// Readers that wait for the clock.
+    waiters: Waiters,
+    /// Full pulls of it that are under way.
+    pub(crate) passing: Passing,
+    /// What its clock was.
+    past: Past,
+    /// How many elements keys of typed tables have.
+    pub(crate) tallies: Tallies,
+    /// Whether the members of any key were ever asked for in their order.
+    pub(crate) has_orders: bool,
+    /// What was asked of it since somebody looked.
+    pub(crate) load: VnodeLoad,
+    /// The highest counter that this life's actor had used here when the vnode was dropped: its clock does
+    /// not say so any more.
+    pub(crate) minted: u64,
+}
+
+impl Vnode {
+    /// Its keyspace, and its number there.
+    pub(crate) fn id(&self) -> (KeyspaceId, VnodeId) {
+        self.id
+    }
+
+    /// What the replica can prove of it. Without a record and without a clock nothing was ever
+    /// here, as far as anybody knows; `life` is the incarnation of this start. With a clock alone it
+    /// is from before there were such records.
+    pub(crate) fn state(&self, life: Incarnation) -> Cow<'_, VnodeState> {
+        match &self.state {
+            Some(state) => Cow::Borrowed(state),
+            None if self.clock.is_empty() => Cow::Owned(VnodeState::begun(VnodeKind::Fresh, life)),
+            None => Cow::Owned(VnodeState::sound()),
+        }
+    }
+
+    /// Forgets everything, but for the counters that were used and what is known of closed lives.
+    pub(crate) fn dropped(&mut self, minted: u64) {
+        (self.clock, self.digest, self.operands) = (Arc::default(), None, 0);
+        (self.state, self.is_recorded, self.may_have_loose) = (None, false, false);
+        (self.forgetting, self.passing) = (Forgetting::default(), Passing::default());
+        self.past = Past::default();
+        self.closings.forget_fences();
+        self.minted = minted;
+    }
+
+    /// Whether its first change must be recorded with what the replica can prove of it: later a
+    /// clock without a record would pass for a sound one.
+    pub(crate) fn is_unrecorded(&self) -> bool {
+        !self.is_recorded && self.clock.is_empty()
+    }
+
+    /// Whether its rows may hold entries whose dots the clock does not have.
+    pub(crate) fn may_have_loose(&self) -> bool {
+        self.may_have_loose
+    }
+
+    /// Notes what was recorded; the standing is the caller's ([`Vnodes::publish`]).
+    pub(crate) fn recorded(&mut self, state: VnodeState) {
+        self.may_have_loose = state.kind == VnodeKind::Rebuilding;
+        if self.may_have_loose {
+            self.past = Past::default();
+        }
+        self.state = Some(Box::new(state));
+        self.is_recorded = true;
+    }
+
+    /// The state, to note in it what a start may find out again: it finds the state that was recorded
+    /// last.
+    pub(crate) fn heard(&mut self, life: Incarnation) -> &mut VnodeState {
+        if self.state.is_none() {
+            self.state = Some(Box::new(self.state(life).into_owned()));
+        }
+        self.state.get_or_insert_with(|| Box::new(VnodeState::sound()))
+    }
+
+    pub(crate) fn clock(&self) -> &Arc<VnodeClock> {
+        &self.clock
+    }
+
+    /// Whether a stamp is higher than that of every entry of the vnode's rows.
+    pub(crate) fn is_above_all(&self, stamp: Hlc) -> bool {
+        stamp > self.top
+    }
+
+    /// Notes the stamp of an entry.
+    pub(crate) fn raise(&mut self, stamp: Hlc) {
+        self.top = self.top.max(stamp);
+    }
+
+    /// Settled when everything is that readers of the vnode see: its rows and its clock.
+    pub(crate) fn commit(&self) -> Commit {
+        self.last
+    }
+
+    /// Notes a write of a row or of the clock.
+    pub(crate) fn written(&mut self, commit: Commit) {
+        self.last = commit;
+    }
+
+    /// Whether the clock should be stored whole with the next dot.
+    pub(crate) fn is_clock_due(&self) -> bool {
+        self.operands >= MAX_CLOCK_OPERANDS
+    }
+
+    /// Notes that the clock was stored whole, or that dots were added to it.
+    pub(crate) fn clock_stored(&mut self, whole: bool) {
+        self.operands = if whole { 0 } else { self.operands + 1 };
+    }
+
+    /// Notes one dot, once the storage engine shows it. Copies the clock if a reader still holds it.
+    pub(crate) fn insert(&mut self, dot: Dot) {
+        Arc::make_mut(&mut self.clock).insert(dot);
+        self.digest = None;
+        self.waiters.wake(&self.clock);
+    }
+
+    /// As [`Self::insert`], of many.
+    pub(crate) fn replace(&mut self, clock: VnodeClock) {
+        if !self.closings.is_open() {
+            clock.dots().closings().for_each(|(node, last)| self.closings.closed(node, last));
+        }
+        self.clock = Arc::new(clock);
+        self.digest = None;
+        self.waiters.wake(&self.clock);
+    }
+
+    /// Remembers the clock as it is after a write of the store, the last one or that of this vnode. Clocks are so many
+    /// writes apart.
+    pub(crate) fn remember(&mut self, now: Seqno, apart: u64) {
+        if !self.may_have_loose {
+            self.past.remember(now, &self.clock, apart);
+        }
+    }
+
+    /// See [`Past::seen_by`].
+    pub(crate) fn seen_by(&self, other: &VnodeClock) -> Option<Seqno> {
+        self.past.seen_by(other)
+    }
+
+    pub(crate) fn waiters(&mut self) -> &mut Waiters {
+        &mut self.waiters
+    }
+
+    pub(crate) fn digest(&mut self) -> u128 {
+        let Self { clock, digest, .. } = self;
+        *digest.get_or_insert_with(|| clock.digest())
+    }
+}
+
+#[derive(Debug)]
+struct Slot {
+    /// [`Standing::to_byte`].
+    standing: AtomicU8,
+    /// [`Gate::fence`].
+    fence: AtomicU64,
+    /// [`Gate::complete`], or [`NOTHING_PROMISED`].
+    complete: AtomicU64,
+    /// How often it was dropped since the start.
+    drops: AtomicU64,
+    vnode: Mutex<Vnode>,
+}
+
+/// Of a vnode that has never changed its owners, as far as this replica knows.
+const NOTHING_PROMISED: u64 = u64::MAX;
+
+/// The vnodes of a keyspace.
+#[derive(Debug)]
+pub(crate) struct Vnodes {
+    pub(crate) keyspace: KeyspaceId,
+    count: VnodeCount,
+    /// Allocated one by one: a node of a large cluster owns few of all vnodes, and these lie apart.
+    slots: Box<[OnceLock<Box<Slot>>]>,
+    empty: Arc<VnodeClock>,
+    published: AtomicU64,
+    /// No entry that was there when the store was opened has a higher stamp.
+    floor: Hlc,
+    /// Rows that a replica may have lost, until verification takes them.
+    pub(crate) suspected: Mutex<BTreeSet<(VnodeId, TableId, Bytes)>>,
+}
+
+impl Vnodes {
+    pub(crate) fn new(keyspace: KeyspaceId, count: VnodeCount, floor: Hlc) -> Self {
+        let slots = count.vnodes().map(|_| OnceLock::new()).collect();
+        let (published, suspected) = (AtomicU64::new(0), Mutex::default());
+        Self { keyspace, count, slots, empty: Arc::default(), published, floor, suspected }
+    }
+
+    pub(crate) fn check(&self, vnode: VnodeId) -> Result<(), StoreError> {
+        if self.count.contains(vnode) {
+            return Ok(());
+        }
+        Err(StoreError::NoSuchVnode { vnode, count: self.count.get() })
+    }
+
+    fn slot(&self, vnode: VnodeId) -> &Slot {
+        self.slots[vnode.0 as usize].get_or_init(|| Box::new(self.empty_slot(vnode)))
+    }
+
+    fn empty_slot(&self, vnode: VnodeId) -> Slot {
+        let id = (self.keyspace, vnode);
+        let (clock, last) = (self.empty.clone(), Commit::default());
+        let vnode = Vnode {
+            id,
+            clock,
+            state: None,
+            is_recorded: false,
+            may_have_loose: false,
+            digest: None,
+            top: self.floor,
+            operands: 0,
+            last,
+            forgetting: Forgetting::default(),
+            closings: Closings::default(),
+            waiters: Waiters::default(),
+            passing: Passing::default(),
+            past: Past::default(),
+            tallies: Tallies::default(),
+            has_orders: false,
+            load: VnodeLoad::default(),
+            minted: 0,
+        };
+        Slot {
+            standing: AtomicU8::new(Self::nothing_known().to_byte()),
+            fence: AtomicU64::new(0),
+            complete: AtomicU64::new(NOTHING_PROMISED),
+            drops: AtomicU64::new(0),
+            vnode: Mutex::new(vnode),
+        }
+    }
+
+    /// The slot of a vnode, if anything was ever asked of it.
+    fn known_slot(&self, vnode: VnodeId) -> Option<&Slot> {
+        self.slots.get(vnode.0 as usize)?.get().map(|slot| &**slot)
+    }
+
+    /// Locks a vnode; it must be one of the ring's.
+    pub(crate) fn lock(&self, vnode: VnodeId) -> MutexGuard<'_, Vnode> {
+        self.slot(vnode).vnode.lock()
+    }
+
+    /// Locks a vnode, if anything was ever asked of it.
+    fn lock_known(&self, vnode: VnodeId) -> Option<MutexGuard<'_, Vnode>> {
+        self.known_slot(vnode).map(|slot| slot.vnode.lock())
+    }
+
+    /// What a vnode is good for: for readers, without its lock.
+    pub(crate) fn standing(&self, vnode: VnodeId) -> Standing {
+        self.known_slot(vnode).map_or_else(Self::nothing_known, |slot| {
+            Standing::from_byte(slot.standing.load(Ordering::Acquire))
+        })
+    }
+
+    /// Shows readers what a vnode is good for. To be called under its lock.
+    pub(crate) fn publish(&self, vnode: VnodeId, standing: Standing) {
+        self.slot(vnode).standing.store(standing.to_byte(), Ordering::Release);
+        self.published.fetch_add(1, Ordering::Release);
+    }
+
+    /// How often anything was published of any vnode.
+    pub(crate) fn published(&self) -> u64 {
+        self.published.load(Ordering::Acquire)
+    }
+
+    /// What was promised of a vnode: for whoever answers, without its lock.
+    ///
+    /// Whoever has applied a write looks here *after* that. If the write is too late for those who pull
+    /// since the gate was closed, the vnode's lock has been theirs in between, and this shows the gate.
+    pub(crate) fn gate(&self, vnode: VnodeId) -> Option<Gate> {
+        let slot = self.known_slot(vnode)?;
+        let complete = slot.complete.load(Ordering::Acquire);
+        let fence = Epoch(slot.fence.load(Ordering::Acquire));
+        (complete != NOTHING_PROMISED).then_some(Gate { fence, complete: Epoch(complete) })
+    }
+
+    /// Refuses a write of this replica's own that was planned without lists that others rely on. To be
+    /// called under the vnode's lock.
+    pub(crate) fn admit(&self, vnode: VnodeId, epoch: Option<Epoch>) -> Result<(), StoreError> {
+        let gate = epoch.and_then(|epoch| Some((epoch, self.gate(vnode)?)));
+        match gate.map(|(epoch, gate)| (epoch, gate.admit(epoch))) {
+            Some((asked, Admission::StaleEpoch { needs })) => {
+                Err(StoreError::StaleEpoch { keyspace: self.keyspace, vnode, asked, needs })
+            }
+            Some((_, Admission::Accept | Admission::Incomplete)) | None => Ok(()),
+        }
+    }
+
+    /// Refuses to change a vnode that has left. To be called under its lock.
+    pub(crate) fn check_here(&self, vnode: VnodeId) -> Result<(), StoreError> {
+        match self.gate(vnode) {
+            Some(gate) if gate.fence == Gate::CLOSED.fence => {
+                Err(StoreError::Left { keyspace: self.keyspace, vnode })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// How often a vnode was dropped since the start.
+    pub(crate) fn drops(&self, vnode: VnodeId) -> u64 {
+        self.known_slot(vnode).map_or(0, |slot| slot.drops.load(Ordering::Acquire))
+    }
+
+    /// Counts a vnode that is dropped. Nothing may come to it until something is promised of it again.
+    pub(crate) fn dropped(&self, vnode: VnodeId) {
+        self.slot(vnode).drops.fetch_add(1, Ordering::AcqRel);
+        self.promise(vnode, Some(Gate::CLOSED));
+    }
+
+    /// Puts what was promised of a vnode in force.
+    pub(crate) fn promise(&self, vnode: VnodeId, gate: Option<Gate>) {
+        let slot = self.slot(vnode);
+        let (fence, complete) =
+            gate.map_or((0, NOTHING_PROMISED), |gate| (gate.fence.0, gate.complete.0));
+        slot.fence.store(fence, Ordering::Release);
+        slot.complete.store(complete, Ordering::Release);
+    }
+
+    pub(crate) fn clock(&self, vnode: VnodeId) -> Arc<VnodeClock> {
+        self.lock_known(vnode).map_or_else(|| self.empty.clone(), |vnode| vnode.clock.clone())
+    }
+
+    pub(crate) fn digest(&self, vnode: VnodeId) -> u128 {
+        self.lock_known(vnode).map_or_else(|| self.empty.digest(), |mut vnode| vnode.digest())
+    }
+
+    /// Each vnode that anything is known of, under its lock.
+    pub(crate) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, Vnode>> {
+        self.slots.iter().filter_map(OnceLock::get).map(|slot| slot.vnode.lock())
+    }
+
+    /// Vnodes with a number above `after` of which something holds, at most `limit`.
+    pub(crate) fn find(
+        &self,
+        after: Option<VnodeId>,
+        limit: usize,
+        is: impl Fn(&Vnode) -> bool,
+    ) -> Vec<VnodeId> {
+        let found = self.each().filter_map(|vnode| is(&vnode).then_some(vnode.id.1));
+        found.filter(|vnode| after.is_none_or(|after| *vnode > after)).take(limit).collect()
+    }
+
+    /// What was asked of each vnode since this was last asked.
+    pub(crate) fn take_loads(&self) -> impl Iterator<Item = (VnodeId, VnodeLoad)> {
+        let loads = self.each().map(|mut vnode| (vnode.id.1, std::mem::take(&mut vnode.load)));
+        loads.filter(|(_, load)| !load.is_idle())
+    }
+
+    /// Waits until nobody holds a lock that was taken before.
+    pub(crate) fn drain(&self) {
+        self.each().for_each(drop);
+    }
+
+    /// Of a vnode that nothing was ever asked of: it is fresh.
+    pub(crate) fn nothing_known() -> Standing {
+        Standing::new(&VnodeState::begun(VnodeKind::Fresh, Incarnation(0)), Goods::NONE)
+    }
+
+    /// What is said of a vnode to other replicas; `locked` is its vnode.
+    pub(crate) fn peer_standing(&self, locked: &Vnode, life: Incarnation) -> PeerStanding {
+        let state = locked.state(life);
+        let goods = self.standing(locked.id.1).goods();
+        PeerStanding { kind: state.kind, goods, loss: state.loss }
+    }
+}
