@@ -34,6 +34,14 @@ pub(crate) enum Rule {
     AllAgree,
     /// A replica agrees to one founding.
     AgreeOnce,
+    /// A forced decree is the highest vote of the surviving acceptors, if there is one.
+    RecoveryAdoptsVote,
+    /// A recovery's fence is above ordinary ballots, whatever the clocks say.
+    FenceOutbidsClocks,
+    /// A recovery asks all nodes for their latest decree again after the fence.
+    GatherAfterFence,
+    /// Only the first live node of a datacenter forces decrees.
+    OneNodeRecovers,
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@
 
 mod acceptor;
 mod proposer;
+pub mod recovery;
 #[cfg(test)]
 mod tests;
 

@@ -4,7 +4,7 @@
 //! histories from seeds. Both run a [`Protocol`](explore::Protocol): [`key`] checks that clients
 //! see one register, strictly linearizable ([`history`]); [`chain`] that no version has two
 //! decrees, and that what was said never to be decided is not. Both try from many states whether
-//! somebody who is alone gets done.
+//! somebody who is alone gets done. [`recovery`] checks forced reconfiguration of a chain.
 //!
 //! Each rule of the machines is left out once ([`Rule`]), and then the same checks must fail. The
 //! two rules that only a change of acceptors with clocks apart needs are left out in
@@ -15,6 +15,7 @@ mod explore;
 mod founding;
 mod history;
 mod key;
+mod recovery;
 mod visited;
 mod walk;
 
@@ -23,6 +24,7 @@ use explore::{Protocol, Search};
 use founding::FoundingModel;
 use history::Do;
 use key::{KeyModel, Patience};
+use recovery::RecoveryModel;
 use walk::walk;
 
 use crate::mutation::{Rule, without};
@@ -154,6 +156,54 @@ fn every_rule_of_chains_is_needed() {
     fails(&chain(&[&[STAY, STAY]], 3), &[Rule::DecidedIsFinal]);
     let wiped = ChainModel { wiped: Some(0), ..chain(&[&[STAY], &[STAY]], 3) };
     fails(&wiped, &[Rule::LivesAreNamed]);
+}
+
+/// Two acceptors lose their disks while a fourth node proposes.
+const TWO_WIPED: RecoveryModel = RecoveryModel {
+    nodes: 4,
+    proposers: &[3],
+    recoverers: &[0],
+    runs: 1,
+    wiped: &[1, 2],
+    dying: &[],
+    checks_progress: true,
+};
+
+/// The same with three nodes; the survivor proposes.
+const SMALL: RecoveryModel = RecoveryModel { nodes: 3, proposers: &[0], ..TWO_WIPED };
+
+/// Both the survivor and a wiped node try to recover.
+const RIVALS: RecoveryModel = RecoveryModel { proposers: &[], recoverers: &[0, 1], ..SMALL };
+
+#[test]
+fn recovery_from_lost_disks_does_not_fork() {
+    holds(&TWO_WIPED, 50_000);
+    holds(&RIVALS, 400);
+    // The proposer, or the recovering node, is among the wiped nodes.
+    holds(&RecoveryModel { proposers: &[1], ..SMALL }, 3_000);
+    holds(&RecoveryModel { proposers: &[2], wiped: &[0, 1], ..SMALL }, 15_000);
+    holds(&RecoveryModel { proposers: &[], runs: 2, wiped: &[0, 1], ..SMALL }, 150);
+}
+
+#[test]
+fn recovery_from_dead_nodes_does_not_fork() {
+    holds(&RecoveryModel { wiped: &[], dying: &[1, 2], ..TWO_WIPED }, 20_000);
+    holds(&RecoveryModel { recoverers: &[1], wiped: &[1], dying: &[0], ..TWO_WIPED }, 15_000);
+    let all = RecoveryModel { wiped: &[], dying: &[0, 1, 2], ..TWO_WIPED };
+    holds(&RecoveryModel { proposers: &[0], recoverers: &[3], ..all }, 10_000);
+}
+
+#[test]
+fn every_rule_of_recovery_is_needed() {
+    let forks = |model, rule: &'static [Rule]| {
+        let model = RecoveryModel { checks_progress: false, ..model };
+        let found = without(rule, || Search::run(&model, MOST_STATES));
+        assert!(found.violation.is_some_and(|why| why.starts_with("forked")), "{rule:?}");
+    };
+    forks(SMALL, &[Rule::RecoveryAdoptsVote]);
+    forks(SMALL, &[Rule::FenceOutbidsClocks]);
+    forks(TWO_WIPED, &[Rule::GatherAfterFence]);
+    forks(RIVALS, &[Rule::OneNodeRecovers]);
 }
 
 /// A world that is too large to search: clients that differ in what they want and know, and
