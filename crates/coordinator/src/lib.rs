@@ -71,6 +71,7 @@ mod failure;
 pub mod get;
 mod joint;
 mod lead;
+pub mod majority;
 pub mod message;
 pub mod page;
 pub mod plan;

@@ -1,21 +1,24 @@
-//! Keyspaces and tables.
+//! Creates, changes and describes keyspaces and tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use meridian_coordinator::majority::{
+    CATALOG_LEVEL, check_catalog_available, check_catalog_published,
+};
 use meridian_merge::BUILTINS;
 use meridian_service::{
-    CallContext, ChangeTable, CreateKeyspace, CreateTable, DcShortfall, DcTally, Effect, Outcome,
-    RequestError, TableChange, TableView,
+    CallContext, ChangeTable, CreateKeyspace, CreateTable, Effect, Outcome, RequestError,
+    TableChange, TableView,
 };
 use meridian_store::Store;
-use meridian_topology::{DcInfo, KeyspaceMap};
+use meridian_topology::KeyspaceMap;
 use meridian_transport::Class;
 use meridian_types::catalog::Version;
 use meridian_types::{
-    Catalog, CatalogError, ConflictPolicy, ConsistencyLevel, DcId, Hlc, KeyspaceDef, KeyspaceId,
-    Millis, NodeId, TableEdit, TableId, TableMerge, TableName,
+    Catalog, CatalogError, ConflictPolicy, DcId, Hlc, KeyspaceDef, KeyspaceId, Millis, NodeId,
+    TableEdit, TableId, TableMerge, TableName,
 };
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
@@ -26,20 +29,16 @@ use crate::migration::TopologyChanges;
 use crate::net::Rpc;
 use crate::paxos::{Acceptor, CatalogProposer, CatalogSync, Decision, Proposer};
 
-/// Definitions are asked of a majority of the nodes in every datacenter.
-const LEVEL: ConsistencyLevel = ConsistencyLevel::EachQuorum;
-
-/// How long majorities are waited for where the links say that there are none, in milliseconds: longer than it
-/// takes to link up.
+/// How long a catalog change waits for missing majorities. It exceeds the time to connect to a peer.
 const MAJORITIES_WITHIN_MS: u64 = 2_000;
 
-/// How often it is looked.
+/// The polling interval during that wait.
 const LOOK_MS: u64 = 50;
 
 /// How long a vote may stay unpublished before the acceptor takes over from the coordinator.
 const UNFINISHED_AFTER_MS: u64 = 5_000;
 
-/// How large a table is on this node.
+/// The size of a table on this node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TableSize {
     pub(crate) estimated_rows: u64,
@@ -144,7 +143,7 @@ impl Schema {
         self.define(context, false, None, define).await
     }
 
-    /// `removed` is a datacenter that is no part of the cluster any more by this: nobody there is asked.
+    /// Commits a catalog change. `removed` is a datacenter that the change removes; it does not vote.
     pub(super) async fn define(
         self: &Arc<Self>,
         context: &CallContext,
@@ -170,7 +169,7 @@ impl Schema {
             }
             self.await_majorities(&left(), removed).await?;
             self.load.await_clock(&left(), Forwarded::No).await?;
-            self.load.check_time(&left(), LEVEL)?;
+            self.load.check_time(&left(), CATALOG_LEVEL)?;
             let version = version();
             // A publication announces one new keyspace, so an earlier one is published first.
             let change = |catalog: &mut Catalog| {
@@ -251,7 +250,7 @@ impl Schema {
         Ok(())
     }
 
-    /// Gives nodes that have just come a moment to find each other.
+    /// Waits briefly for majorities, so that nodes that have just started can connect.
     async fn await_majorities(
         &self,
         context: &CallContext,
@@ -265,26 +264,14 @@ impl Schema {
         self.refuse_without_majorities(removed)
     }
 
-    /// A datacenter that is cut off creates nothing: refused before anything is written.
+    /// Refuses a catalog change, before anything is written, if a datacenter lacks a live majority.
     pub(super) fn refuse_without_majorities(
         &self,
         removed: Option<DcId>,
     ) -> Result<(), RequestError> {
-        let is_removed = |node| removed.is_some() && self.cluster.topology().dc_of(node) == removed;
-        let alive = |node| is_removed(node) || self.cluster.is_alive(node);
-        let missing: Vec<DcShortfall> = self
-            .tallies(alive)
-            .into_iter()
-            .filter(|dc| dc.acked < dc.required)
-            .map(|dc| {
-                let DcTally { datacenter, acked: alive, required, replicas } = dc;
-                DcShortfall { datacenter, required, alive, replicas }
-            })
-            .collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        Err(RequestError::Unavailable { level: LEVEL, missing, rebuilding: Vec::new() })
+        check_catalog_available(self.cluster.topology(), removed, |node| {
+            self.cluster.is_alive(node)
+        })
     }
 
     async fn publish(
@@ -294,9 +281,9 @@ impl Schema {
         created: Option<KeyspaceId>,
     ) -> Result<(), RequestError> {
         let nodes = || self.cluster.topology().nodes().iter().map(|node| node.id);
-        // Also those of a datacenter that is removed by it.
+        // Read before the change applies, to include the nodes of a datacenter that it removes.
         let mut others: BTreeSet<NodeId> = nodes().collect();
-        // One that comes by it is not asked whether it may.
+        // A datacenter that the change adds need not acknowledge it.
         let dcs: BTreeSet<String> =
             self.cluster.topology().dcs().iter().map(|dc| dc.name.clone()).collect();
         let mine = catalog.clone();
@@ -325,38 +312,10 @@ impl Schema {
         let mut acked: BTreeSet<NodeId> =
             join_all(asked).await.into_iter().filter(|(_, ok)| *ok).map(|(node, _)| node).collect();
         acked.insert(self.env.id());
-        self.check_majorities(&acked, &dcs)
+        check_catalog_published(self.cluster.topology(), &dcs, &acked)
     }
 
-    fn check_majorities(
-        &self,
-        acked: &BTreeSet<NodeId>,
-        dcs: &BTreeSet<String>,
-    ) -> Result<(), RequestError> {
-        let mut acks = self.tallies(|node| acked.contains(&node));
-        acks.retain(|dc| dcs.contains(&dc.datacenter));
-        if acks.iter().all(|dc| dc.acked >= dc.required) {
-            return Ok(());
-        }
-        Err(RequestError::Timeout { level: LEVEL, acks, write: true })
-    }
-
-    /// How many nodes of each datacenter count, and how many a majority is.
-    fn tallies(&self, counts: impl Fn(NodeId) -> bool) -> Vec<DcTally> {
-        let tally = |dc: &DcInfo| {
-            let nodes = || self.cluster.topology().nodes_in(dc.id);
-            let replicas = nodes().count();
-            DcTally {
-                datacenter: dc.name.clone(),
-                acked: nodes().filter(|node| counts(node.id)).count(),
-                required: replicas / 2 + 1,
-                replicas,
-            }
-        };
-        self.cluster.topology().dcs().iter().map(tally).collect()
-    }
-
-    /// A table that no reader could read as it was meant is not created.
+    /// Refuses a merge function that does not exist or does not fit the conflict policy.
     fn check_merge(&self, merge: &TableMerge, policy: ConflictPolicy) -> Result<(), RequestError> {
         let refused = |why| Err(RequestError::InvalidArgument { what: "options.merge", why });
         if policy != ConflictPolicy::Siblings {
@@ -396,7 +355,7 @@ impl Schema {
 
     pub(crate) fn list_tables(&self) -> Outcome {
         let catalog = self.store.catalog();
-        // Clients see what is wanted, and not how it came to that.
+        // Clients see the target replication factors, not the state of a running change.
         let keyspace = |def: &KeyspaceDef| KeyspaceDef {
             replication: def.replicas().clone(),
             wanted: None,
@@ -424,7 +383,7 @@ impl Spawner for Schema {
     }
 }
 
-/// The stamp that a write accepted at this time would have had.
+/// The HLC timestamp of a write accepted at `now`.
 fn stamp_at(now: Millis) -> Hlc {
     Hlc::new(now, 0)
 }

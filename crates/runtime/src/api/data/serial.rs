@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_coordinator::majority::check_serial_available;
 use meridian_crdt::{Actor, Context, ContextToken, Dot, TokenError, TokenScope};
 use meridian_register::{Group, KeyError, Operation, Outcome, Scope};
 use meridian_service::{
-    CallContext, Condition, DcShortfall, Delete, Effect, Expiry, Get, GetOutcome, Put, PutItem,
-    PutOutcome, ReadValue, RequestError, Touch, TouchOutcome,
+    CallContext, Condition, Delete, Effect, Expiry, Get, GetOutcome, Put, PutItem, PutOutcome,
+    ReadValue, RequestError, Touch, TouchOutcome,
 };
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Epoch, Incarnation, NodeId, WriteId};
@@ -18,7 +19,7 @@ use crate::env::Env;
 use crate::net::Rpc;
 use crate::paxos::{Cell, Edit, Make, Proposer, SerialError, SerialKey};
 
-/// Which of a key's registers a level is about; `None`: it is about rows.
+/// The register that a consistency level addresses; `None` for levels that address ordinary rows.
 pub(super) fn scope_of(level: ConsistencyLevel) -> Option<Scope> {
     match level {
         ConsistencyLevel::Serial => Some(Scope::Cluster),
@@ -27,17 +28,17 @@ pub(super) fn scope_of(level: ConsistencyLevel) -> Option<Scope> {
     }
 }
 
-/// What a request at a serial level is about.
+/// The target of a serial request.
 struct Asked {
     table: Arc<TableRef>,
     key: SerialKey,
     level: ConsistencyLevel,
 }
 
-/// What was found where a write did nothing, or what it wrote.
+/// The result of a serial write.
 struct Written {
     applied: bool,
-    /// What is there, if the write was refused.
+    /// The current value, if the write was refused.
     found: Option<Cell>,
     revision: u64,
 }
@@ -124,7 +125,7 @@ impl SerialOps {
         self.env.options().limits.check_key(&key)?;
         let asked = self.serial_key(self.cluster.table(&table)?, key, (scope, consistency))?;
         let seen = seen.map(|token| self.open_revision(&asked, &token)).transpose()?;
-        // Nothing to delete is no write.
+        // Deleting an absent key writes nothing.
         let (now, condition) = (self.env.wall(), Some(Condition::Present));
         let edit = Edit { now, condition, seen, make: Make::Nothing };
         let stamp = edit.stamp();
@@ -187,7 +188,7 @@ impl SerialOps {
         let (acceptors, epoch): (Vec<NodeId>, _) = match scope {
             Scope::Datacenter => (replicas.in_dc(self.env.dc()).to_vec(), since(self.env.dc())),
             Scope::Cluster => {
-                // Another number after every change, as long as no two happen at once.
+                // The sum differs after every layout change, provided that no two are concurrent.
                 let epochs = replicas.per_dc().map(|(dc, _)| since(dc).0);
                 (replicas.all().to_vec(), Epoch(epochs.sum()))
             }
@@ -218,16 +219,12 @@ impl SerialOps {
         let level = asked.level;
         let write = match error {
             SerialError::Key(KeyError::Unavailable) => {
-                let acceptors = &asked.key.acceptors;
-                let (replicas, required) = (acceptors.len(), acceptors.len() / 2 + 1);
-                let alive = acceptors.iter().filter(|node| self.cluster.is_alive(**node)).count();
-                if alive < required {
-                    let datacenter = match asked.key.scope {
-                        Scope::Datacenter => self.cluster.dc_name_of(self.env.id()).to_owned(),
-                        Scope::Cluster => "*".to_owned(),
-                    };
-                    let missing = vec![DcShortfall { datacenter, required, alive, replicas }];
-                    return RequestError::Unavailable { level, missing, rebuilding: Vec::new() };
+                let SerialKey { acceptors, scope, .. } = &asked.key;
+                let dc =
+                    (*scope == Scope::Datacenter).then(|| self.cluster.dc_name_of(self.env.id()));
+                let is_alive = |node| self.cluster.is_alive(node);
+                if let Err(unavailable) = check_serial_available(level, dc, acceptors, is_alive) {
+                    return unavailable;
                 }
                 false
             }
@@ -241,8 +238,8 @@ impl SerialOps {
         RequestError::Failed { level, acks: Vec::new(), why, write }
     }
 
-    /// The causal context of a register's value: a dot that stands for its revision. It is sealed
-    /// for a key of its own, so a context of rows is none here, and this none there.
+    /// Encodes a register's revision as a causal context with one dot. The token is sealed for a
+    /// separate key, so row contexts and register contexts are not interchangeable.
     fn seal_revision(&self, asked: &Asked, revision: u64) -> Bytes {
         let mut context = Context::default();
         context.insert(Dot::new(REVISIONS, revision.saturating_add(1)));
@@ -260,7 +257,7 @@ impl SerialOps {
     }
 }
 
-/// Who "writes" revisions: no node has this id.
+/// The actor of revision dots. No node has this id.
 const REVISIONS: Actor = Actor { node: NodeId(u32::MAX), incarnation: Incarnation(0) };
 
 fn sealed_key(key: &SerialKey) -> Vec<u8> {

@@ -1,18 +1,12 @@
-//! What must be so before the number of replicas changes once more, in this order:
-//!
-//! 1. every node of the cluster knows who holds the keyspace now, and no request of it goes by what was
-//!    before: so nobody counts majorities of two steps ago;
-//! 2. replicas have compared what they have since: what was acknowledged by a majority of before is with all.
-//!
-//! A node that is away may know something older, so it is waited for. That is why a datacenter that is cut off
-//! changes no number of replicas.
+//! Asks the cluster whether a replication factor may change by one more replica, and answers such
+//! requests. [`Agreement`] holds the conditions.
 
 use std::sync::Arc;
 
 use futures::future::join_all;
-use meridian_node::layouts::{MovesReply, MovesRequest};
+use meridian_node::layouts::{Agreement, LayoutKnowledge, MovesReply, MovesRequest};
 use meridian_node::limits::{COMPARE_TIMEOUT_MS, PULL_BATCH};
-use meridian_topology::{DcInfo, Placement};
+use meridian_topology::DcInfo;
 use meridian_transport::Class;
 use meridian_types::{DcId, Epoch, KeyspaceId, NodeId};
 use meridian_wire::replica::PeerBody;
@@ -21,19 +15,19 @@ use super::ReplicationFactors;
 use crate::cluster::KeyspaceView;
 use crate::env::Spawner;
 
-/// How long a node may take to say what it knows.
+/// The timeout for a node to confirm that it knows the layouts.
 const KNOWS_TIMEOUT_MS: u64 = 2_000;
 
-/// How long one may take to bring what it lacks. It goes on with what is left when it is asked again.
+/// The timeout for a replica to sync. A repeated request continues with the remaining differences.
 const COMPARED_TIMEOUT_MS: u64 = 600_000;
 
 impl ReplicationFactors {
-    /// Whether the number of replicas may change.
+    /// Whether the replication factor may change by one replica.
     pub(super) async fn is_agreed(self: &Arc<Self>, keyspace: &KeyspaceView) -> bool {
-        let lacking = self.who_lacks(keyspace).await;
-        if !lacking.is_empty() {
+        let mut agreement = self.ask_who_knows(keyspace).await;
+        if !agreement.pending().is_empty() {
             let nodes: Vec<&str> =
-                lacking.into_iter().map(|node| self.cluster.name_of(node)).collect();
+                agreement.pending().iter().map(|node| self.cluster.name_of(*node)).collect();
             tracing::debug!(
                 keyspace = keyspace.def.name,
                 ?nodes,
@@ -41,20 +35,23 @@ impl ReplicationFactors {
             );
             return false;
         }
-        // This node is one of those that know, by now.
+        // This node has confirmed too, so a fresh snapshot has the current replicas.
         let (id, view) = (keyspace.def.id, self.cluster.catalog_snapshot());
         let Some(keyspace) = view.keyspace(id) else { return false };
         let is_owner = |node: &NodeId| keyspace.placement.vnodes_of(*node).next().is_some();
         let owners = self.cluster.topology().nodes().iter().map(|node| node.id).filter(is_owner);
-        let compared = owners.map(|node| async move {
-            let request = MovesRequest::Compare { keyspace: id };
-            self.is_so(node, request, COMPARED_TIMEOUT_MS).await
-        });
-        join_all(compared).await.into_iter().all(|compared| compared)
+        if agreement.begin_sync(owners.collect()) {
+            self.ask_pending(&mut agreement, COMPARED_TIMEOUT_MS).await;
+        }
+        agreement.is_reached()
     }
 
-    /// The nodes that do not know yet who holds a keyspace, or do not answer.
+    /// The nodes that do not know the keyspace's current layouts yet, or do not respond.
     pub(crate) async fn who_lacks(self: &Arc<Self>, keyspace: &KeyspaceView) -> Vec<NodeId> {
+        self.ask_who_knows(keyspace).await.pending().to_vec()
+    }
+
+    async fn ask_who_knows(self: &Arc<Self>, keyspace: &KeyspaceView) -> Agreement {
         let known = self.cluster.layouts_snapshot();
         let epoch = |dc: &DcInfo| {
             let layout = known.of(dc.id)?.layouts.keyspaces().get(&keyspace.def.id)?;
@@ -62,15 +59,20 @@ impl ReplicationFactors {
         };
         let epochs: Vec<(DcId, Epoch)> =
             self.cluster.topology().dcs().iter().filter_map(epoch).collect();
-        let asked = self.cluster.topology().nodes().iter().map(|node| {
-            let (keyspace, layouts) = (keyspace.def.id, epochs.clone());
-            async move {
-                let request = MovesRequest::Knows { keyspace, layouts };
-                (node.id, self.is_so(node.id, request, KNOWS_TIMEOUT_MS).await)
-            }
+        let nodes = self.cluster.topology().nodes().iter().map(|node| node.id).collect();
+        let mut agreement = Agreement::new(keyspace.def.id, epochs, nodes);
+        self.ask_pending(&mut agreement, KNOWS_TIMEOUT_MS).await;
+        agreement
+    }
+
+    async fn ask_pending(self: &Arc<Self>, agreement: &mut Agreement, timeout_ms: u64) {
+        let (request, nodes) = (&agreement.request().clone(), agreement.pending().to_vec());
+        let asked = nodes.into_iter().map(|node| async move {
+            self.is_so(node, request.clone(), timeout_ms).await.then_some(node)
         });
-        let answers = join_all(asked).await.into_iter();
-        answers.filter(|(_, knows)| !knows).map(|(node, _)| node).collect()
+        for node in join_all(asked).await.into_iter().flatten() {
+            agreement.confirm(node, request);
+        }
     }
 
     async fn is_so(self: &Arc<Self>, node: NodeId, request: MovesRequest, timeout_ms: u64) -> bool {
@@ -93,15 +95,15 @@ impl ReplicationFactors {
     fn knows_layouts(&self, keyspace: KeyspaceId, layouts: &[(DcId, Epoch)]) -> bool {
         let view = self.cluster.catalog();
         let Some(keyspace) = view.keyspace(keyspace) else { return false };
-        // Its requests are tried again from then on if they meet other owners.
-        let is_warned = keyspace.def.wanted.is_some();
-        let epoch = |dc| keyspace.decided.get(dc).map_or(Placement::INITIAL_EPOCH, |it| it.epoch());
-        is_warned
-            && layouts.iter().all(|(dc, wanted)| epoch(dc) >= *wanted)
-            && self.cluster.is_only_placement(keyspace)
+        let knowledge = LayoutKnowledge {
+            expects_change: keyspace.def.wanted.is_some(),
+            has_older_requests: !self.cluster.is_only_placement(keyspace),
+            epochs: keyspace.decided.iter().map(|(dc, layout)| (*dc, layout.epoch())).collect(),
+        };
+        knowledge.covers(layouts)
     }
 
-    /// Brings whatever the other replicas have by now, durably.
+    /// Pulls everything that the other replicas hold now, and syncs it to disk.
     async fn has_what_others_have(self: &Arc<Self>, keyspace: KeyspaceId) -> bool {
         let view = self.cluster.catalog_snapshot();
         let Some(shared) = view.keyspace(keyspace).map(|it| Arc::clone(&it.shared)) else {

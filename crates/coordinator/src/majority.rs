@@ -1,0 +1,183 @@
+//! Majority checks for requests that Paxos decides: catalog changes and serial operations.
+
+use std::collections::BTreeSet;
+
+use meridian_service::{DcShortfall, DcTally, RequestError};
+use meridian_topology::{DcInfo, Topology};
+use meridian_types::{ConsistencyLevel, DcId, NodeId};
+
+/// A catalog change needs a majority of the nodes in every datacenter.
+pub const CATALOG_LEVEL: ConsistencyLevel = ConsistencyLevel::EachQuorum;
+
+/// Checks that a catalog change can start. `removed` is a datacenter that the change removes; its
+/// nodes need not be alive.
+///
+/// # Errors
+/// [`RequestError::Unavailable`], with each datacenter that lacks a live majority.
+pub fn check_catalog_available(
+    topology: &Topology,
+    removed: Option<DcId>,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> Result<(), RequestError> {
+    let missing = topology.dcs().iter().filter_map(|dc| {
+        shortfall(tally_dc(topology, dc, |node| removed == Some(dc.id) || is_alive(node)))
+    });
+    available(CATALOG_LEVEL, missing.collect())
+}
+
+/// Checks that a catalog change is published. `dcs` names the datacenters that existed before the
+/// change; one that the change adds need not acknowledge it.
+///
+/// # Errors
+/// [`RequestError::Timeout`], if one of those datacenters lacks a majority of acknowledgements.
+pub fn check_catalog_published(
+    topology: &Topology,
+    dcs: &BTreeSet<String>,
+    acked: &BTreeSet<NodeId>,
+) -> Result<(), RequestError> {
+    let counted = topology.dcs().iter().filter(|dc| dcs.contains(&dc.name));
+    let acks: Vec<_> =
+        counted.map(|dc| tally_dc(topology, dc, |node| acked.contains(&node))).collect();
+    if acks.iter().all(|dc| dc.acked >= dc.required) {
+        return Ok(());
+    }
+    Err(RequestError::Timeout { level: CATALOG_LEVEL, acks, write: true })
+}
+
+/// Checks that a majority of a key's acceptors is alive. `datacenter` is the name to report, or
+/// `None` if the acceptors span all datacenters.
+///
+/// # Errors
+/// [`RequestError::Unavailable`], if at most half of the acceptors are alive.
+pub fn check_serial_available(
+    level: ConsistencyLevel,
+    datacenter: Option<&str>,
+    acceptors: &[NodeId],
+    is_alive: impl Fn(NodeId) -> bool,
+) -> Result<(), RequestError> {
+    let tally = tally(datacenter.unwrap_or("*"), acceptors.iter().copied(), is_alive);
+    available(level, shortfall(tally).into_iter().collect())
+}
+
+fn tally_dc(topology: &Topology, dc: &DcInfo, counts: impl Fn(NodeId) -> bool) -> DcTally {
+    tally(&dc.name, topology.nodes_in(dc.id).map(|node| node.id), counts)
+}
+
+fn tally(
+    datacenter: &str,
+    nodes: impl Iterator<Item = NodeId>,
+    counts: impl Fn(NodeId) -> bool,
+) -> DcTally {
+    let (mut acked, mut replicas) = (0, 0);
+    for node in nodes {
+        acked += usize::from(counts(node));
+        replicas += 1;
+    }
+    DcTally { datacenter: datacenter.to_owned(), acked, required: replicas / 2 + 1, replicas }
+}
+
+fn shortfall(tally: DcTally) -> Option<DcShortfall> {
+    let DcTally { datacenter, acked: alive, required, replicas } = tally;
+    (alive < required).then_some(DcShortfall { datacenter, required, alive, replicas })
+}
+
+fn available(level: ConsistencyLevel, missing: Vec<DcShortfall>) -> Result<(), RequestError> {
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(RequestError::Unavailable { level, missing, rebuilding: Vec::new() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Cluster;
+
+    /// The majority of 0 to 7 nodes.
+    const REQUIRED: [usize; 8] = [1, 1, 2, 2, 3, 3, 4, 4];
+
+    fn subsets(nodes: &[NodeId]) -> impl Iterator<Item = BTreeSet<NodeId>> {
+        (0..1_u32 << nodes.len()).map(|mask| {
+            let chosen = nodes.iter().enumerate().filter(|(at, _)| (mask >> at) & 1 == 1);
+            chosen.map(|(_, node)| *node).collect()
+        })
+    }
+
+    /// Calls `check` with every subset of every cluster of two datacenters with up to four nodes
+    /// each, and with the expected tallies of that subset.
+    fn for_all_subsets(check: impl Fn(&Topology, &BTreeSet<NodeId>, [DcTally; 2])) {
+        for sizes in (0..16).map(|case| [case / 4 + 1, case % 4 + 1]) {
+            let cluster = Cluster::new(&sizes);
+            let nodes: Vec<_> = cluster.topology.nodes().iter().map(|node| node.id).collect();
+            for subset in subsets(&nodes) {
+                let expected = [0, 1].map(|dc: u16| {
+                    let replicas = sizes[usize::from(dc)] as usize;
+                    let acked = subset.iter().filter(|n| cluster.dc_of(**n) == DcId(dc)).count();
+                    let (datacenter, required) = (format!("dc{dc}"), REQUIRED[replicas]);
+                    DcTally { datacenter, acked, required, replicas }
+                });
+                check(&cluster.topology, &subset, expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_catalog_change_needs_a_live_majority_in_each_remaining_datacenter() {
+        for_all_subsets(|topology, alive, tallies| {
+            for removed in [None, Some(DcId(0)), Some(DcId(1))] {
+                let missing: Vec<_> = [DcId(0), DcId(1)]
+                    .into_iter()
+                    .zip(tallies.clone())
+                    .filter(|(id, dc)| removed != Some(*id) && 2 * dc.acked <= dc.replicas)
+                    .map(|(_, DcTally { datacenter, acked: alive, required, replicas })| {
+                        DcShortfall { datacenter, required, alive, replicas }
+                    })
+                    .collect();
+                let level = ConsistencyLevel::EachQuorum;
+                let expected = (!missing.is_empty()).then_some(RequestError::Unavailable {
+                    level,
+                    missing,
+                    rebuilding: vec![],
+                });
+                let result = check_catalog_available(topology, removed, |n| alive.contains(&n));
+                assert_eq!(result.err(), expected, "{alive:?} without {removed:?}");
+            }
+        });
+    }
+
+    #[test]
+    fn a_publication_needs_a_majority_in_each_earlier_datacenter() {
+        for_all_subsets(|topology, acked, tallies| {
+            for earlier in [&tallies[..], &tallies[..1], &tallies[1..]] {
+                let dcs = earlier.iter().map(|dc| dc.datacenter.clone()).collect();
+                let (level, acks) = (ConsistencyLevel::EachQuorum, earlier.to_vec());
+                let is_short = earlier.iter().any(|dc| 2 * dc.acked <= dc.replicas);
+                let expected =
+                    is_short.then_some(RequestError::Timeout { level, acks, write: true });
+                assert_eq!(check_catalog_published(topology, &dcs, acked).err(), expected);
+            }
+        });
+    }
+
+    #[test]
+    fn a_serial_operation_needs_a_live_majority_of_its_acceptors() {
+        use ConsistencyLevel::{LocalSerial, Serial};
+        for (level, dc, name) in [(Serial, None, "*"), (LocalSerial, Some("eu"), "eu")] {
+            for size in 1..=7 {
+                let acceptors: Vec<_> = (0..size).map(NodeId).collect();
+                for up in subsets(&acceptors) {
+                    let (alive, replicas) = (up.len(), acceptors.len());
+                    let (datacenter, required) = (name.to_owned(), REQUIRED[replicas]);
+                    let missing = vec![DcShortfall { datacenter, required, alive, replicas }];
+                    let expected = (2 * alive <= replicas).then_some(RequestError::Unavailable {
+                        level,
+                        missing,
+                        rebuilding: vec![],
+                    });
+                    let result = check_serial_available(level, dc, &acceptors, |n| up.contains(&n));
+                    assert_eq!(result.err(), expected);
+                }
+            }
+        }
+    }
+}
