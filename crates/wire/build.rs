@@ -5,9 +5,14 @@
 )]
 
 use std::error::Error;
+use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use protox::prost::Message;
+use protox::prost_reflect::prost_types::FileDescriptorProto;
+use protox::prost_reflect::prost_types::method_options::IdempotencyLevel;
+
+const OPERATIONS: &str = "meridian/v1/operations.proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
     // Cargo runs this in the crate's folder. Nothing names where that is, so what was built stays good where
@@ -28,18 +33,53 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
 
     let mut descriptors = protox::compile(&files, [root])?;
-    tonic_prost_build::configure()
+    let out = PathBuf::from(std::env::var("OUT_DIR")?);
+    let mut generated = descriptors.clone();
+    let operations = generated.file.iter_mut().find(|file| file.name() == OPERATIONS);
+    let operations = operations.ok_or("operations.proto is missing")?;
+    std::fs::write(out.join("operations.rs"), implement_operations(operations)?)?;
+    // A generated server trait would gain a required method with every operation.
+    operations.service.clear();
+
+    let mut builder = tonic_prost_build::configure();
+    for message in &operations.message_type {
+        let path = format!(".meridian.v1.{}", message.name());
+        builder = builder
+            .type_attribute(&path, "#[derive(serde::Serialize, serde::Deserialize)]")
+            .message_attribute(&path, "#[serde(default, deny_unknown_fields)]");
+    }
+    builder
         .bytes(".")
         .btree_map(".")
         .extern_path(".meridian.v1.Frame", "crate::link::Frame")
         .emit_rerun_if_changed(false)
-        .compile_fds(descriptors.clone())?;
+        .compile_fds(generated)?;
 
     // Reflection shows names and numbers; comments stay in the files.
     for file in &mut descriptors.file {
         file.source_code_info = None;
     }
-    let out = PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin");
-    std::fs::write(out, descriptors.encode_to_vec())?;
+    std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     Ok(())
+}
+
+/// Generates the part of `src/operations.rs` that lists the messages and RPCs.
+fn implement_operations(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
+    let (mut code, mut names) = (String::new(), Vec::new());
+    for message in &file.message_type {
+        writeln!(code, "pub use crate::v1::{};", message.name())?;
+    }
+    for rpc in file.service.iter().flat_map(|service| &service.method) {
+        let [request, response] =
+            [rpc.input_type(), rpc.output_type()].map(|it| it.trim_start_matches(".meridian.v1."));
+        let level = rpc.options.as_ref().map(|options| options.idempotency_level());
+        let (name, read_only) = (rpc.name(), level == Some(IdempotencyLevel::NoSideEffects));
+        writeln!(code, "impl AdminOperation for {request} {{")?;
+        writeln!(code, "    const NAME: &'static str = {name:?};")?;
+        writeln!(code, "    const READ_ONLY: bool = {read_only};")?;
+        writeln!(code, "    type Response = {response};\n}}")?;
+        names.push(name);
+    }
+    writeln!(code, "/// The names of all operations.\npub const NAMES: &[&str] = &{names:?};")?;
+    Ok(code)
 }

@@ -5,9 +5,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_service::{Effect, InSession, Outcome, Request, SessionOutcome};
+use meridian_service::{AdminCall, Effect, InSession, Outcome, Request, SessionOutcome};
 use meridian_types::RequestId;
 use meridian_wire::client::{Malformed, REQUEST_ID, SESSION, error_of};
+use meridian_wire::operations::{NODE, RawCodec, grpc_path};
 use meridian_wire::v1::admin_client::AdminClient;
 use meridian_wire::v1::kv_client::KvClient;
 use meridian_wire::{v1, why};
@@ -16,7 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::ClientError;
-use crate::retry::writes;
+use crate::retry::{is_repeatable, writes};
 
 /// What a failed call brought.
 pub(crate) enum Failure {
@@ -38,7 +39,72 @@ impl From<Malformed> for Failure {
 
 /// A request on its way. What an `async fn` does is compiled by whoever waits for it, all of gRPC in each program:
 /// behind this box it is compiled once.
-type Asking<'a> = Pin<Box<dyn Future<Output = Result<Outcome, Failure>> + Send + 'a>>;
+type Asking<'a, T = Outcome> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
+
+/// A call that the client sends with retries and failover.
+pub(crate) trait Sendable: Sync {
+    type Response;
+
+    /// Whether the call can change something.
+    fn writes(&self) -> bool;
+
+    /// Whether the call may be repeated after an attempt whose effect is unknown.
+    fn is_repeatable(&self) -> bool;
+
+    /// Makes one attempt.
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response>;
+}
+
+impl Sendable for Request {
+    type Response = Outcome;
+
+    fn writes(&self) -> bool {
+        writes(self)
+    }
+
+    fn is_repeatable(&self) -> bool {
+        is_repeatable(self)
+    }
+
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
+        Box::pin(envelope.ask(to, self.clone()))
+    }
+}
+
+/// An encoded admin operation.
+pub(crate) struct OperationCall {
+    pub(crate) call: AdminCall,
+    pub(crate) read_only: bool,
+}
+
+impl Sendable for OperationCall {
+    type Response = Bytes;
+
+    fn writes(&self) -> bool {
+        !self.read_only
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.read_only
+    }
+
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Bytes> {
+        Box::pin(async move {
+            let AdminCall { operation, request, node, .. } = &self.call;
+            let invalid = |what, name| Status::invalid_argument(format!("invalid {what} {name:?}"));
+            let path = grpc_path(operation).parse().map_err(|_path| invalid("RPC", operation))?;
+            let mut request = envelope.around::<Bytes>(request.clone());
+            if let Some(node) = node {
+                let value = node.parse().map_err(|_header| invalid("node name", node))?;
+                request.metadata_mut().insert(NODE, value);
+            }
+            let mut grpc =
+                tonic::client::Grpc::new(to).max_decoding_message_size(envelope.answer_bytes);
+            grpc.ready().await.map_err(|why| Status::from_error(why.into()))?;
+            Ok(grpc.unary(request, path, RawCodec).await?.into_inner())
+        })
+    }
+}
 
 /// What goes with the request.
 pub(crate) struct Envelope<'a> {
@@ -91,7 +157,7 @@ impl Envelope<'_> {
     }
 
     /// Asks a node, as part of a session where the request is.
-    pub(crate) async fn ask(&self, channel: Channel, request: Request) -> Result<Outcome, Failure> {
+    async fn ask(&self, channel: Channel, request: Request) -> Result<Outcome, Failure> {
         let Request::InSession(InSession { tokens, request }) = request else {
             return self.ask_one(channel, request).await;
         };
@@ -222,9 +288,9 @@ impl Envelope<'_> {
 }
 
 /// What a failure means to the caller.
-pub(crate) fn error_from(failure: Failure, request: &Request, endpoint: &str) -> ClientError {
+pub(crate) fn error_from(failure: Failure, writes: bool, endpoint: &str) -> ClientError {
     let endpoint = endpoint.to_owned();
-    let effect = if writes(request) { Effect::Unknown } else { Effect::NotApplied };
+    let effect = if writes { Effect::Unknown } else { Effect::NotApplied };
     let status = match failure {
         Failure::Malformed(malformed) => {
             return ClientError::Malformed { endpoint, what: malformed.to_string(), effect };

@@ -12,11 +12,12 @@ use meridian_service::{
     SessionOutcome, TableView, Touch, TouchOutcome, Verified, Verify,
 };
 use meridian_types::{ConsistencyLevel, KeyspaceDef, RequestId, TableDef, TableName, WriteId};
+use meridian_wire::operations::AdminOperation;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use uuid::Uuid;
 
-use crate::call::{Envelope, error_from};
+use crate::call::{Envelope, OperationCall, Sendable, error_from};
 use crate::endpoints::Endpoints;
 use crate::retry::{Next, after};
 use crate::session::{Kept, Session};
@@ -137,6 +138,47 @@ impl Client {
 
     async fn call_once(&self, mut request: Request) -> Result<Outcome, ClientError> {
         name_writes(&mut request);
+        self.send(&request).await
+    }
+
+    /// Runs an [admin operation](crate::operations) on whichever node the client reaches. Use
+    /// [`Self::admin_on`] for operations that affect a single node.
+    ///
+    /// ```no_run
+    /// # async fn example(client: meridian_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let flushed = client.admin(&meridian_client::operations::FlushRequest::default()).await?;
+    /// println!("flushed {}", flushed.node);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Only read-only operations are retried after an unknown outcome.
+    pub async fn admin<O: AdminOperation>(&self, request: &O) -> Result<O::Response, ClientError> {
+        self.operate(request, None).await
+    }
+
+    /// Runs an [admin operation](crate::operations) on the named node. Any endpoint forwards it.
+    ///
+    /// # Errors
+    /// As [`Self::admin`].
+    pub async fn admin_on<O: AdminOperation>(
+        &self,
+        node: &str,
+        request: &O,
+    ) -> Result<O::Response, ClientError> {
+        self.operate(request, Some(node.to_owned())).await
+    }
+
+    async fn operate<O: AdminOperation>(
+        &self,
+        request: &O,
+        node: Option<String>,
+    ) -> Result<O::Response, ClientError> {
+        let call = OperationCall { call: request.to_call(node), read_only: O::READ_ONLY };
+        O::decode_response(self.send(&call).await?).map_err(|_malformed| self.other_kind())
+    }
+
+    async fn send<R: Sendable>(&self, request: &R) -> Result<R::Response, ClientError> {
         let id = RequestId(Uuid::now_v7());
         let Inner { options, endpoints, .. } = &*self.inner;
         let deadline = Instant::now() + options.timeout;
@@ -144,11 +186,11 @@ impl Client {
         let (mut asked, mut attempts, mut pause) = (Vec::new(), 0, options.pause);
         let mut unknown = None;
         loop {
-            let error = match self.attempt(at, id, &request, deadline).await {
+            let error = match self.attempt(at, id, request, deadline).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
-            let next = after(&request, &error);
+            let next = after(request.is_repeatable(), &error);
             if next == Next::OtherNode {
                 asked.push(at);
             }
@@ -173,13 +215,13 @@ impl Client {
         }
     }
 
-    async fn attempt(
+    async fn attempt<R: Sendable>(
         &self,
         at: usize,
         id: RequestId,
-        request: &Request,
+        request: &R,
         deadline: Instant,
-    ) -> Result<Outcome, ClientError> {
+    ) -> Result<R::Response, ClientError> {
         let Inner { options, endpoints, authorization } = &*self.inner;
         let left = || deadline.saturating_duration_since(Instant::now());
         let connected = timeout(left(), endpoints.channel(at)).await;
@@ -195,13 +237,13 @@ impl Client {
             answer_bytes: options.answer_bytes,
             session: None,
         };
-        let call = timeout(time, envelope.ask(channel, request.clone())).await;
+        let call = timeout(time, request.send(&envelope, channel)).await;
         let failed = match call {
             Ok(Ok(outcome)) => return Ok(outcome),
-            Ok(Err(failure)) => error_from(failure, request, endpoints.name(at)),
+            Ok(Err(failure)) => error_from(failure, request.writes(), endpoints.name(at)),
             Err(_elapsed) => {
                 let status = tonic::Status::deadline_exceeded("the request timed out");
-                error_from(status.into(), request, endpoints.name(at))
+                error_from(status.into(), request.writes(), endpoints.name(at))
             }
         };
         let gone = matches!(

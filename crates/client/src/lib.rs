@@ -113,3 +113,4 @@ pub use meridian_types::{
     ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, Strength, TableDef, TableEdit,
     TableName, TableNameError, TableOptions, WriteId,
 };
+pub use meridian_wire::operations;

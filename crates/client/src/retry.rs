@@ -52,7 +52,7 @@ pub(crate) fn writes(request: &Request) -> bool {
 /// A conditional put would find its own value; a delete that reports would find nothing; a touch
 /// has no write id; a creation would say that the name is taken; a number that was counted where a
 /// replica has died since may be counted twice.
-fn is_repeatable(request: &Request) -> bool {
+pub(crate) fn is_repeatable(request: &Request) -> bool {
     match request {
         Request::Put(put) => put.condition.is_none(),
         Request::Delete(delete) => !delete.report_existed,
@@ -63,8 +63,8 @@ fn is_repeatable(request: &Request) -> bool {
 }
 
 /// What an error allows.
-pub(crate) fn after(request: &Request, error: &ClientError) -> Next {
-    let repeatable = error.effect() == Effect::NotApplied || is_repeatable(request);
+pub(crate) fn after(is_repeatable: bool, error: &ClientError) -> Next {
+    let repeatable = error.effect() == Effect::NotApplied || is_repeatable;
     match error {
         _ if !repeatable => Next::GiveUp,
         ClientError::Request(error) if !error.is_retryable() => Next::GiveUp,

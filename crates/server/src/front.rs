@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_service::{
-    Audience, CallContext, Effect, InSession, KeyPart, Outcome, Publication, PutItem, Request,
-    RequestError, Service, SessionOutcome, Shard, Step,
+    AdminCall, Audience, CallContext, Effect, InSession, KeyPart, Outcome, Publication, PutItem,
+    Request, RequestError, Service, SessionOutcome, Shard, Step,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
 use meridian_types::{ConsistencyLevel, KeyError, Millis, RequestId, TableName};
@@ -128,18 +128,32 @@ impl Front {
             }
             Err(refused) => Err(refused),
         };
-        let ended = match &result {
-            Ok(_) => RequestResult::Ok,
-            Err(error) => {
-                tracing::debug!(
-                    request_id = %context.id, code = error.code().id, "request failed: {error}"
-                );
-                RequestResult::Error(error.code().name)
-            }
-        };
+        let ended = result_label(&context, result.as_ref().err());
         self.requests.observe(operation, level, started.elapsed(), ended);
         result
     }
+
+    /// Serves and measures one admin operation.
+    pub(crate) async fn admin(
+        &self,
+        context: CallContext,
+        call: AdminCall,
+    ) -> Result<Bytes, RequestError> {
+        let started = Instant::now();
+        let span =
+            tracing::debug_span!("request", request_id = %context.id, operation = call.operation);
+        let result = self.service.admin(context, call).instrument(span).await;
+        let ended = result_label(&context, result.as_ref().err());
+        self.requests.observe(Operation::Admin, Level::NONE, started.elapsed(), ended);
+        result
+    }
+}
+
+/// Returns the `result` label of a request's metrics, and logs its error.
+fn result_label(context: &CallContext, error: Option<&RequestError>) -> RequestResult {
+    let Some(error) = error else { return RequestResult::Ok };
+    tracing::debug!(request_id = %context.id, code = error.code().id, "request failed: {error}");
+    RequestResult::Error(error.code().name)
 }
 
 /// A request as part of a session, where there is one.

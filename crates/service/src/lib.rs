@@ -7,6 +7,7 @@
 //! Must not know: who knocked, how it is served.
 #![deny(missing_docs)]
 
+mod admin;
 mod channel;
 mod diagnosis;
 mod error;
@@ -18,6 +19,7 @@ mod request;
 mod shard;
 mod typed;
 
+pub use admin::{AdminCall, AdminServing};
 pub use channel::{Audience, Publication};
 pub use diagnosis::{Aspect, Diagnose, Diagnosis, Finding, NodeFacts, Severity};
 pub use error::{DcShortfall, DcTally, Effect, ErrorCode, RequestError};
@@ -64,6 +66,11 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     /// See [`RequestError`]; each says whether anything may have changed.
     fn call(&self, context: CallContext, request: Request) -> Serving<'_>;
+
+    /// Serves one admin operation. The default refuses it.
+    fn admin(&self, _context: CallContext, call: AdminCall) -> AdminServing<'_> {
+        Box::pin(std::future::ready(Err(call.unsupported("this node"))))
+    }
 
     /// The time by which the service expires values. Listeners convert TTLs with it, or with the
     /// system clock if it is `None`.

@@ -18,6 +18,7 @@
 mod causes;
 pub mod client;
 pub mod link;
+pub mod operations;
 pub mod replica;
 
 pub use causes::{causes, why};

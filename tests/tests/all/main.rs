@@ -13,6 +13,7 @@ mod house;
 mod internode;
 mod lost_nodes;
 mod membership;
+mod operations;
 mod process_kills;
 mod redis;
 mod release_data;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
+use meridian_client::operations::AdminOperation;
 use meridian_client::{Client, ClientError, ClientOptions};
 use meridian_service::{Effect, Outcome, Request, RequestError};
 use meridian_types::ConsistencyLevel;
@@ -119,6 +120,20 @@ impl Session {
             kept.save()?;
         }
         Ok(outcome)
+    }
+
+    /// Runs an admin operation on the named node, or on the contacted one.
+    pub(crate) async fn admin<O: AdminOperation>(
+        &self,
+        node: Option<&str>,
+        request: &O,
+    ) -> Result<O::Response, Failure> {
+        let result = match node {
+            Some(node) => self.client.admin_on(node, request).await,
+            None => self.client.admin(request).await,
+        };
+        let result = result.map_err(|error| failure(error, &self.addresses));
+        explain_wrong_port(result, &self.addresses).await
     }
 
     /// Asks; an answer of another kind than asked for is a broken node.

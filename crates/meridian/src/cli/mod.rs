@@ -16,7 +16,9 @@ mod import;
 mod kv;
 mod layout;
 mod lsm;
+mod maintenance;
 mod merge;
+mod nodes;
 pub(crate) mod output;
 mod probe;
 #[cfg(test)]
@@ -99,6 +101,13 @@ enum Command {
     Hot(hot::HotArgs),
     /// Verify and repair replicas, or accept data loss.
     Repair(repair::RepairArgs),
+    /// Write a node's memtables to SSTables.
+    Flush(nodes::NodeArgs),
+    /// Merge a node's SSTables of a table into one sorted run.
+    ///
+    /// Needs free disk space for a copy of the table. A compaction that outlasts --timeout
+    /// continues in the background, and the node logs its end.
+    Compact(maintenance::CompactArgs),
     /// Measure throughput and latency over RESP, REST or gRPC.
     ///
     /// By default each connection sends its next request when the previous one completes (closed
@@ -156,6 +165,8 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Layout(args) => wait(layout::layout(args, output)),
         Command::Hot(args) => wait(hot::hot(&args, output)),
         Command::Repair(args) => wait(repair::repair(args, output)),
+        Command::Flush(args) => wait(maintenance::flush(&args, output)),
+        Command::Compact(args) => wait(maintenance::compact(&args, output)),
         Command::Bench(args) => crate::bench::run(&args, output),
         Command::Chaos(args) => chaos::run(args, output),
         Command::Lsm(args) => lsm::run(&args, output),

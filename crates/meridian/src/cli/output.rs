@@ -90,7 +90,7 @@ impl Failure {
         }
     }
 
-    fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         match self {
             Self::Request(error) => request_error(error),
             Self::Unknown(message) => json!({

@@ -21,4 +21,5 @@ pub(crate) use membership::Gossiper;
 pub(crate) use pubsub::PubSub;
 pub(crate) use rpc::{
     Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode, encode_by,
+    operation_failed,
 };

@@ -172,6 +172,7 @@ impl Node {
         // Nothing answers or wakes them any more.
         self.subsystems.rpc.in_flight().close();
         self.subsystems.hints.stopped().await;
+        self.subsystems.operations.drain().await;
         let store = self.subsystems.store.clone();
         let stopped = self.subsystems.hints.off_thread(|hints| {
             let hints = hints.flush_queue();

@@ -10,9 +10,10 @@ use meridian_service::{CallContext, Request};
 use meridian_store::Store;
 use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
 use meridian_types::{Millis, NodeId, TableId};
-use meridian_wire::replica::{PeerBody, PeerMessage};
+use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMessage};
 
 use crate::api::Router;
+use crate::api::admin::Operations;
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, PendingWrites};
 use crate::env::{ControlEvent, Env, Host, Spawner};
@@ -35,12 +36,15 @@ impl Inbound for WeakPeerHandler {
         if class == Class::Foreground {
             handler.load.note_foreground(message.len() as u64);
         }
-        match PeerMessage::decode(message) {
+        match PeerMessage::decode(message.clone()) {
             Ok(PeerMessage { call, trace, deadline_ms, body }) => {
                 let deadline = deadline_ms.map(|left| handler.deadline_of(from, left));
                 handler.dispatch(Caller { node: from, class, call, trace, deadline }, body);
             }
             Err(error) => {
+                if let Some(operation) = OperationMessage::decode(message) {
+                    return handler.dispatch_operation(from, class, operation);
+                }
                 tracing::warn!(
                     peer = %handler.cluster.name_of(from),
                     %error,
@@ -99,6 +103,7 @@ pub(crate) struct PeerHandler {
     batches: Arc<BatchCoordinator>,
     migration: Arc<VnodeMigration>,
     catalog_server: Arc<CatalogServer>,
+    operations: Arc<Operations>,
     router: Arc<Router>,
 }
 
@@ -119,6 +124,7 @@ impl PeerHandler {
         batches: Arc<BatchCoordinator>,
         migration: Arc<VnodeMigration>,
         catalog_server: Arc<CatalogServer>,
+        operations: Arc<Operations>,
         router: Arc<Router>,
     ) -> Self {
         Self {
@@ -136,6 +142,7 @@ impl PeerHandler {
             batches,
             migration,
             catalog_server,
+            operations,
             router,
         }
     }
@@ -167,6 +174,25 @@ impl PeerHandler {
                 self.rpc.ask_answered(caller.call, body);
             }
         }
+    }
+
+    fn dispatch_operation(self: &Arc<Self>, node: NodeId, class: Class, message: OperationMessage) {
+        let OperationMessage { call, trace, deadline_ms, body } = message;
+        let operation = match body {
+            OperationBody::Call(operation) => operation,
+            OperationBody::Response(response) => {
+                return self.rpc.operation_answered(call, response);
+            }
+        };
+        let deadline = deadline_ms.map(|left| self.deadline_of(node, left));
+        let caller = Caller { node, class, call, trace, deadline };
+        if self.rpc.is_late(caller) {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));
+        }
+        self.serve_forwarded(caller, move |this, context| async move {
+            let result = this.operations.call(context, operation).await;
+            this.rpc.answer_operation(caller, result);
+        });
     }
 
     fn peer_asked(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
@@ -250,6 +276,18 @@ impl PeerHandler {
 
     /// Serves a request whose coordinator is no replica of its key.
     fn coordinate(self: &Arc<Self>, caller: Caller, request: Request) {
+        self.serve_forwarded(caller, move |this, context| async move {
+            let result = this.router.admit_and_serve(context, request, Forwarded::Yes).await;
+            this.rpc.answer(caller, ReplicaReply::Coordinated(Box::new(result)));
+        });
+    }
+
+    /// Runs `serve` in a task with the caller's deadline, unless too many forwarded requests run.
+    fn serve_forwarded<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        caller: Caller,
+        serve: impl FnOnce(Arc<Self>, CallContext) -> F + Send + 'static,
+    ) {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned() else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
@@ -258,9 +296,7 @@ impl PeerHandler {
         let timeout = timeout.min(self.env.options().max_timeout);
         let id = caller.trace.unwrap_or_else(|| self.env.fresh_request_id());
         self.spawn(move |this| async move {
-            let context = CallContext { id, timeout };
-            let result = this.router.admit_and_serve(context, request, Forwarded::Yes).await;
-            this.rpc.answer(caller, ReplicaReply::Coordinated(Box::new(result)));
+            serve(this, CallContext { id, timeout }).await;
             drop(permit);
         });
     }

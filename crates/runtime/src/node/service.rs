@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use meridian_service::{
-    Audience, CallContext, Publication, Request, RequestError, Service, Serving, Shard,
+    AdminCall, AdminServing, Audience, CallContext, Publication, Request, RequestError, Service,
+    Serving, Shard,
 };
 use meridian_types::{Millis, TableName};
 
@@ -20,6 +21,10 @@ impl Service for Node {
             let context = CallContext { timeout, ..context };
             self.subsystems.router.admit_and_serve(context, request, Forwarded::No).await
         })
+    }
+
+    fn admin(&self, context: CallContext, call: AdminCall) -> AdminServing<'_> {
+        Box::pin(self.subsystems.operations.call(context, call))
     }
 
     fn time(&self) -> Option<Millis> {

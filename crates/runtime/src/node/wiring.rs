@@ -8,7 +8,8 @@ use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::Router;
 use crate::api::admin::{
-    Diagnostics, FunctionAdmin, Gauges, HotSpots, LayoutAdmin, RepairAdmin, Schema, Status,
+    Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance, Operations,
+    RepairAdmin, Schema, Status,
 };
 use crate::api::data::{
     MultiKey, Reads, Resolver, RowReader, Scans, SerialOps, SiblingCaps, TypedWrites, Writes,
@@ -79,6 +80,7 @@ pub(super) struct Subsystems {
     pub(super) gauges: Arc<Gauges>,
     pub(super) schema: Arc<Schema>,
     pub(super) hot_spots: Arc<HotSpots>,
+    pub(super) operations: Arc<Operations>,
     pub(super) router: Arc<Router>,
     pub(super) peer_handler: Arc<PeerHandler>,
     pub(super) control_plane: Arc<ControlPlane>,
@@ -182,11 +184,17 @@ impl Subsystems {
         let repair_admin = build!(RepairAdmin: env store cluster rpc replica rebuild_state verifier
             migration resolver);
         let diagnostics = build!(Diagnostics: env cluster rpc status layout_admin);
+        let maintenance = build!(Maintenance: env store health cluster);
+        let handlers = Handlers::default()
+            .with(&maintenance, Maintenance::flush)
+            .with(&maintenance, Maintenance::compact);
+        let operations = build!(Operations: env cluster rpc; handlers);
         let router = build!(Router: env cluster load resolver reads typed_writes writes scans
             multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub load replica_server
-            repair_server catalog_sync acceptor pending batches migration catalog_server router);
+            repair_server catalog_sync acceptor pending batches migration catalog_server
+            operations router);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper load hints handoff
             rebuild_state anti_entropy rebuilder reconfiguration migration);
 
@@ -221,6 +229,7 @@ impl Subsystems {
             gauges,
             schema,
             hot_spots,
+            operations,
             router,
             peer_handler,
             control_plane,

@@ -14,6 +14,7 @@ mod long_sessions;
 mod lost_rows;
 mod many;
 mod merging;
+mod operations;
 mod owners;
 mod paused_replica;
 mod pops;

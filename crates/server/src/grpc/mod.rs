@@ -3,6 +3,7 @@
 //! The conversions are in `meridian-wire`; here is only who is asked, and for how long.
 
 pub(crate) mod auth;
+mod operations;
 mod services;
 
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_types::{Millis, RequestId};
 use meridian_wire::client::{Defaults, REQUEST_ID, SESSION};
+use meridian_wire::operations::SERVICE as OPERATIONS;
 use meridian_wire::v1::admin_server::AdminServer;
 use meridian_wire::v1::kv_server::KvServer;
 use tokio::net::TcpListener;
@@ -31,7 +33,7 @@ const WAY_BACK_MOST: Duration = Duration::from_millis(500);
 /// Tells clients of `grpc.health.v1` that the door closes.
 pub(crate) struct HealthReporter(tonic_health::server::HealthReporter);
 
-const SERVICES: [&str; 3] = ["", "meridian.v1.Kv", "meridian.v1.Admin"];
+const SERVICES: [&str; 4] = ["", "meridian.v1.Kv", "meridian.v1.Admin", OPERATIONS];
 
 impl HealthReporter {
     pub(crate) async fn not_serving(&self) {
@@ -128,6 +130,7 @@ pub(crate) async fn open(
         .register_encoded_file_descriptor_set(meridian_wire::FILE_DESCRIPTOR_SET)
         .with_service_name("meridian.v1.Kv")
         .with_service_name("meridian.v1.Admin")
+        .with_service_name(OPERATIONS)
         .build_v1()?;
     let routes = tonic::service::Routes::new(kv)
         .add_service(admin)
@@ -135,6 +138,7 @@ pub(crate) async fn open(
         .add_service(health)
         .prepare()
         .into_axum_router();
+    let routes = operations::add_routes(routes, &front);
     let router = auth::protect(routes, front.options.password.clone(), limits);
     let inside = hall.clone();
     let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);

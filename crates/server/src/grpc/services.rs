@@ -57,7 +57,7 @@ impl Desk {
     }
 }
 
-fn with_id(mut status: Status, id: RequestId) -> Status {
+pub(super) fn with_id(mut status: Status, id: RequestId) -> Status {
     if let Ok(value) = id.to_string().parse() {
         status.metadata_mut().insert(REQUEST_ID, value);
     }

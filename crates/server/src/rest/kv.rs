@@ -57,7 +57,7 @@ pub(super) async fn answer(
     with_id(response, call.context.id)
 }
 
-fn with_id(mut response: Response, id: RequestId) -> Response {
+pub(super) fn with_id(mut response: Response, id: RequestId) -> Response {
     if let Ok(value) = HeaderValue::from_str(&id.to_string()) {
         response.headers_mut().insert(REQUEST_ID, value);
     }

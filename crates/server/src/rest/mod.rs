@@ -13,6 +13,7 @@ mod kv;
 mod layout;
 mod many;
 mod multipart;
+mod operations;
 mod page;
 mod problem;
 mod status;
@@ -25,15 +26,17 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Router, extract::Request};
 use meridian_telemetry::Metrics;
+use meridian_wire::v1;
 use tokio::net::TcpListener;
 
 use crate::front::Front;
 use crate::grpc::auth::{bearer, why_refused};
 use crate::listener::Hall;
 use crate::{HealthSource, codes, http};
+use operations::operation;
 use problem::Problem;
 
 /// What the handlers see.
@@ -65,8 +68,10 @@ fn router(desk: Desk) -> Router {
         .route("/v1/layout", get(layout::stands).post(layout::change))
         .route("/v1/merge-functions", get(functions::list).post(functions::change))
         .route("/v1/merge-functions/{name}", axum::routing::put(functions::put))
-        .route("/v1/repair/accept-loss", axum::routing::post(catalog::accept_loss))
-        .route("/v1/repair/verify", axum::routing::post(verify::verify))
+        .route("/v1/repair/accept-loss", post(catalog::accept_loss))
+        .route("/v1/repair/verify", post(verify::verify))
+        .route("/v1/flush", post(operation::<v1::FlushRequest>))
+        .route("/v1/compact", post(operation::<v1::CompactRequest>))
         .route("/metrics", get(status::metrics))
         .route("/health", get(status::health))
         .route("/health/live", get(status::live))

@@ -305,7 +305,7 @@ async fn reflection_shows_the_clients_services() {
         panic!("{answer:?}")
     };
     let names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
-    assert_eq!(names, ["meridian.v1.Kv", "meridian.v1.Admin"]);
+    assert_eq!(names, ["meridian.v1.Kv", "meridian.v1.Admin", "meridian.v1.Operations"]);
 }
 
 /// Waits with every request until it is told to go on, then serves it.

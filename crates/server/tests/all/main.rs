@@ -12,4 +12,5 @@ mod cluster;
 mod common;
 mod conformance;
 mod doors;
+mod operations;
 mod redis;

@@ -12,6 +12,7 @@ mod guard;
 mod kept;
 mod lives;
 mod moves;
+mod operation;
 mod parts;
 mod register;
 mod repair;
@@ -24,6 +25,7 @@ mod verify;
 
 pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
 pub use guard::MAX_PARTS;
+pub use operation::{OperationBody, OperationMessage};
 
 use bytes::Bytes;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};

@@ -1,6 +1,6 @@
-//! The admin API: schema, layouts, merge functions, repair, status and metrics.
+//! The admin API: schema, layouts, merge functions, repair, maintenance, status and metrics.
 //!
-//! Owns only the last window of hot-spot statistics.
+//! Owns the last window of hot-spot statistics and the limits on running operations.
 //!
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `repair`, `paxos`, `coordinate`,
 //! `migration` and `api::data`.
@@ -10,6 +10,8 @@ mod functions;
 mod gauges;
 mod hot;
 mod layout;
+mod maintenance;
+mod operations;
 mod repair;
 mod schema;
 mod status;
@@ -21,6 +23,8 @@ pub(crate) use functions::FunctionAdmin;
 pub(crate) use gauges::Gauges;
 pub(crate) use hot::HotSpots;
 pub(crate) use layout::LayoutAdmin;
+pub(crate) use maintenance::Maintenance;
+pub(crate) use operations::{Handlers, Operations};
 pub(crate) use repair::RepairAdmin;
 pub(crate) use schema::Schema;
 pub(crate) use status::Status;

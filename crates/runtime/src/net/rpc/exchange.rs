@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_coordinator::message::ReplicaReply;
 use meridian_transport::Class;
 use meridian_types::{Millis, NodeId, RequestId};
@@ -40,13 +41,18 @@ pub(crate) trait Exchange: Any + Send {
 }
 
 /// What one node is asked without a machine: repair, catalogs, requests that are handed on.
-struct Ask {
+struct Ask<T> {
     to: NodeId,
-    reply: Option<oneshot::Sender<Result<PeerBody, RpcError>>>,
+    reply: Option<oneshot::Sender<Result<T, RpcError>>>,
     deadline: Millis,
     /// Only background requests have one: no client waits for them.
     extension: Option<Extension>,
 }
+
+/// The type in which an [`Ask`] receives its reply.
+pub(crate) trait Answer: From<PeerBody> + Send + 'static {}
+
+impl<T: From<PeerBody> + Send + 'static> Answer for T {}
 
 /// Extends a deadline while large messages move over the link. With a fixed timeout, a row above
 /// some size would never be repaired over a slow link.
@@ -127,12 +133,12 @@ impl Rpc {
     }
 
     /// Passes a reply to the [`Self::ask`] that waits for it.
-    pub(crate) fn ask_answered(&self, call: Call, body: PeerBody) {
+    pub(crate) fn ask_answered<T: Answer>(&self, call: Call, body: T) {
         self.with_exchange(call, |ask| self.end_ask(call, ask, Ok(body)));
     }
 
     /// Extends the deadline of an ask whose link is making progress, or ends it.
-    fn ask_timed_out(&self, call: Call, ask: &mut Ask) {
+    fn ask_timed_out<T>(&self, call: Call, ask: &mut Ask<T>) {
         let (fragments, now) = (self.background_fragments(ask.to), self.env.now());
         let extension = ask.extension.as_mut().filter(|_| ask.reply.is_some());
         match extension.and_then(|extension| extension.grant(fragments, now)) {
@@ -148,7 +154,7 @@ impl Rpc {
         self.links().map_or(0, |links| links.fragments_moved(peer, Class::Background))
     }
 
-    fn end_ask(&self, call: Call, ask: &mut Ask, answer: Result<PeerBody, RpcError>) {
+    fn end_ask<T>(&self, call: Call, ask: &mut Ask<T>, answer: Result<T, RpcError>) {
         self.in_flight.timers().reschedule(call, Some(ask.deadline), None);
         self.in_flight.remove(call);
         if let Some(reply) = ask.reply.take() {
@@ -166,6 +172,18 @@ impl Rpc {
         body: PeerBody,
         timeout_ms: u64,
     ) -> Result<PeerBody, RpcError> {
+        let encode = |call| encode_by(call, trace, timeout_ms, body);
+        self.start_ask(to, class, timeout_ms, encode).await.unwrap_or(Err(RpcError::Down))
+    }
+
+    /// Sends the message that `encode` builds for a new call, and returns the receiver of its reply.
+    pub(super) fn start_ask<T: Answer>(
+        &self,
+        to: NodeId,
+        class: Class,
+        timeout_ms: u64,
+        encode: impl FnOnce(Call) -> Bytes,
+    ) -> oneshot::Receiver<Result<T, RpcError>> {
         let call = self.in_flight.next_call();
         let (sender, receiver) = oneshot::channel();
         let deadline = self.env.now().plus(timeout_ms);
@@ -175,11 +193,10 @@ impl Rpc {
         });
         self.register(call, Ask { to, reply: Some(sender), deadline, extension }, 0);
         self.in_flight.timers().reschedule(call, None, Some(deadline));
-        let message = encode_by(call, trace, timeout_ms, body);
-        if self.send(to, class, message).is_err() {
-            self.with_exchange(call, |ask| self.end_ask(call, ask, Err(RpcError::NotSent)));
+        if self.send(to, class, encode(call)).is_err() {
+            self.with_exchange(call, |ask| self.end_ask::<T>(call, ask, Err(RpcError::NotSent)));
         }
-        receiver.await.unwrap_or(Err(RpcError::Down))
+        receiver
     }
 
     /// Runs `then` on a request under its lock, if the request still waits.
@@ -232,9 +249,9 @@ impl Rpc {
     }
 }
 
-impl Exchange for Ask {
+impl<T: Answer> Exchange for Ask<T> {
     fn replied(&mut self, rpc: &Rpc, call: Call, _from: NodeId, reply: ReplicaReply) {
-        rpc.end_ask(call, self, Ok(PeerBody::Reply(reply)));
+        rpc.end_ask(call, self, Ok(PeerBody::Reply(reply).into()));
     }
 
     fn node_down(&mut self, rpc: &Rpc, call: Call, node: NodeId) {

@@ -3,6 +3,7 @@
 mod exchange;
 mod forward;
 mod in_flight;
+mod operation;
 mod reply;
 
 use std::sync::{Arc, OnceLock};
@@ -20,6 +21,7 @@ use in_flight::{InFlight, MAX_BYTES_IN_FLIGHT};
 pub(crate) use exchange::{Exchange, RpcError};
 pub(crate) use forward::MAX_FORWARDED;
 pub(crate) use in_flight::{Call, MAX_IN_FLIGHT};
+pub(crate) use operation::operation_failed;
 pub(crate) use reply::{Caller, encode, encode_by};
 
 /// Sends messages to peers and matches their replies with waiting requests.

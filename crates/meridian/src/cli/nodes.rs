@@ -1,0 +1,72 @@
+//! Runs an admin operation on the nodes that the user selects.
+
+use clap::Args;
+use meridian_client::operations::AdminOperation;
+use meridian_service::{Outcome, Request};
+use serde_json::json;
+
+use super::connect::{ConnectArgs, Session};
+use super::output::{Failure, Output};
+
+#[derive(Debug, Args)]
+pub(super) struct NodeArgs {
+    /// Node to run on; repeat to add more nodes. Default: the contacted node.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    node: Vec<String>,
+    /// Run on every node of the cluster, one after another.
+    #[arg(long, conflicts_with = "node")]
+    all: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl NodeArgs {
+    /// Runs `request` on one node after another and prints each response, as JSON or through
+    /// `describe`. A failure on one node does not stop the others.
+    pub(super) async fn run<O: AdminOperation>(
+        &self,
+        request: &O,
+        output: Output,
+        describe: impl Fn(&O::Response) -> String,
+    ) -> Result<(), Failure> {
+        let session = self.connect.open().await?;
+        let nodes = self.names(&session).await?;
+        let (mut results, mut failures) = (Vec::new(), Vec::new());
+        for node in &nodes {
+            match session.admin(Some(node), request).await {
+                Ok(response) if output.json => results.push(response),
+                Ok(response) => output.line(describe(&response))?,
+                Err(failure) if nodes.len() == 1 => return Err(failure),
+                Err(failure) => {
+                    output.note(format_args!("{node}: {failure}"));
+                    failures.push(json!({ "node": node, "error": failure.json() }));
+                }
+            }
+        }
+        if output.json {
+            output.line(json!({ "results": results, "failures": failures }))?;
+        }
+        match failures.len() {
+            0 => Ok(()),
+            failed => Err(Failure::Partial(format!("{failed} of {} nodes failed", nodes.len()))),
+        }
+    }
+
+    /// Names even the contacted node, so that a failover cannot move the operation to another one.
+    async fn names(&self, session: &Session) -> Result<Vec<String>, Failure> {
+        if !self.node.is_empty() {
+            return Ok(self.node.clone());
+        }
+        let view = session.ask(Request::Cluster, |outcome| match outcome {
+            Outcome::Cluster(view) => Some(view),
+            _ => None,
+        });
+        let view = view.await?;
+        let selected = view.nodes.iter().filter(|node| self.all || node.id == view.answered_by);
+        let names: Vec<_> = selected.map(|node| node.name.clone()).collect();
+        if names.is_empty() {
+            return Err(Failure::No("the contacted node is not a cluster member".to_owned()));
+        }
+        Ok(names)
+    }
+}

@@ -1,0 +1,148 @@
+//! Dispatches the operations of `proto/meridian/v1/operations.proto` to their handlers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_service::{AdminCall, AdminServing, CallContext, RequestError};
+use meridian_wire::operations::{AdminOperation, NAMES};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::cluster::ClusterView;
+use crate::env::{Env, millis};
+use crate::net::{Rpc, operation_failed};
+
+/// The maximum number of operations that run on one node at a time.
+const MAX_RUNNING: u16 = 16;
+
+struct Handler {
+    read_only: bool,
+    run: Box<dyn Fn(CallContext, Bytes) -> AdminServing<'static> + Send + Sync>,
+}
+
+/// The handler of each operation, by name.
+#[derive(Default)]
+pub(crate) struct Handlers(BTreeMap<&'static str, Handler>);
+
+impl Handlers {
+    /// Registers a method of `component` for the operation whose request it takes.
+    pub(crate) fn with<C, O, F>(
+        mut self,
+        component: &Arc<C>,
+        method: fn(Arc<C>, CallContext, O) -> F,
+    ) -> Self
+    where
+        C: Send + Sync + 'static,
+        O: AdminOperation,
+        F: Future<Output = Result<O::Response, RequestError>> + Send + 'static,
+    {
+        let component = Arc::clone(component);
+        let run = move |context, request| -> AdminServing<'static> {
+            let component = Arc::clone(&component);
+            Box::pin(async move {
+                let response = method(component, context, O::decode_request(request)?).await?;
+                Ok(O::encode_response(&response))
+            })
+        };
+        self.0.insert(O::NAME, Handler { read_only: O::READ_ONLY, run: Box::new(run) });
+        self
+    }
+}
+
+/// Applies the limits and the deadline of an operation, and runs it here or on the node it names.
+pub(crate) struct Operations {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    handlers: Handlers,
+    running: Arc<Semaphore>,
+}
+
+impl Operations {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        handlers: Handlers,
+    ) -> Self {
+        for name in NAMES {
+            debug_assert!(handlers.0.contains_key(name), "{name} has no registered handler");
+        }
+        Self { running: Arc::new(Semaphore::new(MAX_RUNNING.into())), env, cluster, rpc, handlers }
+    }
+
+    /// Serves a call from a client or a peer. Admission control does not apply, because operators
+    /// need these operations on an overloaded node.
+    pub(crate) async fn call(
+        &self,
+        mut context: CallContext,
+        call: AdminCall,
+    ) -> Result<Bytes, RequestError> {
+        if self.env.is_stopping() {
+            return Err(RequestError::Stopping);
+        }
+        let (bytes, limit) = (call.request.len(), AdminCall::MAX_REQUEST_BYTES);
+        if bytes > limit {
+            let why = format!("{bytes} bytes; at most {limit} are allowed");
+            return Err(RequestError::InvalidArgument { what: "request", why });
+        }
+        let me = self.cluster.name_of(self.env.id());
+        let handler = self.handlers.0.get(call.operation.as_str());
+        let handler = handler.ok_or_else(|| call.unsupported(me))?;
+        context.timeout = context.timeout.min(self.env.options().max_timeout);
+        let Some(name) = call.node.as_deref().filter(|name| *name != me) else {
+            return self.run_here(context, handler, call).await;
+        };
+        let Some(node) = self.cluster.topology().node_named(name) else {
+            let why = format!("the cluster has no node `{name}`");
+            return Err(RequestError::InvalidArgument { what: "node", why });
+        };
+        self.rpc.forward_operation(&context, node.id, &call, handler.read_only).await
+    }
+
+    /// Runs the handler in its own task, so that a timeout or a disconnect cannot stop it halfway.
+    async fn run_here(
+        &self,
+        context: CallContext,
+        handler: &Handler,
+        call: AdminCall,
+    ) -> Result<Bytes, RequestError> {
+        let Ok(permit) = Arc::clone(&self.running).try_acquire_owned() else {
+            let (queue, limit) = ("admin operations", MAX_RUNNING.into());
+            return Err(RequestError::Overloaded { queue, limit });
+        };
+        let AdminCall { operation, request, .. } = call;
+        let (sender, result) = oneshot::channel();
+        let (running, read_only) = ((handler.run)(context, request), handler.read_only);
+        let name = operation.clone();
+        self.env.host().spawn(Box::pin(async move {
+            let result = running.await;
+            if !read_only {
+                let error = result.as_ref().err().map(tracing::field::display);
+                let request_id = context.id;
+                tracing::info!(operation = name, %request_id, error, "admin operation ended");
+            }
+            drop(permit);
+            // The caller may have stopped waiting.
+            drop(sender.send(result));
+        }));
+        let deadline = self.env.now().plus(millis(context.timeout));
+        let why = tokio::select! {
+            biased;
+            result = result => match result {
+                Ok(result) => return result,
+                Err(_dropped) => "was aborted by a shutdown or a panic",
+            },
+            () = self.env.sleep(deadline) => "exceeded the timeout and continues in the background",
+        };
+        let node = self.cluster.name_of(self.env.id());
+        Err(operation_failed(format!("{operation} on {node} {why}"), !read_only))
+    }
+
+    /// Waits for the running handlers and admits no more, so that none outlives the store.
+    pub(crate) async fn drain(&self) {
+        let all = self.running.acquire_many(MAX_RUNNING.into()).await;
+        self.running.close();
+        drop(all);
+    }
+}

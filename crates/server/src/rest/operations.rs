@@ -1,0 +1,45 @@
+//! The handler of all admin operations: their protobuf messages are the JSON bodies.
+
+use axum::Json;
+use axum::body::Bytes as Body;
+use axum::extract::State;
+use axum::extract::rejection::BytesRejection;
+use axum::response::{IntoResponse, Response};
+use meridian_wire::operations::{AdminOperation, NODE};
+
+use super::Desk;
+use super::extract::{Call, Refusal, json};
+use super::kv::with_id;
+use super::problem::Problem;
+use crate::codes;
+
+/// Serves the operation whose request is `O`. An empty body leaves all fields at their defaults.
+pub(super) async fn operation<O: AdminOperation>(
+    State(desk): State<Desk>,
+    call: Call,
+    body: Result<Body, BytesRejection>,
+) -> Response {
+    let response = match run::<O>(&desk, &call, body).await {
+        Ok(response) => response,
+        Err(Refusal::Request(error)) => Problem::from(&error).into_response(),
+        Err(Refusal::Door(code, why)) => Problem::door(code, why).into_response(),
+    };
+    with_id(response, call.context.id)
+}
+
+async fn run<O: AdminOperation>(
+    desk: &Desk,
+    call: &Call,
+    body: Result<Body, BytesRejection>,
+) -> Result<Response, Refusal> {
+    let body = body?;
+    let request: O = if body.is_empty() { O::default() } else { json(&body)? };
+    let node = call.headers.get(NODE).map(|name| String::from_utf8_lossy(name.as_bytes()).into());
+    let response = desk.front.admin(call.context, request.to_call(node)).await?;
+    Ok(match O::decode_response(response) {
+        Ok(response) => Json(response).into_response(),
+        Err(why) => {
+            Problem::door(codes::BUG, why.to_string()).with_unknown_effect().into_response()
+        }
+    })
+}
