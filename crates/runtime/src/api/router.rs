@@ -18,8 +18,8 @@ use crate::coordinate::{MaybeSession, OpenSession};
 use crate::env::{Env, millis};
 use crate::load::{Budget, Forwarded, Load};
 
-/// The first pause after a request met other owners than this node knew, in milliseconds: some round trips
-/// inside a datacenter. It doubles.
+/// The first backoff after a request meets unknown owners, in milliseconds: a few local round
+/// trips. It doubles.
 const OWNERS_PAUSE_MS: u64 = 5;
 
 /// Admits a request and passes it to the component that serves it.
@@ -150,8 +150,8 @@ impl Router {
         }
     }
 
-    /// Serves a request, unless it cannot be answered in time: then nothing is done for it. What
-    /// asks about the cluster always gets in: those who look after an overloaded node need it.
+    /// Serves a request, or refuses it without any work if it cannot finish in time. Admin requests
+    /// are always admitted, because operators need them on an overloaded node.
     pub(crate) async fn admit_and_serve(
         self: &Arc<Self>,
         mut context: CallContext,
@@ -171,15 +171,15 @@ impl Router {
         self.serve(context, request, forwarded).await
     }
 
-    /// Serves a request once more where the key's owners were not those that this node knew. By then it
-    /// has learned who they are, or asks all that they may be.
+    /// Retries a request that met unknown owners. By then this node has learned them, or asks all
+    /// candidates.
     async fn serve_again(
         self: &Arc<Self>,
         context: CallContext,
         mut request: Request,
         forwarded: Forwarded,
     ) -> Result<Outcome, RequestError> {
-        // So that what a first try has minted is found by the next one.
+        // A write ID lets a retry find the dot of the first attempt.
         if let Some(write_id) = write_id_of(&mut request) {
             write_id.get_or_insert_with(|| WriteId(self.env.fresh_uuid()));
         }
@@ -193,7 +193,7 @@ impl Router {
                 _ => false,
             };
             if !stale || millis(budget.left(self.env.now()).timeout) <= pause {
-                // That the last try did nothing says nothing of those before.
+                // The last attempt had no effect, but an earlier one may have.
                 return result.map_err(|error| match error.effect() {
                     Effect::NotApplied => unsure.unwrap_or(error),
                     _ => error,
@@ -228,7 +228,7 @@ impl Router {
     }
 }
 
-/// Where a request that writes one key has the write's name.
+/// The write ID field of a single-key write.
 fn write_id_of(request: &mut Request) -> Option<&mut Option<WriteId>> {
     match request {
         Request::Put(put) => Some(&mut put.item.write_id),
@@ -239,7 +239,8 @@ fn write_id_of(request: &mut Request) -> Option<&mut Option<WriteId>> {
     }
 }
 
-/// Whether a second try finds what the first one did by its name: one that takes members would take others.
+/// Whether a retry can find the first attempt's result by its write ID. A retried pop would take
+/// other members.
 fn may_be_named(request: &Request) -> bool {
     match request {
         Request::Change(change) => change.pop.is_none(),

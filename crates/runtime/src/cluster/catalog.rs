@@ -26,34 +26,34 @@ use crate::env::{Placed, PlacementCache, SharedVnodes};
 pub(crate) struct KeyspaceView {
     pub(crate) def: KeyspaceDef,
     pub(crate) placement: Arc<Placement>,
-    /// Worked out for the first scan: while owners change there is a new placement every few seconds.
+    /// Computed on the first scan, because a migration produces a new placement every few seconds.
     segments: Arc<OnceLock<Segments>>,
-    /// What this node compares with each other node.
+    /// The vnodes that this node compares with each peer.
     pub(crate) shared: Arc<SharedVnodes>,
-    /// The layouts that datacenters have decided. Those that are not here have the one that the keyspace
-    /// began with, or none.
+    /// The layouts that datacenters have decided. Any other datacenter has the keyspace's initial
+    /// layout, or none.
     pub(crate) decided: BTreeMap<DcId, Arc<Transition>>,
     /// How many datacenters were removed.
     removed: u64,
-    /// The newest layout of this datacenter, if it is not the first one.
+    /// The epoch of this datacenter's latest layout, unless that is the initial one.
     pub(crate) changed: Option<Epoch>,
 }
 
 impl KeyspaceView {
-    /// Runs of the ring that the same nodes hold, for scans.
+    /// The ranges of the ring that have the same replicas, for scans.
     pub(crate) fn segments(&self) -> &Segments {
         self.segments.get_or_init(|| Segments::of(&self.placement))
     }
 
-    /// Another number after every change of the layouts: the sum of their epochs, and behind it what makes
-    /// good for those that are missing in it.
+    /// A number that differs after every layout change: the sum of the epochs, combined with a
+    /// count of the removed datacenters, whose epochs the sum lacks.
     pub(crate) fn layout(&self) -> u64 {
         let undecided = self.placement.dcs().filter(|dc| !self.decided.contains_key(dc)).count();
         let decided: u64 = self.decided.values().map(|layout| layout.epoch().0).sum();
         decided + undecided as u64 * Placement::INITIAL_EPOCH.0 + (self.removed << 48)
     }
 
-    /// The layout that a datacenter began with. It has no nodes where the keyspace did not begin.
+    /// A datacenter's initial layout. It has no nodes if the keyspace was not created there.
     pub(crate) fn first_layout_of(
         &self,
         placements: &PlacementCache,
@@ -64,18 +64,18 @@ impl KeyspaceView {
         placements.first_layout(founders, dc, began.copied().unwrap_or(0))
     }
 
-    /// Whether a node never comes back, by the word of an operator.
+    /// Whether an operator has declared the node permanently lost.
     pub(crate) fn is_gone(&self, node: NodeId) -> bool {
         self.decided.values().any(|layout| layout.gone().contains(&node))
     }
 
-    /// Whether a node holds a vnode, or is to.
+    /// Whether a node owns a vnode or is receiving it.
     pub(crate) fn is_owner(&self, vnode: VnodeId, node: NodeId) -> bool {
         let replicas = self.placement.replicas(vnode);
         replicas.contains(node) || replicas.targets().iter().any(|it| it.nodes.contains(&node))
     }
 
-    /// The vnodes that a node holds, or is to.
+    /// The vnodes that a node owns or is receiving.
     pub(crate) fn vnodes_of_owner(&self, node: NodeId) -> impl Iterator<Item = VnodeId> {
         let vnodes = self.placement.vnode_count().vnodes();
         vnodes.filter(move |vnode| self.is_owner(*vnode, node))
@@ -97,20 +97,21 @@ impl KeyspaceView {
     }
 }
 
-/// Where this node stands: what a view is built for.
+/// The inputs from which a catalog view is built.
 #[derive(Clone, Copy)]
 pub(crate) struct PlacementInputs<'a> {
     pub(crate) me: NodeId,
     pub(crate) dc: DcId,
     pub(crate) topology: &'a Topology,
-    /// The cluster as it began.
+    /// The initial topology.
     pub(crate) founders: &'a Topology,
     pub(crate) placements: &'a PlacementCache,
     pub(crate) layouts: &'a AllLayouts,
 }
 
 impl PlacementInputs<'_> {
-    /// What datacenters have decided of a keyspace, also those that it did not begin in.
+    /// The decided layouts of a keyspace, including those of datacenters that it was added to
+    /// later.
     fn decided(&self, keyspace: KeyspaceId) -> BTreeMap<DcId, Arc<Transition>> {
         let layout = |dc: &DcInfo| {
             let known = self.layouts.of(dc.id)?;
@@ -119,7 +120,7 @@ impl PlacementInputs<'_> {
         self.topology.dcs().iter().filter_map(layout).collect()
     }
 
-    /// Where a keyspace began, without datacenters that were removed since.
+    /// The keyspace's initial replication map, without the datacenters that were removed.
     fn began(&self, keyspace: &KeyspaceDef) -> Result<KeyspaceMap, PlacementError> {
         let mut map = Vec::with_capacity(keyspace.replication.len());
         for (name, &replicas) in &keyspace.replication {
@@ -146,14 +147,13 @@ pub(crate) struct TableRef {
 pub(crate) struct CatalogView {
     tables: BTreeMap<TableName, Arc<TableRef>>,
     keyspaces: BTreeMap<KeyspaceId, Arc<KeyspaceView>>,
-    /// Whether vnodes of any keyspace have other owners than they began with, or are about to. Every request
-    /// asks.
+    /// Whether any keyspace has changed owners or is migrating. Every request reads this.
     pub(crate) has_changed: bool,
 }
 
 impl CatalogView {
-    /// Builds the view; keyspaces that do not fit this cluster are left out and logged, because
-    /// their requests cannot be placed, while the others' can.
+    /// Builds the view. A keyspace that cannot be placed in this cluster is logged and left out, so
+    /// that the others still work.
     pub(crate) fn build(catalog: &Catalog, inputs: PlacementInputs<'_>, before: &Self) -> Self {
         let mut keyspaces: BTreeMap<KeyspaceId, Arc<KeyspaceView>> = BTreeMap::new();
         let removed = catalog.datacenters().filter(|def| def.removed).count() as u64;
@@ -246,7 +246,7 @@ impl ClusterView {
         self.planned.is_only(keyspace)
     }
 
-    /// Shows the data path who holds what, by the catalog and the layouts as they are known now.
+    /// Rebuilds the catalog view from the current catalog and layouts.
     pub(crate) fn refresh_catalog(&self) {
         let placements = &self.env.options().placements;
         self.catalog.rcu(|before| {
@@ -261,14 +261,14 @@ impl ClusterView {
 
     pub(crate) fn table(&self, name: &TableName) -> Result<Arc<TableRef>, RequestError> {
         if !self.is_informed() {
-            // It would count majorities of the owners that the cluster began with.
+            // The request would count quorums among the initial owners, which may be outdated.
             let (level, write) = (self.env.options().default_consistency, false);
             return Err(RequestError::OwnersChanged { level, write });
         }
         self.known_table(name)
     }
 
-    /// As [`Self::table`], for whoever asks nobody who holds it.
+    /// As [`Self::table`], for callers that do not contact the table's replicas.
     pub(crate) fn known_table(&self, name: &TableName) -> Result<Arc<TableRef>, RequestError> {
         let view = self.catalog();
         view.table(name).cloned().ok_or_else(|| match self.store.catalog().why_not_in_use(name) {

@@ -18,9 +18,9 @@ use super::catalog::KeyspaceView;
 pub struct KnownLayouts {
     /// The version of the datacenter's chain.
     pub version: u64,
-    /// Who decides the next one.
+    /// The acceptors that decide the next version.
     pub acceptors: Group,
-    /// What it says.
+    /// The layouts of this version.
     pub layouts: Arc<DcLayouts>,
 }
 
@@ -30,7 +30,7 @@ impl KnownLayouts {
         dc: DcId,
         decree: &Decree,
     ) -> Result<Self, DecodeError> {
-        // The first decree says nothing but who decides the second.
+        // The first decree only names the acceptors of the second.
         let layouts = match decree.value.is_empty() {
             true => DcLayouts::initial(topology, dc),
             false => DcLayouts::from_bytes(&decree.value)?,
@@ -48,7 +48,7 @@ impl KnownLayouts {
 pub(crate) struct AllLayouts(BTreeMap<DcId, KnownLayouts>);
 
 impl AllLayouts {
-    /// What the node's own memory says.
+    /// Loads the layouts that this node has stored.
     pub(crate) fn open(registers: &Registers, topology: &Topology) -> Result<Self, RegisterError> {
         let mut known = BTreeMap::new();
         for dc in topology.dcs() {
@@ -59,7 +59,7 @@ impl AllLayouts {
         Ok(Self(known))
     }
 
-    /// The latest of a datacenter. `None`: its chain has not begun, as far as is known here.
+    /// The latest layouts of a datacenter, or `None` if this node knows no decree of it.
     pub(crate) fn of(&self, dc: DcId) -> Option<&KnownLayouts> {
         self.0.get(&dc)
     }
@@ -69,7 +69,7 @@ impl AllLayouts {
         self.0.values().flat_map(|known| known.layouts.nodes().values())
     }
 
-    /// Another number after every decision anywhere.
+    /// A number that differs after every decree in any datacenter.
     pub(crate) fn versions(&self) -> u64 {
         self.0.values().map(|known| known.version).sum()
     }
@@ -81,8 +81,8 @@ impl AllLayouts {
 }
 
 impl ClusterView {
-    /// The version and the latest layouts of this node's datacenter: before its chain begins, those that the
-    /// cluster began with.
+    /// The version and latest layouts of this node's datacenter; the initial layouts before its
+    /// first decree.
     pub(crate) fn own_layouts(&self) -> (u64, Arc<DcLayouts>) {
         let all = self.layouts();
         let initial = || Arc::new(DcLayouts::initial(self.initial_topology(), self.env.dc()));
@@ -107,7 +107,7 @@ impl ClusterView {
         self.layouts.store(Arc::new(AllLayouts(all)));
     }
 
-    /// A keyspace's layout in a datacenter, with `latest` as the latest ones of this.
+    /// A keyspace's layout in a datacenter whose latest layouts are `latest`.
     pub(crate) fn layout_by(
         &self,
         latest: &DcLayouts,
@@ -138,7 +138,7 @@ pub(crate) fn dc_of(chain: &str, topology: &Topology) -> Option<DcId> {
     topology.dcs().iter().map(|dc| dc.id).find(|dc| chain_of(*dc) == chain)
 }
 
-/// The latest decree that a node remembers of a datacenter. Reads the disk.
+/// The latest stored decree of a datacenter. Reads the disk.
 pub(crate) fn stored_decree(
     registers: &Registers,
     dc: DcId,

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use super::ClusterView;
 use super::catalog::{KeyspaceView, TableRef};
 
-/// Vnodes of which a replica has said that others rely on their target: reads ask that, too.
+/// Vnodes whose migration target a replica has reported as required for quorums. Reads include that
+/// target.
 #[derive(Debug, Default)]
 pub(crate) struct Sealed(Mutex<BTreeSet<(KeyspaceId, VnodeId)>>);
 
@@ -20,15 +21,15 @@ impl Sealed {
         self.0.lock().insert((keyspace, vnode));
     }
 
-    /// Another layout is known: what was said of the one before counts no more.
+    /// Forgets the reports, which apply only to the previous layout.
     pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }
 }
 
 impl ClusterView {
-    /// The other replicas of a vnode, if this node is one of them, all can be reached, and nobody joins
-    /// them: who does has copies of what may be forgotten here meanwhile.
+    /// The other replicas of a vnode, provided that this node is a replica, all are reachable and
+    /// none is joining. A joining replica has copies of rows that could be collected meanwhile.
     pub(crate) fn reachable_others(&self, (keyspace, vnode): VnodeName) -> Option<Vec<NodeId>> {
         let view = self.catalog();
         let replicas = view.keyspace(keyspace)?.placement.replicas(vnode);
@@ -41,22 +42,22 @@ impl ClusterView {
         all_here.then(|| replicas.iter().copied().filter(|&node| node != self.env.id()).collect())
     }
 
-    /// The replicas that a read is planned for. While a vnode moves these are those that hold it, until one
-    /// of them says that it does not answer them alone.
+    /// The replicas that a read uses. During a migration these are the current owners, until one of
+    /// them reports that they no longer suffice.
     pub(crate) fn readable<'a>(&self, table: &'a TableRef, vnode: VnodeId) -> Replicas<'a> {
         let replicas = table.keyspace.placement.replicas(vnode);
         let is_sealed = || self.sealed.0.lock().contains(&(table.keyspace.def.id, vnode));
         if replicas.targets().is_empty() || is_sealed() { replicas } else { replicas.held() }
     }
 
-    /// What a write to a node carries that is planned now.
+    /// The epoch that a write to `to` carries if it is planned now.
     pub(crate) fn epoch_for(&self, keyspace: KeyspaceId, vnode: VnodeId, to: NodeId) -> Epoch {
         let (view, dc) = (self.catalog(), self.topology().dc_of(to).unwrap_or(self.env.dc()));
         let keyspace = view.keyspace(keyspace);
         keyspace.map_or(Epoch(0), |it| it.placement.replicas(vnode).epochs(Reach::Both).of(dc))
     }
 
-    /// As [`Self::epoch_for`]; `None` if the node is none of the row's owners any more.
+    /// As [`Self::epoch_for`]; `None` if the node no longer owns the row.
     pub(crate) fn epoch_for_owner(&self, row: &RowKey, to: NodeId) -> Option<Epoch> {
         let view = self.catalog();
         let changed = view.keyspace(row.keyspace).filter(|it| !it.decided.is_empty());
@@ -64,8 +65,8 @@ impl ClusterView {
         is_owner.then(|| self.epoch_for(row.keyspace, row.vnode, to))
     }
 
-    /// The replicas of a row that can be reached, those of this datacenter first; none where the
-    /// keyspace is not known here yet.
+    /// The reachable replicas of a row, local ones first. Empty if this node does not know the
+    /// keyspace yet.
     pub(crate) fn live_replicas(&self, row: &RowKey) -> Vec<NodeId> {
         let view = self.catalog();
         let Some(keyspace) = view.keyspace(row.keyspace) else { return Vec::new() };
@@ -79,17 +80,17 @@ impl ClusterView {
         nodes
     }
 
-    /// Whether a keyspace's vnodes have changed their owners since it began, in this datacenter.
+    /// Whether any vnode of the keyspace has changed owners in this datacenter.
     pub(crate) fn has_changed(&self, keyspace: KeyspaceId) -> bool {
         let view = self.catalog();
         view.keyspace(keyspace).is_some_and(|keyspace| keyspace.changed.is_some())
     }
 
-    /// Whether a node holds no vnode of any keyspace, and there is one.
+    /// Whether keyspaces exist and the node owns no vnode of any of them.
     pub(crate) fn holds_nothing(&self, node: NodeId) -> bool {
         let view = self.catalog();
         let holds = |it: &Arc<KeyspaceView>| it.vnodes_of_owner(node).next().is_some();
-        // Who holds a keyspace that cannot be placed here is not known.
+        // The owners of a keyspace that cannot be placed are unknown.
         view.keyspaces().next().is_some()
             && view.keyspaces().count() == self.store.catalog().keyspaces_in_use().len()
             && !view.keyspaces().any(holds)
@@ -102,12 +103,12 @@ impl ClusterView {
         keyspace.map(|k| k.placement.vnodes_of(self.env.id()).collect()).unwrap_or_default()
     }
 
-    /// Another number after every change of a keyspace's layouts.
+    /// A number that differs after every change of a keyspace's layouts.
     pub(crate) fn layout_of(&self, keyspace: KeyspaceId) -> Option<u64> {
         Some(self.catalog().keyspace(keyspace)?.layout())
     }
 
-    /// The vnodes of a keyspace that both this node and a peer hold, in their order.
+    /// The vnodes of a keyspace that both this node and a peer own, in ascending order.
     pub(crate) fn shared_vnodes(&self, keyspace: KeyspaceId, peer: NodeId) -> Arc<[VnodeId]> {
         let view = self.catalog();
         let shared = view.keyspace(keyspace).and_then(|k| k.shared.with(peer));

@@ -1,4 +1,4 @@
-//! What this node knows and counts about each of the others.
+//! The state and counters of each peer.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -18,19 +18,19 @@ use parking_lot::Mutex;
 use super::ClusterView;
 use crate::env::AppendOnly;
 
-/// Least time between two warnings about repairs with one peer.
+/// The minimum time between two repair warnings about one peer.
 const WARN_EVERY_MS: u64 = 60_000;
 
-/// What is thought of another node.
+/// The liveness of a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerStatus {
     /// Whether its link is up.
     pub(crate) linked: bool,
-    /// Whether it runs, by gossip; by the link, as long as gossip has not heard of it.
+    /// Its state according to gossip, or to the link until gossip has heard of it.
     pub(crate) state: NodeState,
-    /// Since when.
+    /// When it entered that state.
     pub(crate) since: Millis,
-    /// How sure it is that it is gone.
+    /// The failure detector's suspicion level.
     pub(crate) phi: f64,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Peer {
     pub(crate) repair_warnings: WarningLimit,
     pub(crate) silence: PeerSilence,
     differing_vnodes: AtomicU64,
-    /// The reads that it is good for in vnodes that it is not sound for, by its own word.
+    /// The read eligibility that the peer reported for its vnodes that are not intact.
     unsound: ArcSwapOption<Unsound>,
     half_round_trip_ms: AtomicU64,
     takes_channels: AtomicBool,
@@ -64,7 +64,7 @@ impl Peer {
         *self.status.lock() = status;
     }
 
-    /// What is thought of it.
+    /// The peer's liveness.
     pub(crate) fn status(&self) -> PeerStatus {
         *self.status.lock()
     }
@@ -73,17 +73,17 @@ impl Peer {
         self.takes_channels.store(takes, Ordering::Relaxed);
     }
 
-    /// Whether it says that it takes what clients publish.
+    /// Whether the peer accepts published messages.
     pub(crate) fn takes_channels(&self) -> bool {
         self.takes_channels.load(Ordering::Relaxed)
     }
 
-    /// How long a message takes, about.
+    /// The estimated one-way latency.
     pub(crate) fn half_round_trip_ms(&self) -> u64 {
         self.half_round_trip_ms.load(Ordering::Relaxed)
     }
 
-    /// How many vnodes it said that it is not sound for.
+    /// The number of vnodes that the peer reported as not intact.
     pub(crate) fn unsound(&self) -> u64 {
         let unsound = self.unsound.load();
         unsound.as_ref().map_or(0, |known| known.values().map(|of| of.len() as u64).sum())
@@ -94,7 +94,7 @@ impl Peer {
     }
 }
 
-/// All other nodes: those of the start, and those that were found together later, each by number.
+/// All peers, in the groups in which they became known, each sorted by ID.
 pub(crate) struct Peers(AppendOnly<Vec<Peer>>);
 
 impl Peers {
@@ -102,7 +102,7 @@ impl Peers {
         Self(AppendOnly::new(Self::found(me, topology, metrics, now, |_| false)))
     }
 
-    /// Takes in those that were not there before.
+    /// Adds the nodes of `topology` that are not known yet.
     pub(crate) fn add(&self, me: NodeId, topology: &Topology, metrics: &Metrics, now: Millis) {
         let new = Self::found(me, topology, metrics, now, |node| self.get(node).is_some());
         if !new.is_empty() {
@@ -151,21 +151,21 @@ impl Peers {
         })
     }
 
-    /// A hint was kept for a peer.
+    /// Counts hints stored for a peer.
     pub(crate) fn hints_kept(&self, id: NodeId, hints: usize) {
         if let Some(peer) = self.get(id) {
             peer.metrics.hints_stored.inc_by(hints as u64);
         }
     }
 
-    /// Hints that a peer has taken.
+    /// Counts hints delivered to a peer.
     pub(crate) fn delivered(&self, id: NodeId, hints: usize) {
         if let Some(peer) = self.get(id) {
             peer.metrics.hints_delivered.inc_by(hints as u64);
         }
     }
 
-    /// A peer said which vnodes of a keyspace it is not sound for.
+    /// Records which vnodes of a keyspace a peer reported as not intact.
     pub(crate) fn note_replica_states(
         &self,
         id: NodeId,
@@ -192,7 +192,7 @@ impl Peers {
         peer.unsound.store((!all.is_empty()).then(|| Arc::new(all)));
     }
 
-    /// Whether a peer said that it does not answer such reads.
+    /// Whether a peer reported that it refuses reads of this class.
     pub(crate) fn is_doubtful(
         &self,
         id: NodeId,
@@ -206,20 +206,20 @@ impl Peers {
         goods.is_some_and(|goods| !goods.has(class))
     }
 
-    /// Clocks were compared with a peer's.
+    /// Counts a clock comparison with a peer.
     pub(crate) fn compared(&self, id: NodeId) {
         let Some(peer) = self.get(id) else { return };
         peer.metrics.anti_entropy_rounds.inc();
     }
 
-    /// A comparison or a pull broke off.
+    /// Counts a failed comparison or pull.
     pub(crate) fn exchange_failed(&self, id: NodeId) {
         if let Some(peer) = self.get(id) {
             peer.metrics.anti_entropy_failures.inc();
         }
     }
 
-    /// Rows that a pull from a peer brought.
+    /// Counts rows pulled from a peer.
     pub(crate) fn pulled(&self, id: NodeId, rows: u64) {
         if let Some(peer) = self.get(id) {
             peer.metrics.anti_entropy_rows.inc_by(rows);

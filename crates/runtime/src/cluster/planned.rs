@@ -1,4 +1,4 @@
-//! What requests that still run were planned with.
+//! Tracks the placements that running requests use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -8,12 +8,13 @@ use parking_lot::Mutex;
 
 use super::catalog::{CatalogView, KeyspaceView};
 
-/// The views of each keyspace that anybody still holds. A request holds its own until it is answered.
+/// The views of each keyspace that are still referenced. A request holds its view until it is
+/// answered.
 #[derive(Debug, Default)]
 pub(crate) struct Planned(Mutex<BTreeMap<KeyspaceId, Vec<Weak<KeyspaceView>>>>);
 
 impl Planned {
-    /// Requests are planned with this from now on.
+    /// Records the view that new requests use.
     pub(crate) fn note(&self, view: &CatalogView) {
         let mut all = self.0.lock();
         for keyspace in view.keyspaces() {
@@ -25,7 +26,7 @@ impl Planned {
         }
     }
 
-    /// Whether no request was planned with another view of the keyspace.
+    /// Whether no running request uses another view of the keyspace.
     pub(crate) fn is_only(&self, keyspace: &Arc<KeyspaceView>) -> bool {
         let all = self.0.lock();
         let views = all.get(&keyspace.def.id).into_iter().flatten();

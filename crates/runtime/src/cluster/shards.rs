@@ -1,6 +1,5 @@
-//! Which node clients are sent to that look for each key's node: the replica that leads its changes.
-//!
-//! Every node serves every key, so this saves a hop and decides nothing.
+//! The node to which Redis Cluster clients are sent for each key: its leading replica. Every node
+//! serves every key, so this only saves a hop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +13,10 @@ use meridian_types::{NodeId, Partitioner, TableName, Token};
 use super::ClusterView;
 use crate::env::ControlEvent;
 
-/// The fact of a node that has a door for such clients: where they reach it.
+/// The gossip fact that holds the address of a node's Redis Cluster listener.
 const FACT: &str = "resp-cluster";
 
-/// Where they reach whom, as nodes tell it.
+/// The listener addresses that nodes have announced.
 #[derive(Default)]
 pub(crate) struct RespListeners(ArcSwap<BTreeMap<NodeId, Arc<str>>>);
 
@@ -68,7 +67,7 @@ impl ClusterView {
             .collect();
         for slot in 0..SLOTS {
             let leader = placement.and_then(|placement| self.leader_of(placement, slot, &open));
-            // Who leads it has no such door, or the partitioner knows no slots.
+            // The leading replica has no such listener, or the partitioner has no slots.
             let share = usize::from(slot) * shards.len() / usize::from(SLOTS);
             if let Some(shard) = shards.get_mut(leader.unwrap_or(share)) {
                 match shard.slots.last_mut() {
@@ -80,8 +79,8 @@ impl ClusterView {
         shards
     }
 
-    /// The first replica of a slot's keys here that is among some nodes, by its place there. Where a slot
-    /// has several vnodes, that of the first.
+    /// The index in `among` of the first local replica of a slot. If the slot spans several vnodes,
+    /// the first one counts.
     fn leader_of(&self, placement: &Placement, slot: u16, among: &[NodeId]) -> Option<usize> {
         let (_, replicas) = placement.replicas_of(Token::of_slot(slot));
         replicas.in_dc(self.env.dc()).iter().find_map(|node| among.binary_search(node).ok())

@@ -1,5 +1,5 @@
-//! The cluster as this node knows it: who is there, where, and under which name. It begins as the
-//! configuration says, and datacenters add to it and take away.
+//! The topology as this node knows it. It starts from the topology file, and datacenters add and
+//! remove nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,21 +18,21 @@ use crate::env::{AppendOnly, ControlEvent, NodeOptions, StartError};
 
 /// The cluster as this node knows it.
 pub(crate) struct KnownTopology {
-    /// As it began, and each datacenter that has come since as that began.
+    /// The initial topology, extended by the initial state of each later datacenter.
     founders: AppendOnly<Topology>,
     now: AppendOnly<Topology>,
-    /// Held by whoever brings these two up to date.
+    /// Serialises updates of the two topologies.
     showing: Mutex<()>,
-    /// Whether the node has heard who owns what from another one, where it may not know that itself: it
-    /// is new here, or its disk is, or an older copy of that was put back. Nothing tells a new disk from a new
-    /// cluster, or such a copy from a crash.
+    /// Whether the node has learned the current layouts from a peer. That is necessary when the
+    /// node or its disk is new, or an older copy was restored. A new disk looks like a new cluster,
+    /// and a restored copy like a crash.
     is_informed: AtomicBool,
-    /// Whether it may go on by what it remembers where nobody answers.
+    /// Whether the node may use its stored layouts when no peer answers.
     remembers: bool,
 }
 
 impl KnownTopology {
-    /// What the node's own memory says, and the layouts that it knows.
+    /// Loads the stored topology and layouts.
     pub(crate) fn open(
         options: &NodeOptions,
         store: &Store,
@@ -43,7 +43,7 @@ impl KnownTopology {
         let founders = initial_topology(options, &catalog)?;
         let layouts = AllLayouts::open(registers, &founders)?;
         let now = present(options, &founders, &catalog, &layouts)?;
-        // Whoever named it in a layout has told it, or will.
+        // The node that added this one to a layout has informed it, or will.
         let own_dc = options.own_node().map(|node| node.dc);
         let is_named = own_dc.is_some_and(|dc| layouts.of(dc).is_some());
         let remembers = options.newcomer.is_none() || is_named;
@@ -55,7 +55,7 @@ impl KnownTopology {
         Ok((Self { founders, now, showing, is_informed, remembers }, layouts))
     }
 
-    /// As it is now.
+    /// The current topology.
     pub(crate) fn now(&self) -> &Topology {
         self.now.latest()
     }
@@ -70,12 +70,12 @@ impl ClusterView {
         self.topology.remembers
     }
 
-    /// The node has compared all that is decided with another one.
+    /// Records that the node has compared all decrees with a peer.
     pub(crate) fn mark_informed(&self) {
         self.topology.is_informed.store(true, Ordering::Release);
     }
 
-    /// Whom this node talks to: where its own configuration says, or else where datacenters say.
+    /// The peers to connect to, at the addresses from the configuration or else from the layouts.
     pub(crate) fn link_peers(&self) -> Vec<Peer> {
         let dc = |id| self.topology().dc_of(id).unwrap_or(self.env.dc());
         let is_there = |(id, _): &&(NodeId, String)| self.topology().node(*id).is_some();
@@ -101,14 +101,13 @@ impl ClusterView {
         self.topology.now()
     }
 
-    /// The cluster as it began, and each datacenter that has come since as that began.
+    /// The initial topology, extended by the initial state of each later datacenter.
     pub(crate) fn initial_topology(&self) -> &Topology {
         self.topology.founders.latest()
     }
 
-    /// Takes in datacenters that have come, and nodes that these have added.
-    ///
-    /// `relink` runs after a change is visible and before the control plane is told of it.
+    /// Adds new datacenters and their new nodes. `relink` runs after a change is visible and before
+    /// the control plane learns of it.
     pub(crate) fn refresh_topology(&self, relink: impl FnOnce()) {
         let _one_at_a_time = self.topology.showing.lock();
         let catalog = self.store.catalog();
@@ -160,7 +159,7 @@ impl ClusterView {
         self.topology().node(node).map_or("?", |info| &info.name)
     }
 
-    /// Whether a node is of the same datacenter.
+    /// Whether a node is in this datacenter.
     pub(crate) fn is_near(&self, node: NodeId) -> bool {
         self.topology().node(node).is_some_and(|node| node.dc == self.env.dc())
     }
@@ -171,7 +170,7 @@ impl ClusterView {
     }
 }
 
-/// The cluster as it began, with each datacenter that has come since as that began: with one node.
+/// The initial topology, plus each later datacenter with its first node.
 pub(crate) fn initial_topology(
     options: &NodeOptions,
     catalog: &Catalog,
@@ -188,8 +187,8 @@ pub(crate) fn initial_topology(
     Topology::new(began.partitioner(), began.vnode_count(), dcs, nodes, links)
 }
 
-/// The cluster that it began as, with the nodes that datacenters have added since, and as they say these
-/// are; without the datacenters that were removed.
+/// The initial topology with the layouts' added and changed nodes, and without the removed
+/// datacenters.
 fn present(
     options: &NodeOptions,
     founders: &Topology,
@@ -203,7 +202,7 @@ fn present(
     for dc in founders.dcs() {
         let Some(known) = layouts.of(dc.id).filter(|known| known.version > 1) else { continue };
         let members = known.layouts.nodes();
-        // Who was forgotten is not there any more; to itself it is.
+        // A removed node is left out, except from its own view.
         nodes
             .retain(|id, node| node.dc != dc.id || *id == options.node || members.contains_key(id));
         nodes.extend(members.values().map(|node| (node.id, node.info(dc.id))));

@@ -1,5 +1,5 @@
-//! Writes at ANY that reached no replica (rule 14): durable on this node, until the replica that
-//! gave them their dot durably has them. See [`PendingWrites`].
+//! ANY writes that reached no replica. They stay durable on this node until the replica that
+//! reserved their dot has them durably. See [`PendingWrites`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,13 +25,13 @@ const TRY_EVERY_MS: u64 = 1_000;
 /// Intents that are read from the log at a time.
 const PAGE: usize = 64;
 
-/// Bytes of them.
+/// The maximum size of such a page.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// The calls for dots that are under way, by intent.
+/// The running dot reservations, by intent.
 ///
-/// INVARIANT: an answer is taken under the lock, and only that of the latest call. So a dot that
-/// [`Self::needs`] has denied is never taken afterwards.
+/// INVARIANT: a reply is accepted under the lock, and only for the latest call. A dot that
+/// [`Self::needs`] has denied is therefore never accepted afterwards.
 #[derive(Debug, Default)]
 pub(crate) struct IntentCalls(Mutex<Calls>);
 
@@ -50,7 +50,7 @@ impl IntentCalls {
         call
     }
 
-    /// Takes the answer to a call, unless that is waited for no more.
+    /// Accepts the reply to a call, unless the call was abandoned.
     fn take(
         &self,
         log: &dyn HintLog,
@@ -67,7 +67,7 @@ impl IntentCalls {
         Ok(true)
     }
 
-    /// Whether an intent has this dot. If not, it will not get it either.
+    /// Whether an intent has this dot. If not, it will never get it.
     pub(crate) fn needs(
         &self,
         log: &dyn HintLog,
@@ -110,7 +110,7 @@ impl Intents {
         Self { env, store, intent_calls, health, cluster, hints, pending }
     }
 
-    /// Keeps an intent, durably; its stamp.
+    /// Logs an intent durably, and returns its timestamp.
     pub(crate) async fn log_intent(
         self: &Arc<Self>,
         row: RowKey,
@@ -154,7 +154,7 @@ impl Intents {
         }
     }
 
-    /// Brings intents to replicas, for as long as the node runs.
+    /// Delivers intents to replicas, for the node's lifetime.
     pub(crate) async fn deliver(self: Arc<Self>) {
         loop {
             if self.hints.log().counters().intents > 0
@@ -182,7 +182,8 @@ impl Intents {
             let named = page.into_iter().map(|(id, intent)| self.name(id, intent));
             let named: Vec<_> =
                 stream::iter(named.collect::<Vec<_>>()).buffered(PAGE).collect().await;
-            // Durable before the first delta leaves: a dot that is forgotten here would be given up.
+            // The dots must be durable before the first delta leaves, because a forgotten dot would
+            // be released.
             if let Ok(flushed) = self.off_thread(|this| this.hints.log().flush()).await {
                 flushed?;
             }
@@ -204,7 +205,7 @@ impl Intents {
         }
     }
 
-    /// The intent as a write that has its dot: a replica is asked for one where it has none yet.
+    /// The intent as a write with a dot. If it has none, a replica reserves one.
     async fn name(self: &Arc<Self>, id: HintId, intent: Intent) -> Option<(HintId, NamedWrite)> {
         let mints_anew = broken(Mutation::ReplayMintsAnew);
         let named = match intent.dot {

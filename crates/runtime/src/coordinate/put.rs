@@ -1,4 +1,4 @@
-//! Runs put machines: mints on this node's store, sends copies, keeps hints, answers.
+//! Runs put machines: mints the dot locally, sends replica writes, stores hints and replies.
 
 use std::sync::Arc;
 
@@ -27,11 +27,11 @@ use crate::net::{Call, Exchange, Rpc, encode};
 use crate::paxos::LayoutChain;
 use crate::replica::Replica;
 
-/// A write that the level's replicas have.
+/// A write that has reached its consistency level.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub(crate) done: PutDone,
-    /// What the writer has seen now.
+    /// The writer's causal context after the write.
     pub(crate) context: Context,
 }
 
@@ -99,8 +99,7 @@ impl WriteCoordinator {
 
     /// Writes one row at a level, with this node as its leading replica.
     ///
-    /// Everything up to the first wait happens on the caller's stack, and a write that needs no
-    /// other node never enters the table of waiting requests.
+    /// Everything up to the first wait runs on the caller's stack.
     pub(crate) fn put_row(
         self: &Arc<Self>,
         call: &CallContext,
@@ -131,7 +130,7 @@ impl WriteCoordinator {
         })
     }
 
-    /// Writes one row at a level whose dot was reserved: this node need not be a replica.
+    /// Writes one row whose dot is already reserved. This node need not be a replica.
     pub(super) fn put_named(
         self: &Arc<Self>,
         call: &CallContext,
@@ -164,7 +163,8 @@ impl WriteCoordinator {
         })
     }
 
-    /// Starts a put whose delta comes from `mint`, with what to wait for before it leaves.
+    /// Starts a put. `mint` returns the delta, and the commit that must settle before the delta is
+    /// sent.
     fn begin_put(
         self: &Arc<Self>,
         call: &CallContext,
@@ -177,8 +177,7 @@ impl WriteCoordinator {
         Ok(self.replicate(call, plan, what, minted))
     }
 
-    /// Has the other replicas get a write that this node has just applied, or that has its dot: what
-    /// is minted is always spread.
+    /// Replicates a write that has its dot. A minted write is always replicated.
     pub(crate) fn replicate(
         self: &Arc<Self>,
         call: &CallContext,
@@ -239,7 +238,7 @@ impl WriteCoordinator {
         waiting
     }
 
-    /// With a log that is synced before the answer, the dot leaves the node after the sync only.
+    /// Holds the delta back until its local commit has settled.
     fn wait_for_mint(
         self: &Arc<Self>,
         mut put: RunningPut,
@@ -261,7 +260,7 @@ impl WriteCoordinator {
         waiting
     }
 
-    /// Steps a waiting put. Events for puts that are over do nothing.
+    /// Steps a waiting put. Events for finished puts are ignored.
     fn step_put(self: &Arc<Self>, call: Call, event: PutEvent) {
         self.rpc.with_exchange(call, |PutExchange { put, .. }| {
             self.step_put_locked(call, put, event);
@@ -281,7 +280,7 @@ impl WriteCoordinator {
         self.rpc.after_step(call, done, wakeup, &mut put.scheduled);
     }
 
-    /// Does what the machine asks for, and what it asks for because of that.
+    /// Performs the machine's actions, and those that result from them.
     fn perform_put(
         self: &Arc<Self>,
         call: Call,
@@ -327,12 +326,12 @@ impl WriteCoordinator {
     }
 }
 
-/// The copies of one write differ only in whom they are forwarded to, and in the layouts of their
-/// datacenters: those that are forwarded to nobody are encoded once for each.
+/// The replica writes of one put differ only in their forwarding lists and epochs. Those without a
+/// forwarding list are encoded once per epoch.
 struct EncodedCopies {
     call: Call,
     trace: RequestId,
-    /// With what it carries.
+    /// The last such encoding and its epoch.
     plain: Option<(Epoch, Bytes)>,
 }
 

@@ -4,14 +4,14 @@ use meridian_service::RequestError;
 use meridian_types::{ConsistencyLevel, Millis, RequestId};
 use tokio::sync::oneshot;
 
-/// A machine that runs, and who waits for its answer.
+/// A running machine and the channel for its result.
 pub(crate) struct Running<M, A> {
     pub(crate) machine: M,
-    /// The client's request, for the traces of the nodes that it touches.
+    /// The ID of the client request, for the traces of other nodes.
     pub(crate) trace: RequestId,
-    /// When nobody waits for the answer any more.
+    /// When the client stops waiting.
     pub(crate) deadline: Millis,
-    /// Whether a hint counts for its level, so that it must be durable before it does.
+    /// Whether hints count towards the level, and so must be durable first.
     pub(crate) counts_hints: bool,
     answered: bool,
     reply: Option<oneshot::Sender<A>>,
@@ -33,11 +33,11 @@ impl<M, A> Running<M, A> {
         }
     }
 
-    /// Answers whoever waits, or keeps the answer for whoever will look.
+    /// Sends the result to the waiting client, or stores it for a later [`Self::take_answer`].
     pub(crate) fn reply(&mut self, answer: A) {
         self.answered = true;
         match self.reply.take() {
-            // A client that went away is no failure of its request.
+            // The request succeeds even if its client has gone.
             Some(reply) => drop(reply.send(answer)),
             None => self.answer = Some(answer),
         }
@@ -47,12 +47,12 @@ impl<M, A> Running<M, A> {
         self.answered
     }
 
-    /// The answer, if it was given before anybody waited.
+    /// The result, if it came before the client started to wait.
     pub(crate) fn take_answer(&mut self) -> Option<A> {
         self.answer.take()
     }
 
-    /// Where the answer will come.
+    /// Returns the result, or a receiver for it.
     pub(crate) fn wait(&mut self) -> Waiting<A> {
         if let Some(answer) = self.take_answer() {
             return Waiting::Answered(answer);
@@ -63,14 +63,14 @@ impl<M, A> Running<M, A> {
     }
 }
 
-/// An answer, or where it will come.
+/// A result, or a receiver for it.
 pub(crate) enum Waiting<A> {
     Answered(A),
     For(oneshot::Receiver<A>),
 }
 
 impl<T> Waiting<Result<T, RequestError>> {
-    /// Waits for the answer of a read. A machine that ends with its node answers "stopping".
+    /// Waits for the result of a read. If the node stops first, the result is "stopping".
     pub(crate) async fn answer(self) -> Result<T, RequestError> {
         match self {
             Self::Answered(answer) => answer,
@@ -78,8 +78,8 @@ impl<T> Waiting<Result<T, RequestError>> {
         }
     }
 
-    /// Waits for the answer of a write at a level. A machine that ends with its node leaves the
-    /// write unknown: other replicas may have it.
+    /// Waits for the result of a write. If the node stops first, the outcome is unknown, because
+    /// other replicas may have the write.
     pub(crate) async fn written(self, level: ConsistencyLevel) -> Result<T, RequestError> {
         let Self::For(reply) = self else { return self.answer().await };
         reply.await.unwrap_or_else(|_ended| {

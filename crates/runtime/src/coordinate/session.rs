@@ -1,8 +1,8 @@
-//! Sessions on this node: what a request of one must meet, and what it has seen by its end.
+//! Session guarantees: what a request must observe, and what its session has seen afterwards.
 //!
-//! A reader at any level gets its answer from somebody whose clock has everything that the session
-//! has seen of the vnode; a write gets its dot from a replica that has it. Whoever lacks something
-//! waits a little for it, and then leaves it to others. See `docs/consistency.md`.
+//! A read at any level is answered by a replica whose clock has everything that the session has
+//! seen of the vnode, and a write gets its dot from such a replica. A replica that is behind waits
+//! briefly and then leaves the request to others. See `docs/consistency.md`.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 
 use crate::api::read_level;
 
-/// The session that a request is part of, where it is part of one.
+/// The session of a request, if it has one.
 pub(crate) type MaybeSession<'a> = Option<&'a OpenSession>;
 
-/// A session while one of its requests is served. The parts of a request may run beside each other.
+/// A session while one of its requests is served. The parts of a request can run concurrently.
 pub(crate) struct OpenSession {
     seen: Mutex<Session>,
     limits: SessionLimits,
@@ -27,11 +27,11 @@ pub(crate) struct OpenSession {
     dc: DcId,
 }
 
-/// What must be met before something of a vnode is shown, or written.
+/// What a read or write of a vnode must observe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
     Nothing,
-    /// Whoever answers has these.
+    /// The answering replica must have these dots.
     Dots(Arc<Context>),
     /// The token no longer lists the vnode's dots: read at [`OpenSession::level_for_folded`].
     Folded,
@@ -51,14 +51,14 @@ impl OpenSession {
         Ok(Self { seen: Mutex::new(seen), limits, dc })
     }
 
-    /// For its next request, or for another node that serves a part of this one.
+    /// Encodes the token, for the next request or for a node that serves a part of this one.
     pub(crate) fn seal(&self, key: &TokenKey) -> Bytes {
         let mut seen = self.seen.lock();
         seen.trim(self.limits);
         SessionToken::seal(key, &seen).into_bytes().into()
     }
 
-    /// Adds what another node has added for a part of this request.
+    /// Merges the token that another node returned for a part of this request.
     pub(crate) fn join(&self, key: &TokenKey, token: &[u8]) -> Result<(), SessionTokenError> {
         let theirs = SessionToken::open(key, token)?;
         self.seen.lock().join(&theirs);

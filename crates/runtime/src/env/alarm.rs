@@ -1,4 +1,4 @@
-//! Waiting for a time that moves.
+//! A timer whose deadline can change.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use meridian_types::Millis;
 
 use super::host::Host;
 
-/// Wakes one task, with one sleep under way: a later time than the one it sleeps for costs a wake-up
-/// that finds nothing to do, and no new sleep.
+/// Wakes one task using a single pending sleep. Moving the deadline later costs one spurious
+/// wake-up instead of a new sleep.
 pub(crate) struct Alarm {
     host: Arc<dyn Host>,
     armed: Option<(Millis, BoxFuture<'static, ()>)>,
@@ -19,10 +19,8 @@ impl Alarm {
         Self { host, armed: None }
     }
 
-    /// Waits for a time, or for ever. A time that has come is waited for a millisecond, so that a
-    /// machine that asks for the past does not spin.
-    ///
-    /// May be dropped and called again, with another time.
+    /// Waits until `at`, or forever. A past deadline waits one millisecond, so that a state machine
+    /// cannot spin. The future can be dropped and recreated with another deadline.
     pub(crate) async fn until(&mut self, at: Option<Millis>) {
         let Some(at) = at else { return std::future::pending().await };
         let at = at.max(self.host.now().plus(1));

@@ -1,9 +1,9 @@
-//! What is replaced seldom, and read all the time by reference.
+//! A value that is rarely replaced and is read by reference.
 
 use std::sync::OnceLock;
 
-/// A value that others follow. Whoever looks at one may go on doing so: all of them are kept until the
-/// end. So this is for what is small and changes a few times in the life of a node.
+/// A series of versions of a value. Old versions are never freed, so references to them stay valid.
+/// Use it only for small values that change a few times per process.
 #[derive(Debug)]
 pub(crate) struct AppendOnly<T> {
     value: T,
@@ -29,12 +29,12 @@ impl<T> AppendOnly<T> {
         &at.value
     }
 
-    /// Adds a value behind the latest.
+    /// Appends a new latest value.
     pub(crate) fn push(&self, value: T) {
         let (mut at, mut new) = (self, Box::new(Self::new(value)));
         while let Err(same) = at.next.set(new) {
             new = same;
-            // It was set, or this would not be refused.
+            // The failed `set` implies that the next value exists.
             let Some(next) = at.next.get() else { return };
             at = next;
         }

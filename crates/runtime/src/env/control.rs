@@ -10,14 +10,13 @@ use meridian_store::{Hint, HintId};
 use meridian_types::{KeyspaceId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 
-/// Most events that wait for the control plane.
+/// Capacity of the control plane's event queue.
 const MAX_EVENTS: usize = 65_536;
 
-/// Messages of gossip that wait for the control plane. Of more the newest are lost, which gossip is
-/// made for.
+/// Capacity of the gossip queue. Further messages are dropped, which gossip tolerates.
 const MAX_GOSSIP: usize = 256;
 
-/// What the control plane is told.
+/// An event for the control plane.
 pub(crate) enum ControlEvent {
     Node(NodeEvent),
     /// Hints that were read from the log, for [`HandoffEvent::PageLoaded`].
@@ -25,43 +24,43 @@ pub(crate) enum ControlEvent {
         target: NodeId,
         after: Option<HintId>,
         hints: Vec<(HintId, Hint)>,
-        /// Those that the target has.
+        /// The hints that the target already has.
         known: Vec<HintId>,
     },
-    /// Tells the others something of this node.
+    /// Publishes a fact about this node through gossip.
     Tell {
         fact: &'static str,
         value: String,
     },
-    /// There are other keyspaces than before, or others hold them.
+    /// The keyspaces or their placements have changed.
     CatalogChanged,
-    /// Another node asks how far this one is with a change of owners.
+    /// A peer asks for this node's migration progress.
     ReportAsked {
         keyspace: KeyspaceId,
         reply: Box<dyn FnOnce(Report) + Send>,
     },
-    /// This node asks itself the same.
+    /// This node asks for its own migration progress.
     ReportWanted {
         keyspace: KeyspaceId,
         reply: oneshot::Sender<Report>,
     },
 }
 
-/// Where the control plane is told things.
+/// The sending side of the control plane's queue.
 #[derive(Clone)]
 pub(crate) struct ControlSender {
     events: mpsc::Sender<ControlEvent>,
     gossip: mpsc::Sender<(NodeId, Message)>,
 }
 
-/// What the control plane was told and has not heard yet.
+/// The receiving side of the control plane's queue.
 pub(crate) struct ControlReceiver {
     pub(crate) events: mpsc::Receiver<ControlEvent>,
     pub(crate) gossip: mpsc::Receiver<(NodeId, Message)>,
 }
 
 impl ControlSender {
-    /// Tells the machine what has happened, together.
+    /// Sends several migration events as one.
     pub(crate) fn tell_moves(&self, events: impl IntoIterator<Item = MovesEvent>) {
         let events: Vec<_> = events.into_iter().collect();
         if !events.is_empty() {
@@ -77,8 +76,8 @@ impl ControlSender {
         self.tell(ControlEvent::Node(NodeEvent::Rebuild(event)));
     }
 
-    /// Tells the control plane something that it waits for. Of these there are a few thousand at
-    /// most: a link's changes, and an answer to each thing under way.
+    /// Sends an event that the control plane waits for. At most a few thousand exist at a time:
+    /// link changes, and one result per running operation.
     pub(crate) fn tell(&self, event: ControlEvent) {
         if let Err(mpsc::error::TrySendError::Full(_)) = self.events.try_send(event) {
             tracing::error!(
@@ -88,15 +87,15 @@ impl ControlSender {
         }
     }
 
-    /// Tells that hints were kept. Half of the queue is not for these: they come with every batch
-    /// of writes, and one of many is as good as all.
+    /// Reports stored hints. Every batch of writes causes this event and one is as good as many, so
+    /// it may fill only half of the queue.
     pub(crate) fn tell_hints_kept(&self, target: NodeId) {
         if self.events.capacity() > MAX_EVENTS / 2 {
             self.tell(ControlEvent::Node(NodeEvent::Handoff(HandoffEvent::HintsKept { target })));
         }
     }
 
-    /// Tells what another node gossips. Without room it is lost.
+    /// Passes on a peer's gossip message, or drops it if the queue is full.
     pub(crate) fn tell_gossip(&self, from: NodeId, message: Message) {
         if self.gossip.try_send((from, message)).is_err() {
             tracing::debug!(limit = MAX_GOSSIP, "the gossip queue is full; dropped a message");

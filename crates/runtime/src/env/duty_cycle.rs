@@ -1,43 +1,44 @@
-//! How much of their time the threads behind may work while clients ask.
+//! The share of time that background threads may run under client load.
 //!
-//! Healing is work for the processor, and there may be minutes of it. A client's request passes a dozen tasks of
-//! several nodes, and waits at each one for a processor that is busy with something else. So a thread that heals rests after
-//! it has worked; for how long, tasks say that begin late: the more often they do, the less it works.
+//! Repair can need minutes of CPU. A client request passes through a dozen tasks on several nodes
+//! and waits for a CPU at each. A background thread therefore sleeps after working, and its duty
+//! cycle falls when request tasks start late.
 //!
-//! That is known of what threads do behind now, and not of what begins next. So they get more only while they have to rest,
-//! and lose it again while they have little to do: work that comes all at once after a quiet time, as a new layout brings it
-//! to every node at the same moment, begins at a walk.
+//! The delay only reflects the current background load. The duty cycle therefore grows only while
+//! threads are being throttled, and decays while they are idle. A burst after a quiet period, such
+//! as a new layout causes on all nodes at once, starts slowly.
 //!
-//! Threads of a lower priority are no help: one that the system sets aside while it has a lock, or a place in the order of
-//! writes, keeps waiting everybody who comes after it (`docs/adr/0022`).
+//! Low thread priorities do not work: a descheduled thread that holds a lock or a position in the
+//! commit order blocks every thread behind it (`docs/adr/0022`).
 //!
-//! Pure: time is an argument.
+//! This module is pure: time is an argument.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-/// A task that begins later than this waits for a processor. Timers are late by up to a millisecond on an idle machine.
+/// A task that starts later than this has waited for a CPU. Timers are up to a millisecond late on
+/// an idle machine.
 const LATE: Duration = Duration::from_millis(2);
 
-/// All of the time, in thousandths.
+/// A full duty cycle, in thousandths.
 const ALL: u32 = 1_000;
 
-/// What a thread may work always, in thousandths of its time: a node that is always busy must heal too.
+/// The minimum duty cycle, in thousandths: a node that is always busy must still repair.
 const LEAST: u32 = 10;
 
-/// What a thread may work when clients begin to ask, and after a quiet time, in thousandths.
+/// The duty cycle when client load begins and after an idle period, in thousandths.
 const AT_FIRST: u32 = 50;
 
-/// What is added each time that a task begins in time though threads behind rest, in thousandths; and taken away where
-/// none does.
+/// The step, in thousandths, by which the duty cycle grows when a task starts on time while
+/// background threads are throttled, and decays while none is.
 const GROWS_BY: u32 = 5;
 
-/// See the module.
+/// The current duty cycle of the background threads.
 #[derive(Debug)]
 pub(crate) struct DutyCycle {
     /// In thousandths.
     part: AtomicU32,
-    /// Whether a thread behind had to rest since it was looked last how late tasks begin.
+    /// Whether a background thread was throttled since the last delay sample.
     rested: AtomicBool,
 }
 
@@ -48,22 +49,22 @@ impl Default for DutyCycle {
 }
 
 impl DutyCycle {
-    /// Nobody asks: nobody has to make way.
+    /// Lifts the throttle, because there is no client load.
     pub(crate) fn give_all(&self) {
         self.part.store(ALL, Ordering::Relaxed);
     }
 
-    /// Clients begin to ask.
+    /// Starts throttling, because client load has begun.
     pub(crate) fn make_way(&self) {
         self.part.store(AT_FIRST, Ordering::Relaxed);
     }
 
-    /// A task that clients may wait for began so late. Called from one place at a time.
+    /// Records the scheduling delay of a foreground task. Calls must not be concurrent.
     pub(crate) fn began_late(&self, late: Duration) {
         let part = self.part.load(Ordering::Relaxed);
         let rested = self.rested.swap(false, Ordering::Relaxed);
-        // It shrinks faster than it grows, as what is sent over a congested link (Chiu and Jain 1989), and what is not used
-        // is not kept (RFC 2861).
+        // Additive increase and multiplicative decrease (Chiu and Jain 1989); an unused allowance
+        // decays (RFC 2861).
         let part = if late > LATE {
             part / 2
         } else if rested {
@@ -74,18 +75,18 @@ impl DutyCycle {
         self.part.store(part.clamp(LEAST, ALL), Ordering::Relaxed);
     }
 
-    /// Whether threads need not rest at all.
+    /// Whether background threads are unthrottled.
     pub(crate) fn is_all(&self) -> bool {
         self.part.load(Ordering::Relaxed) == ALL
     }
 
-    /// How long a thread rests that has worked for so long.
+    /// How long a thread must sleep after working for `worked`.
     pub(crate) fn rest_after(&self, worked: Duration) -> Duration {
         let part = self.part.load(Ordering::Relaxed);
         worked * (ALL - part) / part
     }
 
-    /// A thread behind has rested: it would do more if it could.
+    /// Records that a background thread was throttled and had more work.
     pub(crate) fn rested(&self) {
         self.rested.store(true, Ordering::Relaxed);
     }
@@ -97,7 +98,7 @@ mod tests {
 
     const WORKED: Duration = Duration::from_millis(1);
 
-    /// There is much to do behind, and tasks begin so late.
+    /// Simulates heavy background work with the given scheduling delay.
     fn work(duty_cycle: &DutyCycle, times: u32, late: Duration) {
         for _ in 0..times {
             duty_cycle.rested();
@@ -132,7 +133,7 @@ mod tests {
         let duty_cycle = DutyCycle::default();
         (0..ALL).for_each(|_| duty_cycle.began_late(LATE));
         assert_eq!(duty_cycle.rest_after(WORKED), WORKED * 19);
-        // Who had to do with less does not get more by being quiet.
+        // An idle period does not raise a low duty cycle.
         work(&duty_cycle, 10, Duration::MAX);
         (0..ALL).for_each(|_| duty_cycle.began_late(LATE));
         assert!(duty_cycle.rest_after(WORKED) > WORKED * 19);

@@ -1,4 +1,4 @@
-//! Why a node does not start.
+//! Errors of starting and stopping a node.
 
 use std::path::PathBuf;
 
@@ -7,52 +7,52 @@ use meridian_topology::TopologyError;
 use meridian_transport::TransportError;
 use meridian_types::NodeId;
 
-/// A node did not start. Its data is as it was.
+/// The node did not start. Its data is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The node is not in the topology.
     #[error("node id {0} is not in the cluster topology")]
     NoSuchNode(NodeId),
-    /// The data directory cannot be made or opened.
+    /// The data directory cannot be created or opened.
     #[error("cannot use the data directory {path}: {cause}")]
     DataDir {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         cause: std::io::Error,
     },
-    /// The store does not open: another node's directory, a damaged file, a disk that fails.
+    /// The store cannot be opened: the directory belongs to another node, a file is corrupt, or the
+    /// disk fails.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The hints do not open.
+    /// The hint log cannot be opened.
     #[error(transparent)]
     Hints(#[from] HintError),
-    /// The log of atomic batches does not open.
+    /// The batchlog cannot be opened.
     #[error(transparent)]
     Batches(#[from] BatchError),
-    /// What the node remembers as an acceptor of registers does not open.
+    /// The Paxos acceptor state cannot be opened.
     #[error(transparent)]
     Registers(#[from] RegisterError),
-    /// The cluster contradicts itself: what its datacenters have decided does not fit this node's
-    /// configuration.
+    /// The layouts that the datacenters have decided contradict this node's configuration.
     #[error(transparent)]
     Topology(#[from] TopologyError),
-    /// The links do not start: the address is taken, or is none.
+    /// The transport cannot start: the address is in use or invalid.
     #[error(transparent)]
     Links(#[from] TransportError),
-    /// The machine gives no random numbers, which incarnations must be made of.
+    /// The system provides no random numbers, which incarnations require.
     #[error("cannot get random numbers from the operating system: {0}")]
     Randomness(getrandom::Error),
     /// The node was started outside of a tokio runtime.
     #[error("a node must be started inside a tokio runtime: {0}")]
     NoRuntime(tokio::runtime::TryCurrentError),
-    /// The system gives no threads for what runs behind the requests.
+    /// The background threads cannot be started.
     #[error("cannot start the background threads for hints and repair: {0}")]
     Threads(std::io::Error),
 }
 
-/// A node did not stop cleanly. What it acknowledged is as durable as its sync policy says; it will
-/// replay its log when it starts.
+/// The node did not stop cleanly. Acknowledged writes are as durable as the sync policy promises,
+/// and the next start replays the WAL.
 #[derive(Debug, thiserror::Error)]
 pub enum StopError {
     /// The store did not close.

@@ -54,7 +54,7 @@ impl Health {
         self.store.must_stop().or_else(|| self.failure())
     }
 
-    /// A full disk passes by itself, everything else is there to stay.
+    /// Records a storage error. A full disk is temporary; any other error lasts until a restart.
     pub(crate) fn note_storage_error(&self, error: &StoreError) {
         tracing::error!(%error, "storage error");
         if error.is_for_want_of_room() {

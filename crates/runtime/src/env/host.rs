@@ -1,10 +1,10 @@
-//! What a node needs of the world around it: time, chance, tasks, threads, links.
+//! The interface between a node and its surroundings: time, randomness, tasks, threads and links.
 //!
-//! Everything else a node does is its own. So the same node runs on tokio and sockets
-//! ([`TokioHost`](crate::TokioHost), [`Transport`](crate::Transport)) and in a simulated world,
-//! where one thread plays all nodes and the same seed gives the same history.
+//! The node does everything else itself. The same code therefore runs on tokio and sockets
+//! ([`TokioHost`](crate::TokioHost), [`Transport`](crate::Transport)) and in a simulator, where one
+//! thread runs all nodes and a seed determines the history.
 //!
-//! # A world of its own
+//! # Writing a host
 //!
 //! ```no_run
 //! use std::sync::Arc;
@@ -23,41 +23,42 @@
 //!     metadata: &MemMetadata,
 //!     options: NodeOptions,
 //! ) -> Result<Node, StartError> {
-//!     let life = Incarnation(host.random());
+//!     let incarnation = Incarnation(host.random());
 //!     let parts = Parts {
 //!         host,
 //!         fs: Arc::new(disk.clone()),
 //!         metadata: Arc::new(metadata.clone()),
 //!         hints: Arc::new(Hints::in_memory(metadata, HintLimits::default())?),
 //!         batches: Arc::new(Batches::in_memory(metadata, MAX_BATCH_BYTES)?),
-//!         registers: Arc::new(Registers::in_memory(metadata, life)?),
+//!         registers: Arc::new(Registers::in_memory(metadata, incarnation)?),
 //!         links,
 //!     };
 //!     Node::start_on(parts, options, Arc::new(Metrics::new())).await
 //! }
 //! ```
 //!
-//! [`Node::start_on`](crate::Node::start_on) is a task of the node's: it draws from the host, opens
-//! the store on the stack of whoever polls it, waits for [`Linker::link`] and for nothing else. From
-//! then on the world
+//! [`Node::start_on`](crate::Node::start_on) counts as one of the node's tasks. It draws random
+//! numbers from the host, opens the store on the polling thread, and waits only for
+//! [`Linker::link`]. After that, the host must:
 //!
-//! - polls the tasks that the node spawned, and does the works that it asked for with
-//!   [`Host::block`], each once, in any order, on any thread;
-//! - wakes sleepers once [`Host::now`] has come to their time;
-//! - carries what [`Network::send`] took to the other node's [`Inbound::received`], and tells
-//!   [`Inbound::link_changed`] of links that rise and fall, as `meridian-transport` promises both;
-//! - drives the store, which has no threads: [`Node::store`](crate::Node::store), its log and its
-//!   `poll_job`.
+//! - poll the tasks that the node spawned, and run each [`Host::block`] job once, in any order and
+//!   on any thread;
+//! - wake sleepers when [`Host::now`] reaches their time;
+//! - deliver each message that [`Network::send`] accepted to the peer's [`Inbound::received`], and
+//!   report link changes to [`Inbound::link_changed`], with the guarantees of `meridian-transport`;
+//! - drive the store, which has no threads: the WAL and `poll_job` of
+//!   [`Node::store`](crate::Node::store).
 //!
-//! A request is a call of [`Service::call`](meridian_service::Service::call): whatever polls it
-//! runs the node's code. It belongs into a task that dies with the node, with the answer sent out
-//! through a channel, so that a crash is seen by the client as a connection that broke.
+//! A request is a call of [`Service::call`](meridian_service::Service::call), and polling it runs
+//! the node's code. Poll it in a task that dies with the node and return the reply through a
+//! channel, so that the client sees a crash as a broken connection.
 //!
-//! *Stop*: [`Node::stop`](crate::Node::stop) ends the loops, closes the links, answers requests that
-//! still wait (a write's effect is unknown then), and closes the store. Tasks that were under way
-//! end by themselves when they are polled next. *Crash*: forget the node's tasks, works and
-//! sleepers, and drop the [`Node`](crate::Node); in any order. Nothing of it runs after that, and
-//! nothing was made durable that was not before.
+//! *Stop*: [`Node::stop`](crate::Node::stop) ends the loops, closes the links, fails the waiting
+//! requests (the effect of a write is then unknown) and closes the store. Running tasks end when
+//! they are next polled.
+//!
+//! *Crash*: discard the node's tasks, jobs and sleepers and drop the [`Node`](crate::Node), in any
+//! order. No code of the node runs afterwards, and nothing more becomes durable.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -71,56 +72,57 @@ use meridian_types::{Incarnation, Millis, NodeId};
 
 use super::error::StartError;
 
-/// Time, chance, tasks and threads.
+/// Time, randomness, tasks and threads.
 ///
-/// Every method may be called from any thread, also from one that runs no task.
+/// Every method can be called from any thread, including one that runs no tasks.
 pub trait Host: Send + Sync + 'static {
-    /// Wall-clock time, for stamps and expiry: may be wrong, may step.
+    /// Wall-clock time, for timestamps and expiry. It can be wrong and can jump.
     fn wall(&self) -> Millis;
 
-    /// Time that never steps back, for deadlines, from anywhere.
+    /// Monotonic time from an arbitrary origin, for deadlines.
     fn now(&self) -> Millis;
 
-    /// As [`Self::now`], in nanoseconds: for what takes less than a millisecond.
+    /// As [`Self::now`], in nanoseconds.
     fn nanos(&self) -> u64 {
         self.now().0 * 1_000_000
     }
 
-    /// 64 random bits. Those of two lives of a node, or of two nodes, must differ: incarnations
-    /// are made of them.
+    /// 64 random bits. The sequence must differ between nodes and between restarts, because
+    /// incarnations are derived from it.
     fn random(&self) -> u64;
 
-    /// Runs a task beside the others, soon, and never on the caller's stack.
+    /// Runs a task concurrently and soon, never on the caller's stack.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
-    /// Does a work that may wait for the disk, without keeping tasks from running, and never on the
-    /// caller's stack. Works may be done at the same time and in any order. A host that ends drops
-    /// the works that it has not begun.
+    /// Runs a job that may wait for the disk, without blocking tasks and never on the caller's
+    /// stack. Jobs can run concurrently and in any order. A host that shuts down drops the jobs
+    /// that have not started.
     fn block(&self, work: Box<dyn FnOnce() + Send>);
 
-    /// Calls back at once. The tasks and works that are begun meanwhile, and all that these begin, are what nobody
-    /// waits for: while clients ask they make way for the others where processors are short. A host that knows no such
-    /// difference calls back, and that is all.
+    /// Calls `begin` at once. The tasks and jobs that it starts, and their descendants, are
+    /// background work, which is throttled under client load when CPU is scarce. A host without
+    /// that distinction only calls `begin`.
     fn behind(&self, begin: &mut dyn FnMut()) {
         begin();
     }
 
-    /// The opposite of [`Self::behind`]: for what clients may wait for, whoever begins it.
+    /// The opposite of [`Self::behind`]: starts foreground work, even from a background task.
     fn in_front(&self, begin: &mut dyn FnMut()) {
         begin();
     }
 
-    /// Whether clients ask this node, or others for them. Said about once a second.
+    /// Reports whether the node is under client load, directly or through peers. Called about once
+    /// a second.
     fn clients_ask(&self, _ask: bool) {}
 
     /// Ends when [`Self::now`] is at least `until`.
     fn sleep(&self, until: Millis) -> BoxFuture<'static, ()>;
 }
 
-/// Links to other nodes, with the promises of `meridian-transport`.
+/// Links to other nodes, with the guarantees of `meridian-transport`.
 pub trait Network: Send + Sync + 'static {
-    /// Changes whom this node talks to. Called for the first time when the node can answer: before
-    /// that nothing may be told to its [`Inbound`].
+    /// Sets the peers. The first call means that the node is ready; nothing may be delivered to its
+    /// [`Inbound`] before that.
     fn set_peers(&self, peers: Vec<Peer>);
 
     /// Sends a message; see `meridian_transport::Links::send`. Does not block, and nothing is
@@ -130,10 +132,10 @@ pub trait Network: Send + Sync + 'static {
     /// See [`SendRefused`]. The message will not be sent.
     fn send(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused>;
 
-    /// The present life of a peer whose link is up.
+    /// The incarnation of a peer whose link is up.
     fn incarnation_of(&self, peer: NodeId) -> Option<Incarnation>;
 
-    /// What went over the links, by peer.
+    /// Traffic statistics by peer.
     fn stats(&self) -> Vec<PeerStats>;
 
     /// All peers and their links.
@@ -149,16 +151,16 @@ pub trait Network: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Where other nodes reach this one, where that is an address.
+    /// The internode address, if the network has addresses.
     fn local_addr(&self) -> Option<SocketAddr>;
 
-    /// Ends all links. Nothing is sent any more.
+    /// Closes all links. Nothing is sent afterwards.
     fn close(self: Arc<Self>) -> BoxFuture<'static, ()>;
 }
 
-/// Makes a node's [`Network`], once its incarnation is known.
+/// Creates a node's [`Network`] once its incarnation is known.
 pub trait Linker: Send {
-    /// Takes an address, or whatever others find this node by. Nobody is talked to before
+    /// Binds the node's address or its equivalent. No peer is contacted before
     /// [`Network::set_peers`].
     fn link(
         self: Box<Self>,
@@ -167,7 +169,7 @@ pub trait Linker: Send {
     ) -> BoxFuture<'static, Result<Arc<dyn Network>, StartError>>;
 }
 
-/// A work was given up. What it had changed by then it has changed.
+/// A job was aborted. The changes that it had made remain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the task was aborted by a shutdown or a panic")]
 pub(crate) struct Aborted;

@@ -183,7 +183,7 @@ impl Env {
         self.stopping.store(true, Ordering::Release);
     }
 
-    /// Begins something that nobody waits for; see [`Host::behind`].
+    /// Starts background work; see [`Host::behind`].
     pub(crate) fn in_background(&self, begin: impl FnOnce()) {
         let mut begin = Some(begin);
         self.host.behind(&mut || {
@@ -197,7 +197,7 @@ impl Env {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// A name that nobody else gives, for a request or a write that came without one.
+    /// A unique ID for a request or write that came without one.
     pub(crate) fn fresh_uuid(&self) -> Uuid {
         let (high, low) = (self.host.random().to_be_bytes(), self.host.random().to_be_bytes());
         let mut random = [0; 10];
@@ -206,7 +206,7 @@ impl Env {
         Builder::from_unix_timestamp_millis(self.host.wall().0, &random).into_uuid()
     }
 
-    /// A name for a request that came without one.
+    /// An ID for a request that came without one.
     pub(crate) fn fresh_request_id(&self) -> RequestId {
         RequestId(self.fresh_uuid())
     }

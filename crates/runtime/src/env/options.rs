@@ -1,4 +1,4 @@
-//! What a node is told when it starts.
+//! The options with which a node starts.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,83 +13,84 @@ use meridian_types::{Catalog, ConsistencyLevel, Limits, NodeId};
 use super::own_functions::OwnFunctions;
 use super::placements::PlacementCache;
 
-/// Whether and how a node forgets.
+/// Settings of tombstone garbage collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForgettingSettings {
-    /// Whether it does. What it says to others that do it says always.
+    /// Whether this node collects tombstones. It always sends stability reports to peers that do.
     pub enabled: bool,
-    /// How long it waits after it looked at all its vnodes.
+    /// The pause between two passes over all vnodes.
     pub every: Duration,
-    /// By how much wall clocks of the cluster may differ.
+    /// The maximum difference between the cluster's wall clocks.
     pub max_skew: Duration,
 }
 
 impl ForgettingSettings {
-    /// Every minute, where clocks differ by a minute at most.
+    /// Collects every minute and assumes at most a minute of clock skew.
     pub const DEFAULT: Self =
         Self { enabled: true, every: Duration::from_secs(60), max_skew: Duration::from_secs(60) };
 }
 
-/// Everything that a node needs to know to start. Validated by whoever builds it.
+/// Everything that a node needs to start. The caller validates it.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// The cluster's name. Nodes of another cluster are not talked to.
+    /// The cluster's name. The node refuses peers of another cluster.
     pub cluster: String,
-    /// The cluster's secret: causal contexts are authenticated with a key that is derived from it,
-    /// so all nodes must have the same.
+    /// The cluster's secret. The key that authenticates causal contexts is derived from it, so it
+    /// must be the same on all nodes.
     pub secret: Vec<u8>,
     /// Which node of the topology this is.
     pub node: NodeId,
-    /// Datacenters, racks, nodes, vnodes, as the cluster began: the same on every node, for ever. Who has
-    /// come since the datacenters know.
+    /// The initial datacenters, racks, nodes and vnodes. It is the same on every node and never
+    /// changes; layouts record later changes.
     pub topology: Topology,
-    /// This node, if the cluster began without it.
+    /// This node, if it is not in the initial topology.
     pub newcomer: Option<NodeInfo>,
-    /// Its datacenter, if the cluster began without that.
+    /// This node's datacenter, if it is not in the initial topology.
     pub new_dc: Option<DcInfo>,
-    /// The replication map of keyspaces that name none.
+    /// The replication factors of keyspaces that specify none.
     pub default_replication: KeyspaceMap,
-    /// Keyspaces and tables that are there from the start, the same on every node.
+    /// The initial keyspaces and tables, the same on every node.
     pub initial_catalog: Catalog,
     /// Merge functions in Rust, for tables that name them.
     pub merge_functions: OwnFunctions,
     /// Where the node keeps its data.
     pub data_dir: PathBuf,
-    /// Where other nodes reach this one. Port 0 takes a free one.
+    /// The internode address. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Where this node reaches the others: host and port by node.
+    /// The host and port of each peer.
     pub peers: Vec<(NodeId, String)>,
-    /// Level of requests that name none.
+    /// The consistency level of requests that specify none.
     pub default_consistency: ConsistencyLevel,
-    /// How long requests that other nodes hand on may take.
+    /// The timeout of requests that other nodes forward.
     pub request_timeout: Duration,
-    /// The longest that any request may wait, whatever its client asks for.
+    /// The upper limit of a client's timeout.
     pub max_timeout: Duration,
-    /// How long after a write was sent a silent replica gets a hint.
+    /// How long the coordinator waits for a replica before it stores a hint.
     pub hint_after: Duration,
-    /// After what time a read asks one more replica; `None`: never.
+    /// The delay after which a read is hedged to another replica; `None` disables hedging.
     pub hedge_after: Option<Duration>,
     /// How often clocks are compared with each peer.
     pub anti_entropy_every: Duration,
-    /// How often a node gossips. All nodes should say the same: it is what they expect of each other.
+    /// The gossip interval. It should be the same on all nodes, because the failure detector
+    /// expects it of peers.
     pub gossip_every: Duration,
-    /// How often a link says that it is alive.
+    /// The interval of keep-alive messages on a link.
     pub keep_alive: Duration,
-    /// After how long a silence a link counts as down.
+    /// The silence after which a link counts as down.
     pub down_after: Duration,
-    /// Sizes that requests may have.
+    /// Request size limits.
     pub limits: Limits,
     /// The storage engine.
     pub store: StoreOptions,
-    /// How much is kept for others.
+    /// Limits on stored hints.
     pub hints: HintLimits,
-    /// How much sessions remember exactly. All nodes should say the same.
+    /// How much a session tracks exactly. It should be the same on all nodes.
     pub session: SessionLimits,
-    /// Whether and how deletes are forgotten that all replicas know.
+    /// Tombstone garbage collection.
     pub forgetting: ForgettingSettings,
-    /// Whether and how often what replicas store is compared.
+    /// Verification of stored rows.
     pub verification: VerificationSettings,
-    /// Shared by the nodes of one process. A process with one node gives it one of its own.
+    /// A cache that the nodes of one process can share.
     pub placements: Arc<PlacementCache>,
 }
 
@@ -108,7 +109,7 @@ impl NodeOptions {
         new.or_else(|| self.topology.dc_name(dc))
     }
 
-    /// 5 s for requests that were handed on.
+    /// 5 s for forwarded requests.
     pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
     /// No request waits longer than a minute.
     pub const MAX_TIMEOUT: Duration = Duration::from_secs(60);
@@ -116,22 +117,22 @@ impl NodeOptions {
     pub const HINT_AFTER: Duration = Duration::from_secs(2);
     /// 200 ms: far beyond a datacenter's p99, short beside a timeout.
     pub const HEDGE_AFTER: Duration = Duration::from_millis(200);
-    /// 3 s: one digest a peer and keyspace when nothing differs.
+    /// 3 s: one digest per peer and keyspace when nothing differs.
     pub const ANTI_ENTROPY_EVERY: Duration = Duration::from_secs(3);
-    /// 1 s: who is silent is suspect after 10 s, and down after 30 s.
+    /// 1 s: a silent node is suspect after 10 s and down after 30 s.
     pub const GOSSIP_EVERY: Duration = Duration::from_secs(1);
     /// 500 ms.
     pub const KEEP_ALIVE: Duration = Duration::from_millis(500);
-    /// 3 s: six missed signs of life.
+    /// 3 s: six missed keep-alives.
     pub const DOWN_AFTER: Duration = Duration::from_secs(3);
 }
 
-/// Whether and how often a node verifies.
+/// Settings of periodic verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VerificationSettings {
-    /// Whether it does. It answers others that do always.
+    /// Whether this node starts verification rounds. It always answers those of its peers.
     pub enabled: bool,
-    /// From the beginning of a round to that of the next.
+    /// The time between the starts of two rounds.
     pub every: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Merge functions in Rust, of the program that a node is part of.
+//! Rust merge functions that the embedding program supplies.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,11 +9,11 @@ use bytes::Bytes;
 use meridian_merge::{MergeFault, MergeFn};
 use meridian_types::Strength;
 
-/// Merge functions that a program gives to its nodes, by name. Tables take them as they take the ready ones
-/// (`merge:<name>`).
+/// Merge functions that a program registers with its nodes, by name. A table selects one like a
+/// built-in function (`merge:<name>`).
 ///
-/// All nodes of a cluster must have the same: one that lacks a function, or has another one under its name, gives
-/// its readers other answers. What is stored is the same everywhere all the same.
+/// All nodes must have the same functions. A node that lacks one, or has another under the same
+/// name, gives its readers different results, although the stored data stays the same.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -33,7 +33,7 @@ pub(crate) struct Own {
 }
 
 impl OwnFunctions {
-    /// These and one more. `meridian_merge::laws::check` finds out whether it is what it claims to be.
+    /// Adds a function. Use `meridian_merge::laws::check` to test the strength that it claims.
     #[must_use]
     pub fn with(
         mut self,
@@ -46,7 +46,7 @@ impl OwnFunctions {
         self
     }
 
-    /// Their names.
+    /// The names of the functions.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }
@@ -57,7 +57,8 @@ impl OwnFunctions {
 }
 
 impl Own {
-    /// Merges. A panic is a fault like another: the node goes on, and the siblings are stored.
+    /// Merges the siblings. A panic counts as a fault: the node continues and the siblings stay
+    /// stored.
     pub(crate) fn merge(&self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
         let merged = catch_unwind(AssertUnwindSafe(|| self.function.merge(siblings)));
         merged.unwrap_or_else(|_panic| Err(MergeFault::Crashed("it panicked".to_owned())))

@@ -1,4 +1,4 @@
-//! Placements by replication map: which nodes hold each vnode. What a cluster began with is computed once.
+//! Computes and caches the replicas of each vnode for a replication map.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -8,20 +8,20 @@ use meridian_topology::{KeyspaceMap, Placement, PlacementError, Topology, Transi
 use meridian_types::{DcId, NodeId, VnodeId};
 use parking_lot::Mutex;
 
-/// Most placements that a cache keeps, and most first layouts. Each takes up to 50 bytes a vnode; few clusters have
-/// more than three replication maps, or datacenters.
+/// The maximum number of cached placements, and of initial layouts. Each takes up to 50 bytes per
+/// vnode, and few clusters have more than three replication maps or datacenters.
 const MAX_PLACEMENTS: usize = 8;
 
-/// Placements that nodes of one process share: a simulated cluster of a hundred nodes would
-/// otherwise compute and keep each a hundred times.
+/// Placements that the nodes of one process share. A simulated cluster of a hundred nodes would
+/// otherwise compute and store each a hundred times.
 #[derive(Debug, Default)]
 pub struct PlacementCache {
     placed: Computed<KeyspaceMap, Placed>,
-    /// Drawing one takes longer than all else that a new decree asks of a node.
+    /// Computing an initial layout is the most expensive part of applying a new decree.
     first: Computed<(DcId, u8), Arc<Transition>>,
 }
 
-/// What follows from a cluster as it began and something else, oldest first.
+/// Values derived from an initial topology and a key, oldest first.
 #[derive(Debug)]
 struct Computed<K, V>(Mutex<Vec<(Topology, K, V)>>);
 
@@ -38,7 +38,7 @@ impl<K: PartialEq, V: Clone> Computed<K, V> {
         key: K,
         compute: impl FnOnce(&K) -> Result<V, PlacementError>,
     ) -> Result<V, PlacementError> {
-        // Held while one is computed: whoever else starts now wants the same one.
+        // The lock is held during the computation, because concurrent callers want the same value.
         let mut known = self.0.lock();
         let is_same = |of: &&(Topology, K, V)| of.1 == key && of.0 == *topology;
         if let Some((_, _, same)) = known.iter().find(is_same) {
@@ -68,7 +68,7 @@ impl From<Placement> for Placed {
 }
 
 impl PlacementCache {
-    /// The placement that a keyspace begins with.
+    /// The initial placement of a keyspace.
     pub(crate) fn placed(
         &self,
         topology: &Topology,
@@ -77,8 +77,8 @@ impl PlacementCache {
         self.placed.get(topology, map, |map| Ok(Placement::initial(topology, map)?.into()))
     }
 
-    /// The one by what datacenters have decided; the others have the layouts that the keyspace began with, if it
-    /// began there.
+    /// The placement under the decided layouts. A datacenter that has decided none keeps its
+    /// initial layout, if it had one.
     pub(crate) fn decided(
         &self,
         topology: &Topology,
@@ -93,7 +93,7 @@ impl PlacementCache {
         Ok(Placement::from_transitions(layouts.iter().map(|layout| &**layout))?.into())
     }
 
-    /// The layout of a keyspace in a datacenter that has not changed it yet.
+    /// The initial layout of a keyspace in a datacenter.
     pub(crate) fn first_layout(
         &self,
         topology: &Topology,
@@ -107,7 +107,7 @@ impl PlacementCache {
     }
 }
 
-/// The vnodes that one node holds in common with each other node, in their order.
+/// The vnodes that one node shares with each peer, in ascending order.
 #[derive(Debug, Default)]
 pub(crate) struct SharedVnodes(BTreeMap<NodeId, Arc<[VnodeId]>>);
 

@@ -1,4 +1,4 @@
-//! The loops that run as long as a node does.
+//! The tasks that run for the lifetime of a node.
 
 use futures::FutureExt;
 use futures::future::{AbortHandle, abortable};

@@ -1,10 +1,9 @@
-//! The real world: tokio's tasks and timers, the system's clocks and chance.
+//! The production host: tokio's tasks and timers, and the system's clocks and randomness. No other
+//! part of the runtime reads the time or spawns on tokio.
 //!
-//! The only place of the runtime that asks what time it is, or starts anything on tokio.
-//!
-//! There are two sets of threads. Clients wait for what runs on those of the process. Hints, repair and vnodes that move
-//! have threads of their own, which rest after they have worked while clients would wait for them otherwise
-//! ([`DutyCycle`]). A task rests between its steps and a work after its end: nobody has a lock then.
+//! There are two thread pools. The process's own runtime serves clients. Hints, repair and
+//! migration run on background threads, which are throttled under client load ([`DutyCycle`]). A
+//! background thread sleeps only between the polls of a task or after a job, when it holds no lock.
 #![expect(clippy::disallowed_methods, reason = "this is what the rest of the crate uses instead")]
 
 use std::cell::Cell;
@@ -26,28 +25,29 @@ use super::duty_cycle::DutyCycle;
 use super::error::StartError;
 use super::host::Host;
 
-/// How often it is looked how late tasks begin, while clients ask.
+/// The interval at which the scheduling delay is sampled under client load.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What a thread owes in rest before it takes it: the system wakes nobody more exactly.
+/// The shortest throttling sleep; the system cannot time shorter ones.
 const LEAST_REST: Duration = Duration::from_millis(1);
 
-/// What a thread rests at most at a time: links must hear from it.
+/// The longest throttling sleep, so that links stay alive.
 const LONGEST_REST: Duration = Duration::from_millis(250);
 
 thread_local! {
-    /// Whether what this thread begins is what nobody waits for: always on the threads behind.
+    /// Whether the work that this thread starts is background work. Always true on background
+    /// threads.
     static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
-    /// The rest that this thread has earned and not taken.
+    /// The throttling sleep that this thread has accumulated.
     static OWED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// A node's host on a tokio runtime. [`Host::now`] counts from when it was made.
+/// A host on a tokio runtime. [`Host::now`] counts from its creation.
 #[derive(Debug)]
 pub struct TokioHost {
     /// Tasks are also started from threads of the storage engine, which are not tokio's.
     runtime: Handle,
-    /// For what nobody waits for. There until the host is dropped.
+    /// The background runtime; `None` only while the host is dropped.
     behind: Option<Runtime>,
     duty_cycle: Arc<DutyCycle>,
     clients_ask: watch::Sender<bool>,
@@ -56,10 +56,10 @@ pub struct TokioHost {
 }
 
 impl TokioHost {
-    /// A host on the present runtime.
+    /// Creates a host on the current runtime.
     ///
     /// # Errors
-    /// There is no runtime, or the system gives no random numbers or no threads.
+    /// There is no runtime, or the system provides no random numbers or threads.
     pub fn new() -> Result<Self, StartError> {
         let runtime = Handle::try_current().map_err(StartError::NoRuntime)?;
         let mut seed = <ChaCha8Rng as SeedableRng>::Seed::default();
@@ -76,14 +76,14 @@ impl TokioHost {
         Ok(Self { runtime, behind, duty_cycle, clients_ask, started: Instant::now(), random })
     }
 
-    /// The threads for what nobody waits for.
+    /// The background runtime.
     pub(crate) fn background_threads(&self) -> &Handle {
         self.behind.as_ref().map_or(&self.runtime, Runtime::handle)
     }
 }
 
-/// Does something that may take long, such as a read from the disk, in the midst of a task: another thread goes on with the
-/// tasks of this one meanwhile.
+/// Runs a slow call, such as a disk read, inside a task. Another thread takes over this thread's
+/// tasks meanwhile.
 pub(crate) fn block_in_place(wait: &mut dyn FnMut()) {
     let is_worker = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     match Handle::try_current().is_ok_and(is_worker) {
@@ -94,19 +94,19 @@ pub(crate) fn block_in_place(wait: &mut dyn FnMut()) {
 
 impl Drop for TokioHost {
     fn drop(&mut self) {
-        // Its last task may be what drops it, and cannot wait for itself.
+        // A background task may be dropping the host, and cannot wait for itself.
         if let Some(behind) = self.behind.take() {
             behind.shutdown_background();
         }
     }
 }
 
-/// Measures how late tasks begin that clients wait for, while they ask; ends with the host.
+/// Samples the scheduling delay of foreground tasks under client load, until the host is dropped.
 async fn measure_scheduling_delay(mut asked: watch::Receiver<bool>, duty_cycle: Arc<DutyCycle>) {
     while asked.wait_for(|ask| *ask).await.is_ok() {
         duty_cycle.make_way();
         while *asked.borrow() {
-            // What was said last outlives who said it.
+            // The channel keeps its last value after the sender is gone.
             if asked.has_changed().is_err() {
                 return;
             }
@@ -118,7 +118,7 @@ async fn measure_scheduling_delay(mut asked: watch::Receiver<bool>, duty_cycle: 
     }
 }
 
-/// Does something on a thread behind, and has it rest then.
+/// Runs `work` on a background thread, then sleeps as the duty cycle requires.
 fn run_throttled<T>(duty_cycle: &DutyCycle, work: impl FnOnce() -> T) -> T {
     if duty_cycle.is_all() {
         return work();
@@ -127,7 +127,7 @@ fn run_throttled<T>(duty_cycle: &DutyCycle, work: impl FnOnce() -> T) -> T {
     let done = work();
     let owed = OWED.get() + duty_cycle.rest_after(begun.elapsed());
     let rest = if owed < LEAST_REST { Duration::ZERO } else { owed.min(LONGEST_REST) };
-    // What is more than the longest rest is forgiven.
+    // Debt beyond the longest sleep is dropped.
     OWED.set(if rest.is_zero() { owed } else { Duration::ZERO });
     if !rest.is_zero() {
         duty_cycle.rested();
@@ -136,9 +136,9 @@ fn run_throttled<T>(duty_cycle: &DutyCycle, work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Has this thread begin things behind, or in front, for the length of a call.
+/// Selects the pool on which the tasks and jobs that `begin` starts will run.
 fn start_on_pool(behind: bool, begin: &mut dyn FnMut()) {
-    /// As it was before, also after a panic.
+    /// Restores the previous selection, also after a panic.
     struct Restored(bool);
     impl Drop for Restored {
         fn drop(&mut self) {
@@ -149,7 +149,7 @@ fn start_on_pool(behind: bool, begin: &mut dyn FnMut()) {
     begin();
 }
 
-/// A task behind: its thread rests after each of its steps.
+/// A background task, whose thread is throttled after each poll.
 struct Throttled {
     task: BoxFuture<'static, ()>,
     duty_cycle: Arc<DutyCycle>,
@@ -219,7 +219,7 @@ impl Host for TokioHost {
 
     fn sleep(&self, until: Millis) -> BoxFuture<'static, ()> {
         let until = self.started + Duration::from_millis(until.0);
-        // Made where it is polled: a timer can be made on a runtime only.
+        // The timer is created on the first poll, because that needs a runtime.
         Box::pin(async move { tokio::time::sleep_until(until).await })
     }
 }
@@ -250,7 +250,7 @@ mod tests {
         let (tell, told) = std::sync::mpsc::channel();
         let mut went_on = None;
         let waits = runtime.spawn(async move {
-            // It goes where this one is, and nowhere else.
+            // The new task runs on the same pool as this one.
             let other = tokio::spawn(async move { tell.send(()).unwrap() });
             block_in_place(&mut || went_on = Some(told.recv_timeout(Duration::from_secs(60))));
             other.await.unwrap();
@@ -266,7 +266,7 @@ mod tests {
         std::thread::current().name() == Some("behind")
     }
 
-    /// Begins a task that begins another one and a work. Each tells where it runs.
+    /// Starts a task that starts another task and a job. Each reports its pool.
     fn begin(host: &Arc<TokioHost>, told: &UnboundedSender<bool>) {
         let (own, told) = (Arc::clone(host), told.clone());
         host.spawn(Box::pin(async move {

@@ -1,5 +1,5 @@
-//! Does what the machine asks for that delivers hints: reads them, asks their replica which of them it
-//! has by another way, sends the others, and removes what it has.
+//! Performs the actions of the handoff machine: loads hints, asks the replica which ones it already
+//! has, sends the rest and removes the delivered ones.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
 use crate::net::Rpc;
 
-/// Most bytes of hints that are loaded at a time, for one replica.
+/// The maximum bytes of hints loaded at a time for one replica.
 const HINT_PAGE_BYTES: usize = 4 << 20;
 
 /// How long one hint waits for its answer. The machine gives up at about the same time.
 const HINT_TIMEOUT_MS: u64 = meridian_node::limits::HINT_TIMEOUT_MS;
 
-/// From so many hints on it is worth a question which of them are needed: it takes a round trip, and
-/// a seventh of the bytes of a small hint for each.
+/// The number of hints from which it pays to ask which are needed. Asking costs a round trip and
+/// about a seventh of a small hint's size per hint.
 const ASKED_FROM: usize = 8;
 
 /// How long a replica may take to report which hints it already has.
@@ -48,12 +48,12 @@ impl Handoff {
         Self { env, health, cluster, rpc, hints }
     }
 
-    /// Reads hints behind `after`, and finds out which of them their replica has.
+    /// Loads the hints after `after`, and finds out which of them the replica has.
     pub(crate) fn load(self: &Arc<Self>, target: NodeId, after: Option<HintId>, limit: usize) {
         self.spawn(move |this| async move {
             let read = move |this: &Arc<Self>| {
                 let page = this.hints.log().page(target, after, limit, HINT_PAGE_BYTES);
-                // One that was damaged was given up.
+                // The log may have discarded a corrupt hint.
                 this.hints.report_undelivered();
                 page
             };
@@ -75,8 +75,8 @@ impl Handoff {
         });
     }
 
-    /// Which of these hints need not be sent. Where nothing is heard all of them are: a delta that comes
-    /// twice does no harm.
+    /// The hints that need not be sent. Without a reply all are sent, because a duplicate delta is
+    /// harmless.
     async fn known_to(self: &Arc<Self>, target: NodeId, hints: &[(HintId, Hint)]) -> Vec<HintId> {
         if hints.len() < ASKED_FROM {
             return Vec::new();
@@ -100,11 +100,12 @@ impl Handoff {
         }
     }
 
-    /// Sends a hint, and tells the control plane what became of it.
+    /// Sends a hint, and reports the result to the control plane.
     pub(crate) fn deliver(self: &Arc<Self>, target: NodeId, id: meridian_node::HintId, hint: Hint) {
         self.spawn(move |this| async move {
             let Some(epoch) = this.cluster.epoch_for_owner(&hint.row, target) else {
-                // The vnode has moved on, and with it whatever was acknowledged. Replicas compare the rest.
+                // The vnode has migrated with all acknowledged writes. Anti-entropy covers the
+                // rest.
                 let (known, credit) = (true, None);
                 let event = HandoffEvent::Delivered { target, id, known, credit };
                 return this.env.control().tell(ControlEvent::Node(NodeEvent::Handoff(event)));

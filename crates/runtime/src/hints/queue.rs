@@ -1,5 +1,5 @@
-//! Keeps hints, away from the data path: they wait in a bounded queue, and one work at a time
-//! appends them to the log, which waits for the disk.
+//! Stores hints off the request path. They wait in a bounded queue, and one blocking job at a time
+//! appends them to the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,17 +20,17 @@ use crate::net::{Call, Rpc};
 /// How often hints whose window has closed are dropped.
 const EXPIRE_EVERY_MS: u64 = 60_000;
 
-/// Most hints that wait for the log. Beyond it a hint is dropped and counted: anti-entropy brings
-/// its write, and user writes are never refused because hints are many.
+/// The capacity of the queue. Further hints are dropped and counted: anti-entropy delivers their
+/// writes, and a hint backlog never causes a client write to be refused.
 const MAX_QUEUED: usize = 16_384;
 
 /// How often the log frees the space of delivered hints.
 const MAINTAIN_EVERY_MS: u64 = 1_000;
 
-/// What a hint weighs beside its key and value.
+/// The overhead of a hint beyond its key and value.
 const HINT_WEIGHT: usize = 256;
 
-/// Most hints that are appended before those who wait are told.
+/// The maximum number of hints appended before their requests are notified.
 const BATCH: usize = 256;
 
 /// A hint on its way to the log.
@@ -47,10 +47,10 @@ struct Queue {
     hints: VecDeque<QueuedHint>,
     /// The size of the orders, including those that are being appended.
     bytes: usize,
-    /// Whether a work is on its way that will look here again.
+    /// Whether an append job is running and will check the queue again.
     running: bool,
     stopped: bool,
-    /// Hints that found no room.
+    /// The hints that were dropped because the queue was full.
     given_up: Undelivered,
 }
 
@@ -91,8 +91,8 @@ impl Hints {
         }
     }
 
-    /// Hands a hint in. Whoever coordinates `call` is told when it is kept, and durable where that
-    /// matters: a level that counts hints.
+    /// Queues a hint. The request `call` is notified when the hint is stored, and synced if it
+    /// counts towards the consistency level.
     pub(crate) fn store(
         self: &Arc<Self>,
         target: NodeId,
@@ -109,7 +109,7 @@ impl Hints {
         let full = queue.hints.len() == MAX_QUEUED || !fits;
         if queue.stopped || full {
             self.dropped.fetch_add(1, Ordering::Relaxed);
-            // Told by the work that makes room.
+            // The running append job reports it.
             queue.given_up.entry(target).or_default().insert(Some(hint.row.keyspace));
             return;
         }
@@ -137,7 +137,7 @@ impl Hints {
         self.queue.lock().hints.len()
     }
 
-    /// Where hints were given up since this was last asked, for whatever reason.
+    /// The targets and keyspaces for which hints were dropped since the last call.
     fn take_given_up(&self) -> Undelivered {
         let mut given_up = std::mem::take(&mut self.queue.lock().given_up);
         for (target, keyspaces) in self.log.take_undelivered() {
@@ -146,7 +146,7 @@ impl Hints {
         given_up
     }
 
-    /// To be called when who holds what has changed.
+    /// Looks for hints to nodes that own nothing any more. Call it after a placement change.
     pub(crate) fn check_for_obsolete(&self) {
         if self.counts().into_keys().any(|node| self.cluster.holds_nothing(node)) {
             self.obsolete.notify_one();
@@ -162,7 +162,7 @@ impl Hints {
         &self.log
     }
 
-    /// Takes no more hints, and waits until nothing appends any.
+    /// Refuses new hints, and waits for the append job to end.
     pub(crate) async fn stopped(&self) {
         self.queue.lock().stopped = true;
         loop {
@@ -180,7 +180,7 @@ impl Hints {
         self.log.flush()
     }
 
-    /// Ends a turn, or goes on to the next one.
+    /// Ends the append job unless `goes_on` says that it continues.
     fn give_back(&self, goes_on: impl FnOnce(&Queue) -> bool) -> bool {
         let mut queue = self.queue.lock();
         queue.running = goes_on(&queue);
@@ -190,7 +190,7 @@ impl Hints {
         queue.running
     }
 
-    /// Appends a batch, and tells those who wait; whether there are more.
+    /// Appends a batch and notifies its requests. Returns whether more hints are queued.
     fn append_batch(self: &Arc<Self>) -> bool {
         let batch: Vec<QueuedHint> = {
             let mut queue = self.queue.lock();
@@ -247,8 +247,8 @@ impl Hints {
         }
     }
 
-    /// Appends the next batch, as a work, and the one after it as another. Puts wait for some of the hints, so this makes
-    /// way for nobody, also where the first hint comes from what heals.
+    /// Appends each batch in a job of its own. Puts wait for some hints, so the jobs run in the
+    /// foreground even if a background task queued the first hint.
     fn append_next(self: &Arc<Self>) {
         self.env.host().in_front(&mut || {
             let job = AppendJob { hints: Arc::clone(self), ended: false };
@@ -259,7 +259,7 @@ impl Hints {
         });
     }
 
-    /// Lets the replicas compare for which hints were given up.
+    /// Triggers anti-entropy with the replicas whose hints were dropped.
     pub(super) fn report_undelivered(&self) {
         for (peer, keyspaces) in self.take_given_up() {
             for keyspace in keyspaces {
@@ -278,7 +278,7 @@ impl Hints {
         self.env.clock().confirmed().await;
         loop {
             let expired = self.off_thread(|this| {
-                // Whoever holds nothing any more needs nothing that was written before.
+                // A node that owns no vnode needs none of the earlier writes.
                 let is_gone = |node| this.cluster.holds_nothing(node);
                 this.log().expire(this.env.wall(), &is_gone)
             });
@@ -312,7 +312,7 @@ impl Spawner for Hints {
     }
 }
 
-/// The right to append: one at a time. Given back also when the work panics or is never done.
+/// The exclusive right to append. It is released even if the job panics or never runs.
 struct AppendJob {
     hints: Arc<Hints>,
     ended: bool,

@@ -8,7 +8,7 @@ use super::admission::{Admission, MAX_BYTES, Overloaded, WEIGHT};
 use super::budget::{Budget, Forwarded};
 use crate::env::millis;
 
-/// A request that was let in, until it is answered or given up.
+/// An admitted request, until it is answered or abandoned.
 pub(crate) struct Permit<'a> {
     admission: &'a Admission,
     bytes: u64,
@@ -58,7 +58,7 @@ impl Load {
         }
     }
 
-    /// Refuses a step of a request that has no time left: nobody waits for what it would do.
+    /// Refuses a step of a request whose deadline has passed.
     pub(crate) fn check_time(
         &self,
         context: &CallContext,

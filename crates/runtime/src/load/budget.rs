@@ -7,7 +7,7 @@ use meridian_types::Millis;
 
 use crate::env::millis;
 
-/// Whether another node has handed a request on to this one; it is not handed on again.
+/// Whether another node forwarded the request. A request is forwarded at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Forwarded {
     No,

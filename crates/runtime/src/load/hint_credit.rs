@@ -1,8 +1,8 @@
-//! How many hints this node bears from each other node at once.
+//! How many hints each peer may have in flight to this node.
 //!
-//! Hints come on connections of their own, but they are written to the same disk as requests. So a
-//! node that holds back its own writers asks those who bring hints to slow down, and to pause
-//! before requests have to wait for room.
+//! Hints use their own connections but the same disk as requests. A node that throttles its own
+//! writers therefore asks its peers to slow down hint delivery, and to pause it before requests
+//! must wait.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -12,7 +12,7 @@ use meridian_types::Millis;
 use super::Load;
 use super::shares::Work;
 
-/// From this share of a full stall on no hint is borne, in thousandths: what is left is for
+/// The write stall, in thousandths, at which hint delivery pauses, which leaves the rest to
 /// requests.
 const PAUSE_PERMILLE: u64 = 800;
 
@@ -28,8 +28,8 @@ impl HintCredit {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Follows the load: how far the storage engine holds writers back, and how full the room for
-    /// requests is, both in thousandths.
+    /// Updates the credit from the engine's write stall and the fill of the request table, both in
+    /// thousandths.
     pub(crate) fn follow(&self, stall_permille: u64, in_flight_permille: u64) {
         self.0.store(credit(stall_permille, in_flight_permille), Ordering::Relaxed);
     }
@@ -52,8 +52,8 @@ impl Load {
         self.hints_paused_until.store(until.0, Ordering::Relaxed);
     }
 
-    /// How many hints the asker may have under way after this one: none where hints have had their
-    /// share, or while pulls bring what they would bring, so that it pauses.
+    /// How many hints the sender may have in flight after this one. Zero pauses it: hints have used
+    /// their share, or anti-entropy is pulling the same writes.
     pub(crate) fn credit_after(&self, bytes: u64) -> u32 {
         if self.env.now().0 < self.hints_paused_until.load(Ordering::Relaxed) {
             return 0;

@@ -35,7 +35,7 @@ use shares::Shares;
 pub(crate) use budget::{Budget, Forwarded};
 pub(crate) use rate_limit::{FAR_BYTES_A_SECOND, NEAR_BYTES_A_SECOND};
 
-/// What was seen of the storage when figures were shown last.
+/// A sample of the storage engine's load, taken with the gauges.
 #[derive(Debug, Default)]
 pub(crate) struct StorageLoad {
     pub(crate) stall_permille: u64,
@@ -103,7 +103,7 @@ impl Load {
         &self.rate_limits
     }
 
-    /// Measures how late the node's timers are, and how much it answers, while it has something to do.
+    /// Samples timer lag and throughput while the node has requests.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
             match self.admission.tick(self.env.now()) {

@@ -6,20 +6,21 @@ use tokio::sync::Semaphore;
 
 use crate::net::MAX_FORWARDED;
 
-/// Most requests about kept writes that are served at once. More are refused, and asked again.
+/// The maximum number of concurrent requests about pending writes. Peers retry refused ones.
 const MAX_PENDING_REQUESTS: usize = 1_024;
 
-/// Most page reads and votes at once. More are refused, and asked again.
+/// The maximum number of concurrent page reads and Paxos votes. Peers retry refused ones.
 const MAX_BLOCKING: usize = 64;
 
-/// Most reads and writes of rows that wait for the disk at once. Those who ask for more have all that comes over their link wait.
+/// The maximum number of row reads and writes that wait for the disk at once. A further one blocks
+/// the link that brought it.
 const MAX_FROM_DISK: usize = 64;
 
-/// Most comparisons, pulls and other repairs that are served at once. They take their time where processors are short,
-/// and no page read's place.
+/// The maximum number of concurrent repair requests. They are slow when CPU is scarce, so they do
+/// not share the limit of page reads.
 const MAX_REPAIRS: usize = 64;
 
-/// What is done for other nodes at once, of each kind.
+/// The concurrency limit of each kind of peer request.
 pub(crate) struct PeerLimits {
     /// Page reads and votes.
     pub(crate) blocking: Arc<Semaphore>,
@@ -27,9 +28,9 @@ pub(crate) struct PeerLimits {
     pub(crate) from_disk: Arc<Semaphore>,
     /// Comparisons, pulls and other repairs.
     pub(crate) repairs: Arc<Semaphore>,
-    /// Requests that they handed on.
+    /// Forwarded client requests.
     pub(crate) forwarded: Arc<Semaphore>,
-    /// Questions about what is kept.
+    /// Requests about pending writes.
     pub(crate) pending: Arc<Semaphore>,
 }
 

@@ -1,37 +1,36 @@
-//! How fast rows go from node to node: what a replica lacks after a long absence must not take the link from
-//! requests. A node that clients ask waits before it pulls more, and before it gives more away; where nobody asks
-//! rows go as fast as they can, within a datacenter.
+//! Rate limits on rows between nodes, so that catching up after a long outage does not starve
+//! requests on the link. A node under client load pauses before it pulls or serves more rows.
+//! Within a datacenter, an idle node is unlimited.
 
 use std::collections::BTreeMap;
 
 use meridian_types::{Millis, NodeId};
 use parking_lot::Mutex;
 
-/// Bytes of rows a second from a peer of the own datacenter.
+/// Row bytes per second for a peer in the same datacenter.
 pub(crate) const NEAR_BYTES_A_SECOND: u64 = 8 << 20;
 
-/// Bytes of rows a second from a peer of another datacenter: links between them are narrow and
-/// paid for.
+/// Row bytes per second for a peer in another datacenter, where links are narrow and metered.
 pub(crate) const FAR_BYTES_A_SECOND: u64 = 2 << 20;
 
-/// Until when the bytes that came from each peer, or went to it, are paid for. All sessions with a peer share it.
+/// For each peer, the time until which its allowance is used up. All sessions with a peer share it.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimit(Mutex<BTreeMap<NodeId, Micros>>);
 
-/// Microseconds of the node's own clock: a row is less than a millisecond's worth.
+/// Monotonic microseconds; one row uses less than a millisecond of allowance.
 type Micros = u64;
 
-/// Both ways.
+/// The limits of both directions.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimits {
-    /// What comes from peers.
+    /// Rows pulled from peers.
     pub(crate) incoming: RateLimit,
-    /// What goes to them.
+    /// Rows served to peers.
     pub(crate) outgoing: RateLimit,
 }
 
 impl RateLimit {
-    /// Bytes came from a peer.
+    /// Charges transferred bytes to a peer.
     pub(crate) fn came(&self, peer: NodeId, bytes: u64, bytes_a_second: u64, now: Millis) {
         let takes = bytes.saturating_mul(1_000_000) / bytes_a_second.max(1);
         let mut peers = self.0.lock();
@@ -39,7 +38,7 @@ impl RateLimit {
         *paid = (*paid).max(now.0.saturating_mul(1_000)).saturating_add(takes);
     }
 
-    /// For how many milliseconds nothing more should be asked for.
+    /// The milliseconds to wait before the next transfer.
     pub(crate) fn pause(&self, peer: NodeId, now: Millis) -> u64 {
         let paid = self.0.lock().get(&peer).copied().unwrap_or_default();
         paid.saturating_sub(now.0.saturating_mul(1_000)) / 1_000

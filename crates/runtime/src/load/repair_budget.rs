@@ -1,17 +1,16 @@
-//! How many read repairs a node makes that no reader waits for: a table that is stale all over would
-//! otherwise turn every read of it, and a scan of it, into writes at other replicas. What is not
-//! repaired by a read, anti-entropy brings.
+//! Limits background read repairs. Without a limit, every read or scan of a stale table would cause
+//! writes on other replicas. Anti-entropy repairs the rest.
 
 use meridian_types::Millis;
 use parking_lot::Mutex;
 
-/// Repairs after the answer that a node makes in a second, in the long run.
+/// The sustained rate of background read repairs.
 const REPAIRS_A_SECOND: u64 = 64;
 
-/// Repairs that it makes at once after a quiet time.
+/// The burst allowed after an idle period.
 const REPAIR_BURST: u64 = 256;
 
-/// A bucket of repairs that refills with time.
+/// A token bucket of repairs.
 #[derive(Debug)]
 pub(crate) struct RepairBudget(Mutex<Bucket>);
 
@@ -23,7 +22,7 @@ struct Bucket {
 }
 
 impl RepairBudget {
-    /// A full one.
+    /// Creates a full bucket.
     pub(crate) fn new(now: Millis) -> Self {
         Self(Mutex::new(Bucket { left: REPAIR_BURST * 1_000, at: now }))
     }
@@ -57,7 +56,7 @@ mod tests {
         let steady: u64 = (0..10_000).filter(|ms| budget.take(Millis(1_500 + ms))).count() as u64;
         assert!((630..=640).contains(&steady), "{steady}");
         assert_eq!(taken(100_000), REPAIR_BURST);
-        // The clock of a node never steps back; an older time takes nothing away.
+        // An earlier time does not drain the bucket.
         assert_eq!(taken(90_000), 0);
     }
 }

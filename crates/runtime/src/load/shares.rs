@@ -1,68 +1,66 @@
-//! What hints and repair may take of a node that has enough to do without them.
+//! The share of a loaded node that hints, repair and migration may use.
 //!
-//! Requests, hints and repair come over links of their own, and meet at the processor and the disk.
-//! While a node is not loaded they do not hurt each other, and each goes as fast as it can. On a
-//! loaded one hints and repair get a part of what requests get, an eighth each: what they
-//! bring is late already, and a client waits now. They never get nothing, or a node that is always
-//! loaded would never heal.
+//! Requests, hints and repair use separate links but compete for CPU and disk. On an unloaded node
+//! each runs at full speed. On a loaded one, hints and repair each get an eighth of the request
+//! traffic, because their data is late already and clients are waiting. They always get a minimum,
+//! or a busy node would never converge.
 //!
-//! Vnodes that move are work for the processor of everybody who has a part in it, whatever their size, and
-//! thousands of them may wait. So they go at a walk wherever clients ask at all: that these wait shows at other
-//! nodes, and when it is too late.
+//! Migrating a vnode costs CPU on every node involved, whatever its size, and thousands may be
+//! queued. Migrations are therefore throttled under any client load: the delay that they cause
+//! appears on other nodes, too late to react.
 //!
-//! Pure: time and load are arguments.
+//! This module is pure: time and load are arguments.
 
 use meridian_types::Millis;
 use parking_lot::Mutex;
 
 use super::Load;
 
-/// From this load on, in thousandths, hints and repair are held back.
+/// The load, in thousandths, at which hints and repair are throttled.
 const LOADED_PERMILLE: u64 = 200;
 
-/// Of the bytes that requests bring in a second, hints and repair may bring one part of so many,
-/// each.
+/// Hints and repair may each transfer the request byte rate divided by this.
 const PART: u64 = 8;
 
-/// They may always bring so many bytes in a second: a million small rows in an hour.
+/// Their minimum rate in bytes per second: a million small rows an hour.
 const LEAST_PER_SECOND: u64 = 64 << 10;
 
-/// Requests bring fewer bytes in a second than this where no client asks.
+/// A request byte rate below this means that there is no client load.
 const ASKED_PER_SECOND: u64 = 1 << 10;
 
-/// Vnodes that begin to move to a node in a second while clients ask. Each costs some milliseconds of processor
-/// time, of all nodes together.
+/// Vnode migrations started per second under client load. Each costs a few milliseconds of CPU
+/// across all nodes.
 const MOVES_PER_SECOND: u64 = 128;
 
-/// How long vnodes move at that pace before it is known whether clients ask: a node that is new has not been asked yet, and
-/// the first second would bring what all others have to answer for.
+/// How long migrations are throttled before the client load is known. A new node has had no
+/// requests yet, and an unthrottled first second would burden all its peers.
 const AT_FIRST_MS: u64 = 1_500;
 
-/// How long none may have begun to move before that counts anew.
+/// The pause in migrations after which that initial throttling applies again.
 const QUIET_MS: u64 = 10_000;
 
-/// What a vnode that moves counts: so that some milliseconds bring a part of one.
+/// The cost of one migration, large enough that a few milliseconds earn a fraction of it.
 const A_MOVE: u64 = 1_000;
 
-/// How often it is decided at most that vnodes have moved, while clients ask, in milliseconds. Each time every node
-/// of the cluster learns anew who holds what, all at the same moment.
+/// The minimum time between two decrees about finished migrations under client load, in
+/// milliseconds. Each decree makes all nodes recompute their placements at the same moment.
 const DECIDE_EVERY_MS: u64 = 10_000;
 
-/// What one wait may be at most, in milliseconds: well below what a puller waits for its page.
+/// The longest single pause in milliseconds, well below a puller's page timeout.
 const LONGEST_WAIT_MS: u64 = 2_000;
 
-/// What comes after requests.
+/// A kind of background work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     /// Hints that other nodes deliver.
     Hints,
-    /// Rows that this node pulls, or is asked for.
+    /// Rows that this node pulls or serves.
     Repair,
-    /// Vnodes that move here: these are counted, not their bytes, and as so much each ([`A_MOVE`]).
+    /// Vnodes that migrate to this node. Each costs [`A_MOVE`], whatever its size.
     Moves,
 }
 
-/// See the module.
+/// The current duty cycle of the background threads.
 #[derive(Debug, Default)]
 pub(crate) struct Shares(Mutex<State>);
 
@@ -71,18 +69,18 @@ struct State {
     loaded: bool,
     asked: bool,
     per_second: u64,
-    /// When it was decided last that vnodes have moved.
+    /// When finished migrations were last decided.
     decided: Millis,
-    /// Bytes that requests had brought when it was last looked at, and when that was.
+    /// The total request bytes at the last sample, and its time.
     requests: (u64, Millis),
     hints: Bucket,
     repair: Bucket,
     moves: Bucket,
-    /// When vnodes began to move, after a quiet time, and when the last one did.
+    /// When the first and the latest migration of the current series started.
     moving: Option<(Millis, Millis)>,
 }
 
-/// What may be brought now: at most that of a second, and less than nothing after a large page.
+/// The current allowance: at most one second's worth, and negative after a large page.
 #[derive(Debug, Default)]
 struct Bucket {
     left: i64,
@@ -90,7 +88,7 @@ struct Bucket {
 }
 
 impl Shares {
-    /// Follows the load, and the bytes that requests have brought since the start.
+    /// Updates the rates from the load and the total request bytes since startup.
     pub(crate) fn follow(&self, load_permille: u64, request_bytes: u64, now: Millis) {
         let mut state = self.0.lock();
         let (before, at) = std::mem::replace(&mut state.requests, (request_bytes, now));
@@ -101,7 +99,7 @@ impl Shares {
         state.loaded = load_permille >= LOADED_PERMILLE;
     }
 
-    /// Whether it may be decided now that some vnodes have moved. `all` that were to move are among them, or not.
+    /// Whether finished migrations may be decided now. `all` says that none is left.
     pub(crate) fn may_decide(&self, all: bool, now: Millis) -> bool {
         let mut state = self.0.lock();
         let may = all || !state.asked || state.decided.plus(DECIDE_EVERY_MS) <= now;
@@ -111,13 +109,12 @@ impl Shares {
         may
     }
 
-    /// Whether clients ask this node, or others for them.
+    /// Whether the node is under client load, directly or through peers.
     pub(crate) fn is_asked(&self) -> bool {
         self.0.lock().asked
     }
 
-    /// Takes so much for a work that is done anyway. How long to wait before the next, in
-    /// milliseconds.
+    /// Charges work that has already happened. Returns the milliseconds to wait before more.
     pub(crate) fn take(&self, work: Work, amount: u64, now: Millis) -> u64 {
         let state = &mut *self.0.lock();
         let (is_held_back, per_second, bucket) = match work {
@@ -139,7 +136,7 @@ impl Shares {
 }
 
 impl State {
-    /// Takes note of a vnode that moves; whether it is too early to say whether clients ask.
+    /// Records a migration. Returns whether it is too early to know the client load.
     fn begins_to_move(&mut self, now: Millis) -> bool {
         let since = self.moving.filter(|(_, last)| now.since(*last) < QUIET_MS);
         let since = since.map_or(now, |(since, _)| since);
@@ -149,12 +146,12 @@ impl State {
 }
 
 impl Load {
-    /// Takes bytes of rows for repair, and waits until repair may go on.
+    /// Charges row bytes to repair, and waits until repair may continue.
     pub(crate) async fn throttle_repair(&self, bytes: u64) {
         self.pause_for(Work::Repair, bytes).await;
     }
 
-    /// Waits until so many more vnodes may begin to move here.
+    /// Waits until this many more migrations may start.
     pub(crate) async fn throttle_migration(&self, vnodes: usize) {
         self.pause_for(Work::Moves, A_MOVE * vnodes as u64).await;
     }
@@ -172,7 +169,7 @@ impl Bucket {
         let most = i64::try_from(per_second).unwrap_or(i64::MAX);
         let came = per_second.saturating_mul(now.since(self.at)) / 1_000;
         let came = i64::try_from(came).unwrap_or(i64::MAX);
-        // What is owed from before is bounded: a wait is never longer than some seconds.
+        // The debt is bounded, so a pause never exceeds a few seconds.
         self.left = self.left.max(-most.saturating_mul(4)).saturating_add(came).min(most);
         self.at = now;
     }
@@ -182,7 +179,7 @@ impl Bucket {
 mod tests {
     use super::*;
 
-    /// Bytes that a work brings in ten seconds, in pages, waiting as it is told.
+    /// The bytes that a kind of work transfers in ten seconds, in pages, if it pauses as told.
     fn brought(shares: &Shares, work: Work, page: u64) -> u64 {
         let (mut now, mut bytes) = (Millis(100_000), 0);
         while now < Millis(110_000) {

@@ -72,7 +72,7 @@ impl ChangeObserver for ChangeApplier {
             self.rebuild_state.judge_some(keyspace, &vnodes)?;
             self.rebuild_state.report_missing(keyspace, &vnodes);
         }
-        // Nobody waits any more for replicas that are none.
+        // Rebuilds must stop waiting for nodes that are no longer replicas.
         let is_other = |now: &&Arc<KeyspaceView>| {
             let old = before.keyspace(now.def.id);
             old.is_some_and(|old| !Arc::ptr_eq(&old.placement, &now.placement))

@@ -1,4 +1,4 @@
-//! Definitions of keyspaces and tables, compared with other nodes and taken from them.
+//! Serves the catalog exchanges of peers.
 
 use std::sync::Arc;
 

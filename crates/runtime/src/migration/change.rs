@@ -1,4 +1,4 @@
-//! Setting off for other owners, and stopping on the way.
+//! Starts and stops topology changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,42 +20,42 @@ use crate::paxos::{DecideError, LayoutChain};
 /// How long another datacenter may take to give a keyspace its first layout, in milliseconds.
 const BEGIN_TIMEOUT_MS: u64 = 5_000;
 
-/// Why owners cannot be changed so. Nothing was changed.
+/// Why a topology change was refused. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     /// The change does not fit the cluster.
     #[error(transparent)]
     SetOff(#[from] SetOffError),
-    /// A node is to be forgotten that others still need.
+    /// A node to be removed is still needed.
     #[error(
         "`{node}` still owns vnodes of keyspace `{keyspace}`; decommission or replace it and \
          wait for the migration to finish"
     )]
     StillHolds {
-        /// Who.
+        /// The node.
         node: String,
-        /// What it has.
+        /// A keyspace of which it owns vnodes.
         keyspace: String,
     },
-    /// A keyspace does not fit it.
+    /// A keyspace cannot be placed on the resulting nodes.
     #[error(transparent)]
     Placement(#[from] PlacementError),
 }
 
-/// What is to become otherwise in a datacenter.
+/// A topology change in one datacenter.
 #[derive(Clone, Debug, Default)]
 pub struct OwnersChange {
-    /// Who takes what.
+    /// The edits to the nodes and their shares.
     pub edits: Vec<Edit>,
     /// What is known of the cluster.
     pub known: Knowledge,
-    /// Where new nodes are reached.
+    /// The addresses of new nodes.
     pub addresses: Vec<(NodeId, String)>,
-    /// Nodes that have left and are not spoken of any more.
+    /// Decommissioned nodes to remove from the topology.
     pub forget: Vec<NodeId>,
 }
 
-/// Nothing is to be decided.
+/// Why no first layout is decided.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotBegun {
     #[error("the keyspace uses the cluster's initial layout")]
@@ -82,7 +82,7 @@ impl TopologyChanges {
         Self { env, cluster, rpc, layout_chain }
     }
 
-    /// Has every datacenter give a keyspace its first layout, before anybody can write to it.
+    /// Has every datacenter give a keyspace its first layout, before any client can write to it.
     pub(crate) async fn begin_layouts_of(
         self: &Arc<Self>,
         keyspace: &KeyspaceDef,
@@ -182,7 +182,7 @@ impl TopologyChanges {
         Ok(layouts.remove_node(node).map_err(SetOffError::from)?)
     }
 
-    /// Stops whatever is on its way in this node's datacenter: what has moved stays there.
+    /// Stops all migrations in this datacenter. Vnodes that have already moved stay.
     pub(crate) async fn stop_changes(
         self: &Arc<Self>,
         id: WriteId,
@@ -213,7 +213,7 @@ impl TopologyChanges {
         let layouts: Result<BTreeMap<_, _>, PlacementError> = dcs.map(now).collect();
         let mut layouts = layouts?;
         layouts.retain(|_, layout| !layout.is_nowhere());
-        // Who joins or leaves changes no number of replicas.
+        // A join or decommission does not change the replication factor.
         let uneven = || SetOffError::Uneven(id);
         let replicas = |(dc, layout): (&DcId, &Arc<Transition>)| {
             Some((*dc, u8::try_from(layout.aimed()?.width()).ok()?))

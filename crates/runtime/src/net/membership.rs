@@ -1,4 +1,5 @@
-//! What gossip needs of the world, and who is told what it thinks (docs/internals/membership.md).
+//! Connects the gossip state machine to the links and the cluster view
+//! (docs/internals/membership.md).
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ impl Gossiper {
         Self { env, store, cluster, rpc }
     }
 
-    /// A node's gossip at its start.
+    /// The initial gossip state of this node.
     pub(crate) fn start_gossip(&self, seed: u64) -> Gossip {
         let identity = Identity {
             node: self.env.id(),
@@ -52,7 +53,7 @@ impl Gossiper {
         gossip
     }
 
-    /// Sends a message of gossip. One that the link does not take is lost, like any other may be.
+    /// Sends a gossip message. Gossip tolerates loss, so a refused message is dropped.
     pub(crate) fn send_gossip(&self, to: NodeId, message: Message) {
         let message = encode(0, None, PeerBody::Gossip(message));
         if let Err(why) = self.rpc.send(to, Class::Control, message) {
@@ -64,7 +65,8 @@ impl Gossiper {
         }
     }
 
-    /// Shows what the control plane thinks of the others: to plans, `status` and the metrics.
+    /// Publishes the control plane's view of the peers to request planning, `status` and the
+    /// metrics.
     pub(crate) fn publish_members(&self, node: &meridian_node::Node) {
         self.cluster.set_alive(node.liveness().view());
         for (id, known) in node.liveness().peers() {

@@ -1,4 +1,4 @@
-//! What clients publish, from node to node of a datacenter: sent once, and kept by nobody.
+//! Delivers published messages within a datacenter, at most once and without storing them.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use parking_lot::RwLock;
 use super::rpc::{Rpc, encode};
 use crate::cluster::ClusterView;
 
-/// The fact of a node that takes what clients publish. Those of earlier versions do not tell it.
+/// The gossip fact that a node accepts published messages. Older releases do not announce it.
 pub(super) const PUBSUB_FACT: &str = "channels";
 
-/// Those who listen at this node's doors, once there are doors.
+/// The local subscribers, once the client listeners have started.
 #[derive(Default)]
 pub(crate) struct Subscribers(RwLock<Option<Arc<dyn Audience>>>);
 
@@ -45,8 +45,8 @@ impl PubSub {
         &self.subscribers
     }
 
-    /// Tells the nodes nearby. They share the queues of requests, so whatever a link does not take is lost
-    /// to them, and counted there.
+    /// Sends a message to the other nodes of the datacenter. It shares the request queues; a link
+    /// that refuses it drops and counts it.
     pub(crate) fn publish(&self, said: &Publication) {
         let mut message = None;
         for peer in self

@@ -20,21 +20,21 @@ use crate::net::{Gossiper, Rpc};
 use crate::paxos::Reconfiguration;
 use crate::repair::{AntiEntropy, Lacks, RebuildState, Rebuilder};
 
-/// Vnodes that may have lost something, up to which every change is shown.
+/// Up to this many rebuilding vnodes, every change of the rebuild status is published.
 const FEW_VNODES: usize = 64;
 
-/// How often it is shown where there are more.
+/// The interval of publishing when there are more.
 const REBUILD_STATUS_EVERY_MS: u64 = 500;
 
-/// The machine, and what it holds on to.
+/// The control plane's state machine and its working state.
 struct ControlLoop {
     plane: Arc<ControlPlane>,
     node: Node,
     /// Hints that are loaded and not delivered yet; bounded by the machine's page.
     loaded: BTreeMap<(NodeId, HintId), Hint>,
-    /// When it was last shown what may be lost.
+    /// When the rebuild status was last published.
     shown: Millis,
-    /// The round of gossip after which it was last shown who runs.
+    /// The gossip round after which the peer status was last published.
     round: Option<Millis>,
 }
 
@@ -89,7 +89,7 @@ impl ControlPlane {
         }
     }
 
-    /// Runs until the node is dropped. `lacks` is what the start found of its vnodes.
+    /// Runs until the node is dropped. `lacks` lists the vnodes that need recovery at startup.
     pub(super) async fn run(
         self: Arc<Self>,
         mut queue: ControlReceiver,
@@ -126,9 +126,10 @@ impl ControlPlane {
             let wakeup = control.node.next_wakeup();
             tokio::select! {
                 biased;
-                // First: events may come without end, and this at most once a millisecond.
+                // The timer comes first: events can arrive without pause, and it fires at most once
+                // a millisecond.
                 () = alarm.until(wakeup) => control.step(NodeEvent::TimePassed),
-                // Seldom, and a heartbeat that waits is a node that is doubted.
+                // Gossip is rare, and a delayed heartbeat makes its sender suspect.
                 Some((from, message)) = queue.gossip.recv() => {
                     control.step(NodeEvent::Gossiped { from, message });
                 }
@@ -148,7 +149,7 @@ impl Spawner for ControlPlane {
 }
 
 impl ControlLoop {
-    /// How far this node is with a change of owners, and how it stands beside that.
+    /// This node's migration progress and recovery state for a keyspace.
     fn report(&self, keyspace: KeyspaceId) -> Report {
         let watched = self.node.steward().progress(keyspace);
         let a_minute = watched.and_then(|progress| progress.a_minute);
@@ -166,7 +167,7 @@ impl ControlLoop {
                 self.plane.gossiper.publish_members(&self.node);
             }
             ControlEvent::ReportWanted { keyspace, reply } => {
-                // Whoever asked may have stopped waiting.
+                // The caller may have stopped waiting.
                 drop(reply.send(self.report(keyspace)));
             }
             ControlEvent::ReportAsked { keyspace, reply } => reply(self.report(keyspace)),
@@ -193,7 +194,7 @@ impl ControlLoop {
     }
 
     fn step(&mut self, event: NodeEvent) {
-        // What differs from a peer changes with its comparisons only.
+        // The differences from a peer change only when clocks are compared with it.
         let compared = match &event {
             NodeEvent::AntiEntropy(
                 AntiEntropyEvent::Compared { peer, .. } | AntiEntropyEvent::Asked { peer, .. },
@@ -260,7 +261,8 @@ impl ControlLoop {
         }
     }
 
-    /// Shows what may be lost: seldom while there is much of it, for all of it is looked at.
+    /// Publishes the rebuild status. That scans all rebuilding vnodes, so it happens less often
+    /// when there are many.
     fn publish_rebuild_status(&mut self) {
         let now = self.plane.env.now();
         let lacking = self.node.rebuild().lacking();
@@ -282,7 +284,7 @@ impl ControlLoop {
                     "peer is reachable"
                 );
                 if restarted {
-                    // What was sent to its last life is not answered any more.
+                    // Requests to its previous incarnation will get no reply.
                     self.plane.rpc.tell_node_down(node);
                 }
             }
@@ -290,7 +292,7 @@ impl ControlLoop {
                 if !self.plane.env.is_stopping() {
                     tracing::warn!(peer = self.plane.cluster.name_of(node), "peer is unreachable");
                 }
-                // They are read again, from the start of the log, when it is back.
+                // The hints are reloaded from the start of the log when the peer returns.
                 self.loaded.retain(|(target, _), _| *target != node);
                 self.plane.rpc.tell_node_down(node);
             }
@@ -320,7 +322,7 @@ impl ControlLoop {
         }
     }
 
-    /// Tells the machine which keyspaces are compared with whom.
+    /// Tells the machine which keyspaces to compare with which peers.
     fn share_keyspaces(&mut self) {
         let shares = self.plane.anti_entropy.shared_keyspaces();
         self.step(NodeEvent::AntiEntropy(AntiEntropyEvent::SharesChanged { shares }));

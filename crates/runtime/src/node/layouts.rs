@@ -10,7 +10,7 @@ use crate::migration::{ChangeError, OwnersChange};
 use crate::paxos::DecideError;
 
 impl Node {
-    /// The latest layouts of a datacenter that this node knows. `None`: those that it began with.
+    /// The latest known layouts of a datacenter, or `None` while it has its initial layouts.
     #[must_use]
     pub fn layouts(&self, dc: DcId) -> Option<KnownLayouts> {
         self.subsystems.cluster.layouts().of(dc).cloned()
@@ -24,9 +24,9 @@ impl Node {
         keyspace.is_some_and(|it| it.placement.replicas(vnode).contains(self.subsystems.env.id()))
     }
 
-    /// Has this node's datacenter decide its next layouts: what `change` makes of the latest. Where
-    /// somebody else was first it is asked again, about theirs. `id` names the change: whoever was
-    /// told that its end is unknown asks again with the same, and it counts once.
+    /// Decides the next layouts of this node's datacenter by applying `change` to the latest ones.
+    /// If another proposal wins, `change` is applied again to its result. `id` identifies the
+    /// change, so a retry after an unknown outcome takes effect only once.
     ///
     /// # Errors
     /// See [`DecideError`], which says whether anything was changed.
@@ -40,7 +40,8 @@ impl Node {
 }
 
 impl Node {
-    /// What some edits would move of each keyspace, by what this node knows of its datacenter now.
+    /// Plans the migrations that the edits would cause in each keyspace, from this node's current
+    /// view of its datacenter.
     ///
     /// # Errors
     /// See [`ChangeError`].
@@ -52,8 +53,8 @@ impl Node {
         self.subsystems.topology_changes.plan_owners(edits, known)
     }
 
-    /// Has this node's datacenter set off for other owners. Data move by themselves from then on. `id` names
-    /// the change, as in [`Self::decide_layouts`].
+    /// Starts a topology change in this node's datacenter. The data then migrates automatically.
+    /// `id` identifies the change, as in [`Self::decide_layouts`].
     ///
     /// # Errors
     /// See [`DecideError`], which says whether anything was changed.

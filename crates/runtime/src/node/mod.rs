@@ -49,11 +49,10 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Starts a node in a process of its own: on tokio, with its data in files, linked by sockets.
-    /// See [`Self::start_on`].
+    /// Starts a production node, with tokio, files and sockets. See [`Self::start_on`].
     ///
     /// # Errors
-    /// See [`StartError`]. The data is as it was.
+    /// See [`StartError`]. The data is unchanged.
     pub async fn start(options: NodeOptions, metrics: Arc<Metrics>) -> Result<Self, StartError> {
         Self::start_with_hint_memory(options, HintMemory::default(), metrics).await
     }
@@ -77,11 +76,11 @@ impl Node {
         Ok(node)
     }
 
-    /// Opens the store, begins a new incarnation where one is needed, and links up.
+    /// Opens the store, begins a new incarnation if necessary, and connects to the peers.
     ///
     /// # Errors
-    /// See [`StartError`]. The data is as it was.
-    // In a box, so that all that a node does is compiled here, and not by whoever waits for it to start.
+    /// See [`StartError`]. The data is unchanged.
+    // Boxed, so that the node's code is compiled in this crate and not in each caller.
     pub fn start_on(
         parts: Parts,
         options: NodeOptions,
@@ -106,7 +105,7 @@ impl Node {
         let subsystems = Subsystems::wire(env, storage, &opened)?;
         subsystems.applier.publish_catalog();
         subsystems.merger.load_at_startup()?;
-        // Before anybody can ask: what may be lost answers no read.
+        // This precedes all requests, because a vnode that may have lost data must not serve reads.
         let lacks = subsystems.rebuild_state.judge_all()?;
         subsystems.link_up(links, opened.incarnation).await?;
         let mut tasks = Tasks::default();
@@ -125,51 +124,50 @@ impl Node {
         &self.opened
     }
 
-    /// Where other nodes reach this one.
+    /// The node's internode address.
     #[must_use]
     pub fn link_address(&self) -> Option<SocketAddr> {
         self.subsystems.rpc.links().and_then(|links| links.local_addr())
     }
 
-    /// The node's store, for a world that drives its log and its jobs itself, and for checks of what
-    /// a replica holds. Reading changes nothing; writing here bypasses replication.
+    /// The node's store, for hosts that drive its WAL and jobs, and for tests that inspect a
+    /// replica. Writing to it bypasses replication.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.subsystems.store
     }
 
-    /// What waits for other nodes, in the log: for checks.
+    /// The hint log, for tests.
     #[must_use]
     pub fn hints(&self) -> &dyn HintLog {
         &**self.subsystems.hints.log()
     }
 
-    /// Atomic batches that are not known to be whole, of those that this node coordinated or keeps:
-    /// for checks.
+    /// The number of atomic batches that this node coordinated or logged and that are not known to
+    /// be complete, for tests.
     #[must_use]
     pub fn open_batches(&self) -> u64 {
         self.subsystems.batchlog.open()
     }
 
-    /// Says that the node is about to stop: new requests are refused from now on, those that run go
-    /// on.
+    /// Starts draining: the node refuses new requests and finishes the running ones.
     pub fn announce_stop(&self) {
         self.subsystems.env.mark_stopping();
     }
 
-    /// Stops: new requests are refused, and the node's loops and links end. Requests that still
-    /// wait for other nodes are answered that the node stopped; what became of a write is not known
-    /// then. Hints and log are made durable.
+    /// Stops the node: refuses new requests, ends its tasks and closes its links. Requests that
+    /// still wait for peers fail, and the effect of such a write is unknown. The hints and the WAL
+    /// are made durable.
     ///
     /// # Errors
-    /// See [`StopError`]; the node is stopped all the same.
+    /// See [`StopError`]. The node is stopped regardless.
     pub async fn stop(&self) -> Result<(), StopError> {
         self.announce_stop();
         drop(std::mem::take(&mut *self.tasks.lock()));
         if let Some(links) = self.subsystems.rpc.links() {
             Arc::clone(links).close().await;
         }
-        // Nothing answers or wakes them any more.
+        // No reply or timer can reach the waiting requests any more.
         self.subsystems.rpc.in_flight().close();
         self.subsystems.hints.stopped().await;
         self.subsystems.operations.drain().await;
@@ -207,7 +205,7 @@ impl Subsystems {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // A task of the node that waits for one holds the table that it would wait in for ever.
+        // A task that waits for a request keeps the request table alive, and would wait forever.
         self.subsystems.rpc.in_flight().close();
     }
 }

@@ -1,4 +1,4 @@
-//! What a node is put together from, and what that is in production.
+//! The resources that a node runs on, and their production implementations.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,26 +21,26 @@ use tokio::runtime::Handle;
 
 use crate::env::{Host, Linker, Network, NodeOptions, StartError, TokioHost, block_in_place};
 
-/// What a node runs on. Nothing of it is used by two lives of a node at once.
+/// The resources that a node runs on. Two running nodes must not share any of them.
 pub struct Parts {
-    /// Time, chance, tasks and threads.
+    /// Time, randomness, tasks and threads.
     pub host: Arc<dyn Host>,
-    /// Where the rows are, in [`NodeOptions::data_dir`].
+    /// The file system that holds [`NodeOptions::data_dir`].
     pub fs: Arc<dyn Fs>,
     /// Identity, incarnation, catalog.
     pub metadata: Arc<dyn Metadata>,
-    /// What waits for other nodes.
+    /// The hint log.
     pub hints: Arc<dyn HintLog>,
-    /// Atomic batches that are kept until they are whole.
+    /// The batchlog.
     pub batches: Arc<Batches>,
-    /// What the node remembers as an acceptor of registers.
+    /// The Paxos acceptor state.
     pub registers: Arc<Registers>,
     /// How other nodes are reached.
     pub links: Box<dyn Linker>,
 }
 
 impl Parts {
-    /// A process of its own: tokio, files, sockets.
+    /// The production parts: tokio, files and sockets.
     pub(crate) fn of_process(
         options: &NodeOptions,
         memory: HintMemory,
@@ -71,18 +71,18 @@ impl Parts {
 /// Links over sockets: `meridian-transport`.
 #[derive(Clone, Debug)]
 pub struct Transport {
-    /// Where other nodes reach this one. Port 0 takes a free one.
+    /// The internode address. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// How often a link says that it is alive.
+    /// The interval of keep-alive messages on a link.
     pub keep_alive: Duration,
-    /// After how long a silence a link counts as down.
+    /// The silence after which a link counts as down.
     pub down_after: Duration,
-    /// The threads on which hints and repair are received and sent; `None`: those of everything else.
+    /// The threads that send and receive hints and repair traffic; `None` uses the main runtime.
     pub behind: Option<Handle>,
 }
 
 impl Transport {
-    /// As a node's options say.
+    /// Takes the settings from a node's options.
     #[must_use]
     pub fn of(options: &NodeOptions) -> Self {
         let NodeOptions { listen, keep_alive, down_after, .. } = *options;
@@ -157,7 +157,7 @@ impl Network for Sockets {
 
     fn close(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // Where somebody sends at this moment, they end when that is done.
+            // If a send is in progress, the links close when it returns.
             if let Some(links) = self.0.swap(None).and_then(Arc::into_inner) {
                 links.close().await;
             }

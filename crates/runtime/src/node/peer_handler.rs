@@ -147,9 +147,8 @@ impl PeerHandler {
         }
     }
 
-    /// When whoever asked stops waiting, who would wait for so long when it asked. The clocks of
-    /// two nodes are not compared: what the message needed is half a round trip, or as long as
-    /// everything waits on this node.
+    /// Converts the sender's remaining time into a local deadline without comparing clocks. The
+    /// transit time is taken as half a round trip or this node's scheduling delay.
     fn deadline_of(&self, from: NodeId, left_ms: u32) -> Millis {
         let now = self.env.now();
         let way = self.cluster.peers().get(from).map_or(0, Peer::half_round_trip_ms);
@@ -206,7 +205,7 @@ impl PeerHandler {
         if self.rpc.is_late(caller) {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));
         }
-        // A node that has just joined may be asked before it has heard of any table.
+        // A node that has just joined can get requests before it knows any table.
         let is_news = |table| self.store.table(table).is_none() && !self.store.is_dropped(table);
         if table_of(&request).is_some_and(is_news)
             && let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned()
@@ -274,7 +273,7 @@ impl PeerHandler {
         });
     }
 
-    /// Serves a request whose coordinator is no replica of its key.
+    /// Coordinates a request that a non-replica has forwarded.
     fn coordinate(self: &Arc<Self>, caller: Caller, request: Request) {
         self.serve_forwarded(caller, move |this, context| async move {
             let result = this.router.admit_and_serve(context, request, Forwarded::Yes).await;
@@ -301,7 +300,7 @@ impl PeerHandler {
         });
     }
 
-    /// The control plane decides what a link's change means, and publishes who is alive.
+    /// The control plane interprets link changes and publishes the reachable nodes.
     fn link_changed(&self, peer: NodeId, state: LinkState) {
         let event = match state {
             LinkState::Up { incarnation } => {

@@ -44,9 +44,9 @@ impl Node {
 }
 
 impl Node {
-    /// Why the process must stop and be started again, if it must: after a failed write or sync of
-    /// the log nothing that it says is durable can be believed; and a damaged file is left out, and
-    /// what it held rebuilt, by the next start.
+    /// Why the process must restart, if it must. After a failed WAL write or sync, no claim of
+    /// durability can be trusted. A corrupt file is quarantined and its vnodes are rebuilt at the
+    /// next start.
     #[must_use]
     pub fn poisoned(&self) -> Option<String> {
         self.subsystems.store.must_stop()
@@ -58,7 +58,7 @@ impl Node {
         self.subsystems.health.first_failure()
     }
 
-    /// Requests that wait for other nodes, and questions of the node's own.
+    /// The number of client and internal requests that wait for other nodes.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.subsystems.rpc.in_flight().len()
@@ -70,19 +70,19 @@ impl Node {
         self.subsystems.hints.queued()
     }
 
-    /// Vnodes that differed from another node's when they were compared last, over all nodes.
+    /// The number of vnodes that differed at the last comparison, summed over all peers.
     #[must_use]
     pub fn differing_vnodes(&self) -> u64 {
         self.subsystems.cluster.peers().iter().map(Peer::differing).sum()
     }
 
-    /// What comparing what replicas store has found so far.
+    /// The results of verification so far.
     #[must_use]
     pub fn verified(&self) -> Verified {
         self.subsystems.verifier.results().get()
     }
 
-    /// How the node is now.
+    /// The node's current condition.
     #[must_use]
     pub fn condition(&self) -> Condition {
         self.subsystems.status.condition()

@@ -54,7 +54,7 @@ impl CatalogSync {
         }
     }
 
-    /// Takes what a node's catalog has and this node's lacks; whether it has all of it now.
+    /// Merges a peer's catalog into this node's. Returns whether this node now has all of it.
     pub(crate) async fn compare_catalog(self: &Arc<Self>, peer: NodeId) -> bool {
         let digest = CatalogMessage::Digest(catalog_digest(&self.store.catalog()));
         let body = PeerBody::Catalog(digest);

@@ -1,4 +1,4 @@
-//! What a register holds of a value. `docs/formats/register.md` describes the bytes.
+//! The encoding of a value in a register; see `docs/formats/register.md`.
 
 use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, put_u64};
@@ -6,13 +6,13 @@ use meridian_types::{Hlc, Millis};
 
 const VERSION: u8 = 1;
 
-/// An expiry follows the stamp.
+/// An expiry follows the timestamp.
 const EXPIRES: u8 = 0x01;
 
 /// A value with its times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cell {
-    /// When it was written, by its writer's clock.
+    /// The write time, by the writer's clock.
     pub(crate) stamp: Hlc,
     pub(crate) expires: Option<Millis>,
     pub(crate) value: Bytes,

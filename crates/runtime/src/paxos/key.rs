@@ -9,7 +9,7 @@ use meridian_types::{Epoch, KeyspaceId, NodeId, RowKey, VnodeId};
 pub(crate) struct SerialKey {
     pub(crate) row: RowKey,
     pub(crate) scope: Scope,
-    /// The one to begin with, and to try first where nothing is known.
+    /// The epoch to bootstrap with, and to try first if no group is known.
     pub(crate) epoch: Epoch,
     pub(crate) acceptors: Vec<NodeId>,
 }

@@ -1,12 +1,12 @@
-//! Learning decrees, in this order:
+//! Learns decrees. Each goes through these steps in order:
 //!
-//! 1. its value is read: what this node cannot read it does not keep;
-//! 2. it is durable: a node that acted by a layout comes back with it after a power cut;
-//! 3. it is shown to this node's data path;
-//! 4. this node acts by it (the [`ChangeObserver`](super::ChangeObserver));
-//! 5. whoever told it is answered, and others are told.
+//! 1. It is decoded. The node does not store what it cannot read.
+//! 2. It is made durable, so that a node that acted on a layout still has it after a power cut.
+//! 3. It is published to the data path.
+//! 4. The node acts on it (the [`ChangeObserver`](super::ChangeObserver)).
+//! 5. The sender gets its reply, and peers are told.
 //!
-//! One decree at a time, so that step 4 never goes back to an older one.
+//! Decrees are learned one at a time, so step 4 never returns to an older one.
 
 use std::sync::Arc;
 
@@ -26,16 +26,16 @@ use crate::env::{Env, Health, Host, Spawner};
 /// A decree was not learned.
 #[derive(Debug, thiserror::Error)]
 pub enum LearnError {
-    /// This node's memory failed, or the decree says something that this version does not read.
+    /// The Paxos storage failed, or this release cannot read the decree.
     #[error(transparent)]
     Register(#[from] RegisterError),
-    /// This node knows another decree of the same version, or of one before.
+    /// This node knows a conflicting decree of the same or an earlier version.
     #[error(
         "nodes hold different layouts for one version: they were bootstrapped separately or \
          restored from old data"
     )]
     Contradiction,
-    /// The node stops.
+    /// The node is stopping.
     #[error("the node is shutting down")]
     Stopping,
 }
@@ -100,13 +100,13 @@ impl LayoutLearner {
         Ok(RegisterReply::Chain(answered))
     }
 
-    /// The answer to somebody who knows as much as this node does, without a look at the disk.
+    /// The reply to a node that already knows the latest version, without reading the disk.
     pub(super) fn knows_no_later(&self, chain: &str, above: u64) -> Option<RegisterReply> {
         let version = self.cluster.layouts().version(dc_of(chain, self.cluster.topology())?);
         (version <= above).then_some(RegisterReply::Chain(ChainReply::Knows { version }))
     }
 
-    /// Takes a decided decree, from wherever it was heard. Blocks for a sync if it is a later one.
+    /// Learns a decided decree from any source. Blocks for a sync if it is new.
     fn learn_layouts(self: &Arc<Self>, dc: DcId, decree: Decree) -> Result<(), LearnError> {
         let _one_at_a_time = self.learning.lock();
         let version = decree.version();
@@ -172,7 +172,7 @@ impl LayoutLearner {
         read.await.unwrap_or(Err(LearnError::Stopping))
     }
 
-    /// Answers about the beginning of a datacenter's chain. Blocks for a sync.
+    /// Answers a bootstrap request for a datacenter's chain. Blocks for a sync.
     pub(super) fn answer_about_beginning(
         &self,
         chain: &str,
@@ -183,7 +183,7 @@ impl LayoutLearner {
                 "layout chain `{chain}` is unknown to this node"
             )));
         };
-        // No decree is learned between the look at what is known and the agreement.
+        // No decree may be learned between the check and the agreement.
         let _learns_nothing = self.learning.lock();
         let request = match request {
             FoundingRequest::Agree(_) if self.cluster.layouts().of(dc).is_some() => {

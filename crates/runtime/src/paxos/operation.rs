@@ -1,4 +1,4 @@
-//! What a write at a serial level makes of a register's value.
+//! How a SERIAL write changes a register's value.
 
 use bytes::Bytes;
 use meridian_register::{Change, Next};
@@ -7,25 +7,26 @@ use meridian_types::{Hlc, Millis};
 
 use super::cell::Cell;
 
-/// A write: pure, so that every proposer that applies it to one value makes the same of it.
+/// A write. It is a pure function, so every proposer that applies it to a value gets the same
+/// result.
 #[derive(Clone, Debug)]
 pub(crate) struct Edit {
-    /// The writer's wall clock when the request came: expiries are judged by it.
+    /// The wall-clock time at which the request arrived; expiry is judged by it.
     pub(crate) now: Millis,
     pub(crate) condition: Option<Condition>,
-    /// The revision that the writer has read, if it wants to replace that and nothing else.
+    /// The revision that the write replaces, if it is conditional.
     pub(crate) seen: Option<u64>,
     pub(crate) make: Make,
 }
 
-/// What the value is to be.
+/// The new value.
 #[derive(Clone, Debug)]
 pub(crate) enum Make {
-    /// This; `None` for its expiry keeps that of the value before.
+    /// This value. An expiry of `None` keeps the previous one.
     Put { value: Bytes, expires: Option<Option<Millis>> },
-    /// None.
+    /// No value.
     Nothing,
-    /// The same with another expiry.
+    /// The same value with another expiry.
     Touch { expires: Option<Millis> },
 }
 
@@ -37,7 +38,7 @@ impl Edit {
 
 impl Change for Edit {
     fn next(&self, current: Option<&Bytes>, revision: u64) -> Next {
-        // One that cannot be read is nobody's to replace: readers are told of it.
+        // An unreadable value is not replaced, so that readers report it.
         let Ok(current) = current.map(Cell::from_bytes).transpose() else { return Next::Refuse };
         let current = current.filter(|cell| cell.is_visible(self.now));
         let holds = match self.condition {

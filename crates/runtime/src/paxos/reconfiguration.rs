@@ -1,5 +1,5 @@
-//! Registers of vnodes that change their owners: nobody who joins begins others, and nobody who leaves drops what
-//! has not passed on.
+//! The Paxos groups of migrating vnodes. A new owner must not bootstrap a second group, and an old
+//! owner must not drop state that has not been transferred.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::replica::Replica;
 
-/// How long after an attempt that failed the next one begins, in milliseconds.
+/// The pause after a failed attempt, in milliseconds.
 const AGAIN_MS: u64 = 1_000;
 
 /// Moves the Paxos groups of migrating vnodes to their new replicas.
@@ -60,8 +60,8 @@ impl Reconfiguration {
         }
     }
 
-    /// Has this node hear of the registers of some vnodes from those whose place it takes, before anybody relies on it:
-    /// otherwise it would begin others. The vnodes that it must hear more of.
+    /// Learns the groups of some vnodes from their previous owners before this node takes over, so
+    /// that it cannot bootstrap new ones. Returns the vnodes that still lack answers.
     pub(crate) async fn hear_of_registers(self: &Arc<Self>, places: &[Place]) -> BTreeSet<Place> {
         let joining =
             places.iter().filter(|(keyspace, vnode)| self.replica.is_joining(*keyspace, *vnode));
@@ -101,7 +101,7 @@ impl Reconfiguration {
         holders.into_iter().filter(is_open).map(|(place, _)| place).collect()
     }
 
-    /// Remembers who decides registers; whether that is durable.
+    /// Stores the groups. Returns whether they are durable.
     async fn note_foundings(self: &Arc<Self>, latest: BTreeMap<RegisterGroup, Founding>) -> bool {
         let noted = self.off_thread(move |this| {
             latest.iter().try_for_each(|(of, founding)| this.note_acceptors(*of, founding))
@@ -116,7 +116,7 @@ impl Reconfiguration {
         }
     }
 
-    /// Whether this node remembers anything of a vnode's registers. Waits for the disk.
+    /// Whether this node stores any Paxos state of a vnode. Waits for the disk.
     pub(crate) fn remembers_registers(
         &self,
         (keyspace, vnode): Place,
@@ -139,7 +139,7 @@ impl Reconfiguration {
         })
     }
 
-    /// Who holds a vnode in this datacenter and can still be asked: those that leave, and the others.
+    /// The local owners of a vnode that can still be asked: those that leave, and the others.
     fn holders(&self, (keyspace, vnode): Place) -> (Vec<NodeId>, Vec<NodeId>) {
         let (view, layouts) = (self.cluster.catalog(), self.cluster.layouts());
         let ownership = view
@@ -153,9 +153,9 @@ impl Reconfiguration {
         held.partition(|node| ownership.leaving().any(|leaving| leaving == *node))
     }
 
-    /// Has the registers of a vnode that has left this node pass on to its owners, and forgets them. Waits for as
-    /// long as that takes. Whether the vnode may be dropped: what has not passed on when the node stops, it keeps
-    /// and passes on after its next start.
+    /// Transfers the Paxos state of a vnode that has left this node to its owners, however long
+    /// that takes, and then deletes it. Returns whether the vnode may be dropped. If the node stops
+    /// first, it resumes after its next start.
     pub(crate) async fn pass_registers_on(self: &Arc<Self>, place: Place) -> bool {
         let (keyspace, vnode) = place;
         for scope in SCOPES {
@@ -164,7 +164,7 @@ impl Reconfiguration {
                 let part = self.off_thread(move |this| this.acceptor.part_in(of)).await;
                 let Ok(Ok(part)) = part else { return false };
                 let owners = self.proposer.acceptors_of(of);
-                // Where nobody holds the vnode, nobody will ask for them.
+                // A vnode without owners needs no Paxos state.
                 if part.seat == Seat::default() || owners.is_empty() {
                     break;
                 }
@@ -187,7 +187,7 @@ impl Reconfiguration {
         true
     }
 
-    /// Has the replicas of a vnode decide its registers, if these have begun; whether they do.
+    /// Moves an existing group to the vnode's replicas. Returns whether they now form it.
     async fn reconfigure(self: &Arc<Self>, of: RegisterGroup) -> bool {
         let timeout = Duration::from_millis(SEAT_MS);
         let context = CallContext { id: RequestId(self.env.fresh_uuid()), timeout };
@@ -204,8 +204,8 @@ impl Reconfiguration {
         }
     }
 
-    /// Looks after the registers that this node has a part in, when others may hold their vnodes: of each vnode
-    /// the first replica that runs does it.
+    /// Reconfigures the groups that this node belongs to after ownership may have changed. The
+    /// first running replica of each vnode does so.
     pub(crate) fn reconfigure_groups(self: &Arc<Self>) {
         if self.is_running.swap(true, Ordering::AcqRel) {
             return;

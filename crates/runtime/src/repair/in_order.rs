@@ -1,17 +1,17 @@
-//! Tells somebody of a state that many threads change, so that what is told last is what holds.
+//! Reports a state that many threads change, so that the last report is the current state.
 
 use parking_lot::Mutex;
 
-/// Lets one thread at a time look at a state and tell of it.
+/// Lets one thread at a time read a state and report it.
 ///
-/// Who changes a state and tells what it made of it may be overtaken in between: then the older of
-/// two states is heard last, and believed for good. Here everybody looks again in their turn, so
-/// what is told never goes back.
+/// A thread that changes the state and then reports its own result can be overtaken, and the older
+/// state would be believed indefinitely. Here each thread rereads the state under a lock, so
+/// reports never go backwards.
 #[derive(Debug, Default)]
 pub(crate) struct InOrder(Mutex<()>);
 
 impl InOrder {
-    /// Looks, and tells of what was seen before anybody else looks. To be called after the change.
+    /// Reads the state and reports it before any other thread reads. Call it after the change.
     pub(crate) fn tell<T>(&self, look: impl FnOnce() -> T, tell: impl FnOnce(T)) {
         let _turn = self.0.lock();
         tell(look());

@@ -42,7 +42,7 @@ impl Rebuilder {
         Self { env, store, health, cluster, rebuild_state, anti_entropy }
     }
 
-    /// Does what the machine asks for: what it pulls from a peer in as few messages as that takes.
+    /// Performs the rebuild machine's actions, grouping the pulls from each peer.
     pub(crate) fn perform(self: &Arc<Self>, actions: Vec<RebuildAction>) {
         let mut pulls = BTreeMap::<(NodeId, KeyspaceId, bool), Vec<VnodeId>>::new();
         for action in actions {
@@ -79,7 +79,7 @@ impl Rebuilder {
         }
     }
 
-    /// Pulls vnodes that may have lost something from a peer.
+    /// Pulls vnodes that may have lost data from a peer.
     async fn pull_some(
         self: Arc<Self>,
         peer: NodeId,
@@ -97,16 +97,17 @@ impl Rebuilder {
         }
     }
 
-    /// Compares clocks with a peer, and notes what that alone proves: a replica that lost a tail at most
-    /// has what a peer with the same clock has, and of a peer that has nothing there is nothing to pull.
-    /// The vnodes for which it proves nothing; `None` where no answer came.
+    /// Compares clocks with a peer and records what that alone proves: a suspect replica has
+    /// everything of a peer with an equal clock, and an empty peer has nothing to pull. Returns the
+    /// remaining vnodes, or `None` without a reply.
     async fn compare_with(
         self: &Arc<Self>,
         peer: NodeId,
         keyspace: KeyspaceId,
         vnodes: Vec<VnodeId>,
     ) -> Option<BTreeSet<VnodeId>> {
-        // Before the clocks are looked at: what is heard of later began the sweeping anew.
+        // The round is read before the clocks, because a loss reported later restarts the full
+        // sync.
         let before = move |this: &Arc<Self>| {
             let others = |vnode| this.rebuild_state.other_replicas(keyspace, vnode);
             let before = |vnode| this.store.before(keyspace, vnode, &others(vnode)).ok();
@@ -120,7 +121,7 @@ impl Rebuilder {
             let (mut unsettled, mut shown) = (BTreeSet::new(), BTreeMap::new());
             for (vnode, before) in before {
                 if before.is_stuck {
-                    // By now the peer may be sound: then it is pulled from once more.
+                    // If the peer is intact by now, it must be pulled from again.
                     if !compared.standing_of(vnode).kind.is_unproven() {
                         unsettled.insert(vnode);
                     }
@@ -149,7 +150,7 @@ impl Spawner for Rebuilder {
     }
 }
 
-/// The pull that a comparison is as good as, for a vnode that was like this before it.
+/// The pull that a comparison replaces, given the vnode's state before the comparison.
 fn shown_by(
     peer: NodeId,
     vnode: VnodeId,
@@ -158,7 +159,7 @@ fn shown_by(
 ) -> Option<EndedPull> {
     let mine = compared.same(vnode)?;
     let at = compared.standing_of(vnode);
-    // Loose rows have no clock.
+    // A rebuilding replica can have orphaned entries that its clock does not show.
     let nothing_there = at.kind != VnodeKind::Rebuilding && mine == VnodeClock::default().digest();
     let (full, proves) = match before.kind {
         VnodeKind::Sound | VnodeKind::Rebuilding => (false, false),

@@ -50,11 +50,11 @@ impl RebuildState {
         }
     }
 
-    /// Judges every vnode that this node holds, ends at once what nobody else has a part in, and shows how
-    /// many are left.
+    /// Assesses every local vnode, finishes the rebuilds of those without other replicas, and
+    /// publishes how many remain.
     ///
     /// # Errors
-    /// The store refuses; nothing may be served.
+    /// The store failed. The node must not serve requests.
     pub(crate) fn judge_all(&self) -> Result<BTreeMap<KeyspaceId, Lacks>, StoreError> {
         let view = self.cluster.catalog();
         let keyspaces = view.keyspaces().map(|keyspace| keyspace.def.id);
@@ -65,14 +65,14 @@ impl RebuildState {
         Ok(lacks)
     }
 
-    /// Judges the vnodes of a keyspace that this node holds; those that lack something.
+    /// Assesses the local vnodes of a keyspace, and returns those that need recovery.
     fn judge(&self, keyspace: KeyspaceId) -> Result<Lacks, StoreError> {
         let mut lacks = self.judge_some(keyspace, &self.cluster.own_vnodes(keyspace))?;
         lacks.retain(|(_, lack)| lack.is_some());
         Ok(lacks)
     }
 
-    /// Judges some vnodes; what each lacks.
+    /// Assesses some vnodes, and returns what each needs.
     pub(crate) fn judge_some(
         &self,
         keyspace: KeyspaceId,
@@ -89,11 +89,11 @@ impl RebuildState {
         vnodes.iter().map(|vnode| judge(*vnode)).collect()
     }
 
-    /// Judges what this node did not hold, or not for good, when it started; and lacks nothing any more of
-    /// what is not its own.
+    /// Assesses the vnodes that this node has acquired since startup, and stops recovering those
+    /// that it no longer owns.
     ///
     /// # Errors
-    /// The store refuses; some vnodes may be judged.
+    /// The store failed. Some vnodes may have been assessed.
     pub(crate) fn judge_taken_over(&self, keyspace: KeyspaceId) -> Result<(), StoreError> {
         let view = self.cluster.catalog();
         let vnodes = view.keyspace(keyspace).map(|it| it.placement.vnode_count().vnodes());
@@ -105,7 +105,8 @@ impl RebuildState {
         Ok(())
     }
 
-    /// Whether it is this node's to make good what it lacks of a vnode: it owns it, and does not wait for it.
+    /// Whether this node must rebuild a vnode itself: it owns the vnode and is not receiving it by
+    /// migration.
     fn rebuilds(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
         let view = self.cluster.catalog();
         view.keyspace(keyspace).is_some_and(|it| it.is_owner(vnode, self.env.id()))
@@ -123,8 +124,8 @@ impl RebuildState {
         }
     }
 
-    /// What this node can prove of vnodes that it is not sound for, for a peer; and of those that had
-    /// a loss once, if `losses`.
+    /// The states of the vnodes that are not intact, for a peer. With `losses`, also of those that
+    /// have ever lost data.
     pub(super) fn unsound(
         &self,
         keyspace: KeyspaceId,
@@ -137,7 +138,7 @@ impl RebuildState {
         told.filter(|(_, standing)| *standing != PeerStanding::SOUND).collect()
     }
 
-    /// A pull has come to its end: joins the peer's clock, and counts the pull where that matters.
+    /// Finishes a pull: joins the peer's clock, and counts the pull towards a rebuild.
     pub(super) fn pull_ended(
         &self,
         keyspace: KeyspaceId,
@@ -163,8 +164,8 @@ impl RebuildState {
             VnodeKind::Fresh => self.store.clock(keyspace, vnode).is_empty(),
             VnodeKind::Rebuilding => false,
         };
-        // Each of them may tell of a loss, after which all others are asked once more: that is worth
-        // it when all were heard. Where there are rows it is not put off, for they may have to go.
+        // Any peer may report a loss, which restarts the pulls from all others, so it pays to hear
+        // from all first. A vnode with rows does not wait, because some may have to be removed.
         if comparable && !unheard.is_empty() {
             todo = unheard;
         }
@@ -175,10 +176,10 @@ impl RebuildState {
         Some(Lack { todo, full: kind.is_unproven(), comparable, through, again })
     }
 
-    /// Tells the control plane what vnodes lack by now, after something was noted of them.
+    /// Reports to the control plane what the vnodes still need after a change.
     pub(crate) fn report_missing(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) {
-        // With each whether it was judged: one that has left, or is about to come with everything, lacks nothing,
-        // and is not good for that.
+        // The flag says whether the vnode was assessed. One that has left or is still arriving
+        // needs nothing, but is not intact either.
         let lack = |vnode: &VnodeId| {
             if !self.rebuilds(keyspace, *vnode) {
                 return Some(((*vnode, None), false));
@@ -196,7 +197,7 @@ impl RebuildState {
         self.reports.tell(
             || vnodes.iter().filter_map(lack).collect(),
             |vnodes: Vec<_>| {
-                // Whoever changes owners waits for that.
+                // Migrations wait for this event.
                 let is_good = |it: &&((VnodeId, Option<Lack>), bool)| it.1 && it.0.1.is_none();
                 let good = vnodes.iter().filter(is_good).filter(|_| has_changed);
                 let made_good =

@@ -1,5 +1,5 @@
-//! Closes the ended lives of this node (rule 13), and of others that hold a vnode no more: asks the replicas for what the
-//! machine wants to know, and tells them what becomes of the lives.
+//! Retires the ended incarnations of this node and of former owners. This module carries the
+//! retirement machine's questions and verdicts to the replicas.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
 use crate::net::Rpc;
 
-/// How long a replica may take to fence lives and sync that.
+/// How long a replica may take to fence incarnations and sync the fence.
 const FENCE_TIMEOUT_MS: u64 = 10_000;
 
-/// Who was there, in which life, when this node looked through its vnodes the time before. Only with
-/// these does it close lives: who came back just now has yet to be told what there are hints for.
+/// The nodes and incarnations that were up during the previous pass. Retirement involves only
+/// these, because a node that has just returned still has hints to receive.
 #[derive(Clone, Debug, Default)]
 struct StableNodes {
     before: BTreeMap<NodeId, Incarnation>,
     now: BTreeMap<NodeId, Incarnation>,
-    /// Who has written to vnodes of this node, and was no member of the cluster the last time: forgotten, or so new that this
-    /// node had yet to hear of it.
+    /// Nodes that have written to local vnodes but were not members during the previous pass:
+    /// removed, or too new to be known.
     strangers: BTreeSet<NodeId>,
 }
 
@@ -44,15 +44,17 @@ impl StableNodes {
         self.now.get(&node).is_some_and(|life| self.before.get(&node) == Some(life))
     }
 
-    /// Whose lives a node may close that holds vnodes which these have written to. The last life of a node stays open: after a
-    /// tidy stop it goes on with it. One that was forgotten does not, should it be taken in again.
+    /// The incarnations that this node may retire. A member's latest incarnation stays open,
+    /// because it continues after a clean shutdown. That of a removed node does not, even if the
+    /// node rejoins.
     fn ended(&mut self, retirement: &ActorRetirement) -> Vec<EndedLives> {
         let mut writers = retirement.store.writers();
         writers.entry(retirement.env.id()).or_default();
         let is_stranger = |node: &NodeId| retirement.cluster.topology().node(*node).is_none();
         let strangers = writers.keys().copied().filter(is_stranger).collect();
         let strangers_before = std::mem::replace(&mut self.strangers, strangers);
-        // The next life begins behind this one as long as clocks are no further off than this.
+        // The next incarnation sorts after this one as long as the clock skew stays within the
+        // limit.
         let settled = 2 * millis(retirement.env.options().forgetting.max_skew);
         let has_settled = |life: &Incarnation| life.began().plus(settled) <= retirement.env.wall();
         let ended = |(node, known): (NodeId, Incarnation)| {
@@ -71,16 +73,16 @@ impl StableNodes {
     }
 }
 
-/// What a walk over the vnodes goes by.
+/// The inputs of a pass over the vnodes.
 #[derive(Clone, Debug)]
 struct Walk {
     steady: StableNodes,
-    /// Whose lives it is about: another node's each time, where there is something to close.
+    /// The incarnations being retired. Each pass takes another node that has some.
     of: EndedLives,
 }
 
 impl Walk {
-    /// The next one.
+    /// Moves on to the next pass.
     fn next(mut self, retirement: &ActorRetirement) -> Self {
         self.steady.look(retirement);
         let (before, behind): (Vec<_>, Vec<_>) =
@@ -94,7 +96,8 @@ impl Walk {
         self
     }
 
-    /// All replicas of a vnode, if each is there long enough, and it is for this node to close the lives.
+    /// All replicas of a vnode, if each has been up long enough and this node is responsible for
+    /// the retirement.
     fn with_replicas(
         &self,
         retirement: &ActorRetirement,
@@ -130,8 +133,8 @@ impl ActorRetirement {
         Self { env, store, health, cluster, rpc }
     }
 
-    /// Runs for as long as the node does, where it forgets: closing is what forgetting on LWW tables waits
-    /// for.
+    /// Runs for the node's lifetime if tombstone collection is enabled. Collection on LWW tables
+    /// waits for retirement.
     pub(crate) async fn run(self: Arc<Self>) {
         let settings = self.env.options().forgetting;
         if !settings.enabled || broken(Mutation::KeepEndedLives) {
@@ -139,7 +142,8 @@ impl ActorRetirement {
         }
         self.env.clock().confirmed().await;
         let options = ClosingOptions {
-            // The next life begins behind this one as long as clocks are no further off than this.
+            // The next incarnation sorts after this one as long as the clock skew stays within the
+            // limit.
             first_ms: 2 * millis(settings.max_skew),
             interval_ms: millis(settings.every),
             seed: self.env.random(),
@@ -187,8 +191,8 @@ impl ActorRetirement {
             ClosingAction::End { replica, keyspace, vnodes, round, verdict } => {
                 let (of, last) = self.named(walk.of);
                 let end = RepairRequest::EndRound { of, keyspace, vnodes, last, round, verdict };
-                // Who does not hear it learns of a closing by a pull, and of a lifted fence in the next
-                // round.
+                // A replica that misses this learns of a retirement through a pull, and of a lifted
+                // fence in the next round.
                 self.lives_of(replica, end).await;
                 None
             }
@@ -208,12 +212,12 @@ impl ActorRetirement {
         self.lives_of(replica, ask).await
     }
 
-    /// How a request names lives.
+    /// The form in which a request names incarnations.
     fn named(&self, EndedLives { node, last }: EndedLives) -> (Option<NodeId>, Incarnation) {
         (Some(node).filter(|node| *node != self.env.id()), last)
     }
 
-    /// What a replica, which may be this node, says to a request about ended lives.
+    /// Sends a retirement request to a replica, which may be this node.
     async fn lives_of(
         self: &Arc<Self>,
         replica: NodeId,
@@ -235,7 +239,7 @@ impl ActorRetirement {
         }
     }
 
-    /// Answers a node that closes ended lives. Waits for the disk.
+    /// Answers a retirement request. Waits for the disk.
     pub(super) fn serve_lives(&self, caller: NodeId, request: &RepairRequest) -> RepairReply {
         let ended = |of: &Option<NodeId>, last: &Incarnation| EndedLives {
             node: of.unwrap_or(caller),

@@ -78,7 +78,7 @@ impl RepairServer {
                             this.store.void_evidence_of(request.keyspace, *vnode, caller.node);
                         }
                     }
-                    // Otherwise the asker's vnodes are about to move, or it makes them good.
+                    // With `all`, the caller is migrating or rebuilding these vnodes.
                     if !request.all {
                         this.anti_entropy.note_behind(caller.node, &request);
                     }

@@ -40,7 +40,7 @@ impl Replica {
             return Ok(());
         }
         let (sender, receiver) = oneshot::channel();
-        // Whoever waited may have stopped.
+        // The caller may have stopped waiting.
         self.when_committed(commit, self, move |_, settled| drop(sender.send(settled)));
         receiver
             .await

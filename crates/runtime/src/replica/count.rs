@@ -1,4 +1,4 @@
-//! How many elements a key has in this node's store, for its own readers and for other nodes.
+//! Counts the elements of a key in the local store, for this node and its peers.
 
 use std::sync::Arc;
 
@@ -11,11 +11,11 @@ use meridian_types::{ReadClass, RowName, TableDef};
 use super::Replica;
 use crate::env::Spawner;
 
-/// How often the order of a key's members is found for one request, while others need its room.
+/// How often one request rebuilds a key's member order when other keys evict it.
 pub(crate) const MAX_ARRANGED: usize = 8;
 
 impl Replica {
-    /// What this node counts, as durable as the reader needs it.
+    /// Counts locally, and waits for the durability that the read class requires.
     pub(crate) async fn count_here(
         self: &Arc<Self>,
         request: CountRequest,
@@ -52,7 +52,7 @@ impl Replica {
         Ok(KeyCount { kind, expires, elements, clock, selected })
     }
 
-    /// The first time the order of the members has to be found.
+    /// Selects members by rank or score. The first call on a key builds its member order.
     async fn select_here(
         self: &Arc<Self>,
         table: &Arc<TableDef>,
@@ -65,14 +65,14 @@ impl Replica {
             if let Some(counted) = counted.map_err(|error| self.refusal(&error))? {
                 return Ok(counted);
             }
-            // Nothing that a part of them would do for.
+            // Selects everything, so that a partial order does not suffice.
             let whole = Selection { span: Span::All, reversed: false, skip: 0, count: 0 };
             self.arrange(table, key, kind, &whole).await?;
         }
         Err(Refusal::Overloaded)
     }
 
-    /// Finds the order of a key's members, if it is not known: the first time by a look at all of them.
+    /// Builds the order of a key's members if it is not cached, which reads all of them.
     pub(crate) async fn arrange(
         self: &Arc<Self>,
         table: &Arc<TableDef>,
@@ -83,7 +83,7 @@ impl Replica {
         let turn = Arc::clone(&self.arranging).lock_owned().await;
         let (table, key, selection) = (Arc::clone(table), key.clone(), selection.clone());
         let arranged = self.off_thread(move |this| {
-            // Also where nobody waits any more: who asks again finds what was begun.
+            // The job continues after the caller has gone, so that a retry finds its result.
             let _turn = turn;
             let arranged = this.store.arrange(&table, &key, kind, &selection);
             arranged.map_err(|error| this.refusal(&error))

@@ -1,4 +1,5 @@
-//! Whose requests this replica answers while vnodes change their owners (`docs/internals/topology-changes.md`).
+//! The epoch fence: which requests this replica serves while vnodes migrate
+//! (`docs/internals/topology-changes.md`).
 
 use meridian_coordinator::message::Refusal;
 use meridian_topology::{Admission, Gate};
@@ -8,8 +9,8 @@ use super::Replica;
 use crate::cluster::KeyspaceView;
 
 impl Replica {
-    /// Whether this node is about to take a vnode over and has not pulled it yet. Nothing is to be made good
-    /// of it until then.
+    /// Whether this node is receiving a vnode and has not pulled it yet. Such a vnode needs no
+    /// rebuild.
     pub(crate) fn is_joining(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
         let view = self.cluster.catalog();
         let Some(of) = view.keyspace(keyspace).filter(|it| it.changed.is_some()) else {
@@ -22,10 +23,9 @@ impl Replica {
         target.is_some_and(|target| target.contains(self.env.id()) && complete < target.since)
     }
 
-    /// Whether an acknowledgement of this replica counts for a request that was planned with this layout.
-    ///
-    /// For a write or a repair it is asked *after* that was applied: so whoever pulls since the vnode was
-    /// sealed gets what was acknowledged.
+    /// Whether this replica's acknowledgement counts for a request planned at this epoch. Writes
+    /// and repairs check *after* they are applied, so that a pull after sealing includes everything
+    /// that was acknowledged.
     pub(crate) fn check_epoch(
         &self,
         keyspace: KeyspaceId,
@@ -49,8 +49,8 @@ impl Replica {
         refused(epoch, if is_alone { gate.admit_alone() } else { gate.admit(epoch) })
     }
 
-    /// Whether the vnode has left this node, as far as whoever planned with this layout can know: what is
-    /// stored here now is nobody's.
+    /// Whether the vnode has left this node as of the request's epoch, so that nothing stored here
+    /// would count.
     pub(super) fn has_left(&self, keyspace: KeyspaceId, vnode: VnodeId, epoch: Epoch) -> bool {
         let view = self.cluster.catalog();
         let Some(keyspace_view) = view.keyspace(keyspace).filter(|it| it.changed.is_some()) else {
@@ -62,14 +62,14 @@ impl Replica {
         }
     }
 
-    /// What is promised of a vnode; `None` where everybody is answered.
+    /// The fence of a vnode; `None` if all epochs are accepted.
     fn gate(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Option<Gate> {
         let view = self.cluster.catalog();
         let keyspace_view = view.keyspace(keyspace).filter(|it| it.changed.is_some())?;
         self.store.gate(keyspace, vnode).or_else(|| self.stranger(keyspace_view, vnode))
     }
 
-    /// The gate of a vnode that is not this node's.
+    /// The fence of a vnode that this node does not own.
     fn stranger(&self, keyspace: &KeyspaceView, vnode: VnodeId) -> Option<Gate> {
         keyspace.changed.filter(|_| !keyspace.is_owner(vnode, self.env.id())).map(Gate::of_stranger)
     }

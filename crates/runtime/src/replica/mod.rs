@@ -29,7 +29,8 @@ pub(crate) use count::MAX_ARRANGED;
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
 
-/// Operations for one that is timed. A prime: clients whose requests have a rhythm do not hide behind it.
+/// One in this many operations is timed. A prime, so that periodic request patterns are sampled
+/// evenly.
 const TIMED: u64 = 17;
 
 /// Reads and writes the local store, subject to epoch fences and read eligibility.
@@ -63,7 +64,7 @@ impl Replica {
         }
     }
 
-    /// Reads or writes a row of the store, and notes of some operations how long that takes.
+    /// Runs a store operation on a row, and times a sample of them.
     pub(crate) fn timed<T>(&self, row: &RowKey, operate: impl FnOnce(&Store) -> T) -> T {
         if !self.operations.fetch_add(1, Ordering::Relaxed).is_multiple_of(TIMED) {
             return operate(&self.store);
@@ -75,8 +76,8 @@ impl Replica {
         done
     }
 
-    /// What a store's error is to the machine that asked. An error of the disk stops the node's
-    /// promises, so it is also logged and shown in its health.
+    /// Converts a store error into a refusal. A disk error is also logged and shown in the node's
+    /// health.
     pub(crate) fn refusal(&self, error: &StoreError) -> Refusal {
         match error {
             StoreError::UnknownTable(table) => Refusal::UnknownTable(*table),
@@ -96,7 +97,7 @@ impl Replica {
             | StoreError::WrongKeyspace { .. }
             | StoreError::WrongVnode { .. }
             | StoreError::NoSuchVnode { .. } => Refusal::Malformed(error.to_string()),
-            // It is asked again where there is time.
+            // The coordinator retries if it has time.
             _ if error.would_wait() => Refusal::Overloaded,
             _ => {
                 self.health.note_storage_error(error);

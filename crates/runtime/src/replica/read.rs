@@ -9,16 +9,16 @@ use meridian_types::{
 
 use super::Replica;
 
-/// A row as a reader may be shown it.
+/// The result of a local read.
 pub(crate) struct Reading {
     pub(crate) version: RowVersion,
-    /// What must settle before anybody is shown it: above ONE another replica's answer may go with
-    /// it, and a power cut must not take back what was shown.
+    /// The commit that must settle before the row is returned. Above ONE the reply counts towards a
+    /// quorum, so a crash must not undo it.
     pub(crate) unsettled: Option<Commit>,
 }
 
 impl Replica {
-    /// A page, and what must settle before it is shown.
+    /// Reads a page, and returns it with the commit that must settle first.
     pub(crate) fn read_page(&self, request: &PageRequest) -> Result<(PageReply, Commit), Refusal> {
         let PageRequest { keyspace, table, after, until, limit, prefix, kind, class, .. } = request;
         let page = self.store.page(*table, after.as_ref(), *until, *limit, prefix);
@@ -52,13 +52,13 @@ impl Replica {
         class: ReadClass,
     ) -> bool {
         let standing = self.store.standing(keyspace, vnode);
-        // Who joins answers beside a quorum of those who hold the vnode.
+        // A joining replica answers in addition to a quorum of the current owners.
         let joins = || class != ReadClass::One && self.is_joining(keyspace, vnode);
         standing.answers(class) || is_check_disabled(standing.kind()) || joins()
     }
 
-    /// Whether others had better be asked such reads: this one is likely to refuse them, or is silent
-    /// for longer than usual.
+    /// Whether reads should prefer other replicas, because this one is likely to refuse or is
+    /// suspected by the failure detector.
     pub(crate) fn is_doubtful(
         &self,
         node: NodeId,
@@ -75,7 +75,7 @@ impl Replica {
         }
     }
 
-    /// Whether it may answer such reads of all vnodes from `first` to `last`.
+    /// Whether all vnodes from `first` to `last` are eligible for this read class.
     fn are_all_eligible(
         &self,
         keyspace: KeyspaceId,
@@ -87,8 +87,7 @@ impl Replica {
         self.store.all_answer(keyspace, first, last, class) || (first.0..=last.0).all(one)
     }
 
-    /// Reads the store for a reader of this class: what it has, what settles that for those who wait
-    /// for it, or why it is not answered.
+    /// Reads a row for this read class, or says why the replica refuses.
     pub(crate) fn read_as(
         &self,
         row: &RowKey,
@@ -108,7 +107,7 @@ impl Replica {
     }
 }
 
-/// Whether the rule that a vnode of this kind does not answer is left out.
+/// Whether fault injection has disabled the eligibility check for this replica state.
 fn is_check_disabled(kind: VnodeKind) -> bool {
     match kind {
         VnodeKind::Sound => false,

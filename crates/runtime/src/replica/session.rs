@@ -11,17 +11,17 @@ use tokio::sync::oneshot;
 
 use super::Replica;
 
-/// How long a replica that is behind waits for what a session has seen: a few times what a write
-/// takes to the other replicas of a datacenter, and less than a reader waits before it asks one more.
+/// How long a lagging replica waits to catch up with a session: a few times the local replication
+/// delay, and less than the hedge delay.
 const SESSION_WAIT_MS: u64 = 50;
 
 impl Replica {
-    /// When this node gives up waiting for what a session has seen.
+    /// The time at which this node stops waiting to catch up with a session.
     pub(crate) fn session_wait(&self) -> Millis {
         self.env.now().plus(SESSION_WAIT_MS)
     }
 
-    /// Waits until a vnode has what a session has seen of it; whether it came to that.
+    /// Waits until a vnode has the session's writes. Returns whether it does.
     pub(crate) async fn wait_for_seen(
         self: &Arc<Self>,
         keyspace: KeyspaceId,
@@ -30,7 +30,7 @@ impl Replica {
         until: Millis,
     ) -> bool {
         let (sender, receiver) = oneshot::channel();
-        // Whoever waits may have given up.
+        // The caller may have stopped waiting.
         let tell = Box::new(move || {
             let _ = sender.send(());
         });
@@ -48,7 +48,7 @@ impl Replica {
         }
     }
 
-    /// As [`Self::wait_for_seen`], for all vnodes that a page is asked of.
+    /// As [`Self::wait_for_seen`], for all vnodes of a page.
     pub(crate) async fn wait_for_page(self: &Arc<Self>, request: &PageRequest) -> bool {
         let until = self.session_wait();
         for (vnode, seen) in &request.seen {

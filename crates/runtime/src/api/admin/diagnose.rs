@@ -1,4 +1,4 @@
-//! What is wrong with the cluster, and what helps.
+//! `doctor`: the cluster's problems and their remedies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::cluster::ClusterView;
 use crate::env::Env;
 use crate::net::{Rpc, handshake_findings};
 
-/// How far a node's wall clock may be off, in milliseconds, before it is said: last-write-wins tables
-/// follow clocks, and synchronised ones are within some ten milliseconds.
+/// The clock offset, in milliseconds, above which `doctor` warns. LWW tables depend on clocks, and
+/// synchronised clocks agree within tens of milliseconds.
 const CLOCK_OFF_MS: u64 = 500;
 
 /// Collects the findings of all nodes.
@@ -41,7 +41,7 @@ impl Diagnostics {
         Self { env, cluster, rpc, status, layout_admin }
     }
 
-    /// Asks every node what is wrong with it, and compares what they say of themselves.
+    /// Collects every node's findings, and compares the nodes' clocks and versions.
     pub(crate) async fn diagnose(
         self: &Arc<Self>,
         context: &CallContext,
@@ -81,14 +81,14 @@ impl Diagnostics {
         Ok(Outcome::Diagnosis(diagnosis))
     }
 
-    /// What holds up vnodes that change their owners, in any datacenter.
+    /// What blocks vnode migrations, in any datacenter.
     async fn migration_findings(self: &Arc<Self>, context: &CallContext) -> Vec<Finding> {
         let asked = self.cluster.topology().dcs().iter().map(|dc| {
             let change =
                 ChangeLayout { datacenter: Some(dc.name.clone()), ..ChangeLayout::default() };
             self.layout_admin.change_layout(context, change)
         });
-        // Who does not answer is named already.
+        // Unresponsive nodes have a finding already.
         let views = join_all(asked).await.into_iter().filter_map(|answer| match answer {
             Ok(Outcome::Layout(view)) => Some(view),
             _ => None,
@@ -148,7 +148,7 @@ impl Diagnostics {
     }
 }
 
-/// What a change of owners waits for.
+/// The findings about a blocked migration.
 fn held_up(datacenter: &str, change: LayoutProgress) -> Vec<Finding> {
     let LayoutProgress { keyspace, missing, lost, waits_for, .. } = change;
     let missing = missing.into_iter().map(|(node, vnodes)| Finding {
@@ -185,7 +185,7 @@ fn held_up(datacenter: &str, change: LayoutProgress) -> Vec<Finding> {
     missing.chain(lost).chain(waits).collect()
 }
 
-/// A clock that is off by more than the time of the answer explains.
+/// A finding for a clock whose offset exceeds what the round trip explains.
 fn clock_off(name: &str, theirs: Millis, asked: Millis, answered: Millis) -> Option<Finding> {
     let (ahead, behind) = (theirs.since(answered), asked.since(theirs));
     let (off, way) = if ahead > 0 { (ahead, "ahead of") } else { (behind, "behind") };

@@ -1,4 +1,5 @@
-//! Merge functions that users bring: examined here, proven on every node, then written into the catalog.
+//! User-supplied merge functions: checked on this node, reproduced on every node, and then added to
+//! the catalog.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,16 +26,17 @@ use crate::coordinate::Merger;
 use crate::env::{Aborted, Env, Host, Spawner, millis};
 use crate::net::Rpc;
 
-/// Groups of siblings that a node tries a module with, at most. `meridian merge test` tries more.
+/// The maximum number of sibling groups that a node tests a module with. `meridian merge test` uses
+/// more.
 const CASES: u32 = 500;
 
-/// Fuel for all merges of an examination together: some seconds of a core.
+/// The fuel for all merges of one check: a few seconds of CPU.
 const EXAMINATION_FUEL: u64 = 4_000_000_000;
 
-/// Merges that every node must reproduce, besides those that the user brings.
+/// The number of generated merges that every node must reproduce, besides the user's.
 const OWN_SAMPLES: usize = 32;
 
-/// How long a node has to say what it lacks when functions are listed, in milliseconds.
+/// How long a node may take to report unusable modules for a listing, in milliseconds.
 const LISTED_WITHIN_MS: u64 = 2_000;
 
 /// Registers, promotes and lists merge functions.
@@ -91,8 +93,8 @@ impl FunctionAdmin {
             .ok_or_else(|| refused("function", format!("no function named `{name}` is registered")))
     }
 
-    /// Nothing is in the catalog before every node that can be reached has shown that it merges as this one
-    /// does.
+    /// Registers a module. It enters the catalog only after every reachable node has reproduced
+    /// this node's results.
     async fn register_module(
         self: &Arc<Self>,
         context: &CallContext,
@@ -104,7 +106,7 @@ impl FunctionAdmin {
             return Err(refused("name", format!("`{name}` is the name of a built-in function")));
         }
         let (bytes, strength) = (register.module.len(), register.strength);
-        // Before the work, and before anything is sent.
+        // Checked before any work is done or anything is sent.
         self.schema.refuse_without_majorities(None)?;
         let (id, package) = self.off_thread(|_| examined(register)).await.map_err(stopping)??;
         let message = CatalogMessage::Prove(package.clone());
@@ -149,7 +151,8 @@ impl FunctionAdmin {
             ),
         })
         .await?;
-        // One change at a time: nobody would know what answers between two that overlap.
+        // Changes are serialised, because the active module would be ambiguous between two
+        // overlapping ones.
         self.wait_until_active(&function.name).await;
         let promote = |catalog: &mut Catalog, version| {
             catalog.promote_module(&function.name, module.clone(), version);
@@ -164,11 +167,11 @@ impl FunctionAdmin {
     async fn wait_until_active(&self, function: &str) {
         let since = self.store.catalog().function(function).map(|it| it.active.since());
         let left = since.map_or(0, |since| since.0.saturating_sub(self.env.wall().0));
-        // A clock that was set back is nothing to wait for.
+        // The wait is capped, in case the clock was set back.
         self.env.pause(left.min(ActiveModule::TAKES_OVER_AFTER_MS)).await;
     }
 
-    /// Asks every other node that can be reached. `objection` says what an answer has against it.
+    /// Asks every reachable peer. `objection` extracts the problem from a reply.
     async fn ask_all(
         self: &Arc<Self>,
         message: CatalogMessage,
@@ -193,7 +196,7 @@ impl FunctionAdmin {
         Ok(())
     }
 
-    /// The functions, by name, and who cannot use the modules that are active.
+    /// The functions by name, with the nodes that cannot use their active modules.
     async fn list_functions(self: &Arc<Self>) -> Vec<FunctionView> {
         let catalog = self.store.catalog();
         let now = self.env.wall();
@@ -259,7 +262,7 @@ fn not_kept(why: String) -> RequestError {
     RequestError::Storage { why, effect: Effect::NotApplied }
 }
 
-/// The module that an identity's first digits name; the newest where there are none.
+/// The module whose ID starts with `digits`, or the newest if `digits` is empty.
 fn chosen(function: &FunctionDef, digits: &str) -> Result<ModuleDef, RequestError> {
     let mut found = function.needed().filter(|it| it.id.to_string().starts_with(digits));
     let name = &function.name;
@@ -276,7 +279,8 @@ fn chosen(function: &FunctionDef, digits: &str) -> Result<ModuleDef, RequestErro
     }
 }
 
-/// Compiles a module, tries the laws, and packs it with what every node must answer.
+/// Compiles a module, checks the laws, and packages it with the results that every node must
+/// reproduce.
 fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError> {
     let RegisterModule { name: _, module: wasm, strength, values, golden, only_samples } = register;
     let no_function = |why: String| refused("module", why);
@@ -307,7 +311,7 @@ fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError>
     Ok((module.id(), package))
 }
 
-/// What every node must answer to the byte: what the user says, and what this node makes of the samples.
+/// The results that every node must reproduce exactly: the user's, and this node's for the samples.
 fn to_reproduce(module: &MergeModule, samples: Samples) -> Vec<(Vec<Bytes>, Bytes)> {
     let mut values = module.samples();
     values.extend(samples.values);
@@ -321,7 +325,7 @@ fn to_reproduce(module: &MergeModule, samples: Samples) -> Vec<(Vec<Bytes>, Byte
     golden.chain(own).collect()
 }
 
-/// A module whose merges share their fuel, so that nobody keeps a node busy with one that loops.
+/// A module whose merges share one fuel budget, so that a looping module cannot occupy the node.
 struct Metered {
     module: MergeModule,
     left: AtomicU64,
@@ -337,7 +341,7 @@ impl MergeFn for Metered {
         let used = match &merged {
             Ok((_, used)) => *used,
             Err(MergeFault::OutOfFuel { .. }) => most,
-            // Not told; most that fail do so early.
+            // A failed merge does not report its fuel. Most fail early.
             Err(_) => most / 1_000,
         };
         let left = self.left.load(Ordering::Relaxed);

@@ -18,7 +18,7 @@ use crate::repair::{AntiEntropy, RebuildState, Verifier};
 /// How often gauges are brought up to date.
 const SAMPLE_EVERY_MS: u64 = 1_000;
 
-/// How many times before those are that take a look at everything.
+/// The number of samples between two detailed ones.
 const SAMPLES_PER_DETAIL: u32 = 5;
 
 /// Samples the subsystems for the metrics and for load control.
@@ -50,7 +50,7 @@ impl Gauges {
         Self { env, store, cluster, rpc, load, hints, rebuild_state, anti_entropy, verifier }
     }
 
-    /// Figures for which every vnode and every link is looked at.
+    /// Updates the gauges that need a pass over all vnodes and links.
     fn sample_details(&self) {
         let with_markers = self.store.collectable(None, usize::MAX).len();
         self.env.metrics().storage().set(StorageGauge::VnodesWithMarkers, with_markers as u64);
@@ -172,7 +172,7 @@ fn gauge(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
-/// Moves a counter up to what somebody else has counted.
+/// Raises a counter to a total that is counted elsewhere.
 fn follow(counter: &Counter, counted: u64) {
     counter.inc_by(counted.saturating_sub(counter.get()));
 }

@@ -1,4 +1,4 @@
-//! Many keys in one request, each on its own, or all or none.
+//! Requests with many keys, independent or atomic.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use crate::coordinate::{
 use crate::env::Env;
 use crate::load::{Budget, Forwarded};
 
-/// Bytes of keys and values of one atomic batch: it travels, and is kept, in one piece.
+/// The maximum size of an atomic batch's keys and values. A batch is sent and logged in one piece.
 pub(super) const MAX_ATOMIC_BYTES: usize = 4 << 20;
 
 /// Serves multi-gets, batches and atomic batches.
@@ -103,7 +103,7 @@ impl MultiKey {
         Ok(Outcome::Batch(BatchOutcome { results }))
     }
 
-    /// All of the writes, or none.
+    /// Applies all of the writes or none.
     pub(crate) async fn atomic_batch(
         self: &Arc<Self>,
         context: &CallContext,
@@ -131,7 +131,7 @@ impl MultiKey {
             effect: Effect::NotApplied,
         })?;
         let alive = |node| self.cluster.is_alive(node);
-        // Another try, by whichever node, meets who keeps the first one.
+        // A retry through any node picks the same batchlog nodes.
         let turn = planned.first().map_or(0, |write| turn_of(write.write_id));
         let (candidates, copies) =
             keepers(self.cluster.topology(), self.env.dc(), self.env.id(), turn, alive);
@@ -178,7 +178,7 @@ impl MultiKey {
         }
     }
 
-    /// A write of an atomic batch, and its table; refused where its level cannot be met.
+    /// Plans one write of an atomic batch. Refused if its level cannot be met.
     fn plan_write(
         &self,
         table: &TableName,
@@ -232,8 +232,8 @@ impl MultiKey {
         Ok((table, write))
     }
 
-    /// Has an atomic batch written after everything that the session has seen: each dot is reserved
-    /// by a replica that has all of it.
+    /// Orders an atomic batch after everything that the session has seen: each dot is reserved by a
+    /// replica that has all of it.
     async fn follow_session(
         self: &Arc<Self>,
         budget: &Budget,

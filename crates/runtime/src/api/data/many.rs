@@ -1,4 +1,4 @@
-//! Many reads of one request: how many run beside each other, and how much their answer holds.
+//! Bounds the concurrency and the reply size of a request with many reads.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -6,32 +6,31 @@ use std::pin::pin;
 use futures::stream::{FuturesOrdered, StreamExt};
 use meridian_transport::together;
 
-/// Keys of one request that are under way at once: enough to hide a link's round trip, few enough
-/// that one request does not fill the table of waiting ones.
+/// The keys of one request in flight at once: enough to hide a round trip, and too few to fill the
+/// request table.
 pub(super) const KEYS_AT_ONCE: usize = 256;
 
-/// Bytes of keys and values in one answer: as much as a client may send. What is beyond it was not
-/// read, and is said to be so.
+/// The maximum size of a reply's keys and values, the same as of a request. Keys beyond it are
+/// reported as not read.
 pub(super) const MAX_ANSWER_BYTES: usize = 32 << 20;
 
-/// What a value is taken for before some of the request are known: so many are read at once that they
-/// fill the answer if all are as large.
+/// The assumed value size until some results are known. The reads in flight just fill the reply if
+/// all values are this large.
 const ASSUMED_BYTES: usize = 256 << 10;
 
-/// Results from which on the largest of them says how large the others may be.
+/// The number of results after which the largest one predicts the size of the rest.
 const KNOWN_FROM: usize = 32;
 
-/// Runs many steps of one request: what they send at a time travels together.
+/// Runs many steps of one request so that their messages are sent together.
 pub(super) async fn sent_together<F: Future>(steps: F) -> F::Output {
     let mut steps = pin!(steps);
     poll_fn(|context| together(|| steps.as_mut().poll(context))).await
 }
 
-/// Runs reads beside each other and takes their results in order, until they have `room` bytes; the
-/// first one whatever it weighs. Those that are missing at the end were not read, or their values
-/// were dropped.
+/// Runs reads concurrently and collects their results in order, up to `room` bytes but at least
+/// one. Results missing at the end were not read or were dropped.
 ///
-/// Values that are under way are in memory, too: where they turn out to be large, fewer are.
+/// Values in flight use memory too, so the concurrency falls when they turn out to be large.
 pub(super) async fn read_in_order<F: Future>(
     reads: impl IntoIterator<Item = F>,
     room: usize,

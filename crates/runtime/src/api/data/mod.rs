@@ -28,7 +28,7 @@ pub(crate) use sibling_caps::SiblingCaps;
 pub(crate) use typed::TypedWrites;
 pub(crate) use write::Writes;
 
-/// The level at which a write looks at what is there.
+/// The level at which a write reads the current value.
 pub(crate) fn read_level(level: ConsistencyLevel) -> ConsistencyLevel {
     match level {
         ConsistencyLevel::Any => ConsistencyLevel::One,

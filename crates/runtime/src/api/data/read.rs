@@ -18,7 +18,7 @@ use crate::replica::Replica;
 /// Which values of a row an answer has.
 #[derive(Clone, Copy)]
 enum Shown {
-    /// What readers get: one value where the table merges them.
+    /// As clients see them: one value if the table has a merge function.
     Merged,
     /// Each as it was written.
     Stored,
@@ -62,7 +62,7 @@ impl Reads {
         self.get_as(context, get, session, Shown::Merged).await
     }
 
-    /// As [`Self::get`], but with every value as it was written: for what the node decides by itself.
+    /// As [`Self::get`], but with every value as it was written, for the node's own decisions.
     pub(super) async fn get_stored(
         self: &Arc<Self>,
         context: &CallContext,

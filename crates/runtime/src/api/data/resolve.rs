@@ -78,8 +78,8 @@ impl Resolver {
         Ok(table)
     }
 
-    /// A context for those who always give one back. A write to a typed table joins what it has not
-    /// seen, so it need not say what it has.
+    /// A context for clients that always send one back. A write to a typed table merges with what
+    /// it has not seen, so the context can be empty.
     pub(super) fn nothing_seen(&self, table: &TableRef, key: &[u8]) -> Bytes {
         self.seal(table, key, &Context::default())
     }
@@ -122,7 +122,7 @@ impl Resolver {
     }
 }
 
-/// When the life of a value ends that is put now, if ever; `None` where it keeps the end that is there.
+/// The expiry time of a value that is put now, if any; `None` keeps the current expiry.
 pub(super) fn new_end(expiry: Expiry, table: &TableRef, now: Millis) -> Option<Option<Millis>> {
     match expiry {
         Expiry::At(at) => Some(Some(at)),

@@ -68,8 +68,8 @@ impl RowReader {
             Ok(value) => {
                 let (function, count) = (&merge.function, siblings.len());
                 tracing::debug!(function, siblings = count, bytes = value.len(), "merged siblings");
-                // As new as the newest of them, and gone when the first of them goes: then another value
-                // is what the rest becomes.
+                // The merged value is as new as the newest sibling and expires with the first,
+                // after which the rest merge to another value.
                 let stamp = siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default();
                 let expires = siblings.iter().filter_map(|sibling| sibling.expires).min();
                 return Ok(vec![ReadValue { value, stamp, expires }]);
@@ -79,7 +79,7 @@ impl RowReader {
         tracing::debug!(function = merge.function, %fault, "cannot merge siblings");
         match merge.on_fault {
             OnMergeFault::Siblings => Ok(siblings),
-            // By dot, so of equal stamps the later one is the last writer's, as in an LWW table.
+            // Siblings are sorted by dot, so equal timestamps are resolved as in an LWW table.
             OnMergeFault::Lww => {
                 Ok(siblings.into_iter().max_by_key(|one| one.stamp).into_iter().collect())
             }

@@ -24,32 +24,32 @@ use crate::coordinate::{MaybeSession, ReadCoordinator};
 use crate::env::Env;
 use crate::load::Budget;
 
-/// Most rows, markers and expired ones among them, that one page looks at: a page of a table full
-/// of deleted rows comes back short, or empty, with a cursor.
+/// The maximum number of rows that one page examines, including tombstones and expired rows. A page
+/// of a mostly deleted table comes back short or empty, with a cursor.
 pub(super) const MAX_EXAMINED: usize = 20_000;
 
 /// A scan under way.
 pub(super) struct Progress<'a> {
     pub(super) session: MaybeSession<'a>,
     pub(super) rows: Vec<ScanRow>,
-    /// Of the rows.
+    /// The size of the rows so far.
     pub(super) bytes: usize,
     pub(super) examined: usize,
     pub(super) at: At,
 }
 
-/// Where a scan is.
+/// The position of a scan.
 pub(super) enum At {
-    /// Rows behind this position are next.
+    /// Rows after this position are next.
     After(RingPosition),
     End,
 }
 
 impl Progress<'_> {
-    /// Leaves out what is left of a key of a typed table.
+    /// Skips the remaining rows of a typed key.
     pub(super) fn go_behind(&mut self, token: u64, key: &[u8]) {
         let mut end = RowName::join(key, b"").to_vec();
-        // The terminator's last byte is 0x01, and nothing else of the key is behind that.
+        // The terminator ends in 0x01, and no row of the key sorts after that.
         end.pop();
         end.push(0x02);
         let end = RingPosition { token, key: end.into() };
@@ -121,7 +121,7 @@ impl Scans {
         Ok(Outcome::Page(ScanOutcome { rows: progress.rows, next }))
     }
 
-    /// One page of the segment behind `after`, and how far it came.
+    /// One page of the segment after `after`, and the position that it reached.
     pub(super) async fn next_items(
         self: &Arc<Self>,
         context: &CallContext,
@@ -198,7 +198,8 @@ impl Scans {
             if !scan.with_values {
                 values.clear();
             } else if let Ok(merged) = self.row_reader.shown_values(table, &row).await {
-                // Where that fails the siblings stay: a row that refuses its page would end the scan.
+                // If the merge fails the siblings are returned, because an error would end the
+                // scan.
                 values = merged;
             }
             Ok::<_, RequestError>(is_shown.then_some(ScanRow { key, values }))

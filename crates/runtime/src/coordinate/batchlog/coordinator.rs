@@ -1,9 +1,9 @@
-//! Atomic batches, as their coordinator and as one of those who keep them.
+//! Atomic batches, as their coordinator and as a batchlog node.
 //!
-//! The coordinator drives a [`BatchMachine`] in a task of its own, which a client that goes away does
-//! not end. What it leaves is brought about by [`BatchCoordinator::finish`] here, and, when the coordinator has been
-//! silent, by [`BatchCoordinator::replay`] at the nodes that keep the batch. All of them send the same deltas, so it
-//! does not matter who does, or that several do.
+//! The coordinator drives a [`BatchMachine`] in its own task, which continues if the client
+//! disconnects. [`BatchCoordinator::finish`] completes what is left. If the coordinator is silent,
+//! the batchlog nodes do so in [`BatchCoordinator::replay`]. All of them send the same deltas, so
+//! it does not matter which or how many do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,21 +32,21 @@ use crate::coordinate::put::WriteCoordinator;
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::net::{Rpc, RpcError, encode};
 
-/// How often a coordinator asks whether its batches are whole: behind the sync of the log, so that
-/// it is asked of what is durable anyway.
+/// How often a coordinator checks whether its batches are complete. It exceeds the sync interval,
+/// so the check finds writes that are already durable.
 const FINISH_EVERY_MS: u64 = 250;
 
-/// Batches that are asked about, or brought about, at once.
+/// The number of batches checked or replayed at once.
 const AT_ONCE: usize = 256;
 
 /// Bytes of batches that are read from the log at a time.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// How long a coordinator is silent before the first of those who keep its batch brings it about;
-/// the others wait twice as long.
+/// How long a coordinator may be silent before the first batchlog node replays its batch. The
+/// others wait twice as long.
 const SILENCE_MS: u64 = 10_000;
 
-/// How often the log is looked through.
+/// How often the batchlog is scanned.
 const REPLAY_EVERY_MS: u64 = 2_000;
 
 /// A batch as its driver needs it.
@@ -58,7 +58,7 @@ pub(crate) struct BatchRequest {
     pub(crate) tables: Vec<Arc<TableRef>>,
 }
 
-/// Forgets a batch that runs, however its driver ends.
+/// Unregisters a running batch, however its task ends.
 struct Run {
     batches: Arc<BatchCoordinator>,
     id: BatchId,
@@ -95,7 +95,7 @@ impl BatchCoordinator {
         Self { env, batchlog, health, cluster, rpc, write_coordinator, pending }
     }
 
-    /// Runs a batch beside its client, and waits for its answer.
+    /// Runs a batch in its own task, and waits for the result.
     pub(crate) async fn run_batch(
         self: &Arc<Self>,
         batching: BatchRequest,
@@ -169,11 +169,11 @@ impl BatchCoordinator {
         }
     }
 
-    /// Tells everybody who keeps these batches that they are whole.
+    /// Tells the batchlog nodes that these batches are complete.
     fn forget_batches(self: &Arc<Self>, whole: &[LoggedBatch]) {
         let mut by_holder: BTreeMap<NodeId, Vec<BatchId>> = BTreeMap::new();
         for batch in whole {
-            // Whoever keeps a try that took the place of another one may not be named in it.
+            // A node that logged a superseding attempt may not be named in it.
             let holders: BTreeSet<NodeId> =
                 batch.holders.iter().copied().chain([self.env.id()]).collect();
             for holder in holders {
@@ -188,7 +188,7 @@ impl BatchCoordinator {
             let body = PeerBody::Request(ReplicaRequest::ForgetBatches(ids));
             let message = encode(self.rpc.next_call(), None, body);
             if let Err(why) = self.rpc.send(holder, Class::Background, message) {
-                // It finds out itself when it brings them about.
+                // That node finds out when it replays them.
                 tracing::debug!(
                     peer = self.cluster.name_of(holder),
                     ?why,
@@ -206,7 +206,7 @@ impl BatchCoordinator {
         }
     }
 
-    /// Brings batches about; those that are whole now, and the others.
+    /// Replays batches. Returns the complete ones and the rest.
     async fn deliver_batches(
         self: &Arc<Self>,
         batches: Vec<LoggedBatch>,
@@ -223,14 +223,13 @@ impl BatchCoordinator {
             is_whole(write, keyspace.placement.replicas(write.row.vnode), holders)
         });
         batches.into_iter().partition(|batch| {
-            // Every write is looked at, whichever of them are not whole.
+            // Counting consumes all results of the batch, even after an incomplete write.
             whole.by_ref().take(batch.writes.len()).filter(|whole| !whole).count() == 0
         })
     }
 
-    /// Gives writes another dot whose own is void, in the batches that this node keeps: another round
-    /// brings them about. Several nodes may do so, each with a dot of its own: what is stored twice
-    /// is shown once (rule 11).
+    /// Gives new dots to logged writes whose dots are void; a later round delivers them. Several
+    /// nodes may do so with different dots, and readers see the duplicates once.
     async fn reserve_batches_again(
         self: &Arc<Self>,
         batches: &[LoggedBatch],
@@ -294,7 +293,7 @@ impl BatchCoordinator {
                     BatchAction::Reply(result) => {
                         let error = |failure| error_of(failure, batching.level, *reasons.lock());
                         if let Some(reply) = reply.take() {
-                            // A client that went away is no failure of its batch.
+                            // The batch succeeds even if its client has gone.
                             drop(reply.send(result.map_err(error)));
                         }
                     }
@@ -319,7 +318,7 @@ impl BatchCoordinator {
         }
     }
 
-    /// Sees to it that batches of this node's become whole and are forgotten, for as long as it runs.
+    /// Completes this node's batches and removes them from the batchlog, for the node's lifetime.
     pub(crate) async fn finish(self: Arc<Self>) {
         loop {
             if self.batchlog.finishing.lock().is_empty() {
@@ -349,8 +348,7 @@ impl BatchCoordinator {
         }
     }
 
-    /// Brings about the batches that this node keeps and whose coordinators are silent, for as long as
-    /// it runs.
+    /// Replays the logged batches of silent coordinators, for the node's lifetime.
     pub(crate) async fn replay(self: Arc<Self>) {
         loop {
             self.env.pause(REPLAY_EVERY_MS).await;
@@ -399,8 +397,8 @@ impl BatchCoordinator {
         }
     }
 
-    /// Whether a batch's coordinator, and those who keep it and come first, have been silent for long
-    /// enough. A wall clock that stepped makes it early, which does no harm.
+    /// Whether the coordinator and the earlier batchlog nodes have been silent for long enough. A
+    /// clock step can make this true early, which is harmless.
     fn is_silent(&self, batch: &KeptBatch) -> bool {
         let turns = if batch.holders.first() == Some(&self.env.id()) { 1 } else { 2 };
         self.env.wall().0.abs_diff(batch.created.0) >= SILENCE_MS * turns
@@ -413,10 +411,10 @@ impl Spawner for BatchCoordinator {
     }
 }
 
-/// What nodes said that did not do their part of a batch.
+/// The reasons that nodes gave for refusing their part of a batch.
 #[derive(Clone, Copy, Debug, Default)]
 struct FailureReasons {
-    /// Somebody's log is full.
+    /// A batchlog is full.
     overloaded: bool,
     /// A replica lacks what the batch's session has seen.
     behind: bool,

@@ -14,22 +14,22 @@ use tokio::sync::Notify;
 
 pub(crate) use coordinator::{BatchCoordinator, BatchRequest, batch_deadline};
 
-/// Batches that are written and not known to be whole yet. Beyond it those who keep them see to
-/// them.
+/// The maximum number of written batches that the coordinator completes itself. The batchlog nodes
+/// replay any further ones.
 const MAX_FINISHING: usize = 4_096;
 
-/// Dots that somebody was told that they are not needed, remembered against a batch with them that
-/// is still on its way here. It is on its way for seconds.
+/// The number of released dots that are remembered, so that a batch with such a dot is refused if
+/// it arrives late. A batch is in transit for seconds.
 const MAX_GIVEN_UP: usize = 16_384;
 
-/// What a node has to do with batches.
+/// The batches that this node coordinates or logs.
 #[derive(Debug)]
 pub(crate) struct Batchlog {
     log: Arc<Batches>,
     /// Those that this node coordinates.
     running: Mutex<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
     finishing: Mutex<VecDeque<(LoggedBatch, Millis)>>,
-    /// Says that there are some.
+    /// Notified when a batch is left to be completed.
     left: Notify,
     given_up: Mutex<ReleasedDots>,
 }
@@ -59,7 +59,8 @@ impl Batchlog {
         Self { log, running, finishing, left, given_up: Mutex::default() }
     }
 
-    /// Keeps a batch, durably; or says which other try of it is kept instead. Waits for the disk.
+    /// Logs a batch durably, or returns the other attempt that is logged instead. Waits for the
+    /// disk.
     pub(crate) fn keep(
         &self,
         batch: &LoggedBatch,
@@ -79,8 +80,8 @@ impl Batchlog {
         Ok(earlier.map(logged))
     }
 
-    /// Whether a batch has this dot, or may come to have it. If not, it will not be kept here with
-    /// it. Waits for the disk.
+    /// Whether a batch has this dot or may still get it. If not, this node will never log the batch
+    /// with it. Waits for the disk.
     pub(crate) fn needs(&self, id: BatchId, dot: VnodeDot) -> Result<bool, BatchError> {
         let machine = self.running.lock().get(&id).cloned();
         if machine.is_some_and(|machine| machine.lock().needs(dot)) {
@@ -107,20 +108,19 @@ impl Batchlog {
         }
     }
 
-    /// Batches that are not known to be whole: those that this node coordinated and those that it
-    /// keeps.
+    /// The number of coordinated or logged batches that are not known to be complete.
     pub(crate) fn open(&self) -> u64 {
         self.finishing.lock().len() as u64 + self.log.counters().batches
     }
 }
 
-/// A batch is not kept here.
+/// Why a batch was not logged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BatchlogError {
-    /// Somebody was told that it would not be.
+    /// One of its dots has been released.
     #[error("a dot reserved for the batch was released")]
     Released,
-    /// The log does not take it.
+    /// The log refused it.
     #[error(transparent)]
     Log(#[from] BatchError),
 }

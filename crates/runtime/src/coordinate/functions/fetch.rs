@@ -1,5 +1,5 @@
-//! Gets modules that the catalog needs and this node does not have: it was away when they were registered,
-//! or lost its metadata.
+//! Fetches the merge modules that the catalog needs and this node lacks, because it was down when
+//! they were registered or has lost its metadata.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 use super::Merger;
 use crate::env::Spawner;
 
-/// How long it waits before it asks the others again.
+/// The pause before the peers are asked again.
 const AGAIN_AFTER_MS: u64 = 5_000;
 
-/// How long one other has for an answer: a module of the largest size over a slow link.
+/// The timeout for one peer: the largest module over a slow link.
 const TIMEOUT_MS: u64 = 30_000;
 
 impl Merger {
@@ -29,7 +29,7 @@ impl Merger {
         }
     }
 
-    /// Whether nothing is lacking any more.
+    /// Fetches the missing modules. Returns whether none is missing any more.
     async fn fetch_lacking(self: &Arc<Self>) -> bool {
         let lacking = self.off_thread(|this| this.lacking_modules()).await.unwrap_or_default();
         if lacking.is_empty() {
@@ -40,7 +40,7 @@ impl Merger {
             found += usize::from(self.fetch(*id).await);
         }
         if found > 0 {
-            // Given up only where the node stops.
+            // The job is aborted only when the node stops.
             self.off_thread(|this| this.load_functions()).await.unwrap_or_default();
         }
         found == lacking.len()
@@ -80,7 +80,7 @@ impl Merger {
         needed.map(|module| module.id).filter(|&id| !is_here(id)).collect()
     }
 
-    /// Keeps a module's package under its own name, which does not depend on who sent it.
+    /// Stores a module's package under its content hash, which does not depend on the sender.
     pub(crate) fn store_package(&self, package: &Bytes) -> Result<ModuleId, String> {
         let read = Package::from_bytes(package).map_err(|error| error.to_string())?;
         let id = module_id(&read.wasm);

@@ -1,9 +1,8 @@
-//! Merge functions as this node has them: those that are part of the program, and the modules that users
-//! registered.
+//! The merge functions of this node: built-in ones and registered modules.
 //!
-//! The catalog says which module a function is; the store keeps the modules themselves. A module answers
-//! readers here when this node has compiled it and it merges the samples of its package as it did where it
-//! was registered. Until then a merge fails in good order, and readers get what the table says.
+//! The catalog maps each function to a module, and the store holds the modules. A module serves
+//! reads once this node has compiled it and reproduced the results of its samples. Until then
+//! merges fail cleanly, and readers get the table's fallback.
 
 mod fetch;
 
@@ -24,27 +23,27 @@ use crate::cluster::ClusterView;
 use crate::env::{Env, Host, OwnFunctions, Spawner};
 use crate::net::Rpc;
 
-/// Most bytes of siblings that a function of the program merges: a thread is held for some ten
-/// milliseconds.
+/// The maximum size of the siblings that a built-in function merges, which holds a thread for about
+/// ten milliseconds.
 const MAX_MERGED_BYTES: usize = 1 << 20;
 
-/// What is loaded.
+/// The loaded merge functions.
 pub(crate) struct Functions {
     /// The active modules, by the names of their functions. Never changed, only replaced.
     active: ArcSwap<BTreeMap<String, Active>>,
     /// Held while they are replaced.
     change: Mutex<()>,
-    /// Told when a module is needed that is not here.
+    /// Notified when a needed module is missing.
     lacking: Notify,
-    /// Of the functions that are part of the program: ready ones, and its own.
+    /// The metrics of the built-in functions and of those that the embedding program supplies.
     here: BTreeMap<String, MergeMetrics>,
 }
 
-/// The module that a function is.
+/// The active module of a function.
 #[derive(Clone)]
 struct Active {
     module: Compiled,
-    /// The one that it takes over from, where that was still to come when they were loaded, and when it does.
+    /// The previous module and the time of the switch, if that was still ahead at load time.
     before: Option<(Millis, Compiled)>,
 }
 
@@ -64,7 +63,7 @@ impl Active {
 #[derive(Clone)]
 struct Compiled {
     id: ModuleId,
-    /// Or why it cannot be used.
+    /// The compiled module, or why it cannot be used.
     module: Result<Arc<Loaded>, String>,
 }
 
@@ -118,15 +117,15 @@ impl Merger {
         }
     }
 
-    /// To be called before anybody can ask this node.
+    /// Loads the modules. Call it before the node serves requests.
     pub(crate) fn load_at_startup(&self) -> Result<(), StoreError> {
         self.store.drop_other_modules()?;
         self.load_functions();
         Ok(())
     }
 
-    /// Loads the modules that the catalog calls active. Compiles, and reads the metadata: not for a thread that
-    /// runs tasks.
+    /// Loads the catalog's active modules. It compiles and reads the metadata, so it must run as a
+    /// blocking job.
     pub(crate) fn load_functions(&self) {
         let _change = self.functions.change.lock();
         let before = self.functions.active.load_full();
@@ -161,7 +160,7 @@ impl Merger {
         }
     }
 
-    /// Compiles a module that is kept here, and has it merge its samples.
+    /// Compiles a stored module and checks it against its samples.
     pub(crate) fn prove_module(&self, id: ModuleId) -> Result<MergeModule, String> {
         let package = self.store.module(id).map_err(|error| error.to_string())?;
         let package =
@@ -170,7 +169,7 @@ impl Merger {
         package.prove(Limits::default()).map_err(|error| error.to_string())
     }
 
-    /// What a function was checked as; `None` where this node does not have it.
+    /// The strength that a function was checked for; `None` if this node lacks the function.
     pub(crate) fn strength_of(&self, function: &str) -> Option<Strength> {
         match self.store.catalog().function(function) {
             Some(registered) => Some(registered.active.at(self.env.wall()).strength),
@@ -184,7 +183,7 @@ impl Merger {
     /// Merges siblings for a reader.
     ///
     /// # Errors
-    /// Why there is no merged value. A function that this node does not have is a fault like another.
+    /// Why there is no merged value. A missing function is a fault like any other.
     pub(crate) async fn merge(
         self: &Arc<Self>,
         function: &str,
@@ -217,7 +216,7 @@ impl Merger {
         })
     }
 
-    /// Runs a function that may take its time: a thread that runs tasks has others waiting.
+    /// Runs a possibly slow function without blocking the tasks of this thread.
     async fn merge_apart(
         self: &Arc<Self>,
         metrics: MergeMetrics,
@@ -236,7 +235,8 @@ impl Merger {
     ) -> Result<Bytes, MergeFault> {
         let began = self.env.now();
         let merged = merge(siblings, began);
-        // A clock of milliseconds: one merge is told as too short or too long, the sum is right.
+        // The clock has millisecond resolution: single merges are measured wrongly, but the sum is
+        // right.
         metrics.time.inc_by(seconds(began, self.env.now()));
         metrics.siblings.inc_by(siblings.len() as u64);
         let count = if merged.is_ok() { &metrics.merged } else { &metrics.failed };
@@ -244,7 +244,8 @@ impl Merger {
         merged
     }
 
-    /// Those of these modules that cannot answer readers here. Compiles those that are not active.
+    /// The modules among these that cannot serve reads on this node. Compiles those that are not
+    /// active.
     pub(crate) fn unusable_modules(&self, modules: &[ModuleId]) -> Vec<(ModuleId, String)> {
         let usable = |id| {
             let active = self.functions.is_usable(id);

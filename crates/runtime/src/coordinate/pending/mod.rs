@@ -1,10 +1,10 @@
-//! Writes that a node keeps until they are done and repeats until then (rule 14): intents of ANY,
-//! atomic batches.
+//! Pending writes, which a node logs and retries until they are done: ANY intents and atomic
+//! batches.
 //!
-//! A replica reserves a dot, the dot becomes durable beside the write, and from then on the write is
-//! a delta that may be sent to anybody, as often as it takes ([`PendingWrites::deliver`]). It is done when the
-//! disk of the replica that reserved the dot has it. The other way round a replica asks the keepers
-//! of dots that have not come ([`PendingWrites::release_unused_reservations`]).
+//! A replica reserves a dot, and the dot is logged with the write. The write is then a delta that
+//! can be sent to any replica any number of times ([`PendingWrites::deliver`]). It is done when the
+//! reserving replica has it durably. In the other direction, a replica asks the holders about
+//! reserved dots that have not arrived ([`PendingWrites::release_unused_reservations`]).
 
 mod serve;
 
@@ -31,32 +31,32 @@ use crate::load::Load;
 use crate::net::{Rpc, RpcError};
 use crate::replica::Replica;
 
-/// How long an answer about a kept write is waited for.
+/// The timeout of a request about a pending write.
 const TIMEOUT_MS: u64 = 10_000;
 
-/// Deltas of kept writes that are under way at once from one round.
+/// The number of deltas that one round has in flight.
 const SENDS_AT_ONCE: usize = 64;
 
 /// Dots that one message asks about.
 const DOTS_AT_ONCE: usize = 1_024;
 
-/// How old a reserved dot is before its keeper is asked whether it needs it: longer than a keeper
-/// that lives takes, and short beside what a gap in a clock costs.
+/// The age at which a reserved dot's holder is asked whether it still needs the dot. It is longer
+/// than a live holder takes, and short compared with the cost of a gap in a clock.
 const ASK_AFTER_MS: u64 = 30_000;
 
-/// How often keepers are asked.
+/// How often holders are asked.
 const ASK_EVERY_MS: u64 = 10_000;
 
-/// Reserved dots that keepers are asked about at once.
+/// The number of reserved dots that are queried at once.
 const ASKED_AT_ONCE: usize = 64;
 
-/// What became of a kept write that replicas were asked to apply.
+/// The result of delivering a pending write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Delivery {
-    /// Who durably has it.
+    /// The replicas that have it durably.
     pub(crate) holders: BTreeSet<NodeId>,
-    /// Its dot is of a life that is closed, and nobody had it then: nobody ever will (rule 13). The
-    /// write needs another one.
+    /// Its dot belongs to a retired incarnation and no replica had it then, so none ever will. The
+    /// write needs a new dot.
     pub(crate) void: bool,
 }
 
@@ -91,9 +91,9 @@ impl PendingWrites {
         Self { env, store, batchlog, intent_calls, health, cluster, rpc, load, replica, hints }
     }
 
-    /// Whether a kept write may be forgotten: the replica that reserved its dot durably has it,
-    /// whatever its life is now. Not when another has it, for the one that reserved would take the
-    /// dot for unused; unless that one is no replica any more.
+    /// Whether a pending write can be removed: the replica that reserved its dot has it durably, in
+    /// any incarnation. Another replica does not suffice, because the reserving one would release
+    /// the dot as unused, unless it is no longer a replica.
     pub(super) fn is_done(&self, write: &NamedWrite, holders: &BTreeSet<NodeId>) -> bool {
         let reserver = write.delta.entry.dot.actor.node;
         let view = self.cluster.catalog();
@@ -105,7 +105,7 @@ impl PendingWrites {
         !holders.is_empty()
     }
 
-    /// Asks a node, which may be this one, about a kept write.
+    /// Sends a request about a pending write to a node, which may be this one.
     pub(super) async fn ask_about_pending(
         self: &Arc<Self>,
         to: NodeId,
@@ -122,8 +122,8 @@ impl PendingWrites {
         }
     }
 
-    /// Has replicas apply kept writes that they lack; who durably has each of them then. Those that
-    /// cannot be reached get them by hints and anti-entropy, or in a later round.
+    /// Sends pending writes to the replicas that lack them, and returns which replicas then have
+    /// each durably. Unreachable replicas get them through hints, anti-entropy or a later round.
     pub(super) async fn deliver(self: &Arc<Self>, writes: &[NamedWrite]) -> Vec<Delivery> {
         let targets = writes.iter().map(|write| self.cluster.live_replicas(&write.row));
         let targets: Vec<Vec<NodeId>> = targets.collect();
@@ -155,8 +155,8 @@ impl PendingWrites {
         held.into_iter().zip(void).map(|(holders, void)| Delivery { holders, void }).collect()
     }
 
-    /// The delta of a kept write under another dot; under that which it has by now, where another one
-    /// of those who keep it has stored it so.
+    /// Returns the write's delta under a new dot, or under the dot with which another holder has
+    /// already stored it.
     pub(super) async fn reserve_again(
         self: &Arc<Self>,
         write: &NamedWrite,
@@ -197,7 +197,7 @@ impl PendingWrites {
         }
     }
 
-    /// Which of these nodes durably have each write: one message a node.
+    /// Which of these nodes have each write durably. Sends one message per node.
     async fn who_holds(
         self: &Arc<Self>,
         writes: &[NamedWrite],
@@ -232,8 +232,8 @@ impl PendingWrites {
         holders
     }
 
-    /// Asks keepers about dots that this replica gave out and that have not come, for as long as the
-    /// node runs.
+    /// Asks the holders about dots that this replica reserved and has not received, for the node's
+    /// lifetime.
     pub(crate) async fn release_unused_reservations(self: Arc<Self>) {
         loop {
             self.env.pause(ASK_EVERY_MS).await;
@@ -255,8 +255,8 @@ impl PendingWrites {
         }
     }
 
-    /// A dot that nobody needs is counted as seen. Whoever asked for it is asked first: once that one
-    /// has given it up, nobody else can come to have it.
+    /// Counts an unneeded dot as seen. The node that requested it is asked first: once it has
+    /// released the dot, no other node can get it.
     async fn settle_reservation(self: &Arc<Self>, reserved: ReservedDot) {
         let ReservedDot { keyspace, vnode, dot, keeper, kept_as, .. } = reserved;
         let dot = VnodeDot { keyspace, vnode, dot };

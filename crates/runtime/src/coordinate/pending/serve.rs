@@ -1,4 +1,4 @@
-//! Requests about writes that somebody keeps until they are done (rule 14).
+//! Serves requests about pending writes.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::env::Spawner;
 use crate::net::Caller;
 
 impl PendingWrites {
-    /// Answers a request about a kept write, as a task of its own: most wait for the disk.
+    /// Answers a request about a pending write in a new task, because most wait for the disk.
     pub(crate) fn pending_asked(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().pending).try_acquire_owned() else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
@@ -26,7 +26,7 @@ impl PendingWrites {
         });
     }
 
-    /// What this node says to a request about a kept write, which may be its own.
+    /// Serves a request about a pending write, which may come from this node.
     pub(super) async fn serve_pending(
         self: &Arc<Self>,
         from: NodeId,

@@ -1,4 +1,4 @@
-//! Runs get machines: reads this node's store, asks other replicas, repairs the stale, answers.
+//! Runs get machines: reads the local store, asks other replicas, repairs stale ones and replies.
 
 use std::sync::Arc;
 
@@ -30,9 +30,9 @@ type RunningGet = Running<GetMachine, GetAnswer>;
 pub(crate) struct ReadRow {
     pub(crate) row: RowKey,
     pub(crate) class: ReadClass,
-    /// The layout that it was planned with here.
+    /// The local epoch that the read was planned with.
     pub(crate) epoch: Epoch,
-    /// What the reader's session has seen of the vnode, where it is read in one.
+    /// What the reader's session has seen of the vnode, if there is a session.
     pub(crate) seen: Option<Arc<Context>>,
 }
 
@@ -115,8 +115,8 @@ impl ReadCoordinator {
         Ok(waiting)
     }
 
-    /// Reads what this node is asked for; what is left to do goes over links, and may be answered
-    /// as soon as it is sent.
+    /// Performs the local reads. The remaining actions use links, and their replies can arrive as
+    /// soon as they are sent.
     fn read_here(
         &self,
         get: &mut RunningGet,
@@ -132,7 +132,7 @@ impl ReadCoordinator {
                 {
                     match self.read_store(target, kind) {
                         (event, None) => get.machine.step(event, now, &mut rest),
-                        // Read again by whoever can wait for it.
+                        // The read is repeated once the request is registered and can wait.
                         (_, Some(_)) => rest.push(GetAction::Read { from, kind, covering }),
                     }
                 }
@@ -148,7 +148,7 @@ impl ReadCoordinator {
         seen.as_ref().is_some_and(|seen| !self.store.has_seen(row.keyspace, row.vnode, seen))
     }
 
-    /// Reads once this node has what the session has seen, or says that it is behind.
+    /// Reads once this node has caught up with the session, or reports that it is behind.
     fn read_when_seen(self: &Arc<Self>, call: Call, target: ReadRow, kind: ReadKind) {
         self.spawn(move |this| async move {
             let (from, until) = (this.env.id(), this.replica.session_wait());
@@ -168,7 +168,7 @@ impl ReadCoordinator {
         });
     }
 
-    /// What the store has, and what must settle before that is shown.
+    /// The local read, and the commit that must settle before it counts.
     fn read_store(&self, target: &ReadRow, kind: ReadKind) -> (GetEvent, Option<Commit>) {
         let from = self.env.id();
         let Reading { version, unsettled } = match self.replica.read_as(
@@ -187,8 +187,8 @@ impl ReadCoordinator {
         (event, unsettled)
     }
 
-    /// Steps a get with what the store had, when that has settled. Whoever calls this may hold the
-    /// get's lock, and it may have settled just now.
+    /// Steps a get once a commit has settled. It uses a new task, because the caller may hold the
+    /// get's lock and the commit may have settled already.
     fn step_get_when_committed(
         self: &Arc<Self>,
         call: Call,
@@ -201,7 +201,7 @@ impl ReadCoordinator {
         });
     }
 
-    /// Steps a waiting get. Events for gets that are over do nothing.
+    /// Steps a waiting get. Events for finished gets are ignored.
     fn step_get(self: &Arc<Self>, call: Call, event: GetEvent) {
         self.rpc.with_exchange(call, |GetExchange { get, target, .. }| {
             self.step_get_locked(call, get, target, event);
@@ -268,7 +268,7 @@ impl ReadCoordinator {
         }
     }
 
-    /// Reads here, or asks another replica; what is known at once comes back as an event.
+    /// Reads locally or asks another replica. An immediate result is returned as an event.
     fn read(
         self: &Arc<Self>,
         call: Call,
@@ -329,7 +329,7 @@ impl ReadCoordinator {
         sent.err().map(|_| GetEvent::SendRefused { to })
     }
 
-    /// Counts as done when it is as durable as the sync policy says, like any other replica's.
+    /// Repairs the local replica. As on any replica, the repair counts once its commit has settled.
     fn repair_here(
         self: &Arc<Self>,
         call: Call,

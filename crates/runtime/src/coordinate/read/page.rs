@@ -1,4 +1,4 @@
-//! Runs page machines: one page of a run of the ring, agreed on by a level's replicas.
+//! Runs page machines: reads one page of a ring segment from the replicas that a level requires.
 
 use std::sync::Arc;
 
@@ -163,7 +163,7 @@ impl ReadCoordinator {
         }
     }
 
-    /// A page reads many blocks, so also the node's own is read on a thread that may wait.
+    /// A page reads many blocks, so even the local read runs as a blocking job.
     fn read_own_page(self: &Arc<Self>, call: Call, request: PageRequest) {
         if request.seen.is_empty() {
             return self.read_own_page_now(call, request);

@@ -231,7 +231,7 @@ impl Clock {
     }
 }
 
-/// The node began an incarnation by a clock that is far behind. Incarnations are ordered by time,
+/// The node began an incarnation while its clock was far behind. Incarnations are ordered by time,
 /// so its peers may already have retired this one and would refuse its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

@@ -1,24 +1,21 @@
-//! Decides whether a request is begun at all.
+//! Admission control: decides whether a request starts at all.
 //!
-//! A node that begins everything it is asked for ends nothing in time once it is asked for more
-//! than it can do: what waits grows, every request is answered after its client has gone, and all
-//! the work is for nobody. So a request that cannot make its deadline is refused before anything is
-//! done for it, and the client hears so at once.
+//! An overloaded node that starts every request finishes none in time: its queues grow, and each
+//! reply comes after the client has gone. So a request that cannot meet its deadline is refused at
+//! once, before any work is done.
 //!
-//! Two things say how long a request will wait:
+//! Two measurements predict the wait:
 //!
-//! - *What waits before it*, in bytes, over the bytes that were answered per second. That is a
-//!   figure only while the node is busy: of an idle node it would say how little it was asked. So
-//!   it counts between two ticks at which more than [`FREE_BYTES`] waited, and is forgotten
-//!   when less does.
-//! - *How late the node's own timers are*: a task that is ready waits behind others, and so does
-//!   every step of a request. One late timer says that the process stood still for a moment, two in
-//!   a row that there is more to do than is done (as in `CoDel`, Nichols and Jacobson 2012: what
-//!   matters is the delay that stands, not the longest).
+//! - *The queue*: waiting bytes divided by the bytes answered per second. On an idle node that rate
+//!   only reflects demand, so it is measured between two ticks at which more than [`FREE_BYTES`]
+//!   waited, and is discarded when less does.
+//! - *Timer lag*: a ready task waits behind others, as does every step of a request. One late timer
+//!   means that the process paused; two in a row mean overload. As in `CoDel` (Nichols and Jacobson
+//!   2012), the standing delay matters, not the peak.
 //!
-//! While nothing is asked, nothing is measured: a node that has nothing to do sleeps.
+//! An idle node measures nothing and sleeps.
 //!
-//! Pure but for counters that several threads move: time is an argument.
+//! The module is pure except for shared counters: time is an argument.
 
 #[cfg(test)]
 mod tests;
@@ -29,58 +26,59 @@ use meridian_types::{Millis, Mutation, broken};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Most bytes of requests whose clients wait.
+/// The maximum total size of admitted requests.
 pub(super) const MAX_BYTES: u64 = 256 << 20;
 
-/// What a request weighs beside its keys and values: its machine, its place in tables and queues.
+/// The overhead of a request beyond its keys and values: its state machine and its entries in
+/// tables and queues.
 pub(super) const WEIGHT: u64 = 1 << 10;
 
-/// As long as no more bytes than this wait, 1,024 small requests, the time that they take is no
-/// matter: a node does that in a fraction of a second.
+/// Up to this queue size, about 1,024 small requests, the wait is ignored: a node clears it in a
+/// fraction of a second.
 const FREE_BYTES: u64 = 1 << 20;
 
-/// How often the node's timers are looked at, and what was answered is counted.
+/// The interval at which timer lag and throughput are sampled.
 const TICK_MS: u64 = 50;
 
-/// How often a request waits behind other tasks: at the door, at a replica, when the answer comes
-/// back, and once for what goes wrong.
+/// How often a request queues behind other tasks: at the listener, at a replica, on the reply, and
+/// once as a margin.
 const STEPS: u64 = 4;
 
-/// A request is begun where the expected wait is at most this part of the time that it has: the
-/// other half is for the work itself, and for estimates that are wrong.
+/// The expected wait may take at most this fraction of a request's time. The other half is for the
+/// work and for estimation errors.
 const PART_FOR_WAITING: u64 = 2;
 
-/// Timers that are late by so much, in milliseconds, are those of a fully loaded node.
+/// The timer lag, in milliseconds, that counts as full load.
 const FULL_LAG_MS: u64 = 250;
 
-/// Why a request is not begun. Nothing was done for it.
+/// Why a request was refused. No work was done for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Overloaded {
     /// More than [`MAX_BYTES`] wait.
     Bytes,
-    /// It would wait for longer than it can.
+    /// The expected wait exceeds the request's allowance.
     Wait {
         /// How long it may wait, in milliseconds.
         at_most_ms: u64,
     },
 }
 
-/// See the module.
+/// The current duty cycle of the background threads.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
     waiting: AtomicU64,
     /// Bytes of requests that were answered since the start.
     answered: AtomicU64,
-    /// Bytes that are answered per second while the node is busy; 0: not known.
+    /// The bytes answered per second while the node is busy; 0 if unknown.
     per_second: AtomicU64,
-    /// By how much the last two timers were late at least, in milliseconds.
+    /// The smaller lag of the last two timers, in milliseconds.
     lag_ms: AtomicU64,
-    /// Twice what the last was late.
+    /// Twice the lag of the last timer.
     lag_limit_ms: AtomicU64,
-    /// When the next is due.
+    /// When the next tick is due.
     due: AtomicU64,
     last: Mutex<Tick>,
-    /// Whether there is no next tick before something is asked.
+    /// Whether ticks are suspended until the next request.
     rests: AtomicBool,
     asked: Notify,
 }
@@ -94,7 +92,7 @@ struct Tick {
 }
 
 impl Admission {
-    /// Lets a request in, or says why not. Whoever is let in calls [`Self::ended`] once.
+    /// Admits or refuses a request. An admitted request must call [`Self::ended`] once.
     pub(crate) fn admit(&self, bytes: u64, left_ms: u64, now: Millis) -> Result<(), Overloaded> {
         let before = self.waiting.fetch_add(bytes, Ordering::Relaxed);
         let refused = self.refusal(before, bytes, left_ms, now);
@@ -108,7 +106,7 @@ impl Admission {
     }
 
     fn refusal(&self, before: u64, bytes: u64, left_ms: u64, now: Millis) -> Option<Overloaded> {
-        // The first is let in whatever it weighs.
+        // The first request is admitted whatever its size.
         if before > 0 && before.saturating_add(bytes) > MAX_BYTES {
             return Some(Overloaded::Bytes);
         }
@@ -116,7 +114,7 @@ impl Admission {
         (self.wait_ms(before, now) > at_most_ms).then_some(Overloaded::Wait { at_most_ms })
     }
 
-    /// How long a request waits that comes behind so many bytes.
+    /// The expected wait behind `before` queued bytes.
     fn wait_ms(&self, before: u64, now: Millis) -> u64 {
         let queued = match self.per_second.load(Ordering::Relaxed) {
             0 => 0,
@@ -125,14 +123,14 @@ impl Admission {
         queued.saturating_add(STEPS * self.lag_ms(now))
     }
 
-    /// A request that was let in is answered, or given up.
+    /// Records that an admitted request was answered or abandoned.
     pub(crate) fn ended(&self, bytes: u64) {
         self.waiting.fetch_sub(bytes, Ordering::Relaxed);
         self.answered.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Takes note of the time: the timer that was due fired now. The next is due at the time that
-    /// this returns; `None`: once something is asked, see [`Self::asked`].
+    /// Records that the timer fired, and returns the time of the next tick. `None` suspends ticks
+    /// until the next request; see [`Self::asked`].
     pub(crate) fn tick(&self, now: Millis) -> Option<Millis> {
         let due = Millis(self.due.load(Ordering::Relaxed));
         let lag_ms = if due == Millis(0) { 0 } else { now.since(due) };
@@ -143,12 +141,12 @@ impl Admission {
         next
     }
 
-    /// Ends when something is asked after a tick that was the last for now.
+    /// Waits for the first request after ticks were suspended.
     pub(crate) async fn asked(&self) {
         self.asked.notified().await;
     }
 
-    /// Whether nothing was asked since the last tick, and no timer was late.
+    /// Takes a sample. Returns whether the node was idle since the last tick, with no timer lag.
     fn measure(&self, lag_ms: u64, now: Millis) -> bool {
         let answered = self.answered();
         let busy = self.waiting() > FREE_BYTES;
@@ -174,7 +172,7 @@ impl Admission {
         idle && lag_ms == 0
     }
 
-    /// Bytes of requests whose clients wait.
+    /// The total size of admitted requests.
     pub(crate) fn waiting(&self) -> u64 {
         self.waiting.load(Ordering::Relaxed)
     }
@@ -184,9 +182,8 @@ impl Admission {
         self.answered.load(Ordering::Relaxed)
     }
 
-    /// By how much what is ready waits, in milliseconds, for longer than a moment. A timer that is
-    /// overdue says so before it fires, where the one before it was late as well. Whoever needs to
-    /// know has something to do, so from now on it is measured.
+    /// The standing scheduling delay in milliseconds. An overdue timer counts before it fires if
+    /// the previous one was late too. A caller implies load, so this resumes the ticks.
     pub(crate) fn lag_ms(&self, now: Millis) -> u64 {
         if self.rests.load(Ordering::Relaxed) && self.rests.swap(false, Ordering::Relaxed) {
             self.asked.notify_one();
@@ -194,7 +191,7 @@ impl Admission {
         self.measured_lag_ms(now)
     }
 
-    /// As [`Self::lag_ms`], for those who only look.
+    /// As [`Self::lag_ms`], without resuming the ticks.
     pub(crate) fn measured_lag_ms(&self, now: Millis) -> u64 {
         let overdue = now.since(Millis(self.due.load(Ordering::Relaxed)));
         let grown = overdue.min(self.lag_limit_ms.load(Ordering::Relaxed));

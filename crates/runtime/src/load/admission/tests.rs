@@ -2,14 +2,14 @@ use super::*;
 
 const LEFT_MS: u64 = 2_000;
 
-/// A node that answers so many bytes a second, tick by tick.
+/// A node that answers a fixed number of bytes per second, tick by tick.
 struct Driven {
     admission: Admission,
     now: Millis,
 }
 
 impl Driven {
-    /// A request of one byte waits for ever, so that there is always something to measure.
+    /// A one-byte request waits forever, so that the ticks never stop.
     fn new() -> Self {
         let node = Self::idle();
         assert_eq!(node.admission.admit(1, LEFT_MS, node.now), Ok(()));
@@ -21,7 +21,7 @@ impl Driven {
         Self { admission: Admission::default(), now: Millis(1_000) }
     }
 
-    /// As many requests of 1 KiB as are let in.
+    /// Offers requests of 1 KiB and returns how many were admitted.
     fn offer(&self, requests: u64) -> u64 {
         (0..requests).filter(|_| self.admission.admit(WEIGHT, LEFT_MS, self.now).is_ok()).count()
             as u64
@@ -33,7 +33,7 @@ impl Driven {
         }
     }
 
-    /// A tick that comes so much too late.
+    /// A tick that is late by `by_ms`.
     fn tick_late(&mut self, by_ms: u64) {
         self.now = self.now.plus(TICK_MS + by_ms);
         self.admission.tick(self.now);
@@ -54,7 +54,7 @@ fn an_idle_node_lets_a_burst_in() {
 #[test]
 fn what_waits_stays_within_half_of_what_a_request_has() {
     let mut node = Driven::new();
-    // 10,000 a second are answered, 30,000 asked for.
+    // 10,000 requests per second are answered and 30,000 offered.
     let (mut begun, mut answered) = (0, 0);
     for tick in 0..200 {
         begun += node.offer(1_500);
@@ -81,7 +81,7 @@ fn a_request_with_more_time_may_wait_longer() {
     let wait = Overloaded::Wait { at_most_ms: 500 };
     assert_eq!(node.admission.admit(WEIGHT, 1_000, node.now), Err(wait));
     assert_eq!(node.admission.admit(WEIGHT, 60_000, node.now), Ok(()));
-    // The queue is short again: the figure is of another time.
+    // The queue is short again, so the measured rate is outdated.
     node.answer(4_500);
     node.tick_late(0);
     assert_eq!(node.admission.admit(WEIGHT, 1, node.now), Ok(()));

@@ -20,10 +20,10 @@ use crate::net::Rpc;
 use crate::paxos::LayoutChain;
 use crate::repair::AntiEntropy;
 
-/// How often it is looked what comes next.
+/// How often the next step is considered.
 const LOOK_EVERY_MS: u64 = 500;
 
-/// Nothing is to be decided, or not now.
+/// Why no step is decided now.
 #[derive(Debug, thiserror::Error)]
 enum StepPostponed {
     #[error("another datacenter or step must go first")]
@@ -60,7 +60,7 @@ impl ReplicationFactors {
 
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
-        // Keyspaces with which nothing is to be done before somebody decides something.
+        // Keyspaces that need nothing until the catalog or the layouts change.
         let mut resting: BTreeMap<KeyspaceId, (Replication, u64, usize)> = BTreeMap::new();
         loop {
             self.env.pause(LOOK_EVERY_MS).await;
@@ -92,7 +92,7 @@ impl ReplicationFactors {
         }
     }
 
-    /// What this datacenter does next about a keyspace's replicas, with these as its latest layouts.
+    /// This datacenter's next replication step for a keyspace, given its latest layouts.
     pub(crate) fn turn_of(
         &self,
         keyspace: &KeyspaceView,
@@ -116,7 +116,8 @@ impl ReplicationFactors {
         Ok(turn(self.env.dc(), (wanted.version, &map), &stands?))
     }
 
-    /// Whether this datacenter could have so many replicas next: nothing moves, and it has as many nodes.
+    /// Whether this datacenter can take that replication factor now: nothing is migrating, and it
+    /// has enough nodes.
     pub(crate) fn may_step(&self, keyspace: &KeyspaceView, replicas: u8) -> bool {
         let latest = self.cluster.own_layouts().1;
         let now = self.cluster.layout_by(&latest, keyspace, self.env.dc());
@@ -141,7 +142,7 @@ impl ReplicationFactors {
         }
         let decide = |latest: &DcLayouts| {
             let now = self.cluster.layout_by(latest, keyspace, self.env.dc())?;
-            // What was agreed on was this one.
+            // The agreement covers only this step from this epoch.
             if self.turn_of(keyspace, latest)? != next || now.epoch() != asked {
                 return Err(StepPostponed::OtherTurn);
             }

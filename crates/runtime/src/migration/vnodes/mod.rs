@@ -86,7 +86,7 @@ impl VnodeMigration {
         }
     }
 
-    /// Another node of the datacenter asks, or tells something.
+    /// Serves a migration message from another node of the datacenter.
     pub(crate) fn migration_asked(self: &Arc<Self>, caller: Caller, request: MovesRequest) {
         match request {
             MovesRequest::Seal { keyspace, vnodes } => {
@@ -134,7 +134,7 @@ impl VnodeMigration {
         }
     }
 
-    /// What others must know of this node before they can do without it, or give it more.
+    /// The state that peers need before they remove this node or give it more vnodes.
     pub(crate) fn own_part(&self, keyspace: KeyspaceId) -> Own {
         let catalog = self.store.catalog();
         let is_of = |table: &&TableStats| {
@@ -150,7 +150,7 @@ impl VnodeMigration {
         Own { keeps, bytes, free, a_minute: None }
     }
 
-    /// Tells a node something that it does not answer. What is lost is said again.
+    /// Sends a message that has no reply. The machine repeats it if it is lost.
     fn send_request(&self, to: NodeId, request: MovesRequest) {
         let call = self.rpc.next_call();
         let message = encode(call, None, PeerBody::Moves(request));
@@ -163,12 +163,12 @@ impl VnodeMigration {
         }
     }
 
-    /// Takes note of newer layouts of this node's datacenter. Waits for the disk.
+    /// Starts the migrations that this datacenter's latest layouts require. Waits for the disk.
     pub(crate) fn start_migrations(&self) {
         let known = self.cluster.layouts();
         let Some(known) = known.of(self.env.dc()) else { return };
         let view = self.cluster.catalog();
-        // What the catalog does not know yet comes with it.
+        // Keyspaces that the catalog lacks are handled when it learns of them.
         let keyspaces = known.layouts.keyspaces().iter();
         let keyspaces = keyspaces.filter(|(id, _)| view.keyspace(**id).is_some());
         for (keyspace, layout) in keyspaces.map(|(id, layout)| (*id, Arc::clone(layout))) {

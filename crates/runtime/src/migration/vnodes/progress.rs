@@ -1,4 +1,4 @@
-//! The watch over a change of owners.
+//! Tracks the progress of a datacenter's migrations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use tokio::sync::oneshot;
 use super::VnodeMigration;
 use crate::env::{ControlEvent, Spawner};
 
-/// How long a node may take to say how far it is, in milliseconds.
+/// How long a node may take to report its progress, in milliseconds.
 const REPORT_TIMEOUT_MS: u64 = 5_000;
 
 impl VnodeMigration {
-    /// Does what the machine asks for, but for the question to this node.
+    /// Performs an action of the migration coordinator, except the query to this node.
     pub(crate) fn coordinate(self: &Arc<Self>, action: StewardAction) {
         match action {
             StewardAction::Ask { node, keyspace } => self.spawn(move |this| async move {
@@ -50,7 +50,7 @@ impl VnodeMigration {
         }
     }
 
-    /// How far another node is.
+    /// Asks another node for its progress.
     pub(crate) async fn report_of(
         self: &Arc<Self>,
         node: NodeId,
@@ -70,7 +70,7 @@ impl VnodeMigration {
     }
 }
 
-/// What has moved cannot be decided on top of these layouts. Nothing was changed.
+/// The finished migrations do not apply to these layouts. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 enum NotMoved {
     #[error("the keyspace has no migration in progress")]
@@ -88,7 +88,7 @@ fn moved(
 ) -> Result<DcLayouts, NotMoved> {
     let now = layouts.keyspaces().get(&keyspace).ok_or(NotMoved::NothingMoves)?;
     let arrived: BTreeSet<_> = arrived.iter().copied().collect();
-    // Somebody else may have decided it already, or set another target.
+    // Another node may have decided them already, or changed the target.
     let still_moves = |&(vnode, since): &(_, _)| {
         now.ownership(vnode).target.is_some_and(|target| target.since == since)
     };

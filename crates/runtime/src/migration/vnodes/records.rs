@@ -1,4 +1,4 @@
-//! What this replica has of each vnode when the first change of its keyspace is heard of.
+//! This replica's ownership records, loaded when a keyspace first changes.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use meridian_types::{Epoch, KeyspaceId, VnodeKind};
 
 use super::VnodeMigration;
 
-/// What was promised of a vnode that has the owners that it began with.
+/// The fence of a vnode that still has its initial owners.
 const NEVER_MOVED: Gate = Gate { fence: Epoch(0), complete: Placement::INITIAL_EPOCH };
 
 impl VnodeMigration {
-    /// Tells the machine what the storage has of a keyspace, once in the node's life: later the machine
-    /// knows better.
+    /// Gives the machine a keyspace's stored ownership records, once per process. After that the
+    /// machine's state is more current.
     pub(super) fn report_ownership_records(
         &self,
         keyspace: KeyspaceId,
@@ -25,7 +25,7 @@ impl VnodeMigration {
         }
         let mut promised: BTreeMap<_, _> = BTreeMap::new();
         for (vnode, record) in self.store.promises(keyspace)? {
-            // What cannot be read is taken for lost, and its vnode begins anew.
+            // An unreadable record counts as lost, and its vnode starts over.
             match Tenure::from_bytes(&record) {
                 Ok(tenure) => drop(promised.insert(vnode, tenure)),
                 Err(error) => {
@@ -39,12 +39,13 @@ impl VnodeMigration {
             let held = ownership.held;
             let tenure = match promised.remove(&vnode) {
                 Some(tenure) => tenure,
-                // It has had the vnode from the beginning. With its disk a replica loses what it had
-                // promised, so this is said of none that lost it.
+                // The node has owned the vnode from the start. A lost disk also loses the records,
+                // so this is not assumed after a loss.
                 None if held.contains(self.env.id()) && !kind.is_unproven() => {
                     Tenure::new(Gate { complete: held.since, ..NEVER_MOVED }, false)
                 }
-                // It was away when the vnode moved, or somebody believed that it had it.
+                // The node was down when the vnode moved, or another node wrongly took it for an
+                // owner.
                 None if !ownership.contains(self.env.id())
                     && !self.store.clock(keyspace, vnode).is_empty() =>
                 {

@@ -1,7 +1,5 @@
-//! This node's part in a change of owners.
-//!
-//! Vnodes go through it in groups: a message, a sync or a change of threads costs more than what is done with it for one
-//! of them.
+//! This node's part in vnode migrations. Vnodes move in groups, because a message, a sync or a
+//! thread switch costs more than the work for one vnode.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -23,18 +21,18 @@ use meridian_wire::replica::PeerBody;
 use super::VnodeMigration;
 use crate::env::Spawner;
 
-/// How long an owner may take to pull what this node has left of some vnodes, in milliseconds. It is mostly
-/// little: the last writes.
+/// How long a new owner may take to pull what remains of some vnodes, in milliseconds. Usually only
+/// the last writes remain.
 const TAKE_TIMEOUT_MS: u64 = 600_000;
 
-/// Of how many vnodes' registers a node that joins hears at a time.
+/// The number of vnodes whose Paxos groups a new owner learns at a time.
 const HEARD_AT_ONCE: usize = 256;
 
-/// How long after it heard too little of them it asks again, in milliseconds.
+/// The pause before it asks again after too few answers, in milliseconds.
 const HEAR_AGAIN_MS: u64 = 1_000;
 
 impl VnodeMigration {
-    /// Does what the machine asks for.
+    /// Performs the migration machine's actions.
     pub(crate) fn perform(self: &Arc<Self>, actions: Vec<MovesAction>) {
         let mut groups = Groups::default();
         for action in actions {
@@ -43,7 +41,8 @@ impl VnodeMigration {
         groups.begin(self);
     }
 
-    /// Pulls vnodes that move here. `sealed`: what is left of them, for others wait for it.
+    /// Pulls vnodes that migrate to this node. `sealed` marks the final pull, which other nodes
+    /// wait for.
     async fn pull_some(
         self: Arc<Self>,
         from: NodeId,
@@ -62,7 +61,8 @@ impl VnodeMigration {
         self.pull_all(from, keyspace, vnodes, told).await;
     }
 
-    /// Keeps promises that others will rely on, each once this node has heard of the vnode's registers.
+    /// Stores ownership records that peers will rely on, each once this node knows the vnode's
+    /// Paxos group.
     async fn store_records_when_heard(self: Arc<Self>, mut promises: Vec<(Place, Tenure)>) {
         while !self.env.is_stopping() {
             let places: Vec<Place> = promises.iter().map(|(place, _)| *place).collect();
@@ -79,7 +79,7 @@ impl VnodeMigration {
         }
     }
 
-    /// Drops vnodes that have left, each once its registers have passed on. Most have none.
+    /// Drops vnodes that have left, each once its Paxos state is transferred. Most have none.
     fn drop_when_passed_on(self: &Arc<Self>, places: Vec<Place>) {
         let has_registers =
             |place: &Place| self.reconfiguration.remembers_registers(*place).unwrap_or(true);
@@ -109,7 +109,7 @@ impl VnodeMigration {
             .tell_moves(places.into_iter().map(|place| MovesEvent::Dropped { place }));
     }
 
-    /// Has an owner pull what this node has left of some vnodes; whether it has everything of all.
+    /// Has an owner pull what this node has left of some vnodes. Returns whether it has all of it.
     async fn offer(
         self: &Arc<Self>,
         keyspace: KeyspaceId,
@@ -121,7 +121,7 @@ impl VnodeMigration {
         matches!(answer, Ok(PeerBody::MovesReply(MovesReply::Taken(true))))
     }
 
-    /// The same for a keyspace that has left this datacenter: all who hold the vnodes elsewhere.
+    /// The same for a keyspace that has left this datacenter, with the owners in other datacenters.
     async fn offer_elsewhere(self: &Arc<Self>, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> bool {
         let view = self.cluster.catalog_snapshot();
         let Some(view) = view.keyspace(keyspace) else { return false };
@@ -140,11 +140,11 @@ impl VnodeMigration {
         join_all(offers).await.into_iter().all(|taken| taken)
     }
 
-    /// Keeps promises: in force, then durable, then known to the machine. One sync for all of them.
+    /// Stores ownership records: applies them, syncs once for all, and then tells the machine.
     fn store_records(self: &Arc<Self>, promises: Vec<(Place, Tenure)>) {
         let promise = |((keyspace, vnode), tenure): &(Place, Tenure)| {
             let Source { gate, sound } = tenure.source();
-            // Who joins is sound when it has what those had whose place it takes.
+            // A new owner is intact once it has everything that the previous owners had.
             let sound = sound && gate.complete > Epoch(0);
             let record = tenure.to_bytes();
             self.store.promise(*keyspace, *vnode, Promise { gate, sound, record: &record })
@@ -152,7 +152,7 @@ impl VnodeMigration {
         let kept: Result<Vec<bool>, StoreError> = promises.iter().map(promise).collect();
         let became_sound = match kept.and_then(|kept| self.store.sync().map(|()| kept)) {
             Ok(became_sound) => became_sound,
-            // The machine waits: nobody is told of a promise that may not be kept.
+            // The machine keeps waiting, so no peer learns of a record that may not be durable.
             Err(error) => return self.health.note_storage_error(&error),
         };
         self.env
@@ -163,14 +163,14 @@ impl VnodeMigration {
             if !tenure.source().sound {
                 self.prove(place);
             } else if became_sound {
-                // Rule 10 may have begun to make good what is here by now.
+                // A rebuild of this vnode may have started meanwhile.
                 sound.push(place);
             }
         }
         self.report_missing(sound);
     }
 
-    /// Tells of each vnode whether anything is to be made good.
+    /// Reports for each vnode whether it needs a rebuild.
     fn report_missing(&self, places: impl IntoIterator<Item = Place>) {
         let mut keyspaces = BTreeMap::<KeyspaceId, Vec<VnodeId>>::new();
         for (keyspace, vnode) in places {
@@ -181,8 +181,9 @@ impl VnodeMigration {
         }
     }
 
-    /// Pulls whatever a node has of some vnodes; whether everything came of all. Of each it is told when that is durable,
-    /// and what the node said of itself with the first page; `None` if not everything came.
+    /// Pulls all that a node has of some vnodes, and returns whether every pull completed. Once a
+    /// vnode's rows are durable, the machine gets the source's state from the first page, or `None`
+    /// for an incomplete pull.
     pub(super) async fn pull_all(
         self: &Arc<Self>,
         from: NodeId,
@@ -216,7 +217,7 @@ impl VnodeMigration {
         all
     }
 
-    /// Has rule 10 make good what a vnode lacks, if it is this node's to do.
+    /// Starts the rebuild of a vnode, if this node is responsible for it.
     fn prove(&self, (keyspace, vnode): Place) {
         if !self.replica.is_joining(keyspace, vnode)
             && let Err(error) = self.rebuild_state.judge_some(keyspace, &[vnode])
@@ -227,14 +228,14 @@ impl VnodeMigration {
     }
 }
 
-/// What can be done together.
+/// Actions grouped for batching.
 #[derive(Default)]
 struct Groups {
     promises: Vec<(Place, Tenure)>,
-    /// Promises that others will rely on.
+    /// Ownership records that peers will rely on.
     joined: Vec<(Place, Tenure)>,
     confirms: BTreeMap<(NodeId, KeyspaceId), Targets>,
-    /// From whom, and whether that one is sealed.
+    /// The vnodes to pull, by source, keyspace and whether the source is sealed.
     pulls: BTreeMap<(NodeId, KeyspaceId, bool), Vec<VnodeId>>,
     offers: BTreeMap<(NodeId, KeyspaceId), Vec<VnodeId>>,
     drops: Vec<Place>,

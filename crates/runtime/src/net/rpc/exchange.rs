@@ -40,7 +40,7 @@ pub(crate) trait Exchange: Any + Send {
     fn hint_stored(&mut self, _call: Call, _target: NodeId) {}
 }
 
-/// What one node is asked without a machine: repair, catalogs, requests that are handed on.
+/// A request to one node that needs no state machine: repair, catalogs and forwarded requests.
 struct Ask<T> {
     to: NodeId,
     reply: Option<oneshot::Sender<Result<T, RpcError>>>,
@@ -69,7 +69,7 @@ impl Extension {
     }
 }
 
-/// A question that was not answered.
+/// Why a request got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RpcError {
     /// Nothing was sent: the link is down or its queue is full.
@@ -97,7 +97,7 @@ impl Rpc {
         exchange
     }
 
-    /// After a step: moves the wake-up, and forgets the request at its end.
+    /// Reschedules the request's timer after a step, or removes the request if it is done.
     pub(crate) fn after_step(
         &self,
         call: Call,
@@ -158,7 +158,7 @@ impl Rpc {
         self.in_flight.timers().reschedule(call, Some(ask.deadline), None);
         self.in_flight.remove(call);
         if let Some(reply) = ask.reply.take() {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             drop(reply.send(answer));
         }
     }

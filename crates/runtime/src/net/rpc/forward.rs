@@ -12,17 +12,17 @@ use super::Rpc;
 use super::exchange::RpcError;
 use crate::env::millis;
 
-/// Most requests that others have handed on to this node at once.
+/// The maximum number of forwarded requests that this node serves at once.
 pub(crate) const MAX_FORWARDED: usize = 4_096;
 
 impl Rpc {
-    /// What a node's answer to another question is for a client.
+    /// The client error for a reply of the wrong kind.
     pub(crate) fn unexpected_reply(&self, node: NodeId) -> RequestError {
         let why = format!("{} sent an unexpected reply", self.cluster.name_of(node));
         RequestError::Storage { why, effect: Effect::Unknown }
     }
 
-    /// Has another node serve the request, as a replica of its key.
+    /// Forwards the request to a replica of its key.
     pub(crate) async fn forward(
         self: &Arc<Self>,
         context: &CallContext,
@@ -36,7 +36,8 @@ impl Rpc {
         let answer = self.ask(node, Class::Foreground, Some(context.id), body, timeout).await;
         match answer {
             Ok(PeerBody::Reply(ReplicaReply::Coordinated(result))) => *result,
-            // It did nothing. But this node has waited for as long, and may have been heard twice.
+            // The peer did nothing with this copy, but the deadline has passed and it may have
+            // received the request twice.
             Ok(PeerBody::Reply(ReplicaReply::Refused(refusal @ Refusal::DeadlinePassed))) => {
                 let why = format!("{}: {refusal}", self.cluster.name_of(node));
                 Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })

@@ -1,8 +1,7 @@
-//! Requests that wait for other nodes: their machines by call number, and when each wants to be
-//! woken.
+//! The requests that wait for other nodes: their state machines by call number, and their timers.
 //!
-//! A machine is stepped where its event arrives, under its own lock: by the task that started it,
-//! by the link's task that carries an answer, by the timer. There is no mailbox between them.
+//! A machine is stepped under its own lock by the task that has the event: the one that started it,
+//! a link task with a reply, or the timer task. There is no mailbox in between.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,18 +11,18 @@ use meridian_types::Millis;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Locks that calls are spread over, so that two workers seldom meet. A power of two.
+/// The number of lock shards, so that workers rarely contend. A power of two.
 const SHARDS: usize = 32;
 
-/// Most requests that wait at once. Each holds its values in memory until the last replica
-/// answered or has a hint, so this bounds memory: 16,384 requests of 1 KiB are 16 MiB.
+/// The maximum number of waiting requests. Each holds its values until the last replica has replied
+/// or has a hint, so this bounds memory: 16,384 requests of 1 KiB take 16 MiB.
 pub(crate) const MAX_IN_FLIGHT: usize = 16_384;
 
-/// Most bytes of the keys and values of those that wait, beyond which no other is begun: a request
-/// of 8 MiB is one of 16,384 as well.
+/// The total size of waiting keys and values above which new requests are refused. The count alone
+/// would not bound 8 MiB requests.
 pub(super) const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
 
-/// Names one waiting request in messages between nodes.
+/// Identifies a waiting request in internode messages.
 pub(crate) type Call = u64;
 
 /// Waiting requests of type `X`.
@@ -36,15 +35,15 @@ pub(crate) struct InFlight<X: ?Sized> {
     timers: Timers,
 }
 
-/// A request, and what it weighs.
+/// A request and its size.
 struct Held<X: ?Sized> {
     exchange: Arc<Mutex<X>>,
     bytes: usize,
 }
 
 impl<X: ?Sized> InFlight<X> {
-    /// An empty table. `first` must differ between two lives of a node, so that a late answer to
-    /// the life before meets no request of this one.
+    /// Creates an empty table. `first` must differ between restarts, so that a late reply to the
+    /// previous process matches no request.
     pub(super) fn new(first: Call) -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::default()),
@@ -80,7 +79,7 @@ impl<X: ?Sized> InFlight<X> {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Keeps a request, unless the table is closed: then it ends with whoever holds it.
+    /// Stores a request. If the table is closed, the request ends when the caller drops it.
     pub(super) fn insert(&self, call: Call, exchange: Arc<Mutex<X>>, bytes: usize) {
         let mut shard = self.shard(call).lock();
         // Set before a shard is emptied under its lock, so no request stays behind.
@@ -99,7 +98,7 @@ impl<X: ?Sized> InFlight<X> {
         self.bytes.fetch_sub(held.bytes, Ordering::Relaxed);
     }
 
-    /// Forgets all requests, and takes no more.
+    /// Drops all requests and accepts no more.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         for shard in &self.shards {
@@ -138,7 +137,7 @@ impl<X: ?Sized> InFlight<X> {
     }
 }
 
-/// When each waiting request wants to be woken; one entry each.
+/// The next wake-up time of each waiting request.
 #[derive(Default)]
 pub(crate) struct Timers {
     due: Mutex<Due>,
@@ -148,7 +147,7 @@ pub(crate) struct Timers {
 #[derive(Default)]
 struct Due {
     calls: BTreeSet<(Millis, Call)>,
-    /// Until when the task that wakes them sleeps; for ever without one.
+    /// When the timer task wakes next; `None` if it sleeps indefinitely.
     sleeps_until: Option<Millis>,
 }
 
@@ -171,8 +170,7 @@ impl Timers {
         }
     }
 
-    /// Takes one request that is due, or says until when to sleep: until the next one is due, or
-    /// something earlier comes.
+    /// Removes a request that is due, or returns the time until which the timer task can sleep.
     pub(super) fn pop_due(&self, now: Millis) -> Result<Call, Option<Millis>> {
         let mut due = self.due.lock();
         let first = due.calls.first().copied();
@@ -182,8 +180,8 @@ impl Timers {
                 Ok(call)
             }
             first => {
-                // A later time is slept for once the earlier has come: most requests end long
-                // before their time, and the sleep need not move for each.
+                // The sleep is extended only after it ends. Most requests finish long before their
+                // deadline, and this avoids moving the sleep for each.
                 let next = first.map(|(at, _)| at);
                 let asleep = due.sleeps_until.filter(|until| *until > now);
                 due.sleeps_until = match (next, asleep) {
@@ -195,7 +193,7 @@ impl Timers {
         }
     }
 
-    /// Waits until something is due earlier than what was first before.
+    /// Waits until a timer is set earlier than the current sleep.
     pub(crate) async fn earlier(&self) {
         self.earlier.notified().await;
     }

@@ -10,24 +10,24 @@ use meridian_wire::replica::{PeerBody, PeerMessage};
 use super::Rpc;
 use super::in_flight::Call;
 
-/// Who asked what, and over which class of link the answer goes back.
+/// The sender of a request, and the link class on which to reply.
 #[derive(Clone, Copy)]
 pub(crate) struct Caller {
     pub(crate) node: NodeId,
     pub(crate) class: Class,
     pub(crate) call: Call,
-    /// The client's request, where it is one's.
+    /// The ID of the client request, if there is one.
     pub(crate) trace: Option<RequestId>,
-    /// When nobody waits for the answer any more; `None`: the answer is wanted however late.
+    /// When the sender stops waiting; `None` if it wants the reply however late.
     pub(crate) deadline: Option<Millis>,
 }
 
-/// A message's bytes.
+/// Encodes a message.
 pub(crate) fn encode(call: Call, trace: Option<RequestId>, body: PeerBody) -> Bytes {
     PeerMessage { call, trace, deadline_ms: None, body }.encode()
 }
 
-/// The bytes of a message whose answer somebody waits for, for so long.
+/// Encodes a request whose sender waits for `left_ms`.
 pub(crate) fn encode_by(
     call: Call,
     trace: Option<RequestId>,
@@ -39,8 +39,8 @@ pub(crate) fn encode_by(
 }
 
 impl Rpc {
-    /// Whether nobody waits for the answer any more. What is asked then is not done: not at the
-    /// beginning, not before the store is asked, and no answer is built.
+    /// Whether the sender has stopped waiting. Handlers check this on arrival, before reading the
+    /// store and before building the reply.
     pub(crate) fn is_late(&self, caller: Caller) -> bool {
         let late = caller.deadline.is_some_and(|deadline| self.env.now() >= deadline);
         if late {
@@ -49,8 +49,7 @@ impl Rpc {
         late && !broken(Mutation::WorkPastDeadline)
     }
 
-    /// Sends an answer. One that the link does not take is missed by the asker, who waits no
-    /// longer than its deadline.
+    /// Sends a reply. If the link refuses it, the sender times out.
     pub(crate) fn answer(&self, caller: Caller, reply: ReplicaReply) {
         self.send_back(caller, PeerBody::Reply(reply));
     }
@@ -72,7 +71,8 @@ impl Rpc {
             ?why,
             "cannot send a reply to the peer"
         );
-        // Large values fill the queue of a link; the asker would wait until its time is over.
+        // Large values can fill a link's queue. A refusal saves the sender from waiting for its
+        // timeout.
         let refusal = match why {
             SendRefused::Full => Refusal::Overloaded,
             SendRefused::TooLarge { bytes, limit } => Refusal::Storage(format!(

@@ -1,4 +1,4 @@
-//! This node as an acceptor: for other nodes' proposers, and for its own.
+//! This node as an acceptor, for remote and local proposers.
 
 mod catalog;
 mod seats;
@@ -52,7 +52,7 @@ impl Acceptor {
         Self { env, store, registers, health, cluster, rpc, load, learner }
     }
 
-    /// Answers another node's proposer, when what the answer rests on is durable.
+    /// Answers a remote proposer once the state behind the reply is durable.
     pub(crate) fn register_asked(self: &Arc<Self>, caller: Caller, request: RegisterRequest) {
         if self.rpc.is_late(caller) {
             return;
@@ -105,7 +105,8 @@ impl Acceptor {
             RegisterRequest::Vnode { keyspace, vnode, scope, request } => {
                 let of = RegisterGroup { keyspace, vnode, scope };
                 let answer = |membership: Option<_>| {
-                    // Under the seat's lock: whoever looks after the vnode was sealed finds every agreement.
+                    // Checked under the seat's lock, so that any reader after the vnode is sealed
+                    // finds every agreement.
                     let is_refused = matches!(request, FoundingRequest::Agree(_))
                         && !self.may_begin_registers(of);
                     let request = if is_refused { FoundingRequest::Look } else { request };
@@ -120,7 +121,7 @@ impl Acceptor {
             RegisterRequest::Foundings { keyspace, vnodes } => {
                 self.foundings(keyspace, &vnodes).map(RegisterReply::Foundings)
             }
-            // It waits for other nodes, so it is answered where that blocks nobody.
+            // This request waits for other nodes, so an async task serves it instead.
             RegisterRequest::Succeed { .. } => Ok(RegisterReply::Failed(
                 "a Paxos reconfiguration cannot be handled synchronously".to_owned(),
             )),
@@ -133,8 +134,7 @@ impl Acceptor {
         }
     }
 
-    /// Asks an acceptor, which may be this node, for a client's request or for the cluster. `None`: it
-    /// will not answer this.
+    /// Asks an acceptor, which may be this node. `None` means that it will not answer.
     pub(super) fn ask_acceptor(
         self: &Arc<Self>,
         client: Option<RequestId>,
@@ -170,5 +170,5 @@ impl Spawner for Acceptor {
     }
 }
 
-/// Who was asked, and the answer.
+/// An acceptor and its reply.
 pub(crate) type Answer = (NodeId, Option<RegisterReply>);

@@ -1,4 +1,4 @@
-//! This node as one of those that follow the acceptors of a vnode's registers, and as one of those before.
+//! This node's role in reconfiguring a vnode's Paxos group, as a new or an old acceptor.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ pub(crate) const SCOPES: [Scope; 2] = [Scope::Datacenter, Scope::Cluster];
 /// Bytes of votes in one message.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// How long a replica may take to pull what others remember of a vnode's registers, in milliseconds.
+/// How long a new acceptor may take to pull a vnode's register state, in milliseconds.
 pub(crate) const SEAT_MS: u64 = 30_000;
 
 impl Acceptor {
-    /// Takes this node's seat among those that follow, when it has what those before remember.
+    /// Joins the new group once this node has the old acceptors' state.
     pub(super) async fn take_seat(
         self: &Arc<Self>,
         of: RegisterGroup,
@@ -77,8 +77,8 @@ impl Acceptor {
         })
     }
 
-    /// Joins everything that an acceptor remembers, durably. How it stood before it began to tell; `None` if not
-    /// everything came.
+    /// Durably merges all of an old acceptor's state. Returns that acceptor's status from before
+    /// the transfer, or `None` if the transfer was incomplete.
     async fn pull_registers(
         self: &Arc<Self>,
         source: NodeId,
@@ -115,7 +115,7 @@ impl Acceptor {
         }
     }
 
-    /// Leaves those before for those that follow, if this node is one of them, and tells what it remembers.
+    /// Leaves the old group, if this node is in it, and returns a page of its state.
     pub(super) fn answer_to_pull(
         &self,
         of: RegisterGroup,
@@ -130,8 +130,8 @@ impl Acceptor {
         Ok(RegisterReply::Pulled { membership, registers: page.map(kept).collect() })
     }
 
-    /// Whether this node may agree to begin a vnode's registers: nobody who joins the vnode would hear of it, if it
-    /// is about to leave.
+    /// Whether this node may agree to bootstrap a vnode's registers. It may not if the vnode is
+    /// about to leave, because the new owner would not learn of it.
     pub(super) fn may_begin_registers(&self, of: RegisterGroup) -> bool {
         if !self.cluster.has_changed(of.keyspace) {
             return true;
@@ -145,7 +145,7 @@ impl Acceptor {
         })
     }
 
-    /// Who decides the registers of some vnodes, as far as this node has heard. Waits for the disk.
+    /// The known Paxos groups of some vnodes. Waits for the disk.
     pub(super) fn foundings(
         &self,
         keyspace: KeyspaceId,

@@ -1,4 +1,5 @@
-//! Who decides the next version of a datacenter's chain: few, on many racks, and most of them there.
+//! Chooses the acceptors of a datacenter's next layout version: few, spread over racks, and mostly
+//! reachable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,23 +12,23 @@ use meridian_types::{Incarnation, Millis, NodeId};
 use super::LayoutChain;
 use crate::cluster::{KnownLayouts, chain_of};
 
-/// Most acceptors that are chosen: two of them may fail. Of an even number no more may fail than of one
-/// less.
+/// The maximum number of acceptors, which tolerates two failures. An even number tolerates no more
+/// than the odd number below it.
 const MOST: usize = 5;
 
-/// Most nodes that are asked whether they could be acceptors.
+/// The maximum number of candidates that are asked.
 const ASKED: usize = 2 * MOST;
 
 /// How long they may take to answer: some round trips inside a datacenter.
 const ANSWER_MS: u64 = 500;
 
-/// Whether a node is there, the best first.
+/// A candidate's availability, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Presence {
     /// It answered.
     Answered,
-    /// It did not, and can be reached. Who asks may have been stalled itself, or all may be slow: an acceptor that
-    /// is only silent for a moment is none the less one of those who can decide.
+    /// It is reachable but did not answer. The caller may have stalled, or all nodes may be slow,
+    /// so a briefly silent acceptor still counts.
     Silent,
     /// It cannot be reached.
     Away,
@@ -37,7 +38,7 @@ pub(super) enum Presence {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) node: NodeId,
-    /// The life of its memory.
+    /// The incarnation of its Paxos state.
     pub(super) life: Incarnation,
     pub(super) rack: String,
     pub(super) presence: Presence,
@@ -45,7 +46,7 @@ pub(super) struct Candidate {
     pub(super) stays: bool,
 }
 
-/// The best of them, as many as there should be. A majority of them is there.
+/// Chooses the best candidates, such that a majority of them is available.
 pub(super) fn choose(candidates: Vec<Candidate>) -> Vec<Candidate> {
     let mut chosen = spread(candidates, MOST);
     let there = chosen.iter().filter(|one| one.presence != Presence::Away).count();
@@ -57,8 +58,8 @@ pub(super) fn choose(candidates: Vec<Candidate>) -> Vec<Candidate> {
     chosen
 }
 
-/// Up to `most` of them, the best first: those that are there, from racks with few others, and of those
-/// whoever is an acceptor already.
+/// Up to `most` candidates, best first: available ones, then those from the least used racks, then
+/// current acceptors.
 fn spread(mut candidates: Vec<Candidate>, most: usize) -> Vec<Candidate> {
     let (mut chosen, mut on_rack) = (Vec::new(), BTreeMap::<String, usize>::new());
     while chosen.len() < most {
@@ -74,15 +75,15 @@ fn spread(mut candidates: Vec<Candidate>, most: usize) -> Vec<Candidate> {
     chosen
 }
 
-/// How many of these may still be lost before nobody can decide.
+/// How many more acceptors can fail before the group loses its majority.
 fn spare(group: &Group, is_alive: impl Fn(NodeId) -> bool) -> usize {
     let alive = group.nodes().filter(|node| is_alive(*node)).count();
     alive.saturating_sub(group.quorum())
 }
 
 impl LayoutChain {
-    /// Whether it is up to this node to have others decide from now on: none of those who do may be lost any
-    /// more, and there are nodes to take the places of those who are silent.
+    /// Whether this node should replace acceptors now: the group cannot tolerate another failure,
+    /// and other nodes can take the silent ones' places.
     pub(super) async fn may_spare_more(self: &Arc<Self>, known: &KnownLayouts) -> bool {
         let is_alive = |node| self.cluster.is_alive(node);
         let acceptors = &known.acceptors;
@@ -96,8 +97,8 @@ impl LayoutChain {
         next.is_ok_and(|next| spare(&next, is_alive) > 0)
     }
 
-    /// Who is to decide what comes after these layouts, which `before` decides on. Each is asked for its
-    /// life: also one that is an acceptor may have lost its disk.
+    /// The acceptors that follow the version that `before` decides. Each is asked for its
+    /// incarnation, because even a current acceptor may have lost its disk.
     pub(super) async fn next_acceptors(
         self: &Arc<Self>,
         layouts: &DcLayouts,
@@ -125,7 +126,7 @@ impl LayoutChain {
                 None => candidate,
             }
         });
-        // The life of one that is silent is known only if it is an acceptor.
+        // The incarnation of a silent node is known only if it is an acceptor.
         let known = join_all(asked)
             .await
             .into_iter()
@@ -133,12 +134,12 @@ impl LayoutChain {
         Group::new(choose(known.collect()).into_iter().map(|one| (one.node, one.life)))
     }
 
-    /// Who decides on this datacenter's layouts, as far as this node knows; `None` if nobody has begun to.
+    /// The known acceptors of this datacenter's layouts; `None` before the chain is bootstrapped.
     pub(crate) fn acceptors(&self) -> Option<Group> {
         self.cluster.layouts().of(self.env.dc()).map(|known| known.acceptors.clone())
     }
 
-    /// Since when a node remembers what it votes for; `None` if it does not answer.
+    /// The incarnation of a node's Paxos state; `None` if it does not answer.
     pub(super) async fn life_of(
         self: &Arc<Self>,
         node: NodeId,
@@ -157,7 +158,8 @@ impl LayoutChain {
 mod tests {
     use super::*;
 
-    /// Nodes by number, rack, whether they answered, and whether they stay. Who is silent is not there.
+    /// Each node is given by ID, rack, whether it answered, and whether it is an acceptor. A silent
+    /// node counts as unreachable.
     fn chosen(of: &[(u32, &str, bool, bool)]) -> Vec<u32> {
         chosen_with(of, |_| false)
     }

@@ -1,26 +1,26 @@
-//! How a datacenter's chain begins, once.
+//! Bootstraps a datacenter's layout chain, once.
 //!
-//! Its first decree names the nodes that decide the second, with the lives of their memories, so they
-//! must be asked once while they run. Whoever begins a chain
+//! The first decree names the acceptors of the second with the incarnations of their Paxos state,
+//! so they must be running. The bootstrapping node:
 //!
-//! 1. asks every node whether it knows a decree of it. All of the datacenter must answer; if one knows any,
-//!    the chain has begun, and that is learned instead;
-//! 2. has the *founders* agree on their lives, all of them, each once in its life (`Founder`). They
-//!    follow from the cluster's shape, so everybody takes the same;
-//! 3. makes the first decree of what they agreed to: nothing else is in it, so whoever comes this far
-//!    makes the same.
+//! 1. asks every node whether it knows a decree of the chain. All nodes of the datacenter must
+//!    answer. If one knows a decree, the node learns it instead;
+//! 2. has all *founders* agree on their incarnations, each once per incarnation (`Founder`). The
+//!    founders follow from the topology file, so every node picks the same;
+//! 3. builds the first decree from that agreement alone, so every node that gets this far builds
+//!    the same.
 //!
-//! INVARIANT: no chain begins twice while anybody remembers it. Two beginnings at a time meet in the
-//! founders, who agree to one. Later, all founders would have to agree again, so each must have lost its
-//! disk; and they would still learn from step 1, or be told within seconds, since every node keeps the
-//! latest decree, and who knows one agrees to nothing. So all nodes of the datacenter must have lost what
-//! they knew, and no other may be in reach. If that happens, nodes elsewhere that remember refuse the new
-//! chain, and say so.
+//! INVARIANT: a chain is never bootstrapped twice while any node remembers it. Concurrent attempts
+//! meet at the founders, which agree to one. A later attempt needs all founders to agree again, so
+//! each must have lost its disk. They would still learn the chain in step 1 or within seconds,
+//! because every node stores the latest decree, and a node that knows one agrees to nothing. So
+//! every node of the datacenter must have lost its state, with no other node reachable. If that
+//! happens, the remote nodes that remember refuse the new chain and log it.
 //!
-//! The price: all nodes of the datacenter must answer once. So a chain does not wait for its first change,
-//! when one of them may be dead: the first founder begins it as soon as all are there (`upkeep`).
-//! If a founder loses its disk between its agreement and that of the last, a matter of milliseconds, the
-//! chain cannot begin.
+//! The cost is that all nodes of the datacenter must answer once. The first founder therefore
+//! bootstraps as soon as all are up (`upkeep`), and not at the first change, when one may be dead.
+//! If a founder loses its disk in the milliseconds between its agreement and the last one, the
+//! chain cannot be bootstrapped.
 
 use std::sync::Arc;
 
@@ -37,10 +37,10 @@ use super::acceptors::{Candidate, Presence, choose};
 use crate::cluster::chain_of;
 use crate::paxos::learner::LearnError;
 
-/// How long a node may take to say what it knows: some round trips between datacenters.
+/// How long a node may take to answer: a few round trips between datacenters.
 const LOOK_MS: u64 = 2_000;
 
-/// Why a chain has not begun. Nothing was changed.
+/// Why a layout chain was not bootstrapped. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum BeginError {
     /// A node of the datacenter does not answer. Try again when all do.
@@ -52,7 +52,7 @@ pub enum BeginError {
     /// The founders did not agree.
     #[error(transparent)]
     Founding(#[from] FoundingError),
-    /// What was heard could not be learned.
+    /// A received decree could not be learned.
     #[error(transparent)]
     Learn(#[from] LearnError),
 }
@@ -70,7 +70,7 @@ pub(super) fn founders(topology: &Topology, dc: DcId) -> Vec<NodeId> {
 }
 
 impl LayoutChain {
-    /// The decree that this node's datacenter began with, or a later one.
+    /// Bootstraps this datacenter's chain, and returns its first decree or a later one.
     pub(super) async fn begin_layouts(
         self: &Arc<Self>,
         deadline: Millis,
@@ -83,7 +83,7 @@ impl LayoutChain {
         Ok(decree)
     }
 
-    /// Asks everybody for a decree of this datacenter. The first that is heard will do.
+    /// Asks all nodes for a decree of this datacenter, and returns the first one received.
     async fn look_for_decree(self: &Arc<Self>) -> Result<Option<Decree>, BeginError> {
         let deadline = self.env.now().plus(LOOK_MS);
         let ask = |node: NodeId| {

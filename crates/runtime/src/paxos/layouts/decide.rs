@@ -1,4 +1,4 @@
-//! One decision on this datacenter's layouts, from a change to the decree that it became.
+//! Decides one change of this datacenter's layouts.
 
 use std::sync::Arc;
 
@@ -20,39 +20,39 @@ use crate::env::Spawner;
 use crate::paxos::acceptor::Answer;
 use crate::paxos::learner::LearnError;
 
-/// How long a decision may take, however often somebody else is first.
+/// The time limit of a decision, including retries after competing proposals.
 const DECIDE_MS: u64 = 10_000;
 
 /// How long an acceptor may be silent before it is asked again.
 const RESEND_MS: u64 = 200;
 
-/// Why a datacenter's layouts were not changed, as far as is known.
+/// Why a layout change did not succeed.
 #[derive(Debug, thiserror::Error)]
 pub enum DecideError<E> {
     /// The change does not fit the latest layouts. Nothing was changed.
     #[error("{0}")]
     Refused(E),
-    /// The layouts would have more bytes than a message takes. Nothing was changed.
+    /// The layouts would exceed the message size limit. Nothing was changed.
     #[error("the layouts would take {bytes} bytes; the limit is {MAX_BYTES}")]
     TooLarge {
-        /// How many.
+        /// Their size.
         bytes: usize,
     },
-    /// The chain of the datacenter has not begun. Nothing was changed.
+    /// The datacenter's chain is not bootstrapped. Nothing was changed.
     #[error(transparent)]
     NotBegun(#[from] BeginError),
-    /// There would be no node left to decide what comes next. Nothing was changed.
+    /// No node would be left to decide the next version. Nothing was changed.
     #[error(transparent)]
     Nobody(#[from] GroupError),
-    /// Too few of those who decide answered, or others were first all the time. Nothing was changed,
-    /// and nothing will be because of this.
+    /// Too few acceptors answered, or competing proposals kept winning. The change has not taken
+    /// effect and will not.
     #[error("too few layout acceptors responded; nothing was changed")]
     Unavailable,
-    /// The change may have been decided, or be decided yet. Ask again with the same id.
+    /// The change may have been decided, or may still be. Retry with the same ID.
     #[error("the outcome of the layout change is unknown; retry it with the same id")]
     Unknown,
-    /// This node could not keep what it heard, or nodes contradict each other. Whether the change was
-    /// decided is not known; an operator must look at it first.
+    /// This node could not store a decree, or nodes contradict each other. The outcome is unknown,
+    /// and an operator must investigate first.
     #[error(transparent)]
     Learn(#[from] LearnError),
 }
@@ -123,11 +123,12 @@ impl LayoutChain {
         Err(DecideError::Unavailable)
     }
 
-    /// A later decree that those know who decide what comes after this one: what does not fit an old one
-    /// may fit that.
+    /// A later decree, if the next acceptors know one. A change that does not fit `base` may fit
+    /// that.
     async fn later_than(self: &Arc<Self>, base: &Decree) -> Result<Option<Decree>, LearnError> {
         let ask = |node| self.learn_layouts_from(node, self.env.dc());
-        // Who is silent may know one; then the change is refused for what was true a moment ago.
+        // A silent acceptor may know one. The change is then refused for a reason that held a
+        // moment ago.
         join_all(base.acceptors.nodes().map(ask)).await;
         let latest = self.learner.latest_decree(self.env.dc()).await?;
         Ok(latest.filter(|latest| latest.version() > base.version()))
@@ -156,7 +157,7 @@ impl LayoutChain {
                         asked.push(self.acceptor.ask_acceptor(None, to, request, deadline));
                     }
                     ChainAction::Finish(result) => {
-                        // Those who decided and those who decide next are told; nobody waits for it.
+                        // The old and new acceptors are notified in the background.
                         self.spawn(move |_| async move { while asked.next().await.is_some() {} });
                         return result;
                     }

@@ -25,8 +25,8 @@ use crate::env::{Env, Host, Spawner};
 pub use bootstrap::BeginError;
 pub use decide::DecideError;
 
-/// Most bytes of a DC's layouts. A decree travels in one message, of 16 MiB at most, and an acceptor
-/// stores two.
+/// The maximum size of a datacenter's layouts. A decree travels in one message of at most 16 MiB,
+/// and an acceptor stores two.
 const MAX_BYTES: usize = 8 << 20;
 
 /// Decides this datacenter's layouts and spreads the decrees of all datacenters.

@@ -1,8 +1,8 @@
-//! How everybody hears of newer layouts, in all datacenters.
+//! Spreads new layouts to all datacenters.
 //!
-//! Whoever learns something tells a few others at once, who do the same: so it is everywhere after few
-//! round trips. Whoever missed that learns it when it compares versions with one other node, which each
-//! node does all the time.
+//! A node that learns a decree at once tells a few peers, which do the same, so it reaches all
+//! nodes in a few round trips. A node that misses it catches up in the periodic version comparison
+//! with one peer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use crate::cluster::chain_of;
 use crate::env::Spawner;
 use crate::paxos::learner::LearnError;
 
-/// How often a node compares what it knows with one other.
+/// How often a node compares layout versions with one peer.
 const COMPARE_EVERY_MS: u64 = 2_000;
 
-/// How long a node asks who owns what before it goes on by what it remembers; how long it waits for one
-/// answer, which may be lost; and the pause before it asks again.
+/// How long a starting node asks for the layouts before it uses its stored ones; how long it waits
+/// for one reply; and the pause before it asks again.
 const INFORMED_WITHIN_MS: u64 = 1_000;
 
 const ASK_MS: u64 = 300;
 
 const ASK_AGAIN_MS: u64 = 20;
 
-/// How many others are told of what is new.
+/// How many peers are told of a new decree.
 const TELL: usize = 3;
 
 /// How long an answer may take.
@@ -37,10 +37,10 @@ const ANSWER_MS: u64 = 5_000;
 /// Nothing was learned from a node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
-    /// It does not answer, or not to this.
+    /// It does not answer, or gives a reply of the wrong kind.
     #[error("the peer did not report its layout versions")]
     Silent,
-    /// What it said could not be kept.
+    /// Its decree could not be stored.
     #[error(transparent)]
     Learn(#[from] LearnError),
 }
@@ -61,8 +61,8 @@ impl LayoutChain {
         }
     }
 
-    /// Learns the latest layouts of a datacenter that a node knows, if they are later than those known
-    /// here: for whoever was told that it is behind. Returns the version that the node knows.
+    /// Learns a datacenter's layouts from a node if that node has later ones. Returns the node's
+    /// version.
     pub(super) async fn learn_layouts_from(
         self: &Arc<Self>,
         node: NodeId,
@@ -80,7 +80,7 @@ impl LayoutChain {
         }
     }
 
-    /// As [`Self::learn_layouts_from`], for whoever does not wait for it.
+    /// As [`Self::learn_layouts_from`], in the background.
     pub(crate) fn ask_for_layouts(self: &Arc<Self>, node: NodeId, dc: DcId) {
         self.spawn(move |this| async move {
             if let Err(error) = this.learn_layouts_from(node, dc).await {
@@ -92,8 +92,8 @@ impl LayoutChain {
         });
     }
 
-    /// Asks others until one has answered. Who comes back from an older copy of its disk has forgotten what it
-    /// promised, and would count itself among owners that others have replaced.
+    /// Asks peers until one answers. A node restored from an older copy has forgotten its promises,
+    /// and could count itself among owners that have been replaced.
     async fn catch_up(self: &Arc<Self>) {
         let until = self.env.now().plus(INFORMED_WITHIN_MS);
         while !self.cluster.is_informed() {
@@ -109,7 +109,7 @@ impl LayoutChain {
         }
     }
 
-    /// Hears from one other which datacenters there are, and then who owns what in them.
+    /// Learns the datacenters from one peer, and then their layouts.
     async fn hear_all(self: &Arc<Self>, peer: NodeId) {
         if self.catalog_sync.compare_catalog(peer).await && self.compare_layouts(peer).await {
             self.cluster.mark_informed();
@@ -132,7 +132,7 @@ impl LayoutChain {
         join_all(compared).await.into_iter().all(|compared| compared)
     }
 
-    /// Takes what the other knows, or tells it what it does not.
+    /// Learns the peer's layouts if they are later, or sends it this node's if those are.
     async fn compare_layouts_of(self: &Arc<Self>, peer: NodeId, dc: DcId) -> Result<(), AskError> {
         let theirs = self.learn_layouts_from(peer, dc).await?;
         if theirs >= self.cluster.layouts().version(dc) {
@@ -157,8 +157,7 @@ impl LayoutChain {
         }
     }
 
-    /// Some other nodes that can be reached, at random, so that no order of theirs keeps news from
-    /// anybody.
+    /// Some reachable peers, chosen at random so that no node is always skipped.
     fn some_peers(&self, count: usize) -> BTreeSet<NodeId> {
         let alive = |node: &NodeId| *node != self.env.id() && self.cluster.is_alive(*node);
         let others: Vec<NodeId> =
@@ -170,8 +169,8 @@ impl LayoutChain {
         (0..count).filter_map(one).collect()
     }
 
-    /// A request failed. If that is because a replica knows newer owners, the next one asks them all, and
-    /// this node learns who they are.
+    /// Handles a failed request. If a replica knows newer owners, this node learns them, and the
+    /// next request includes them.
     pub(crate) fn note_owners(self: &Arc<Self>, row: &RowKey, failure: &Failure) {
         let Some(node) = failure.knows_newer_owners() else { return };
         self.cluster.sealed().note(row.keyspace, row.vnode);

@@ -1,10 +1,11 @@
-//! What a datacenter's chain needs when nobody changes its layouts: to begin, and to keep its acceptors.
+//! Maintains a datacenter's layout chain between changes.
 //!
-//! The first change may be the replacement of a dead node, and a beginning needs all of them; so it does
-//! not wait for that change. And an acceptor that lost its disk votes on nothing until a later version
-//! names it with its new memory; so it has the same layouts decided once more, before others lose theirs.
-//! So does an acceptor that sees that none may be lost any more while other nodes could take part. And where most of them
-//! lost their disks at the same time, others are named as soon as every node of the cluster is there ([`super::recovery`]).
+//! The first change may replace a dead node, but bootstrapping needs all nodes, so it happens
+//! early. An acceptor that lost its disk cannot vote until a later version names its new
+//! incarnation, so it has the same layouts decided again before others fail too. So does an
+//! acceptor whose group cannot tolerate another failure while other nodes are available. If a
+//! majority lost their disks together, new acceptors are named as soon as every node of the cluster
+//! is up ([`super::recovery`]).
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -16,16 +17,17 @@ use meridian_types::WriteId;
 use super::LayoutChain;
 use super::bootstrap::founders;
 
-/// How often it is looked whether the chain needs something.
+/// How often the chain is checked.
 const LOOK_EVERY_MS: u64 = 3_000;
 
-/// After how many looks it is asked whether acceptors still remember what they voted for.
+/// The number of checks between two polls of the acceptors' incarnations.
 const LOOKS_A_QUESTION: u32 = 10;
 
-/// The same before it has begun: a node that dies before that cannot be done without.
+/// The check interval before bootstrap. It is short, because a node that dies before then blocks
+/// the bootstrap.
 const BEGIN_EVERY_MS: u64 = 500;
 
-/// How long the beginning of a chain may take.
+/// The time limit of a bootstrap.
 const BEGIN_MS: u64 = 5_000;
 
 impl LayoutChain {
@@ -53,7 +55,7 @@ impl LayoutChain {
         }
     }
 
-    /// Has the chain begin if all nodes are there, and if that is up to this one.
+    /// Bootstraps the chain if all nodes are up and this node is responsible.
     async fn begin_early(self: &Arc<Self>) {
         let is_first = founders(self.cluster.initial_topology(), self.env.dc()).first()
             == Some(&self.env.id());
@@ -67,7 +69,7 @@ impl LayoutChain {
         }
     }
 
-    /// Has others decide if most acceptors have come back without what they had voted.
+    /// Replaces the acceptors if a majority has returned without its votes.
     async fn check_acceptor_quorum(self: &Arc<Self>) {
         let nobody = BTreeSet::new();
         if self.who_recovers(&nobody) != Some(self.env.id())
@@ -83,7 +85,7 @@ impl LayoutChain {
         }
     }
 
-    /// Has the layouts decided once more as they are: each decision names who decides next.
+    /// Decides the same layouts again, because each decree names the next acceptors.
     async fn name_acceptors_again(self: &Arc<Self>, why: &str) {
         let id = WriteId(self.env.fresh_uuid());
         let same = |now: &DcLayouts| Ok::<_, Infallible>(now.clone());

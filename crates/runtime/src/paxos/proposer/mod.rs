@@ -1,4 +1,4 @@
-//! This node as a proposer: one operation on one key, from its first message to its end.
+//! This node as a proposer: runs one operation on one key.
 
 mod catalog;
 mod reconfigure;
@@ -27,32 +27,32 @@ use crate::env::{Env, Host, Spawner, millis};
 
 pub(crate) use catalog::{CatalogProposer, Decision};
 
-/// How long an acceptor of this datacenter, or of any, may be silent before it is asked again: some
-/// round trips and syncs.
+/// How long a local acceptor, or any acceptor, may be silent before a resend: a few round trips and
+/// syncs.
 const RESEND_MS: (u64, u64) = (200, 1_000);
 
-/// The first pause after a ballot that was lost, and the longest.
+/// The first and the longest backoff after a lost ballot.
 const PAUSE_MS: (u64, u64) = (10, 1_000);
 
-/// How long after an attempt to have registers begin the next is made at the earliest.
+/// The minimum time between two attempts to bootstrap a group.
 const FOUND_AGAIN_MS: u64 = 50;
 
-/// How often those are looked for who missed the beginning of registers that work without them.
+/// How often the proposer looks for acceptors that missed a group's bootstrap.
 const STRAGGLERS_EVERY_MS: u64 = 1_000;
 
-/// Vnodes whose epochs are remembered. One that is not costs another round trip.
+/// The number of vnodes whose epochs are cached. A miss costs a round trip.
 const KNOWN_EPOCHS: usize = 1 << 16;
 
-/// What the proposers of this process have in common.
+/// The state that all proposals of this process share.
 #[derive(Debug, Default)]
 pub(crate) struct ProposerState {
-    /// Drawn when it is needed first.
+    /// Drawn on first use.
     incarnation: OnceLock<Incarnation>,
     calls: AtomicU64,
     /// Keeps this node's catalog changes from outbidding each other.
     catalog_turn: tokio::sync::Mutex<()>,
     stragglers_sought: AtomicU64,
-    /// Of vnodes that something was decided for.
+    /// The epochs of the groups that have decided something.
     epochs: Mutex<BTreeMap<RegisterGroup, Epoch>>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) enum SerialError {
 /// How an attempt ended.
 pub(super) enum Ended {
     Decided(Result<Outcome, KeyError>),
-    /// So many acceptors have no part in the register yet that nothing can be proposed.
+    /// Too few acceptors have joined the group for a proposal.
     NotBegun,
 }
 
@@ -103,7 +103,7 @@ impl Proposer {
         Self { state: ProposerState::default(), env, store, cluster, catalog_sync, acceptor }
     }
 
-    /// Runs an operation until it is decided, or its time is over.
+    /// Runs an operation until it is decided or times out.
     pub(crate) async fn decide<C: Change + Clone + Send + Sync>(
         self: &Arc<Self>,
         context: &CallContext,
@@ -130,7 +130,7 @@ impl Proposer {
                     self.state.note_epoch(of, key.epoch);
                     return Ok(outcome);
                 }
-                // What an earlier epoch may have decided is not known any better.
+                // An unknown outcome from an earlier epoch stays unknown.
                 Ended::Decided(Err(error)) => return Err(unknown.unwrap_or(error).into()),
                 Ended::NotBegun => {
                     if settled {
@@ -219,8 +219,7 @@ impl Proposer {
         }
     }
 
-    /// An attempt that nobody else makes. `resend_ms`: how long an acceptor may be silent before it is
-    /// asked again.
+    /// A unique attempt. `resend_ms` is how long an acceptor may be silent before a resend.
     pub(super) fn new_attempt(&self, resend_ms: u64, deadline: Millis) -> Attempt {
         let ProposerState { incarnation, calls, .. } = &self.state;
         let incarnation = *incarnation.get_or_init(|| Incarnation(self.env.random()));
@@ -235,7 +234,7 @@ impl Proposer {
         }
     }
 
-    /// Has the registers of a vnode begin among these, if they have not; what all have agreed to.
+    /// Bootstraps a vnode's Paxos group if necessary, and returns what its acceptors agreed to.
     async fn found(
         self: &Arc<Self>,
         context: &CallContext,
@@ -272,8 +271,8 @@ impl Proposer {
         }
     }
 
-    /// Lets those join who missed the beginning, or have lost what they remembered, beside everything else: the
-    /// register works without them, but bears fewer failures.
+    /// Brings in, in the background, the acceptors that missed the bootstrap or lost their state.
+    /// The group works without them but tolerates fewer failures.
     fn seek_stragglers(self: &Arc<Self>, context: &CallContext, key: &SerialKey) {
         let (now, last) = (self.env.now().0, &self.state.stragglers_sought);
         let seen = last.load(Ordering::Relaxed);

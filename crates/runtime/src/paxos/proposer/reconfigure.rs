@@ -1,7 +1,8 @@
-//! The registers of a vnode pass to the replicas that it has now (`docs/internals/paxos.md`).
+//! Moves a vnode's Paxos group to the vnode's current replicas (`docs/internals/paxos.md`).
 //!
-//! Whoever needs a vnode's registers sees to it, and so does whoever has a part in them ([`Reconfiguration`](crate::paxos::Reconfiguration)).
-//! All may do so at the same time: those who decide the registers now also decide who follows them, once.
+//! Any proposer that needs the group does this, and so does any member
+//! ([`Reconfiguration`](crate::paxos::Reconfiguration)). They may run concurrently, because the
+//! current group decides its successor exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,14 +19,14 @@ use meridian_types::{Epoch, Millis, NodeId, RowKey, TableId, WriteId};
 use super::{Ended, Proposer, SerialError};
 use crate::paxos::key::{RegisterGroup, SerialKey};
 
-/// How long those that follow are waited for before it is looked again how they stand, in milliseconds.
+/// How long to wait for the new acceptors before checking them again, in milliseconds.
 const LOOK_AGAIN_MS: u64 = 100;
 
-/// No table has this number: it is that of the register which says who follows.
+/// A table ID that no table has. It names the register that holds the successor group.
 const OF_THE_VNODE: TableId = TableId(u32::MAX);
 
 impl Proposer {
-    /// Who decides the registers of a vnode, by the layouts that this node knows.
+    /// The acceptors of a vnode according to the known layouts.
     pub(crate) fn acceptors_of(&self, of: RegisterGroup) -> Vec<NodeId> {
         let view = self.cluster.catalog();
         let Some(keyspace) = view.keyspace(of.keyspace) else { return Vec::new() };
@@ -36,7 +37,8 @@ impl Proposer {
         }
     }
 
-    /// Sees to it that the vnode's replicas decide its registers, or that they begin, and says with which epoch.
+    /// Ensures that the vnode's current replicas form its group, bootstrapping it if necessary.
+    /// Returns the group's epoch.
     pub(crate) async fn settle_registers(
         self: &Arc<Self>,
         context: &CallContext,
@@ -53,7 +55,7 @@ impl Proposer {
             match followed {
                 Ok(Some(epoch)) => return Ok(epoch),
                 Ok(None) => {}
-                // Somebody was faster, with other replicas: where that is so, they say something else by now.
+                // Another node was faster with other replicas, so the acceptors' state has changed.
                 Err(SerialError::Founding(FoundingError::Disagrees(_)))
                     if before.as_ref() != Some(&heard) => {}
                 Err(error) => return Err(error),
@@ -63,7 +65,8 @@ impl Proposer {
         Err(KeyError::Unavailable.into())
     }
 
-    /// Does what is to be done next about a vnode's registers; the epoch in which its replicas decide them, if they do now.
+    /// Takes the next reconfiguration step. Returns the epoch once the current replicas form the
+    /// group.
     async fn follow(
         self: &Arc<Self>,
         context: &CallContext,
@@ -89,7 +92,8 @@ impl Proposer {
         Ok(None)
     }
 
-    /// What all replicas of a vnode say of themselves, and those that they have heard of, as far as these answer.
+    /// The status of the vnode's replicas and of the acceptors that they name, as far as they
+    /// answer.
     async fn hear_of_acceptors(
         self: &Arc<Self>,
         context: &CallContext,
@@ -126,8 +130,7 @@ impl Proposer {
         Ok(heard)
     }
 
-    /// Has those who decide a vnode's registers decide who does so next. `None`: it is decided already, and they
-    /// have left.
+    /// Has the current group decide its successor. `None` means that it already has, and has left.
     async fn decide_next(
         self: &Arc<Self>,
         context: &CallContext,
@@ -170,7 +173,7 @@ impl Proposer {
                     tried = Some(before);
                 }
                 Ended::Decided(Err(error)) => return Err(error.into()),
-                // All have agreed to begin, and too few heard that.
+                // All acceptors agreed to the bootstrap, but too few have learned that.
                 Ended::NotBegun => {
                     let nodes = from.acceptors.nodes().collect();
                     self.found(context, of, (from.epoch, nodes), deadline).await?;
@@ -180,7 +183,7 @@ impl Proposer {
         Err(KeyError::Unavailable.into())
     }
 
-    /// Has those that follow take their seats. They serve when a quorum of them has.
+    /// Has the new acceptors join their group. The group serves once a quorum has joined.
     async fn seat(
         self: &Arc<Self>,
         context: &CallContext,

@@ -1,4 +1,4 @@
-//! What this node says of its clocks to a peer that holds the same vnodes.
+//! Summarises this node's vnode clocks for a peer that shares the vnodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use super::AntiEntropy;
 /// The clocks of the vnodes that are shared with a peer.
 #[derive(Default)]
 pub(super) struct OwnClocks {
-    /// Over all of them.
+    /// The digest of all the clocks.
     pub(super) digest: u128,
     /// The digest of each.
     pub(super) each: Vec<(VnodeId, u128)>,
-    /// What this node is not sound for.
+    /// The vnodes that are not intact on this node.
     pub(super) unsound: Vec<(VnodeId, PeerStanding)>,
 }
 
-/// The digest over all clocks that are shared with each peer, where this node is sound for all of them. Between idle
-/// nodes it stays the same for hours, and is asked for every few seconds.
+/// The digest of all clocks shared with each peer, if all those vnodes are intact. Between idle
+/// nodes it stays the same for hours, and is requested every few seconds.
 #[derive(Default)]
 pub(crate) struct DigestCache(Mutex<BTreeMap<(KeyspaceId, NodeId), CachedDigest>>);
 
-/// What held when the store had this mark, of these vnodes.
+/// A digest, with the store mark and the vnodes for which it is valid.
 struct CachedDigest {
     vnodes: Arc<[VnodeId]>,
     mark: Mark,
@@ -34,7 +34,8 @@ struct CachedDigest {
 }
 
 impl AntiEntropy {
-    /// The digest over all clocks that are shared with a peer, if it is known and this node is sound for all of them.
+    /// The cached digest of the clocks shared with a peer, if it is current and all those vnodes
+    /// are intact.
     pub(super) fn cached_digest(&self, keyspace: KeyspaceId, peer: NodeId) -> Option<u128> {
         let noted = self.digests.0.lock();
         let CachedDigest { vnodes, mark, digest } = noted.get(&(keyspace, peer))?;
@@ -43,13 +44,14 @@ impl AntiEntropy {
         holds.then_some(*digest)
     }
 
-    /// Looks at every clock that is shared with a peer; takes a while after a burst of writes. With `losses` it also says
-    /// which vnodes had a loss once.
+    /// Reads every clock shared with a peer, which is slow after a burst of writes. With `losses`
+    /// it also lists the vnodes that have ever lost data.
     pub(super) fn own_clocks(&self, keyspace: KeyspaceId, peer: NodeId, losses: bool) -> OwnClocks {
         let vnodes = self.cluster.shared_vnodes(keyspace, peer);
-        // First, so that whatever changes meanwhile makes it another one.
+        // The mark is taken first, so that any concurrent change invalidates the digest.
         let mark = self.store.mark(keyspace);
-        // Before the clocks: of what it says now, all is in them.
+        // The states are read before the clocks, so that the clocks contain everything that the
+        // states claim.
         let unsound = self.rebuild_state.unsound(keyspace, &vnodes, losses);
         let each = self.store.clock_digests(keyspace, &vnodes);
         let digest = combined_digest(each.iter().copied());

@@ -1,4 +1,4 @@
-//! Asks a peer whether its clocks are this node's.
+//! Compares this node's vnode clocks with a peer's.
 
 use std::sync::Arc;
 
@@ -14,13 +14,14 @@ use crate::env::Spawner;
 
 /// What a comparison has shown.
 pub(crate) struct Comparison {
-    /// Over all own clocks.
+    /// The digest of all local clocks.
     pub(super) digest: u128,
-    /// Digests of the own clocks: as they were when the peer was asked, if that was about losses.
+    /// The digest of each local clock. In a comparison about losses they date from before the
+    /// request.
     mine: Vec<(VnodeId, u128)>,
-    /// Those of the peer's, later; `None`: all are the same.
+    /// The peer's digests, taken later; `None` if all are equal.
     theirs: Option<Vec<(VnodeId, u128)>>,
-    /// What the peer is not sound for.
+    /// The vnodes that are not intact on the peer.
     pub(crate) unsound: Vec<(VnodeId, PeerStanding)>,
 }
 
@@ -41,7 +42,7 @@ impl Comparison {
         (theirs == Some(mine)).then_some(mine)
     }
 
-    /// What the peer could prove of a vnode, before its clock was looked at.
+    /// The peer's replica state of a vnode, from before it read the clock.
     pub(crate) fn standing_of(&self, vnode: VnodeId) -> PeerStanding {
         let at = self.unsound.binary_search_by_key(&vnode, |(vnode, _)| *vnode);
         at.map_or(PeerStanding::SOUND, |at| self.unsound[at].1)
@@ -58,7 +59,7 @@ impl AntiEntropy {
         timeout_ms: u64,
     ) -> Option<Comparison> {
         let look = move |this: &Arc<Self>| this.own_clocks(keyspace, peer, false);
-        // Who has losses in mind goes by each of the clocks.
+        // A comparison about losses needs each clock's digest.
         let known = self.cached_digest(keyspace, peer).filter(|_| !losses);
         let OwnClocks { digest, each: mut mine, unsound } = match known {
             Some(digest) => OwnClocks { digest, ..OwnClocks::default() },

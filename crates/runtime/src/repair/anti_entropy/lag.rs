@@ -1,9 +1,8 @@
-//! How far replicas lag behind each other: what one has of a vnode that another lacks, in dots, and
-//! how old the oldest of it is.
+//! Replication lag: the dots that one replica has and another lacks, and the age of the oldest.
 //!
-//! Exact at every pull, whose two sides tell each other their clocks. Between pulls comparisons say
-//! which vnodes are equal by now. What a replica that is out of reach has written meanwhile nobody
-//! knows: what is shown is what was known last.
+//! The figures are exact at each pull, in which both sides exchange clocks. Between pulls,
+//! comparisons clear the vnodes that have become equal. For an unreachable replica the last known
+//! figures stay.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +14,8 @@ use parking_lot::Mutex;
 pub(crate) struct Lag {
     /// Dots that the peer has and this node lacks.
     pub(crate) behind: u64,
-    /// How old the oldest of these is, by the stamp of its write, in milliseconds. As far as its
-    /// row was seen: what was replaced meanwhile has none.
+    /// The age of the oldest of those writes in milliseconds. Only rows that were seen count, so
+    /// overwritten writes have no age.
     pub(crate) behind_ms: u64,
     /// Dots that this node has and the peer lacks.
     pub(crate) ahead: u64,
@@ -26,14 +25,14 @@ pub(crate) struct Lag {
 #[derive(Clone, Copy, Debug, Default)]
 struct Missing {
     behind: u64,
-    /// Of the dots behind.
+    /// The time of the oldest write that this node lacks.
     oldest: Option<Millis>,
     ahead: u64,
 }
 
 type Vnodes = BTreeMap<(KeyspaceId, VnodeId), Missing>;
 
-/// Keeps what is known, by peer and vnode. Vnodes that are equal are not kept.
+/// The known lag by peer and vnode. Equal vnodes have no entry.
 #[derive(Debug, Default)]
 pub(crate) struct Lags(Mutex<BTreeMap<NodeId, Vnodes>>);
 
@@ -66,7 +65,7 @@ impl Lags {
         }
     }
 
-    /// A row that was missing was written at that time.
+    /// Records the write time of a missing row.
     pub(crate) fn saw_row(&self, peer: NodeId, place: (KeyspaceId, VnodeId), written: Millis) {
         let mut peers = self.0.lock();
         let missing = peers.get_mut(&peer).and_then(|vnodes| vnodes.get_mut(&place));
@@ -75,7 +74,7 @@ impl Lags {
         }
     }
 
-    /// A pull of a vnode is through.
+    /// Records that a pull of a vnode has finished.
     pub(crate) fn brought(&self, peer: NodeId, place: (KeyspaceId, VnodeId)) {
         let mut peers = self.0.lock();
         let Some(vnodes) = peers.get_mut(&peer) else { return };
@@ -87,7 +86,7 @@ impl Lags {
         }
     }
 
-    /// How far this node and a peer are from each other, by the wall clock's time.
+    /// The lag between this node and a peer at the time `wall`.
     pub(crate) fn of(&self, peer: NodeId, wall: Millis) -> Lag {
         let peers = self.0.lock();
         let mut lag = Lag::default();

@@ -1,4 +1,4 @@
-//! Compares clocks with peers and pulls what differs (rule 7); serves the same to them.
+//! Anti-entropy: compares clocks with peers, pulls the differences, and serves the peers' pulls.
 
 mod clocks;
 mod compare;
@@ -78,7 +78,7 @@ impl AntiEntropy {
         shares
     }
 
-    /// Does what the machine asks for, in a task of its own.
+    /// Performs an action of the anti-entropy machine in a new task.
     pub(crate) fn perform(self: &Arc<Self>, action: AntiEntropyAction) {
         match action {
             AntiEntropyAction::Compare { peer, keyspace, gaps } => {

@@ -1,4 +1,4 @@
-//! Brings the rows of one vnode that a peer has and this node lacks.
+//! Pulls the rows of a vnode that a peer has and this node lacks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,12 +29,13 @@ use crate::repair::PAGE_BYTES;
 /// How long a pull waits for one page.
 const PAGE_TIMEOUT_MS: u64 = 10_000;
 
-/// Vnodes of one group that are pulled at the same time where their first pages were not all: each has a page in memory.
+/// How many vnodes of a group continue concurrently after their first pages. Each holds a page in
+/// memory.
 const TOGETHER: usize = 8;
 
 impl AntiEntropy {
-    /// Brings what a peer has of several vnodes, each in a session of its own whose first page comes
-    /// with those of the others. Sessions that broke off before go on first.
+    /// Pulls several vnodes from a peer, with one request for all their first pages. Interrupted
+    /// pulls are resumed first.
     pub(crate) async fn pull_many(
         self: &Arc<Self>,
         peer: NodeId,
@@ -63,8 +64,8 @@ impl AntiEntropy {
         Ok(())
     }
 
-    /// Pulls several vnodes, their first pages together. Each comes to its own end, and those that do so at the same time are
-    /// told together; `None`: it broke off.
+    /// Pulls several vnodes with their first pages together. Vnodes that finish at the same time
+    /// are reported together; `None` means that the pull failed.
     pub(crate) fn pull_each(
         self: &Arc<Self>,
         peer: NodeId,
@@ -85,7 +86,8 @@ impl AntiEntropy {
             let ended = match begun {
                 Some(Ok(session)) => self.run(session).await,
                 Some(Err(error)) => Err(error),
-                // It found no room in the answer, or the peer has an older version and knows only one at a time.
+                // The vnode did not fit into the reply, or the peer is older and serves one vnode
+                // at a time.
                 None => self.pull(peer, keyspace, vnode, kind).await,
             };
             match &ended {
@@ -101,8 +103,8 @@ impl AntiEntropy {
         vnodes.iter().map(|vnode| (*vnode, Before::of(self, keyspace, *vnode))).collect()
     }
 
-    /// Asks for the first pages of several vnodes at once, and joins what comes with them. `all`: also where nothing is missing
-    /// here, in pulls of this kind. What the peer does not tell of stays in `left`.
+    /// Requests the first pages of several vnodes and joins them. With `all`, vnodes that lack
+    /// nothing are included too. Vnodes that the reply omits stay in `left`.
     async fn first_pages(
         self: &Arc<Self>,
         peer: NodeId,
@@ -112,7 +114,7 @@ impl AntiEntropy {
     ) -> Result<Vec<Session>, PullError> {
         let kind = all.unwrap_or(PullKind::Missing);
         let vnodes = left.iter().map(|(vnode, before)| (*vnode, before.own.clone())).collect();
-        // Half a pull is the first row.
+        // The injected fault stops the pull after its first row.
         let max_bytes = if broken(Mutation::JoinClockOfHalfPull) { 1 } else { PAGE_BYTES };
         let (all, full) = (all.is_some(), kind == PullKind::Full);
         let held = match full {
@@ -124,7 +126,7 @@ impl AntiEntropy {
         self.wait_turn(peer).await;
         let answer = self.rpc.ask(peer, Class::Background, None, body, PAGE_TIMEOUT_MS).await;
         if full && matches!(answer, Ok(PeerBody::Reply(_))) {
-            // It does not know the question.
+            // The peer does not support this request.
             return Ok(Vec::new());
         }
         let PulledPages { covered, pages } = told(answer)?;
@@ -148,7 +150,7 @@ impl AntiEntropy {
         self.join_all(sessions).await
     }
 
-    /// The first span of what is here of each vnode.
+    /// The digest of the first span of each local vnode.
     async fn held_of(
         self: &Arc<Self>,
         keyspace: KeyspaceId,
@@ -167,7 +169,7 @@ impl AntiEntropy {
         found.map_err(|error: StoreError| PullError::Store(error.to_string()))
     }
 
-    /// Goes on with a session that broke off.
+    /// Resumes an interrupted pull.
     async fn finish(
         self: &Arc<Self>,
         peer: NodeId,
@@ -198,7 +200,8 @@ impl AntiEntropy {
         Session::begin(peer, Before::of(self, keyspace, vnode), begin)
     }
 
-    /// Runs a session to its end. Where the peer has forgotten what is missing here, the vnode is pulled in full.
+    /// Runs a session to its end. If the peer has collected tombstones that this node lacks, the
+    /// vnode is pulled in full.
     async fn run(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
         let (peer, keyspace, vnode) = session.place();
         let ended = self.run_to_end(session).await;
@@ -240,8 +243,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Joins what sessions have, until each is over or must ask its peer: all in one work, for a vnode that few rows are
-    /// missing of costs less than a change of threads.
+    /// Joins the pages of several sessions until each is finished or needs its peer. One job does
+    /// all, because joining a few rows costs less than a thread switch.
     async fn join_all(
         self: &Arc<Self>,
         mut sessions: Vec<Session>,
@@ -273,7 +276,7 @@ impl AntiEntropy {
         }
     }
 
-    /// How many bytes of rows may come from a peer or go to it in a second; `None`: as many as can.
+    /// The row bytes per second allowed to or from a peer; `None` if unlimited.
     pub(super) fn rows_a_second(&self, peer: NodeId) -> Option<u64> {
         match self.cluster.is_near(peer) {
             true => self.load.shares().is_asked().then_some(NEAR_BYTES_A_SECOND),
@@ -281,7 +284,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Waits until what came from a peer is paid for.
+    /// Waits until the rate limit allows another page from a peer.
     async fn wait_turn(&self, peer: NodeId) {
         let pause = self.load.rate_limits().incoming.pause(peer, self.env.now());
         if pause > 0 {
@@ -289,7 +292,7 @@ impl AntiEntropy {
         }
     }
 
-    /// A page came: what it cost, and what was missing.
+    /// Charges a page to the rate limit and records the lag that it reveals.
     fn note_page(
         &self,
         peer: NodeId,
@@ -309,7 +312,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Before a page is joined: whether what it says of closed lives is the same here (rule 13).
+    /// Checks, before a page is joined, that both replicas agree on the retired incarnations.
     async fn meet(
         self: &Arc<Self>,
         (keyspace, vnode): (KeyspaceId, VnodeId),
@@ -366,7 +369,7 @@ fn options(keyspace: KeyspaceId, vnode: VnodeId, kind: PullKind) -> PullOptions 
     PullOptions { keyspace, vnode, kind, page_bytes, page_timeout_ms }
 }
 
-/// What rows bring, about.
+/// The approximate size of rows.
 pub(super) fn bytes_of(rows: &[PulledRow]) -> u64 {
     let value = |entry: &Entry| entry.value.as_ref().map_or(0, Bytes::len);
     let row = |PulledRow { key, row, .. }: &PulledRow| {

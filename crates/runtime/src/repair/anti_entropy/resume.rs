@@ -1,7 +1,7 @@
-//! Pulls that broke off, for those that go on with them.
+//! The resume points of interrupted pulls.
 //!
-//! Only in memory: after a start of this node a pull begins anew, but what came is here, and so is
-//! asked for no more. What a pull goes on for is the peer's work, which has looked at all rows before.
+//! They are kept only in memory. After a restart a pull starts over, but does not transfer the rows
+//! that it already has. Resuming saves the peer from scanning those rows again.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +11,18 @@ use parking_lot::Mutex;
 
 use super::AntiEntropy;
 
-/// Most pulls that are remembered, each with a clock; others begin anew.
+/// The maximum number of resume points, each of which holds a clock. Other pulls start over.
 const MAX_RESUME_POINTS: usize = 1_024;
 
-/// A vnode, and whom it was pulled from.
+/// A peer and a vnode.
 type Place = (NodeId, KeyspaceId, VnodeId);
 
-/// See the module.
+/// The current duty cycle of the background threads.
 #[derive(Debug, Default)]
 pub(crate) struct ResumePoints(Mutex<BTreeMap<Place, Rest>>);
 
 impl AntiEntropy {
-    /// A pull has broken off.
+    /// Saves the position of an interrupted pull.
     pub(super) fn save_resume_point(&self, place: Place, rest: Rest) {
         let mut rests = self.resume_points.0.lock();
         if rests.len() == MAX_RESUME_POINTS {
@@ -33,13 +33,13 @@ impl AntiEntropy {
         }
     }
 
-    /// What is left of a pull, if it is needed still.
+    /// Takes the resume point of a pull, if the pull is still needed.
     pub(super) fn take_resume_point(&self, place: Place) -> Option<Rest> {
         let rest = self.resume_points.0.lock().remove(&place)?;
         self.is_needed(place, &rest).then_some(rest)
     }
 
-    /// Whether something that it would bring did not come by another way.
+    /// Whether the pull would bring anything that has not arrived by another route.
     fn is_needed(&self, (_, keyspace, vnode): Place, rest: &Rest) -> bool {
         !rest.clock().is_covered_by(&self.store.clock(keyspace, vnode))
     }

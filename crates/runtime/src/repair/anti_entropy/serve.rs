@@ -1,4 +1,4 @@
-//! Answers peers that compare clocks and pull.
+//! Serves the comparisons and pulls of peers.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::repair::PAGE_BYTES;
 const MAX_THROTTLE_MS: u64 = 5_000;
 
 impl AntiEntropy {
-    /// Answers; with rows only when clients have room for that.
+    /// Sends a reply. A reply with rows waits for the throttle.
     pub(crate) fn give(self: &Arc<Self>, caller: Caller, reply: RepairReply) {
         let bytes = match &reply {
             RepairReply::Page(page) => bytes_of(&page.rows),
@@ -34,7 +34,7 @@ impl AntiEntropy {
             _ => 0,
         };
         let (peer, now) = (caller.node, self.env.now());
-        // Across datacenters whoever pulls waits, always.
+        // Between datacenters the puller always does the throttling.
         let rate = self.rows_a_second(peer).filter(|_| bytes > 0 && self.cluster.is_near(peer));
         let pause = rate.map_or(0, |rate| {
             self.load.rate_limits().outgoing.came(peer, bytes, rate, now);
@@ -75,9 +75,9 @@ impl AntiEntropy {
         RepairReply::Differs { digests, unsound }
     }
 
-    /// The answer to a replica that was put back from a copy older than what was forgotten here, or that does not know yet
-    /// that it holds the vnode no more: what was forgotten since waited for neither. Who is about to hold the vnode lacks
-    /// it as well, and has nothing old.
+    /// The reply that demands a full pull. It goes to a replica that was restored from a copy older
+    /// than a tombstone collection, or that does not know yet that it lost the vnode: collection
+    /// waited for neither. A joining replica lacks those dots too, but has no old rows.
     fn must_sweep(
         &self,
         peer: NodeId,
@@ -104,7 +104,7 @@ impl AntiEntropy {
         }
     }
 
-    /// What a peer asks for says what it has: there may be something in it that is missing here.
+    /// A pull request contains the peer's clocks, which may show writes that this node lacks.
     pub(crate) fn note_behind(&self, peer: NodeId, request: &PullMany) {
         let PullMany { keyspace, vnodes, .. } = request;
         let lacks = |(vnode, theirs): &&(VnodeId, VnodeClock)| {
@@ -120,8 +120,8 @@ impl AntiEntropy {
         }
     }
 
-    /// A vnode after the other, until what they need together is as much as a page may hold and look
-    /// at. What one has beyond that is told by later pages.
+    /// Serves one vnode after another until the page's size or scan limit is reached. Later pages
+    /// carry the rest.
     pub(crate) fn serve_pulls(&self, peer: NodeId, request: &PullMany) -> RepairReply {
         let PullMany { keyspace, vnodes, max_bytes, all, full, held } = request;
         let mut bytes_left = (*max_bytes).min(PAGE_BYTES);
@@ -154,7 +154,8 @@ impl AntiEntropy {
         RepairReply::Pages(told)
     }
 
-    /// A page of a vnode. Of a full pull without what the puller has alike: `held` is what it says of its own.
+    /// Reads a page of a vnode. A full pull skips the spans that the puller's `held` digests show
+    /// to be equal.
     fn page<'a>(
         &self,
         (keyspace, vnode): (KeyspaceId, VnodeId),

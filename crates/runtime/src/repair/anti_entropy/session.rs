@@ -1,4 +1,4 @@
-//! One pull of one vnode: the machine, and what it goes by.
+//! One pull of one vnode: its state machine and its inputs.
 
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use super::AntiEntropy;
 use super::pull::bytes_of;
 use crate::repair::PAGE_BYTES;
 
-/// A vnode as it was before a peer was asked for it.
+/// The state of a vnode before the peer was asked for it.
 pub(super) struct Before {
-    /// What this node had.
+    /// The local clock.
     pub(super) own: VnodeClock,
     /// The [`meridian_store::VnodeState::round`].
     round: usize,
@@ -25,14 +25,14 @@ pub(super) struct Before {
 
 impl Before {
     pub(super) fn of(anti_entropy: &AntiEntropy, keyspace: KeyspaceId, vnode: VnodeId) -> Self {
-        // First: whoever drops the vnode from here on has the pull end.
+        // Read first, so that any later drop of the vnode ends the pull.
         let drops = anti_entropy.store.drops(keyspace, vnode);
         let round = anti_entropy.store.state(keyspace, vnode).round();
         Self { own: VnodeClock::clone(&anti_entropy.store.clock(keyspace, vnode)), round, drops }
     }
 }
 
-/// See the module.
+/// The current duty cycle of the background threads.
 pub(super) struct Session {
     pub(super) peer: NodeId,
     pub(super) machine: PullSession,
@@ -40,14 +40,14 @@ pub(super) struct Session {
     /// As in [`Before`].
     round: usize,
     drops: u64,
-    /// The clock when the peer was told last what is here.
+    /// The clock at the time of the last span digests sent to the peer.
     told_at: Arc<VnodeClock>,
-    /// Until the pull has ended or broken off, what it has gone by is guarded (rule 10).
+    /// Guards the rows that a full pull has passed against late writes, until the pull ends.
     guard: Option<FullPull>,
 }
 
 impl AntiEntropy {
-    /// What is here of a vnode behind a position, for a peer that is pulled from in full; and the clock of the moment.
+    /// The span digests of a vnode after a position, for a full pull, and the clock at that moment.
     pub(super) fn held(
         &self,
         (keyspace, vnode): (KeyspaceId, VnodeId),
@@ -80,7 +80,7 @@ impl Session {
         Self { peer, machine, actions, round, drops, told_at, guard: None }
     }
 
-    /// Whom it pulls from, and what.
+    /// The peer and the vnode.
     pub(super) fn place(&self) -> (NodeId, KeyspaceId, VnodeId) {
         let PullOptions { keyspace, vnode, .. } = *self.machine.options();
         (self.peer, keyspace, vnode)
@@ -90,7 +90,7 @@ impl Session {
         self.machine.step(event, anti_entropy.env.now(), &mut self.actions);
     }
 
-    /// What the rows that are to be joined bring, about.
+    /// The approximate size of the rows that wait to be joined.
     pub(super) fn bytes(&self) -> u64 {
         match self.actions.last() {
             Some(PullAction::Join { rows, .. }) => bytes_of(rows),
@@ -98,10 +98,10 @@ impl Session {
         }
     }
 
-    /// Joins what is to be joined, until the peer must be asked or the session is over. Waits for the disk.
+    /// Joins the received rows until the session needs its peer or is finished. Waits for the disk.
     ///
     /// # Errors
-    /// The session is over, and nobody may go on with it.
+    /// The session has failed and must not be resumed.
     pub(super) fn join(&mut self, anti_entropy: &AntiEntropy) -> Result<(), PullError> {
         let (_, keyspace, vnode) = self.place();
         while let Some(action) = self.actions.pop() {
@@ -146,7 +146,8 @@ impl Session {
         Ok(())
     }
 
-    /// Joins a page of a full pull: what is here and not there goes where the peer has seen it.
+    /// Joins a page of a full pull. A local row that the peer lacks is removed if the peer's clock
+    /// covers it.
     fn sweep_page(
         &mut self,
         anti_entropy: &AntiEntropy,
@@ -160,7 +161,7 @@ impl Session {
         guard.sweep(after.as_ref(), &stored(rows), until.as_ref(), coverage).map(drop)
     }
 
-    /// Goes by what the peer has alike; whether that may be.
+    /// Skips a span that is equal on the peer. Returns whether that was allowed.
     fn pass(
         &mut self,
         anti_entropy: &AntiEntropy,
@@ -188,7 +189,7 @@ impl Session {
     }
 }
 
-/// Rows as the store takes them.
+/// Converts rows to the store's form.
 fn stored(rows: Vec<PulledRow>) -> Vec<(TableId, Bytes, Row)> {
     rows.into_iter().map(|PulledRow { table, key, row }| (table, key, row)).collect()
 }

@@ -1,4 +1,5 @@
-//! Asks replicas what they durably have, and forgets what all of them do (rules 8 and 12).
+//! Tombstone garbage collection: gathers stability reports and collects the tombstones that all
+//! replicas have durably.
 
 mod stability;
 
@@ -18,13 +19,13 @@ use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
 use crate::net::Rpc;
 
-/// How long a replica may take to say what it has.
+/// How long a replica may take to send its stability report.
 const TELL_TIMEOUT_MS: u64 = 10_000;
 
-/// Rows that a walk looks at without a pause: some milliseconds of a processor.
+/// The rows scanned without a pause: a few milliseconds of CPU.
 const ROWS_A_PART: usize = 1_000;
 
-/// The pause after them, in milliseconds: a walk takes at most a fifth of a processor.
+/// The pause after them in milliseconds, which holds a pass to a fifth of a CPU.
 const PART_PAUSE_MS: u64 = 20;
 
 /// Collects tombstones that every replica has stored durably.
@@ -76,20 +77,20 @@ impl Spawner for TombstoneGc {
     }
 }
 
-/// The machine, and what a round holds on to.
+/// The collection machine and the state of its round.
 struct Round {
     gc: Arc<TombstoneGc>,
     machine: Forgetting,
-    /// The other replicas of the vnodes that are looked at.
+    /// The other replicas of the vnodes in this round.
     others: BTreeMap<VnodeName, Vec<NodeId>>,
-    /// What nodes promise that hold these vnodes no more and have written to them.
+    /// The closed timestamps of former owners that have written to these vnodes.
     parted: BTreeMap<VnodeName, Vec<(Actor, Promise)>>,
-    /// Where the walk is.
+    /// The position of the scan.
     at: Option<PagePosition>,
 }
 
 impl Round {
-    /// Tells the machine something, and does what it asks for until it asks for nothing more.
+    /// Steps the machine and performs its actions until it has none left.
     async fn tell(&mut self, event: ForgettingEvent) {
         let mut actions = Vec::new();
         self.machine.step(event, self.gc.env.now(), &mut actions);
@@ -126,8 +127,8 @@ impl Round {
         ForgettingEvent::Found { vnodes, next }
     }
 
-    /// Asks who has written to the vnodes that are looked at, and holds them no more. Who does not answer holds back what
-    /// is forgotten of LWW tables, and of no other.
+    /// Asks the former owners that have written to these vnodes. One that does not answer blocks
+    /// collection on LWW tables only.
     async fn ask_parted(&mut self) {
         let gc = Arc::clone(&self.gc);
         let mut asks: BTreeMap<(NodeId, KeyspaceId), Vec<VnodeId>> = BTreeMap::new();
@@ -145,7 +146,7 @@ impl Round {
         self.parted.clear();
         for ((writer, keyspace), vnodes) in asks {
             let told = self.evidence_of(writer, keyspace, vnodes).await;
-            // By another layout it may be a replica.
+            // Under another layout the node might be a replica.
             let told = told.filter(|told| gc.cluster.layout_of(keyspace) == Some(told.layout));
             for (vnode, evidence) in told.into_iter().flat_map(|told| told.vnodes) {
                 self.parted.entry((keyspace, vnode)).or_default().extend(evidence.promises);
@@ -153,7 +154,7 @@ impl Round {
         }
     }
 
-    /// The vnodes that the peer said something of.
+    /// Requests a stability report, and returns the vnodes that it covers.
     async fn ask(&self, peer: NodeId, keyspace: KeyspaceId, vnodes: Vec<VnodeId>) -> Vec<VnodeId> {
         let asked = self.gc.store.asking(peer);
         let Some(told) = self.evidence_of(peer, keyspace, vnodes).await else { return Vec::new() };
@@ -164,7 +165,7 @@ impl Round {
         heard.collect()
     }
 
-    /// What a peer says in the life that is known of it.
+    /// A peer's stability report, if it comes from the peer's known incarnation.
     async fn evidence_of(
         &self,
         peer: NodeId,

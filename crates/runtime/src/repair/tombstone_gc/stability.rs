@@ -1,4 +1,4 @@
-//! What this node says to those who want to forget.
+//! This node's stability reports.
 
 use meridian_node::limits::FORGETTING_ROUND;
 use meridian_repair::message::{RepairReply, ToldEvidence};
@@ -7,7 +7,7 @@ use meridian_types::{KeyspaceId, VnodeId};
 use super::TombstoneGc;
 
 impl TombstoneGc {
-    /// No more of them than anybody asks of at once.
+    /// Reports on at most as many vnodes as a peer requests at once.
     pub(crate) fn report_stability(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> RepairReply {
         if !self.env.clock().is_confirmed() {
             return RepairReply::Refused("the node's clock is not confirmed yet".to_owned());

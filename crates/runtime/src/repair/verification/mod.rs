@@ -1,7 +1,7 @@
-//! Compares what replicas store, at leisure, and gives back what was lost (`docs/repair.md`).
+//! Verification: compares the rows that replicas store at a low rate, and restores lost ones
+//! (`docs/repair.md`).
 //!
-//! Each vnode is led by one of its replicas, another for each, so that a row is read once a round on
-//! every replica that has it.
+//! One replica leads each vnode, so each row is read once per round on every replica.
 
 mod part;
 mod results;
@@ -80,7 +80,7 @@ impl Verifier {
         }
     }
 
-    /// Vnodes with other replicas that this node leads the verification of, behind one of them.
+    /// The replicated vnodes whose verification this node leads, starting after `after`.
     fn led_vnodes(&self, after: Option<VnodeName>, limit: usize) -> Vec<VnodeName> {
         let view = self.cluster.catalog();
         let mut keyspaces: Vec<_> = view.keyspaces().collect();
@@ -95,8 +95,8 @@ impl Verifier {
         vnodes.filter(|vnode| after.is_none_or(|after| *vnode > after)).take(limit).collect()
     }
 
-    /// The first that can be reached leads, and the first is another for each vnode. Where two nodes
-    /// see different ones alive, both do, or for once nobody.
+    /// The first reachable replica leads, in an order that rotates with the vnode. If two nodes
+    /// disagree on reachability, both or neither lead for one round.
     fn leads(&self, replicas: &[NodeId], vnode: u32) -> bool {
         let mut replicas = replicas.to_vec();
         replicas.sort_unstable();
@@ -112,7 +112,7 @@ impl Spawner for Verifier {
     }
 }
 
-/// The machine, and where it is.
+/// The verification machine and its position.
 struct Round {
     verifier: Arc<Verifier>,
     machine: Verification,
@@ -121,7 +121,7 @@ struct Round {
 }
 
 impl Round {
-    /// Tells the machine something, and does what it asks for until it asks for nothing more.
+    /// Steps the machine and performs its actions until it has none left.
     async fn tell(&mut self, event: VerificationEvent) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {

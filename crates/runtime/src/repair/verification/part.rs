@@ -1,7 +1,7 @@
-//! Compares a part of a vnode on all its replicas.
+//! Compares a range of a vnode on all its replicas.
 //!
-//! Digests first: one message a replica where all store the same. Where they do not, the rows are
-//! listed, and those whose digests differ are looked at ([`super::rows`]).
+//! Digests come first, which takes one message per replica if all agree. Otherwise the rows are
+//! listed, and those whose digests differ are examined ([`super::rows`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,43 +19,43 @@ use super::Verifier;
 use super::rows::{Differing, Suspects};
 use crate::env::Spawner;
 
-/// How far the cut lies ahead of this node's wall clock: a replica whose own is beyond it may have
-/// forgotten what is live there, and takes no part.
+/// How far the expiry cutoff lies ahead of this node's wall clock. A replica whose clock is beyond
+/// it may have collected live values, and is left out.
 pub(super) const CUT_AHEAD_MS: u64 = 60_000;
 
 /// How long a replica may take to answer.
 const TIMEOUT_MS: u64 = 10_000;
 
-/// How often the end of a part is moved where replicas have very different numbers of rows.
+/// How often the end of a range is adjusted when the replicas' row counts differ widely.
 const ENDS_TRIED: usize = 4;
 
-/// What is to be compared.
+/// The range to compare.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) keyspace: KeyspaceId,
     pub(crate) vnode: VnodeId,
-    /// One table alone.
+    /// Restricts the comparison to one table.
     pub(crate) table: Option<TableId>,
-    /// Where the part before ended.
+    /// Where the previous range ended.
     pub(crate) after: Option<PullPosition>,
-    /// Whether rows get back what they have lost.
+    /// Whether lost entries are restored.
     pub(crate) mend: bool,
 }
 
 /// What a comparison has shown.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Compared {
-    /// Rows that the replica looked at which has most.
+    /// The highest number of rows that a replica examined.
     pub(crate) rows: u64,
-    /// What was read, on all replicas together.
+    /// The bytes read on all replicas together.
     pub(crate) bytes: u64,
     /// Where to go on; `None` at the end of the vnode.
     pub(crate) next: Option<PullPosition>,
     /// Replicas that took no part, and why.
     pub(crate) absent: Vec<(NodeId, String)>,
-    /// Rows that are stored differently, against what the clocks say.
+    /// Rows whose differences the clocks do not explain.
     pub(crate) differing: Vec<Differing>,
-    /// Rows of which the clocks did not tell in time whether they should differ.
+    /// Rows that could not be decided in time.
     pub(crate) open: u64,
 }
 
@@ -69,7 +69,7 @@ struct PartComparison<'a> {
 }
 
 impl Verifier {
-    /// Compares a part, and mends what can be mended.
+    /// Compares a range, and repairs what it can.
     pub(crate) async fn verify_part(self: &Arc<Self>, part: &Part) -> Compared {
         let replicas = self.replicas_from_here(part.keyspace, part.vnode);
         let cut = self.env.wall().plus(CUT_AHEAD_MS);
@@ -103,7 +103,7 @@ impl Verifier {
         replicas
     }
 
-    /// Asks a replica about what it stores, this node as any other.
+    /// Sends a verification request to a replica, which may be this node.
     pub(super) async fn ask_stored(
         self: &Arc<Self>,
         node: NodeId,
@@ -130,8 +130,8 @@ impl Verifier {
 }
 
 impl PartComparison<'_> {
-    /// Has all replicas digest the same range, and says where it ends. The first that answers
-    /// chooses the end; who has far more rows there ends earlier, and the others follow.
+    /// Makes all replicas digest the same range, and returns its end. The first reply sets the end.
+    /// A replica with far more rows ends earlier, and the others follow it.
     async fn same_range(&mut self, replicas: &[NodeId]) -> Option<PullPosition> {
         let mut others = replicas.iter();
         for &first in others.by_ref() {
@@ -163,7 +163,7 @@ impl PartComparison<'_> {
         self.answers.values().filter_map(|part| part.until.clone()).min()
     }
 
-    /// Asks nodes beside each other. Who does not answer takes no part any more.
+    /// Asks nodes concurrently. A node that does not answer is left out from then on.
     async fn ask(&mut self, nodes: &[NodeId], until: Option<&PullPosition>, listed: bool) {
         let Part { keyspace, vnode, table, after, .. } = self.part.clone();
         let (cut, until) = (self.cut, until.cloned());

@@ -1,4 +1,4 @@
-//! What verification has found, for whoever asks: alarms, figures, and the rows that still differ.
+//! The results of verification: alarms, counters and the rows that still differ.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,32 +12,33 @@ use super::Verifier;
 use super::part::{Compared, Part};
 use super::rows::Differing;
 
-/// Rows that differ and are remembered; more are counted by their alarms alone.
+/// The maximum number of differing rows that are remembered. Further ones are only counted and
+/// logged.
 const MAX_LEFT: usize = 1_000;
 
-/// How often the rows that still differ are looked at, in milliseconds: somebody may have written or
+/// How often differing rows are rechecked, in milliseconds, because a client may have rewritten or
 /// deleted them.
 const LOOK_AGAIN_MS: u64 = 30_000;
 
 /// A row that replicas store differently.
 type UnrepairedRow = (KeyspaceId, VnodeId, TableId, Bytes);
 
-/// What a node has verified, of the vnodes that it leads.
+/// The verification results for the vnodes that a node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// When the last round ended, by the wall clock; `None`: none has since the start.
+    /// The wall-clock time at which the last round ended; `None` if none has since startup.
     pub last_round: Option<Millis>,
-    /// Vnodes of the last round of which a replica took no part.
+    /// The vnodes of the last round in which a replica was absent.
     pub incomplete: u64,
-    /// Rows that differed against what the clocks say, since the start.
+    /// The rows found with unexplained differences since startup.
     pub found: u64,
-    /// Those among them that are whole again.
+    /// How many of those were repaired.
     pub mended: u64,
     /// Rows that still differ.
     pub left: u64,
 }
 
-/// See the module.
+/// The current duty cycle of the background threads.
 #[derive(Debug, Default)]
 pub(crate) struct VerificationResults(Mutex<Seen>);
 
@@ -85,7 +86,7 @@ impl VerificationResults {
 }
 
 impl Verifier {
-    /// Raises the alarm for what differs, and remembers it.
+    /// Logs and remembers the differing rows.
     pub(crate) fn note_compared(&self, part: &Part, compared: &Compared) {
         self.results.note(part, compared);
         let metrics = self.env.metrics().verification();
@@ -133,7 +134,7 @@ impl Verifier {
         held.iter().map(of).collect::<Vec<_>>().join(", ")
     }
 
-    /// Looks at the rows that still differ, again and again, until they do not.
+    /// Periodically rechecks the rows that still differ.
     pub(crate) async fn look_again(self: Arc<Self>) {
         loop {
             self.env.pause(LOOK_AGAIN_MS).await;

@@ -1,5 +1,5 @@
-//! Looks at rows that replicas store differently: whether their clocks say why, and if not, who gets
-//! what back.
+//! Examines rows that differ between replicas: whether the clocks explain the difference and, if
+//! not, which replicas to restore.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use meridian_types::{KeyspaceId, Millis, NodeId, TableId, VnodeId};
 use super::Verifier;
 use super::part::CUT_AHEAD_MS;
 
-/// Rows that are looked at together.
+/// The number of rows examined together.
 const ROWS_AT_ONCE: usize = 64;
 
-/// Pauses after which rows are looked at again whose clocks did not tell, in milliseconds: what is
-/// under way arrives meanwhile.
+/// The pauses before undecided rows are reread, in milliseconds, so that writes in flight can
+/// arrive.
 const PAUSES_MS: [u64; 4] = [250, 1_000, 2_000, 4_000];
 
 /// A table and a key.
@@ -28,7 +28,7 @@ type Name = (TableId, Bytes);
 pub(super) struct Suspects {
     pub(super) place: (KeyspaceId, VnodeId),
     pub(super) rows: Vec<Name>,
-    /// Who is asked.
+    /// The replicas that are asked.
     pub(super) asked: Vec<NodeId>,
     /// How many replicas there are.
     pub(super) replicas: usize,
@@ -36,19 +36,19 @@ pub(super) struct Suspects {
     pub(super) mend: bool,
 }
 
-/// A row that replicas store differently, against what their clocks say.
+/// A row whose differences the clocks do not explain.
 #[derive(Clone, Debug)]
 pub(crate) struct Differing {
     pub(crate) table: TableId,
     pub(crate) key: Bytes,
-    /// What each had.
+    /// The version on each replica.
     pub(crate) held: Vec<Held>,
-    /// Whether it is whole again everywhere.
+    /// Whether all replicas have been repaired.
     pub(crate) mended: bool,
 }
 
 impl Verifier {
-    /// The rows that differ for no reason, and how many others it is not known of.
+    /// The rows with unexplained differences, and the number of undecided rows.
     pub(super) async fn examine(self: &Arc<Self>, suspects: &Suspects) -> (Vec<Differing>, u64) {
         let (mut differing, mut open) = (Vec::new(), 0);
         for rows in suspects.rows.chunks(ROWS_AT_ONCE) {
@@ -70,7 +70,7 @@ impl Verifier {
         (differing, open)
     }
 
-    /// Whether nothing speaks against a row that differed once.
+    /// Whether a row that differed is consistent now.
     pub(super) async fn is_explained(
         self: &Arc<Self>,
         place: (KeyspaceId, VnodeId),
@@ -109,7 +109,7 @@ impl Verifier {
         judged
     }
 
-    /// What all replicas have of some rows, in their order.
+    /// Reads some rows from all replicas, in replica order.
     async fn inspect(self: &Arc<Self>, suspects: &Suspects, rows: &[Name]) -> Vec<Vec<Held>> {
         let asked = suspects.asked.iter().map(|&node| async move {
             let versions = self.inspect_at(node, suspects.place, rows).await;
@@ -117,7 +117,7 @@ impl Verifier {
         });
         let mut all: BTreeMap<NodeId, Vec<RowVersion>> =
             join_all(asked).await.into_iter().collect();
-        // Who failed in between is left out of all of them.
+        // A replica that failed for some rows is left out for all.
         all.retain(|_, versions| versions.len() == rows.len());
         let of_row =
             |at: usize| all.iter().map(|(node, versions)| (*node, versions[at].clone())).collect();
@@ -146,7 +146,8 @@ impl Verifier {
         Ok(versions)
     }
 
-    /// Gives replicas back what they have lost of a row; whether nothing speaks against it then.
+    /// Restores the entries that replicas have lost. Returns whether the row is consistent
+    /// afterwards.
     async fn restore_row(
         self: &Arc<Self>,
         suspects: &Suspects,
@@ -162,7 +163,7 @@ impl Verifier {
             let request = RepairRequest::PutBack { keyspace, vnode, row, clock };
             match self.ask_stored(node, request).await {
                 Ok(RepairReply::PutBack(true)) => {}
-                // It was written to meanwhile, or cannot be reached: the next look finds it.
+                // The row has changed or the replica is unreachable. The next check finds it again.
                 Ok(_) | Err(_) => return false,
             }
         }

@@ -1,4 +1,4 @@
-//! Says what is stored here to those who verify, and takes back what was lost.
+//! Serves the verification requests of peers: digests, rows and restores.
 
 use meridian_crdt::VnodeClock;
 use meridian_repair::message::{
@@ -11,7 +11,7 @@ use super::Verifier;
 use crate::repair::PAGE_BYTES;
 
 impl Verifier {
-    /// Answers what belongs to verification, and nothing else.
+    /// Answers a verification request, and refuses any other.
     pub(crate) fn serve_verification(&self, request: RepairRequest) -> RepairReply {
         let unproven = || RepairReply::Refused("the replica is rebuilding".to_owned());
         match request {

@@ -40,8 +40,8 @@ impl ReplicaServer {
         Self { env, store, cluster, rpc, load, replica }
     }
 
-    /// Does something that has to wait for the disk. What comes over the same link does not wait with it, unless too much of that
-    /// is under way.
+    /// Runs work that waits for the disk without blocking the link, unless too many such jobs are
+    /// running.
     fn wait_for_disk(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().from_disk).try_acquire_owned() else {
             return work(self);

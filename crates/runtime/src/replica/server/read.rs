@@ -1,4 +1,4 @@
-//! What this node's store has, read and repaired for other nodes.
+//! Serves the reads and read repairs of other nodes.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ impl ReplicaServer {
         }
     }
 
-    /// Reads once this node has what the reader's session has seen, or says that it is behind.
+    /// Reads once this replica has caught up with the session, or replies that it is behind.
     pub(crate) fn serve_read_in_session(
         self: &Arc<Self>,
         caller: Caller,
@@ -77,7 +77,7 @@ impl ReplicaServer {
         });
     }
 
-    /// As [`Self::read_copy_in_session`], of a page.
+    /// As [`Self::serve_read_in_session`], for a page.
     pub(crate) fn read_page_in_session(self: &Arc<Self>, caller: Caller, request: PageRequest) {
         self.spawn(move |this| async move {
             if this.replica.wait_for_page(&request).await {
@@ -88,7 +88,7 @@ impl ReplicaServer {
         });
     }
 
-    /// Joins what another replica has: a read has found this one behind.
+    /// Applies a read repair.
     pub(crate) fn serve_read_repair(
         self: &Arc<Self>,
         caller: Caller,
@@ -108,7 +108,7 @@ impl ReplicaServer {
         }
     }
 
-    /// Answers with a page, as durable as the reader needs it.
+    /// Replies with a page once it is as durable as the read class requires.
     pub(crate) fn answer_page(self: &Arc<Self>, caller: Caller, request: PageRequest) {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
@@ -128,7 +128,7 @@ impl ReplicaServer {
         });
     }
 
-    /// Answers with a count: the first one of a key looks at all its rows.
+    /// Replies with a count. The first count of a key reads all its rows.
     pub(crate) fn count_asked(self: &Arc<Self>, caller: Caller, request: CountRequest) {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));

@@ -1,4 +1,4 @@
-//! Copies of writes that other nodes minted.
+//! Serves replica writes from other coordinators.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use super::ReplicaServer;
 use crate::net::{Caller, encode};
 
 impl ReplicaServer {
-    /// Applies a copy of a write, passes it on inside this datacenter, and acknowledges it to
-    /// whoever collects the acks.
+    /// Applies a replica write, forwards it within this datacenter, and acknowledges it to the
+    /// coordinator.
     pub(crate) fn serve_write(self: &Arc<Self>, caller: Caller, write: WriteDelta) {
         let (WriteDelta { row, delta, write_id, .. }, now) = (&write, self.env.wall());
         if self.replica.has_left(row.keyspace, row.vnode, write.epoch) {
@@ -29,7 +29,7 @@ impl ReplicaServer {
         }
     }
 
-    /// `applied`: `Err(None)` where the vnode has left this node.
+    /// `applied` is `Err(None)` if the vnode has left this node.
     fn write_applied(
         self: &Arc<Self>,
         caller: Caller,
@@ -45,8 +45,8 @@ impl ReplicaServer {
             let body = PeerBody::Request(ReplicaRequest::Write(write));
             let copy = encode(caller.call, caller.trace, body);
             for node in forward_to {
-                // A copy that cannot be passed on is missed by whoever collects the acks, and
-                // becomes a hint there.
+                // If forwarding fails, the coordinator misses the acknowledgement and stores a
+                // hint.
                 if let Err(why) = self.rpc.send(node, caller.class, copy.clone()) {
                     tracing::debug!(
                         peer = %self.cluster.name_of(node), ?why,
@@ -55,14 +55,15 @@ impl ReplicaServer {
                 }
             }
         }
-        // A hint is no acknowledgement.
+        // A hint does not count towards a quorum, so it needs no epoch check.
         if hinted.is_none()
             && let Err(refusal) = self.replica.check_epoch(keyspace, vnode, epoch)
         {
             return self.rpc.answer(ack_to, ReplicaReply::Refused(refusal));
         }
         match applied {
-            // Its coordinator has not heard of that yet, and must not tell anybody that it was written.
+            // The coordinator does not know that the table was dropped, and must not report
+            // success.
             Ok(_) if hinted.is_none() && self.store.is_dropped(table) => {
                 self.rpc.answer(ack_to, ReplicaReply::Refused(Refusal::UnknownTable(table)));
             }
@@ -71,7 +72,7 @@ impl ReplicaServer {
                 let written = ReplicaReply::Written(Written { known: !applied.new, credit });
                 self.answer_when_committed(ack_to, written, &applied.commit);
             }
-            // Nobody will ever have it: the hint has done what it could.
+            // No replica will ever apply this write, so the hint is finished.
             Err(None | Some(StoreError::Void { .. })) if hinted.is_some() => {
                 let credit = hinted.map(|bytes| self.load.credit_after(bytes));
                 self.rpc.answer(ack_to, ReplicaReply::Written(Written { known: true, credit }));
@@ -79,7 +80,7 @@ impl ReplicaServer {
             Err(Some(error)) => {
                 self.rpc.answer(ack_to, ReplicaReply::Refused(self.replica.refusal(&error)));
             }
-            // It has come back since it was looked at.
+            // The vnode has returned since the check.
             Err(None) => self.rpc.answer(ack_to, ReplicaReply::Refused(Refusal::Overloaded)),
         }
     }

@@ -1,4 +1,4 @@
-//! What the cluster is asked for most.
+//! The cluster's hot spots.
 
 mod window;
 
@@ -37,7 +37,7 @@ impl HotSpots {
         Self { window: Window::default(), env, store, cluster, rpc }
     }
 
-    /// Asks every node, and shows where what is hot is hottest.
+    /// Asks every node, and reports each hot spot where its load is highest.
     pub(crate) async fn hot(
         self: &Arc<Self>,
         context: &CallContext,
@@ -66,8 +66,8 @@ impl HotSpots {
         Ok(Outcome::Heat(heat))
     }
 
-    /// How much one replica of each vnode is asked for in this datacenter, in operations a second, as far as its
-    /// nodes say.
+    /// The operations per second on one replica of each vnode in this datacenter, from the nodes
+    /// that answer.
     pub(super) async fn loads(
         self: &Arc<Self>,
         context: &CallContext,

@@ -1,4 +1,4 @@
-//! What this node is asked for most, in its last full window.
+//! This node's load in the last full window.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::HotSpots;
 
-/// How long a window is. Shorter ones would show noise, and longer ones what is over.
+/// The length of a window. A shorter one would show noise, and a longer one outdated load.
 const WINDOW_MS: u64 = 10_000;
 
 /// The last full window.
@@ -17,7 +17,7 @@ pub(crate) struct Window {
     seen: Mutex<Arc<Seen>>,
 }
 
-/// What was asked in a window.
+/// The load in one window.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) heat: Heat,
@@ -46,7 +46,7 @@ impl Seen {
 }
 
 impl HotSpots {
-    /// Ends windows.
+    /// Closes a window periodically.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
             let began = self.env.now();

@@ -1,5 +1,5 @@
-//! What all datacenters must know: how many replicas a keyspace has in each, and which datacenters there
-//! are. It is in the catalog, so a majority of the nodes in every datacenter takes part.
+//! Changes that concern all datacenters: replication factors and the set of datacenters. They are
+//! in the catalog, so a majority of the nodes in every datacenter takes part.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::cluster::{KeyspaceView, initial_topology};
 use crate::env::millis;
 use crate::migration::ChangeError;
 
-/// How often a new node is told.
+/// How often a new node is contacted.
 const LOOK_MS: u64 = 50;
 
 /// How long a new datacenter's first node is waited for.
 const FOUND_WITHIN: Duration = Duration::from_secs(3);
 
-/// How a keyspace's number of replicas stands.
+/// The state of a replication factor change.
 pub(super) struct Awaited {
     pub(super) now: u64,
     pub(super) wanted: u64,
@@ -38,7 +38,7 @@ pub(super) struct Awaited {
 }
 
 impl LayoutAdmin {
-    /// Does what concerns a datacenter as a whole; `None` if the change is not of that kind.
+    /// Handles a change to a whole datacenter; `None` if the change is of another kind.
     pub(super) async fn change_datacenter(
         self: &Arc<Self>,
         context: &CallContext,
@@ -73,7 +73,7 @@ impl LayoutAdmin {
         Some(changed.map(Outcome::Layout))
     }
 
-    /// Another number of replicas in this node's datacenter.
+    /// Changes the replication factor in this node's datacenter.
     async fn change_replicas(
         self: &Arc<Self>,
         context: &CallContext,
@@ -96,8 +96,8 @@ impl LayoutAdmin {
         Ok(self.layout_view(&[(keyspace.def.id, plan)]).await)
     }
 
-    /// Has keyspaces come to no other number of replicas in this datacenter than that of the step that they are in: with half
-    /// of it they would have another number in one vnode than in the next.
+    /// Ends replication factor changes in this datacenter after the current step. Stopping midway
+    /// would leave vnodes with different replica counts.
     pub(super) async fn stop_replicas(
         self: &Arc<Self>,
         context: &CallContext,
@@ -152,7 +152,7 @@ impl LayoutAdmin {
         let (rack, address) = (new.rack.clone(), new.address.clone());
         let first = FirstNode { id: NodeId(new.number), name: node.to_owned(), rack, address };
         let catalog = self.store.catalog();
-        // Whoever was told that the end is not known asks again.
+        // A client retries after an unknown outcome.
         let is_same = |def: &DatacenterDef| def.name == name && def.first.as_ref() == Some(&first);
         let is_there = catalog.datacenters().any(|def| is_same(def) && !def.removed);
         if !is_there {
@@ -175,7 +175,8 @@ impl LayoutAdmin {
         Ok(view)
     }
 
-    /// What does not fit must not come into the catalog, where it would stay.
+    /// Validates a new datacenter before it enters the catalog, from which it could not be
+    /// withdrawn.
     fn check_new_datacenter(&self, name: &str, first: &FirstNode) -> Result<(), RequestError> {
         if self.cluster.initial_topology().dc_id(name).is_some()
             || !(1..=Shape::MAX_NAME).contains(&name.len())
@@ -199,7 +200,7 @@ impl LayoutAdmin {
         fits.map(|_| ()).map_err(|error| refused("datacenter", error.to_string()))
     }
 
-    /// Whether a new datacenter's first node knows the cluster: what comes next is asked of it.
+    /// Whether a new datacenter's first node knows the cluster. The next requests go to that node.
     async fn tell_first_node(self: &Arc<Self>, context: &CallContext, node: NodeId) -> bool {
         let patience = millis(context.timeout.min(FOUND_WITHIN));
         let until = self.env.now().plus(patience);
@@ -248,7 +249,7 @@ impl LayoutAdmin {
         Ok(LayoutView { risks, ..self.layout_view(&[]).await })
     }
 
-    /// What there is to mind before a datacenter goes; refused while anything needs it.
+    /// The warnings before a datacenter is removed. Refused while anything needs it.
     async fn check_removable(
         self: &Arc<Self>,
         context: &CallContext,
@@ -275,7 +276,8 @@ impl LayoutAdmin {
         }
     }
 
-    /// What there is to mind of a datacenter that never comes back; refused while any of it does answer.
+    /// The warnings for a datacenter that is permanently lost. Refused while any of its nodes
+    /// answers.
     fn lose(&self, dc: DcId, name: &str) -> Result<Vec<String>, RequestError> {
         if let Some(node) =
             self.cluster.topology().nodes_in(dc).find(|node| self.cluster.is_alive(node.id))
@@ -294,7 +296,7 @@ impl LayoutAdmin {
         ])
     }
 
-    /// How things stand in another datacenter, by one of its nodes.
+    /// The layout status of another datacenter, from one of its nodes.
     async fn layout_of_datacenter(
         self: &Arc<Self>,
         context: &CallContext,
@@ -309,7 +311,7 @@ impl LayoutAdmin {
         }
     }
 
-    /// What the number of replicas waits for in this datacenter; `None` if it is as it should be.
+    /// What a replication factor change waits for in this datacenter; `None` if it is complete.
     pub(super) async fn awaited(
         self: &Arc<Self>,
         keyspace: &KeyspaceView,

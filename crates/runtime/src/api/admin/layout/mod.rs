@@ -1,4 +1,4 @@
-//! Who holds what in a datacenter: shown, thought through, changed.
+//! Shows, plans and changes the layout of a datacenter.
 
 mod datacenters;
 mod errors;
@@ -70,7 +70,8 @@ impl LayoutAdmin {
         }
     }
 
-    /// Has a node of the datacenter concerned do it: each decides about its own nodes.
+    /// Runs the change on a node of the datacenter concerned, because each datacenter decides its
+    /// own layout.
     pub(crate) async fn change_layout(
         self: &Arc<Self>,
         context: &CallContext,
@@ -135,7 +136,8 @@ impl LayoutAdmin {
         Ok(Outcome::Layout(self.layout_view(&plans).await))
     }
 
-    /// Sees to it that somebody can decide without the nodes that are gone. `Some`: the request has come to its end with that.
+    /// Ensures that the layout chain has a quorum without the lost nodes. `Some` means that this
+    /// completes the request.
     async fn ensure_layout_quorum(
         self: &Arc<Self>,
         context: &CallContext,
@@ -184,7 +186,7 @@ impl LayoutAdmin {
         }
     }
 
-    /// A change in numbers instead of names.
+    /// Resolves the node names of a change to IDs.
     fn owners_change(&self, change: &ChangeLayout) -> Result<OwnersChange, RequestError> {
         let mut wanted = OwnersChange::default();
         for edit in &change.edits {
@@ -228,7 +230,7 @@ impl LayoutAdmin {
     }
 
     fn node_named(&self, name: &str) -> Result<&NodeInfo, RequestError> {
-        // One that was forgotten may come back.
+        // A removed node may rejoin.
         let founder = || self.cluster.initial_topology().node_named(name);
         self.cluster.topology().node_named(name).or_else(founder).ok_or_else(|| {
             let names: Vec<&str> =
@@ -277,7 +279,7 @@ impl LayoutAdmin {
     /// A node of this datacenter that the cluster may not know yet.
     fn new_node(&self, name: &str, new: &NewNode) -> Result<NodeInfo, RequestError> {
         let (id, name, rack) = (NodeId(new.number), name.to_owned(), new.rack.clone());
-        // Its number is in every dot that it writes.
+        // Its ID is in every dot that it mints.
         if let Some(other) = self.cluster.topology().node(id).filter(|other| other.name != name) {
             let why = format!("id {id} is already used by `{}`", other.name);
             return Err(refused("number", why));
@@ -344,17 +346,18 @@ impl LayoutAdmin {
         shares
     }
 
-    /// Copies and writes that a node has and others may still need, by what it says; 0 where it does not answer.
+    /// The vnode copies and pending writes on a node that others may still need; 0 if it does not
+    /// answer.
     async fn kept_by(self: &Arc<Self>, node: NodeId, view: &CatalogView) -> u64 {
         let asked = view.keyspaces().filter(|_| self.cluster.is_alive(node));
         let reports = join_all(asked.map(|keyspace| self.report_by(node, keyspace.def.id))).await;
         let said = || reports.iter().flatten();
         let copies: u64 = said().map(|report| report.leaving as u64).sum();
-        // The writes are those of all keyspaces in each.
+        // Each report counts the pending writes of all keyspaces.
         copies + said().map(|report| report.own.keeps).max().unwrap_or(0)
     }
 
-    /// How much data each vnode has, and how much room there is, as far as the nodes of the datacenter say.
+    /// Collects the vnode sizes and free space from the datacenter's nodes.
     async fn learn_sizes(self: &Arc<Self>, known: &mut Knowledge) {
         let view = self.cluster.catalog_snapshot();
         let reports = view.keyspaces().map(|keyspace| self.reports_about(keyspace.def.id));
@@ -370,7 +373,7 @@ impl LayoutAdmin {
         }
     }
 
-    /// How far a keyspace is; `None` if nothing is left to do.
+    /// The progress of a keyspace; `None` if nothing is left to do.
     async fn progress_of(
         self: &Arc<Self>,
         keyspace: &KeyspaceView,
@@ -392,7 +395,7 @@ impl LayoutAdmin {
         Some(progress)
     }
 
-    /// How far its vnodes are on their way, by what its nodes say now.
+    /// The progress of its migrations, from its nodes' current reports.
     async fn moves_of(
         self: &Arc<Self>,
         keyspace: KeyspaceId,
@@ -414,7 +417,7 @@ impl LayoutAdmin {
         (!is_over).then(|| LayoutProgress { a_minute, ..self.named_progress(&progress) })
     }
 
-    /// What the nodes of this datacenter that can be reached say of a keyspace.
+    /// The reports of this datacenter's reachable nodes on a keyspace.
     async fn reports_about(
         self: &Arc<Self>,
         keyspace: KeyspaceId,
@@ -454,7 +457,7 @@ fn refused(what: &'static str, why: String) -> RequestError {
     RequestError::InvalidArgument { what, why }
 }
 
-/// `write`: it may have been decided all the same.
+/// With `write`, the change may have been decided regardless.
 fn not_decided(why: String, write: bool) -> RequestError {
     let (level, acks) = (ConsistencyLevel::LocalSerial, Vec::<DcTally>::new());
     RequestError::Failed { level, acks, why, write }

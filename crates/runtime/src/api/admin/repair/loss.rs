@@ -1,4 +1,4 @@
-//! An operator's word that what cannot be made good is lost (rule 10).
+//! `repair accept-loss`: the operator accepts that unrecoverable data is lost.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use super::RepairAdmin;
 use crate::env::Spawner;
 
 impl RepairAdmin {
-    /// Answers reads of these vnodes from now on as they are; durable when it returns.
+    /// Serves reads of these vnodes from their current data from now on. The decision is durable on
+    /// return.
     pub(crate) async fn accept_loss(
         self: &Arc<Self>,
         accept: AcceptLoss,
@@ -39,8 +40,8 @@ impl RepairAdmin {
         }
     }
 
-    /// Takes vnodes over although too few are left of those who held them. Where somebody is left that it has not
-    /// pulled from yet, it goes on with that. How many there were.
+    /// Takes over vnodes although too few previous owners remain. Pulls from the remaining owners
+    /// continue. Returns the number of such vnodes.
     async fn accept_partial_vnodes(&self, keyspace: KeyspaceId, joining: Vec<VnodeId>) -> u64 {
         let lost =
             async || self.migration.own_report(keyspace).await.map_or(0, |report| report.lost);
@@ -53,7 +54,7 @@ impl RepairAdmin {
         before.saturating_sub(lost().await) as u64
     }
 
-    /// The vnodes that are meant, of those that this node holds or is to hold.
+    /// The requested vnodes, among those that this node owns or is receiving.
     fn vnodes_meant(
         &self,
         accept: &AcceptLoss,

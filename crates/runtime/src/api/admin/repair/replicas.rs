@@ -15,7 +15,7 @@ use super::RepairAdmin;
 use crate::env::millis;
 
 impl RepairAdmin {
-    /// Asks every replica of a key what it has, alive or not.
+    /// Asks every replica of a key for its row, reachable or not.
     pub(crate) async fn replicas(
         self: &Arc<Self>,
         context: &CallContext,

@@ -1,4 +1,4 @@
-//! A comparison of what replicas store, as far as one request gets.
+//! On-demand verification, one bounded step per request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use super::RepairAdmin;
 use crate::env::millis;
 use crate::repair::{Compared, Differing, Part};
 
-/// How long one request compares, at most, in milliseconds: whoever asks shows how far it is.
+/// The time limit of one request in milliseconds, so that the client can show progress.
 const LONGEST_MS: u64 = 1_000;
 
-/// Rows that differ in one answer, after which it ends.
+/// The number of differing rows after which a reply ends.
 const MOST_DIFFERING: usize = 100;
 
-/// Where a comparison is: so many vnodes are done, and a part of the next.
+/// The position of a verification: the finished vnodes, and a part of the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Cursor {
     done: u32,
@@ -57,8 +57,8 @@ struct Scope {
 }
 
 impl RepairAdmin {
-    /// Goes on until the answer has enough in it, or has taken long enough. Any node can be asked:
-    /// it need not hold any of the vnodes.
+    /// Verifies until the reply is full or the time is up. Any node can serve this; it need not be
+    /// a replica.
     pub(crate) async fn verify(
         self: &Arc<Self>,
         context: &CallContext,

@@ -15,7 +15,7 @@ impl Status {
         let verified = self.verifier.results().get();
         let lag = |node| self.anti_entropy.lags().of(node, wall);
         let now = self.env.now();
-        // To itself a node runs since it has started.
+        // A node counts itself as up since its start.
         let me =
             PeerStatus { linked: true, state: NodeState::Up, since: self.env.started(), phi: 0.0 };
         let standing = |node| self.cluster.peers().get(node).map_or(me, Peer::status);

@@ -1,18 +1,18 @@
-//! What is wrong with a node, and what helps: of its condition alone.
+//! Derives a node's findings and their remedies from its condition.
 
 use meridian_service::{Aspect, Finding, Severity};
 use meridian_vfs::DiskRoom;
 
 use super::{Condition, Lost};
 
-/// Share of a disk, in permille, below which its free room is too small.
+/// The free share of the disk, in permille, below which the node warns.
 const LITTLE_ROOM_PERMILLE: u64 = 100;
 
-/// Part of the time that writers are held back, in permille, from which on it is said.
+/// The share of time that writers are stalled, in permille, above which the node warns.
 const STALLED_PERMILLE: u64 = 100;
 
 impl Condition {
-    /// Everything that is not as it should be. Nothing where all is well.
+    /// All findings; empty for a healthy node.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         let mut found = Vec::new();
@@ -113,7 +113,7 @@ fn finding(severity: Severity, aspect: Aspect, what: String, help: &str) -> Find
     Finding { severity, aspect, what, help: help.to_owned() }
 }
 
-/// What a node says while it makes good what it may have lost.
+/// Describes a running rebuild.
 fn rebuilding(lost: &Lost) -> String {
     let mut words =
         format!("rebuilding {} vnodes (reads on this node are restricted)", lost.vnodes);
@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    /// What is found where one thing is not well.
+    /// The finding for a condition with one problem.
     fn of(change: impl FnOnce(&mut Condition)) -> (Severity, Aspect, String) {
         let mut condition = well();
         change(&mut condition);

@@ -16,40 +16,40 @@ use crate::load::Load;
 use crate::net::{MAX_IN_FLIGHT, Rpc};
 use crate::repair::{AntiEntropy, RebuildState, Verified, Verifier};
 
-/// How the node is, for its health page.
+/// The node's condition, for its health page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
     /// Whether it is stopping.
     pub stopping: bool,
-    /// The first thing that broke: a disk that failed, a file that is damaged. Or a disk that is
-    /// full, for as long as it refuses writes and a little longer.
+    /// The first storage failure, such as a failed disk or a corrupt file. A full disk is shown
+    /// while it refuses writes and shortly after.
     pub failure: Option<String>,
     /// Other nodes that cannot be reached, by name.
     pub unreachable: Vec<String>,
     /// How many other nodes there are.
     pub others: usize,
-    /// What this node may have lost, and makes good.
+    /// The vnodes that this node is rebuilding.
     pub lost: Lost,
-    /// What a comparison of what replicas store has found.
+    /// The results of verification.
     pub verified: Verified,
     /// Hints that wait for other nodes.
     pub hints: u64,
-    /// Hints that found the queue to their log full; anti-entropy brings their writes.
+    /// Hints dropped because the queue was full. Anti-entropy delivers their writes.
     pub hints_dropped: u64,
-    /// Requests that wait for other nodes, and how many may.
+    /// The number of requests that wait for other nodes, and its limit.
     pub in_flight: (usize, usize),
-    /// The part of the time that writers were held back lately, in permille.
+    /// The recent share of time that writers were stalled, in permille.
     pub stall_permille: u64,
-    /// How much room its disk has, where that is known.
+    /// The disk's free and total space, if known.
     pub disk: Option<DiskRoom>,
 }
 
-/// What a node may have lost (rule 10), and what it waits for.
+/// The vnodes that may have lost data, and what their rebuild waits for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Vnodes that it does not answer every read of.
+    /// The vnodes whose reads are restricted.
     pub vnodes: usize,
-    /// Those among them that nobody is left to pull from: only an operator's word ends them.
+    /// Those among them that have no intact replica. Only `repair accept-loss` ends their rebuild.
     pub stuck: usize,
     /// Nodes that it must pull from and that cannot be reached, by name.
     pub waits_for: Vec<String>,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use meridian_types::murmur3;
 use parking_lot::Mutex;
 
-/// Concurrent values of a key beyond which one more is refused, or all become one.
+/// The number of siblings above which a write is refused, or merges them all.
 const MAX_SIBLINGS: usize = 100;
 
 /// The cap on the total size of a key's siblings.
@@ -25,7 +25,8 @@ const MAX_PENDING_KEYS: usize = 65_536;
 /// One in so many writes is checked.
 const LOOK_EVERY: u128 = 16;
 
-/// Crowded keys that are remembered. Of more the ones with the smallest hash are forgotten, and found again.
+/// The number of keys at a cap that are remembered. Beyond it, those with the lowest hashes are
+/// forgotten and found again later.
 const REMEMBERED: usize = 1_024;
 
 /// The number and total size of a key's concurrent values.
@@ -41,7 +42,7 @@ impl Siblings {
     }
 }
 
-/// Which keys this node found crowded.
+/// The keys that this node found at a cap.
 #[derive(Debug, Default)]
 pub(crate) struct SiblingTracker {
     writes: AtomicU64,
@@ -56,7 +57,8 @@ impl SiblingTracker {
     /// Whether a write of `bytes` to the key with this hash must read its row.
     pub(crate) fn needs_check(&self, bytes: usize, hash: impl FnOnce() -> u128) -> bool {
         let turn = self.writes.fetch_add(1, Ordering::Relaxed);
-        // Mixed, or a client that writes sixteen keys in turn would have one of them looked at for ever.
+        // The counter is hashed. Otherwise a client that writes sixteen keys in turn would always
+        // have the same one checked.
         let chosen = murmur3::x64_128(&turn.to_le_bytes()).is_multiple_of(LOOK_EVERY);
         chosen
             || bytes >= LARGE_VALUE_BYTES
@@ -81,7 +83,7 @@ impl SiblingTracker {
         self.pending.lock().clear();
     }
 
-    /// Remembers what a look has found.
+    /// Records the result of a check.
     pub(crate) fn looked(&self, name: u128, is_crowded: bool) {
         if !is_crowded && !self.any.load(Ordering::Relaxed) {
             return;

@@ -102,7 +102,8 @@ impl Writes {
             Route::Here => self.put_here(context, &table, put, None).await.map(Outcome::Put),
             Route::HandTo(node) => {
                 let level = put.consistency;
-                // Named here, so that it is minted once however often it arrives there.
+                // The ID is assigned here, so that the replica mints one dot however often the
+                // write arrives.
                 put.item.write_id.get_or_insert_with(|| WriteId(self.env.fresh_uuid()));
                 self.rpc.forward(context, node, level, Request::Put(put)).await
             }
@@ -127,7 +128,7 @@ impl Writes {
         let existed = if report_first {
             let before = self.value_before(context, &table, &key, consistency, session).await?;
             if before.values.is_empty() {
-                // Nothing to delete is not worth a marker that every replica keeps.
+                // Deleting a missing key is not worth a tombstone on every replica.
                 let nothing = PutOutcome { applied: true, existed: Some(false), ..<_>::default() };
                 return Ok(Outcome::Put(nothing));
             }
@@ -138,7 +139,7 @@ impl Writes {
         let item = PutItem { key, value: None, expiry: Expiry::Never, context: seen, write_id };
         let put = Put { table, item, condition: None, consistency, with_context: false };
         match self.put(context, put, forwarded, session).await? {
-            // Of a typed table the change itself tells.
+            // On a typed table the change itself reports whether the key existed.
             Outcome::Put(done) if report_existed && !report_first => Ok(Outcome::Put(done)),
             Outcome::Put(done) => Ok(Outcome::Put(PutOutcome { existed, ..done })),
             other => Ok(other),
@@ -273,8 +274,8 @@ impl Writes {
         self.reads.get_stored(context, get, session).await
     }
 
-    /// Keeps a write at ANY that no replica can take now (rule 14): durable here, without a dot,
-    /// until a replica is alive to mint it.
+    /// Logs an ANY write that no replica can take now. It stays durable here, without a dot, until
+    /// a replica is reachable.
     async fn store_intent(
         self: &Arc<Self>,
         table: &TableRef,

@@ -66,7 +66,7 @@ impl Writes {
         session: &OpenSession,
     ) -> Result<PutOutcome, RequestError> {
         let level = put.consistency;
-        // The same for all that are tried, so that it is one write.
+        // All attempts share the ID, so that they are one write.
         put.item.write_id.get_or_insert_with(|| WriteId(self.env.fresh_uuid()));
         for leader in leaders {
             let left = budget.left(self.env.now());
@@ -83,7 +83,7 @@ impl Writes {
         Err(RequestError::SessionBehind { level })
     }
 
-    /// Who may mint the dot, in the order in which they are asked.
+    /// The replicas that may mint the dot, in the order in which they are tried.
     fn leaders(
         &self,
         table: &TableRef,
@@ -129,7 +129,7 @@ impl Writes {
         self.put_here(context, table, put, Some(session)).await
     }
 
-    /// Has another replica write it; what the session has seen then comes back with the answer.
+    /// Forwards the write to another replica. The reply carries the updated session.
     async fn put_through(
         self: &Arc<Self>,
         context: &CallContext,
