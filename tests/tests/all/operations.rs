@@ -3,12 +3,11 @@
 use anyhow::{Context, Result};
 use meridian_client::operations::{CompactRequest, FlushRequest};
 use meridian_client::{Client, ClientOptions, ConsistencyLevel, Effect};
-use meridian_tests::release::Servers;
 use meridian_tests::sockets::http;
-use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
+use meridian_tests::{Cluster, Node, PATIENCE, eventually};
 use serde_json::{Value, json};
 
-async fn connect(node: &Node) -> Result<Client> {
+pub(crate) async fn connect(node: &Node) -> Result<Client> {
     let mut options = ClientOptions::new([node.grpc.clone()]);
     options.timeout = PATIENCE;
     Ok(Client::connect(options).await?)
@@ -92,27 +91,5 @@ async fn errors_keep_their_codes_when_an_operation_is_forwarded() -> Result<()> 
     }
     let oversized = client.admin(&compact(&"x".repeat(1 << 20))).await.unwrap_err();
     assert!(oversized.to_string().contains("at most 1048576"), "{oversized}");
-    Ok(())
-}
-
-/// `tests/release/upgrade` runs this test with the release as the older binary.
-#[tokio::test(flavor = "multi_thread")]
-async fn during_an_upgrade_an_older_node_runs_an_operation_or_refuses_it() -> Result<()> {
-    let mut servers = Servers::configure("", None)?;
-    servers.start(&older_binary()?).await?;
-    servers.stop(0).await?;
-    servers.start(&binary()?).await?;
-    let (newer, older) = (&servers.nodes[0], &servers.nodes[1]);
-    let direct = connect(older).await?.admin(&FlushRequest {}).await;
-    let forwarded = connect(newer).await?.admin_on(&older.name, &FlushRequest {}).await;
-    match direct {
-        Ok(_) => assert_eq!(forwarded?.node, older.name),
-        Err(error) => {
-            assert!(error.to_string().contains("too old"), "{error}");
-            let error = forwarded.unwrap_err();
-            assert!(error.to_string().contains("does not support Flush"), "{error}");
-            assert_eq!(error.effect(), Effect::NotApplied);
-        }
-    }
     Ok(())
 }

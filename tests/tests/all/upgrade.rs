@@ -4,11 +4,14 @@
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use meridian_client::{Client, ClientOptions, Table};
+use meridian_client::operations::FlushRequest;
+use meridian_client::{Client, ClientOptions, Effect, Table};
 use meridian_tests::release::items::{create_schema, register_function};
 use meridian_tests::release::{Load, Servers};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
 use meridian_types::ConsistencyLevel::Quorum;
+
+use crate::operations::connect;
 
 /// A node that the program that is tested runs in the place of the older one.
 struct Upgraded(Child);
@@ -112,5 +115,26 @@ async fn upgrade_under_load(servers: &mut Servers) -> Result<()> {
         println!("upgraded {}; verified {} new writes", node.name, load.check_recent().await?);
     }
     println!("verified all {} acknowledged writes", load.stop_and_check_all().await?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_node_runs_an_admin_operation_or_refuses_it() -> Result<()> {
+    let mut servers = Servers::configure("", None)?;
+    servers.start(&older_binary()?).await?;
+    servers.stop(0).await?;
+    servers.start(&binary()?).await?;
+    let (newer, older) = (&servers.nodes[0], &servers.nodes[1]);
+    let direct = connect(older).await?.admin(&FlushRequest {}).await;
+    let forwarded = connect(newer).await?.admin_on(&older.name, &FlushRequest {}).await;
+    match direct {
+        Ok(_) => assert_eq!(forwarded?.node, older.name),
+        Err(error) => {
+            assert!(error.to_string().contains("too old"), "{error}");
+            let error = forwarded.unwrap_err();
+            assert!(error.to_string().contains("does not support Flush"), "{error}");
+            assert_eq!(error.effect(), Effect::NotApplied);
+        }
+    }
     Ok(())
 }
