@@ -1,6 +1,7 @@
 //! Nodes are stopped one by one, and started by the program that is tested: after an older one where there is one to begin
 //! with (`docs/operations.md`, *Upgrades*).
 
+use std::io::{Write, stdout};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -112,9 +113,11 @@ async fn upgrade_under_load(servers: &mut Servers) -> Result<()> {
         let mut rotated = nodes.clone();
         rotated.rotate_left(1);
         create_schema(&rotated, &format!("stage{index}"), 3).await?;
-        println!("upgraded {}; verified {} new writes", node.name, load.check_recent().await?);
+        let verified = load.check_recent().await?;
+        writeln!(stdout(), "upgraded {}; verified {verified} new writes", node.name)?;
     }
-    println!("verified all {} acknowledged writes", load.stop_and_check_all().await?);
+    let verified = load.stop_and_check_all().await?;
+    writeln!(stdout(), "verified all {verified} acknowledged writes")?;
     Ok(())
 }
 
