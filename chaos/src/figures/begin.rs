@@ -14,7 +14,7 @@ pub fn begin() -> Result<Figure, FigureError> {
     // Messages are counted from when somebody asks for the first time.
     let before = world.traffic();
     let started = world.now();
-    let ready = wait(&mut world, "reads everywhere", World::answers_reads)?;
+    let ready = wait(&mut world, "read availability on all replicas", World::answers_reads)?;
     let about =
         format!("{} nodes in three datacenters start for the first time", world.nodes().len());
     let mut figure = Figure::new("begin", about);

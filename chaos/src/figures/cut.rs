@@ -27,11 +27,12 @@ pub fn cut(lasts: Micros) -> Result<Figure, FigureError> {
     let behind = world.dots_behind();
     let healed = world.now();
     world.apply(FAULT, &cut, 0, Edge::End);
-    let same = wait(&mut world, "equal clocks", World::is_in_sync)?;
-    let drained = wait(&mut world, "the end of hints", |world| world.hints() == 0)?;
+    let same = wait(&mut world, "convergence", World::is_in_sync)?;
+    let drained = wait(&mut world, "delivery of all hints", |world| world.hints() == 0)?;
     pass(&mut world, Micros::from_secs(2))?;
     let traffic = world.traffic().since(&before);
-    let about = format!("one of three datacenters cut off for {lasts}, clients in all of them");
+    let about =
+        format!("one of three datacenters is partitioned for {lasts}, with clients in all three");
     let mut figure = Figure::new("cut", about);
     figure.count("writes that replicas lacked at the heal", behind);
     figure.count("hints at the heal", hints);

@@ -23,13 +23,15 @@ pub fn hints(away: Micros) -> Result<Figure, FigureError> {
     pass(&mut world, away)?;
     let (hints, before) = (world.hints(), world.traffic());
     world.apply(FAULT, &stop, 0, Edge::End);
-    let back = wait(&mut world, "the node's return", |world| world.node(node).is_some())?;
-    let same = wait(&mut world, "equal clocks", World::is_in_sync)?;
-    let drained = wait(&mut world, "the end of hints", |world| world.hints() == 0)?;
+    let back = wait(&mut world, "the node's restart", |world| world.node(node).is_some())?;
+    let same = wait(&mut world, "convergence", World::is_in_sync)?;
+    let drained = wait(&mut world, "delivery of all hints", |world| world.hints() == 0)?;
     pass(&mut world, Micros::from_secs(2))?;
     let traffic = world.traffic().since(&before);
-    let mut figure =
-        Figure::new("hints", format!("one of three nodes away for {away}, clients at the others"));
+    let mut figure = Figure::new(
+        "hints",
+        format!("one of three nodes is down for {away}, with clients on the other two"),
+    );
     figure.count("hints at its return", hints);
     figure.traffic(&traffic);
     figure.seconds("seconds to the last hint", drained - back);

@@ -26,7 +26,7 @@ pub fn hundred() -> Result<Figure, FigureError> {
     let (nodes, vnodes) = (topology.nodes().len(), topology.vnode_count());
     scenario.vnodes = vnodes;
     let mut world = World::new(&scenario, 1)?;
-    let met = wait(&mut world, "reads everywhere", World::answers_reads)?;
+    let met = wait(&mut world, "read availability on all replicas", World::answers_reads)?;
     pass(&mut world, Micros::from_secs(60))?;
     let before = world.traffic();
     let left = LASTS - world.now();

@@ -15,7 +15,7 @@ pub fn in_sync() -> Result<Figure, FigureError> {
     pass(&mut world, Micros::from_secs(5))?;
     let nodes = world.nodes();
     load::store(&mut world, &nodes, 0..1_000, 1)?;
-    wait(&mut world, "equal clocks", super::World::is_in_sync)?;
+    wait(&mut world, "convergence", super::World::is_in_sync)?;
     pass(&mut world, Micros::from_secs(120))?;
     let before = world.traffic();
     pass(&mut world, COUNTED)?;
@@ -23,7 +23,7 @@ pub fn in_sync() -> Result<Figure, FigureError> {
     let pairs = (nodes.len() * (nodes.len() - 1) / 2) as u64;
     let mut figure = Figure::new(
         "in-sync",
-        format!("{} replicas with equal clocks, nothing written for {COUNTED}", nodes.len()),
+        format!("{} replicas in sync, with no writes for {COUNTED}", nodes.len()),
     );
     figure.traffic(&traffic);
     let sum = traffic.anti_entropy();

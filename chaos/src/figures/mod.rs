@@ -12,6 +12,7 @@ mod hints;
 mod hundred;
 mod in_sync;
 mod join;
+mod label;
 mod load;
 mod recovery;
 
@@ -29,6 +30,7 @@ pub use hints::hints;
 pub use hundred::hundred;
 pub use in_sync::in_sync;
 pub use join::join;
+pub use label::label;
 pub use recovery::recovery;
 
 /// The fault of a figure that has one.
@@ -111,7 +113,7 @@ pub enum FigureError {
     #[error(transparent)]
     Store(#[from] meridian_store::StoreError),
     /// A node that is needed does not run.
-    #[error("node {0} does not run")]
+    #[error("node {0} is not running")]
     NotRunning(NodeId),
     /// What was waited for did not happen.
     #[error("{what} did not happen within {within}")]

@@ -21,7 +21,7 @@ pub fn recovery(keys: u64, differing: u64) -> Result<Figure, FigureError> {
     pass(&mut world, Micros::from_secs(5))?;
     let nodes = world.nodes();
     load::store(&mut world, &nodes, 0..keys, 1)?;
-    wait(&mut world, "equal clocks", World::is_in_sync)?;
+    wait(&mut world, "convergence", World::is_in_sync)?;
     pass(&mut world, Micros::from_secs(60))?;
     let (last, others) = nodes.split_last().ok_or(FigureError::NotRunning(NodeId(0)))?;
     let cut = Fault::Ways {
@@ -37,12 +37,12 @@ pub fn recovery(keys: u64, differing: u64) -> Result<Figure, FigureError> {
     let (before, blocks, looked) = (world.traffic(), world.blocks(), world.rows_examined());
     let healed = world.now();
     world.apply(FAULT, &cut, 0, Edge::End);
-    let same = wait(&mut world, "equal clocks", World::is_in_sync)?;
+    let same = wait(&mut world, "convergence", World::is_in_sync)?;
     // What was still under way when the last clock became equal counts as well.
     pass(&mut world, Micros::from_secs(2))?;
     let traffic = world.traffic().since(&before);
     let sum = traffic.anti_entropy();
-    let about = format!("{keys} keys, {differing} differ after a heal");
+    let about = format!("{keys} keys, of which {differing} differ after a partition");
     let mut figure = Figure::new("recovery", about);
     figure.traffic(&traffic);
     figure.crossed("all", sum);

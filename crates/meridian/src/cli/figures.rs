@@ -56,9 +56,9 @@ pub(super) fn run(args: &FiguresArgs, output: Output) -> Result<(), Failure> {
             continue;
         }
         let figure = find(*wanted, args).map_err(|error| Failure::Other(error.into()))?;
-        let mut rows = table([figure.name, ""]);
+        let mut rows = table(["measurement", "value"]);
         for (name, value) in &figure.values {
-            rows.add_row([name.clone(), shown(*value)]);
+            rows.add_row([figures::label(name), shown(*value)]);
         }
         let person = format!("{}\n{rows}", figure.about);
         output.answer(&as_json(&figure), person)?;
