@@ -108,7 +108,7 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} does not hold at {}: {}", self.invariant, self.at, self.what)
+        write!(f, "invariant `{}` was violated at {}: {}", self.invariant, self.at, self.what)
     }
 }
 
@@ -237,7 +237,7 @@ pub struct Seeds {
 
 /// A text that names no seeds. Nothing was run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` names no seeds; it must be a number, or like 1..1000")]
+#[error("invalid seeds `{text}`; expected a number or a range such as 1..1000")]
 pub struct SeedsError {
     text: String,
 }

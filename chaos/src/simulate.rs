@@ -60,7 +60,7 @@ pub fn simulate_in(
         (trace.hash(), lines.collect())
     });
     let verdict = match (verdict, world.with_trace(Trace::finish)) {
-        (Verdict::Pass, Err(why)) => Verdict::Unknown(format!("the trace was not written: {why}")),
+        (Verdict::Pass, Err(why)) => Verdict::Unknown(format!("cannot write the trace: {why}")),
         (verdict, _) => verdict,
     };
     Outcome { verdict, checked, met: invariants.met(), trace_hash, last_lines }

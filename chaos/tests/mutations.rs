@@ -7,11 +7,16 @@
 //! what it takes; which seed it is changes with every change of anybody's timing.
 #![cfg(meridian_mutations)]
 
+#[path = "all/hurt.rs"]
+mod hurt;
+#[path = "all/load.rs"]
+mod load;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_chaos::run::{Case, Verdict};
-use meridian_chaos::scenario::{InvariantName, Scenario};
+use meridian_chaos::scenario::{InvariantName, Scenario, named};
 use meridian_chaos::sim::{Order, Trace};
 use meridian_chaos::simulate::simulate;
 use meridian_types::{Mutation, leave_out};
@@ -62,6 +67,10 @@ const AFTER_CRASH: &str = shipped!("read-after-crash");
 const AFTER_WIPE: &str = shipped!("read-after-wipe");
 const BEFORE_SYNC: &str = shipped!("read-before-sync");
 const GLOBAL: &str = shipped!("read-after-crash-global");
+const KILL_ALL: &str = shipped!("kill-all");
+const ONE_DOWN: &str = shipped!("kill-one-down");
+const PENDING: &str = shipped!("power-cut-pending");
+const SERIAL: &str = shipped!("power-cut-serial");
 
 fn judged(scenario: &Scenario, seed: u64) -> Verdict {
     let case = Case::whole(Arc::new(scenario.clone()), &scenario.name, seed);
@@ -112,6 +121,7 @@ caught! {
     accept_stale_epoch: AcceptStaleEpoch in OWNERS within 20 by Regular;
     ack_batch_before_log: AckBatchBeforeLog in HALVES within 5 by Batches;
     ack_before_settled: AckBeforeSettled in SYNCED within 5 by Acknowledged;
+    ack_before_written: AckBeforeSettled in KILL_ALL within 20 by Acknowledged;
     answer_unsynced: AnswerUnsynced in BEFORE_SYNC within 60 by Monotonic;
     apply_despite_row_context: ApplyDespiteRowContext in ORDER within 10 by Convergence;
     apply_despite_row_context_undeletes: ApplyDespiteRowContext in ORDER within 15 by Deletes;
@@ -132,6 +142,7 @@ caught! {
     join_clock_of_half_pull: JoinClockOfHalfPull in PAGES within 10 by Convergence;
     join_clock_of_half_pull_loses_siblings: JoinClockOfHalfPull in PAGES within 10 by Siblings;
     keep_ended_lives: KeepEndedLives in LIVES within 2 by Lives;
+    kill_drops_cache: KillDropsCache in ONE_DOWN within 3 by Availability;
     local_counts_remote: LocalCountsRemote in LOCAL within 20 by Local;
     no_pull: NoPull in PULLS within 10 by Liveness;
     no_pull_loses_siblings: NoPull in PULLS within 20 by Siblings;
@@ -156,8 +167,30 @@ caught! {
     skip_known_member: SkipKnownMember in TYPES within 50 by Members;
     skip_new_life: SkipNewLife in ENDS within 10 by Ends;
     skip_verification: SkipVerification in LOST_ROWS within 5 by Convergence;
+    sled_only_loses_any_writes: SledOnly in PENDING within 5 by Acknowledged;
+    sled_only_loses_votes: SledOnly in SERIAL within 5 by Registers;
     strip_to_highest: StripToHighest in ORDER within 15 by Convergence;
     success_without_quorum: SuccessWithoutQuorum in RETRIES within 5 by Answers;
     token_without_row_context: TokenWithoutRowContext in ORDER within 30 by Regular;
     unknown_as_not_applied: UnknownAsNotApplied in LOCAL within 10 by Answers;
+}
+
+/// Without admission control, few requests meet their deadline.
+#[test]
+fn admitting_everything_is_noticed() {
+    let scenario = load::overload(2 * load::SUSTAINABLE);
+    let intact = load::load(&scenario, 1);
+    leave_out(Some(Mutation::AdmitAll));
+    let broken = load::load(&scenario, 1);
+    leave_out(None);
+    assert!(broken.good * 2 < intact.good, "{} of {} in time", broken.good, intact.good);
+}
+
+#[test]
+fn without_its_budget_the_nemesis_impairs_more_than_a_minority() {
+    let mixed = named("mixed").expect("it is shipped");
+    leave_out(Some(Mutation::BudgetIgnored));
+    let most = hurt::most_hurt(&mixed);
+    leave_out(None);
+    assert!(most > 1, "{most}");
 }

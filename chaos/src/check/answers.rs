@@ -51,7 +51,7 @@ impl Invariant for Answers {
     fn finish(&mut self, oracle: &Oracle, _: &Final) -> Result<Report, Violation> {
         if let Some((attempt, at)) = self.twice {
             return Err(violation(
-                "one answer",
+                "a request has at most one reply",
                 at,
                 None,
                 format!("{} was answered twice", attempt.op),
@@ -60,8 +60,13 @@ impl Invariant for Answers {
         let mut report = Report { checked: self.answered.len() as u64, ..Report::default() };
         for write in oracle.writes() {
             if !write.may_exist() && !write.dots.is_empty() {
-                let what = "it was answered with not_applied, and replicas have it".to_owned();
-                return Err(violation("not_applied is true", write.invoked(), Some(write), what));
+                let what = "the reply was not_applied, but replicas have the write".to_owned();
+                return Err(violation(
+                    "a write reported as not_applied is not stored",
+                    write.invoked(),
+                    Some(write),
+                    what,
+                ));
             }
             for one in &write.tries {
                 if let Some((at, Told::Done { .. })) = one.told {
@@ -75,8 +80,14 @@ impl Invariant for Answers {
                 write.is_some_and(|w| w.key == read.key && w.invoked() <= read.returned)
             };
             if read.seen.foreign > 0 || !read.seen.values.iter().all(|value| written(&value)) {
-                let what = format!("{} shows what nobody had written", read.attempt.op);
-                return Err(violation("what is read was written", read.returned, None, what));
+                let what =
+                    format!("{} returned a value that no client had written", read.attempt.op);
+                return Err(violation(
+                    "reads return only written values",
+                    read.returned,
+                    None,
+                    what,
+                ));
             }
         }
         Ok(report)
@@ -91,7 +102,7 @@ fn enough_have_it(
     report: &mut Report,
 ) -> Result<(), Violation> {
     if !oracle.acks_are_told() || write.dots.is_empty() {
-        report.excuse("nobody saw who had the write");
+        report.excuse("the replicas' acknowledgements were not observed");
         return Ok(());
     }
     let mut holders: BTreeSet<NodeId> = BTreeSet::new();
@@ -110,6 +121,6 @@ fn enough_have_it(
     if holders.len() >= need.total && in_each {
         return Ok(());
     }
-    let what = format!("acknowledged at {}, and only {holders:?} had it", one.level);
-    Err(violation("an acknowledgement is true", at, Some(write), what))
+    let what = format!("the write was acknowledged at {}, but only {holders:?} had it", one.level);
+    Err(violation("an acknowledged write has met its consistency level", at, Some(write), what))
 }

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::{Invariant, Report, Violation};
-use crate::history::{Final, OpId, Oracle, Write};
+use crate::history::{Final, LossCause, OpId, Oracle, Write};
 
 const NAME: &str = "batches";
 
@@ -41,12 +41,12 @@ impl Invariant for Batches {
             let told = writes.iter().any(|write| write.acked().is_some());
             let property = match (missing.len() == writes.len(), told) {
                 _ if missing.is_empty() => continue,
-                (_, true) => "what was acknowledged is whole",
+                (_, true) => "an acknowledged batch is complete",
                 (true, false) => continue,
-                (false, false) => "all or nothing",
+                (false, false) => "a batch is applied completely or not at all",
             };
             if missing.iter().all(|write| disks_may_have_lost(oracle, write)) {
-                report.excuse("disks lost a part of it");
+                report.excuse("disk faults destroyed part of the batch");
                 continue;
             }
             return Err(Violation {
@@ -55,7 +55,10 @@ impl Invariant for Batches {
                 key: missing.first().map(|write| write.key),
                 writes: missing.iter().map(|write| write.name).collect(),
                 at: end.at,
-                what: format!("of {} writes of {batch} these are missing", writes.len()),
+                what: format!(
+                    "{batch} has {} writes, of which the following are missing",
+                    writes.len()
+                ),
             });
         }
         Ok(report)
@@ -69,6 +72,7 @@ fn disks_may_have_lost(oracle: &Oracle, write: &Write) -> bool {
             oracle.losses().iter().any(|loss| {
                 (loss.keyspace, loss.vnode) == (place.keyspace, place.vnode)
                     && loss.gone.contains(dot)
+                    && loss.cause != LossCause::Kill
             })
         })
     };

@@ -114,7 +114,7 @@ impl Invariant for Convergence {
         }
         for replicas in by_vnode.values() {
             for (one, other) in pairs(replicas.iter()) {
-                let property = "all sound replicas are equal in the end";
+                let property = "all intact replicas converge";
                 self.compare((end.at, end.wall), *one, *other, property);
             }
         }
@@ -122,17 +122,17 @@ impl Invariant for Convergence {
         if let Some(&(at, node)) = self.alarms.first().filter(|_| self.lost.is_empty()) {
             return Err(Violation {
                 invariant: NAME,
-                property: "nothing is taken for a contradiction that is none",
+                property: "verification raises no false alarm",
                 key: None,
                 writes: Vec::new(),
                 at,
-                what: format!("{node} found rows that its replicas should not store differently"),
+                what: format!("node {node} reported inconsistent rows, although no row was lost"),
             });
         }
         for difference in &self.differ {
             let Difference { at, property, key, nodes, clocks, dots } = difference;
             if dots.iter().all(|dot| only_the_lost_knew(oracle, *key, *dot)) {
-                report.excuse("what overwrote it was lost when nobody else had it");
+                report.excuse("the only copy of the overwriting write was lost");
                 continue;
             }
             return Err(Violation {
@@ -142,11 +142,11 @@ impl Invariant for Convergence {
                 writes: dots.iter().filter_map(|d| oracle.mint(*key, *d)?.write).collect(),
                 at: *at,
                 what: format!(
-                    "{} and {} differ in {}; their clocks {}",
+                    "nodes {} and {} disagree on {}; their vnode clocks {}",
                     nodes.0,
                     nodes.1,
                     dots.iter().map(Dot::to_string).collect::<Vec<_>>().join(", "),
-                    if *clocks { "are equal" } else { "differ, too" },
+                    if *clocks { "are equal" } else { "also differ" },
                 ),
             });
         }

@@ -40,11 +40,11 @@ impl Invariant for Counters {
             if let (Some(write), None) = (again, &self.twice) {
                 self.twice = Some(Violation {
                     invariant: NAME,
-                    property: "a write is shown once",
+                    property: "a read returns each write at most once",
                     key: Some(answer.key),
                     writes: vec![write],
                     at: observation.at,
-                    what: "one answer shows it twice".to_owned(),
+                    what: "one reply contains the write twice".to_owned(),
                 });
             }
         }
@@ -54,11 +54,14 @@ impl Invariant for Counters {
         if let Some(reused) = oracle.reused().first() {
             return Err(Violation {
                 invariant: NAME,
-                property: "a dot names one write",
+                property: "a dot identifies one write",
                 key: Some(reused.one.0),
                 writes: reused.one.1.into_iter().chain(reused.other.1).collect(),
                 at: end.at,
-                what: format!("{} is also a write of {}", reused.dot.dot, reused.other.0),
+                what: format!(
+                    "dot {} also identifies a write to {}",
+                    reused.dot.dot, reused.other.0
+                ),
             });
         }
         for write in oracle.writes().filter(|write| write.batch.is_none()) {
@@ -69,11 +72,11 @@ impl Invariant for Counters {
             if let Some(dot) = again {
                 return Err(Violation {
                     invariant: NAME,
-                    property: "a life mints a write once",
+                    property: "an incarnation assigns one dot per write",
                     key: Some(write.key),
                     writes: vec![write.name],
                     at: write.invoked(),
-                    what: format!("{dot} is its second dot there"),
+                    what: format!("{dot} is the write's second dot from that incarnation"),
                 });
             }
         }

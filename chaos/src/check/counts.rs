@@ -24,11 +24,15 @@ impl Invariant for Counts {
         if let Some((key, node, shown)) = wrong {
             return Err(Violation {
                 invariant: NAME,
-                property: "a node counts what it shows",
+                property: "a collection's cardinality matches its elements",
                 key: Some(key),
                 writes: Vec::new(),
                 at: end.at,
-                what: format!("{node} counts {} and shows {}", shown.count, shown.rows.len()),
+                what: format!(
+                    "node {node} reports a cardinality of {} but returns {} elements",
+                    shown.count,
+                    shown.rows.len()
+                ),
             });
         }
         Ok(Report { checked: oracle.shown().count() as u64, ..Report::default() })

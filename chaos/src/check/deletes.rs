@@ -83,16 +83,19 @@ impl Invariant for Deletes {
                     deletes.iter().find(|delete| undoes(delete) && clock.contains(delete.dot));
                 let Some(delete) = undone else { continue };
                 if oracle.is_fragile(*key, delete.dot) {
-                    report.excuse("the delete was lost when nobody else had it");
+                    report.excuse("the only copy of the tombstone was lost");
                     continue;
                 }
                 return Err(Violation {
                     invariant: NAME,
-                    property: "what a delete covered does not come back",
+                    property: "deleted values are not resurrected",
                     key: Some(*key),
                     writes: shown.and_then(|m| m.write).into_iter().chain(delete.write).collect(),
                     at: *at,
-                    what: format!("{node} knows the delete {} and shows {dot}", delete.dot),
+                    what: format!(
+                        "node {node} has seen the delete {} but returns {dot}",
+                        delete.dot
+                    ),
                 });
             }
         }

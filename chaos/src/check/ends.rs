@@ -37,10 +37,10 @@ impl Life {
     fn wrong(&self, shown: &Shown, key: Key) -> Option<(&'static str, Key)> {
         match self {
             Self::IsOver(_) => {
-                (!shown.rows.is_empty()).then_some(("a key is gone after its end", key))
+                (!shown.rows.is_empty()).then_some(("an expired key is absent", key))
             }
             Self::Began(row, _) => (!shown.rows.contains_key(row))
-                .then_some(("what is written after an end is there", *row)),
+                .then_some(("a write after a key's expiry is visible", *row)),
         }
     }
 
@@ -71,7 +71,7 @@ impl Invariant for Ends {
                     key: Some(row),
                     writes: vec![life.by()],
                     at: end.at,
-                    what: format!("at {node}"),
+                    what: format!("on node {node}"),
                 });
             }
         }

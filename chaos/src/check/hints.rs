@@ -32,7 +32,7 @@ impl Hints {
         let property = if found + stored != ended + tally.pending {
             "every hint is accounted for"
         } else if *delivered > taken {
-            "a hint is removed after its target has it"
+            "a hint is removed only after delivery"
         } else {
             return;
         };
@@ -42,7 +42,7 @@ impl Hints {
             key: None,
             writes: Vec::new(),
             at,
-            what: format!("{node} for {target}: {tally:?}, taken {taken}"),
+            what: format!("hints on node {node} for node {target}: {tally:?}; {taken} deliveries were acknowledged"),
         });
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use meridian_types::NodeId;
 
-use super::{Checks, Report, Vacuous};
+use super::{Availability, Checks, Report, Vacuous};
 use crate::fault::{Fault, NodeFault};
 use crate::history::{Final, Observation, Setting};
 use crate::run::{Checked, Meetings, Verdict, Violation};
@@ -33,8 +33,13 @@ impl Invariants {
         let by_chance = scenario.nemesis.is_some();
         let vacuous = scenario.checks(InvariantName::Vacuous).then(|| Vacuous::new(by_chance));
         let wanted = |name: &str| named(name).is_some_and(|name| scenario.checks(name));
+        let mut checks = Checks::new(Arc::new(setting.clone()), wanted);
+        if scenario.checks(InvariantName::Availability) {
+            let availability = Availability::new(setting, &scenario.node, schedule.planned());
+            checks.invariants.push(Box::new(availability));
+        }
         Self {
-            checks: Checks::new(Arc::new(setting.clone()), wanted),
+            checks,
             vacuous,
             left: schedule.planned().iter().filter_map(|planned| left(&planned.fault)).collect(),
         }

@@ -85,23 +85,35 @@ impl Invariant for Liveness {
         if end.at >= healed
             && let Some(node) = first.or_else(|| unsound.next())
         {
-            let why = self.said.get(node).map_or("it does not say why", String::as_str);
-            return Err(violation("every node is sound", end.at, format!("{node} is not: {why}")));
+            let why = self.said.get(node).map_or("no reason was reported", String::as_str);
+            return Err(violation(
+                "every node recovers",
+                end.at,
+                format!("node {node} has not recovered: {why}"),
+            ));
         }
         let late = self.failed.iter().find(|attempt| self.asked[attempt] >= healed);
         if let Some(attempt) = late {
             let what = format!("{} failed", attempt.op);
-            return Err(violation("every request succeeds", self.asked[attempt], what));
+            return Err(violation(
+                "every request succeeds after recovery",
+                self.asked[attempt],
+                what,
+            ));
         }
         if let Some((at, node, key)) = self.silent {
-            return Err(violation("every node answers", at, format!("{node} shows no {key}")));
+            return Err(violation(
+                "every node serves reads after recovery",
+                at,
+                format!("node {node} failed to read {key}"),
+            ));
         }
         for (node, (at, backlog)) in &self.backlogs {
             // Requests under way are no sign: replicas never stop comparing their clocks.
             let left = Backlog { requests: 0, ..*backlog };
             if *at >= healed && !left.is_empty() {
-                let what = format!("{node} still has {backlog:?}");
-                return Err(violation("nothing is left to do", *at, what));
+                let what = format!("node {node} still has {backlog:?}");
+                return Err(violation("all background work finishes", *at, what));
             }
         }
         let checked = self.asked.len() + self.backlogs.len() + end.replicas.len();

@@ -62,17 +62,17 @@ impl Invariant for Lives {
             for (place, actor) in &replica.counted {
                 let Some(ended) = self.ended(*actor) else { continue };
                 if ended + closes_within >= end.at {
-                    report.excuse("the life ended just now");
+                    report.excuse("the incarnation ended too recently");
                     continue;
                 }
                 return Err(Violation {
                     invariant: NAME,
-                    property: "lives that have ended are counted no more",
+                    property: "ended incarnations are retired",
                     key: None,
                     writes: Vec::new(),
                     at: end.at,
                     what: format!(
-                        "{node} counts {actor} in vnode {} of keyspace {}, which ended at {ended}",
+                        "node {node} still tracks {actor} in vnode {} of keyspace {}, although that incarnation ended at {ended}",
                         place.1, place.0
                     ),
                 });

@@ -39,13 +39,15 @@ impl Invariant for Members {
                 return Err(Violation {
                     invariant: NAME,
                     property: match must_show {
-                        true => "what was added after all removals is there",
-                        false => "what was removed when all additions were known is gone",
+                        true => "an element added after all its removals is present",
+                        false => {
+                            "an element is absent once a removal has observed all its additions"
+                        }
                     },
                     key: Some(row),
                     writes: vec![why],
                     at: end.at,
-                    what: format!("at {node}"),
+                    what: format!("on node {node}"),
                 });
             }
         }

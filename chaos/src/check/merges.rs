@@ -31,27 +31,30 @@ impl Invariant for Merges {
                 key: Some(key),
                 writes,
                 at: end.at,
-                what: format!("at {node}"),
+                what: format!("on node {node}"),
             };
             let Some(names) = united(shown, key) else {
-                return Err(wrong("readers are shown one value", Vec::new()));
+                return Err(wrong("reads return one merged value", Vec::new()));
             };
             report.checked += 1;
             if *first.entry(key).or_insert_with(|| names.clone()) != names {
-                return Err(wrong("all nodes show the same", Vec::new()));
+                return Err(wrong("all nodes return the same merged value", Vec::new()));
             }
             let was_asked = |name: &&WriteName| {
                 oracle.write(**name).is_some_and(|write| write.key == key && write.may_exist())
             };
             if let Some(name) = names.iter().find(|name| !was_asked(name)) {
-                return Err(wrong("what is shown was written", vec![*name]));
+                return Err(wrong("the merged value contains only written values", vec![*name]));
             }
             let missing = oracle.writes_of(key).filter(|write| !names.contains(&write.name));
             for write in missing.filter(|write| must_stay(oracle, write)) {
                 if !oracle.write_may_be_lost(write) {
-                    return Err(wrong("every acknowledged write is in it", vec![write.name]));
+                    return Err(wrong(
+                        "the merged value includes every acknowledged write",
+                        vec![write.name],
+                    ));
                 }
-                report.excuse("all that had it lost it");
+                report.excuse("every replica that had the write lost it");
             }
         }
         Ok(report)

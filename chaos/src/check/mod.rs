@@ -9,6 +9,7 @@
 
 mod acknowledged;
 mod answers;
+mod availability;
 mod batches;
 mod convergence;
 mod counters;
@@ -40,6 +41,7 @@ use crate::sim::Micros;
 
 pub use acknowledged::Acknowledged;
 pub use answers::Answers;
+pub use availability::Availability;
 pub use batches::Batches;
 pub use convergence::Convergence;
 pub use counters::Counters;
@@ -123,7 +125,7 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// All that there are, for which `wanted` is true of the name.
+    /// The invariants that need no fault schedule, if `wanted` is true of their name.
     #[must_use]
     pub fn new(setting: Arc<Setting>, wanted: impl Fn(&str) -> bool) -> Self {
         let all: Vec<Box<dyn Invariant>> = vec![

@@ -46,7 +46,7 @@ impl Invariant for Numbers {
             report.checked += 1;
             if write.dots.len() > 1 {
                 self.was_new_to_each(oracle, write)?;
-                report.excuse("it was tried again where nobody knew of it");
+                report.excuse("the increment was retried on a replica that had not seen it");
             }
         }
         let mut known = BTreeMap::new();
@@ -54,18 +54,18 @@ impl Invariant for Numbers {
             for row in key.rows().filter(|row| row.is_number()) {
                 report.checked += 1;
                 let Some(sums) = known.entry(row).or_insert_with(|| sums(oracle, row)) else {
-                    report.excuse("nobody saw what a change had seen");
+                    report.excuse("the causal context of an update was never observed");
                     continue;
                 };
                 let number = number(shown, row);
                 if !number.is_some_and(|number| sums.contains(&number)) {
                     return Err(Violation {
                         invariant: NAME,
-                        property: "what was added counts once",
+                        property: "each increment counts once",
                         key: Some(row),
                         writes: Vec::new(),
                         at: end.at,
-                        what: format!("{node} shows {number:?}, and it is one of {sums:?}"),
+                        what: format!("node {node} returns {number:?}; expected one of {sums:?}"),
                     });
                 }
             }
@@ -91,11 +91,14 @@ impl Numbers {
             if let Some(first) = mints.iter().find(had) {
                 return Err(Violation {
                     invariant: NAME,
-                    property: "who has an addition does not do it again",
+                    property: "a replica deduplicates a retried increment",
                     key: Some(write.key),
                     writes: vec![write.name],
                     at,
-                    what: format!("it was {}, and became {}", first.dot, again.dot),
+                    what: format!(
+                        "the increment was applied as {} and again as {}",
+                        first.dot, again.dot
+                    ),
                 });
             }
         }

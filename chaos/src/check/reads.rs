@@ -83,12 +83,12 @@ fn sight_of_sibling(oracle: &Oracle, read: &Read, write: &Write) -> Sight {
         return Sight::Seen;
     }
     if write.dots.is_empty() {
-        return Sight::Excused("nobody saw the write's dot");
+        return Sight::Excused("the write's dot was never observed");
     }
     if let Some(token) = &seen.context
         && !write.dots.iter().any(|dot| token.contains(*dot))
     {
-        return Sight::Missed("its token does not have the write".to_owned());
+        return Sight::Missed("the returned context does not cover the write".to_owned());
     }
     let covers = |dot| {
         let mints = write.dots.iter().filter_map(|dot| oracle.mint(*key, *dot));
@@ -102,14 +102,17 @@ fn sight_of_sibling(oracle: &Oracle, read: &Read, write: &Write) -> Sight {
         }
         let mut dots = shown.dots.iter().peekable();
         if dots.peek().is_some() && dots.all(|dot| covers(*dot) == Sure::Yes) {
-            return Sight::Missed(format!("it shows {}, which the write replaced", shown.name));
+            return Sight::Missed(format!(
+                "the read returned {}, which the write had replaced",
+                shown.name
+            ));
         }
     }
     let covered = write.dots.iter().any(|dot| oracle.covered(*key, *dot, *returned).0 > Sure::No);
     if write.is_delete() || covered || may_have_ended(oracle, write, *returned) {
         Sight::Seen
     } else {
-        Sight::Missed("it does not show the write, and nothing had replaced it".to_owned())
+        Sight::Missed("the read missed the write, which had not been replaced".to_owned())
     }
 }
 
@@ -117,7 +120,9 @@ fn sight_of_last(oracle: &Oracle, read: &Read, write: &Write, stamp: Hlc) -> Sig
     let shown = read.seen.values.iter().map(|(_, stamp)| *stamp).max();
     match shown {
         Some(shown) if shown >= stamp => Sight::Seen,
-        Some(shown) => Sight::Missed(format!("it shows stamp {shown:?}, the write has {stamp:?}")),
+        Some(shown) => Sight::Missed(format!(
+            "the read returned timestamp {shown:?}, but the write has {stamp:?}"
+        )),
         None if write.is_delete() || may_have_ended(oracle, write, read.returned) => Sight::Seen,
         None => {
             let ends = |by: &Write| {
@@ -128,7 +133,9 @@ fn sight_of_last(oracle: &Oracle, read: &Read, write: &Write, stamp: Hlc) -> Sig
             if oracle.writes_of(read.key).any(|by| ends(by) && later(by)) {
                 Sight::Seen
             } else {
-                Sight::Missed("it shows nothing, and nothing was deleted".to_owned())
+                Sight::Missed(
+                    "the read returned no value, but the key had not been deleted".to_owned(),
+                )
             }
         }
     }

@@ -166,15 +166,18 @@ const SHOWN: usize = 12;
 impl fmt::Display for Search<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (explained, at, value) = self.stuck;
-        write!(f, "behind {explained} others the register had {value:?}, and then")?;
+        write!(
+            f,
+            "after {explained} operations the value was {value:?}, and no order explains the last of these:"
+        )?;
         for (op, call) in self.calls.iter().take(at + 1).skip((at + 1).saturating_sub(SHOWN)) {
             let Call { change, began, ended, told, unknown, lost } = call;
-            write!(f, "\n  {began} .. {ended} {op}: {change:?}, told {told:?}")?;
+            write!(f, "\n  {began} .. {ended} {op}: {change:?}, reply {told:?}")?;
             write!(
                 f,
                 "{}{}",
-                if *unknown { ", unknown" } else { "" },
-                if *lost { ", lost" } else { "" }
+                if *unknown { ", outcome unknown" } else { "" },
+                if *lost { ", reply lost" } else { "" }
             )?;
         }
         Ok(())
@@ -239,7 +242,7 @@ impl Invariant for Registers {
                 dc.map_or_else(|| "SERIAL".to_owned(), |dc| format!("LOCAL_SERIAL in {dc}"));
             return Err(Violation {
                 invariant: NAME,
-                property: "one order explains what clients were told",
+                property: "the history is linearizable",
                 key: Some(*key),
                 writes: Vec::new(),
                 at: end.at,

@@ -113,10 +113,10 @@ impl Invariant for Regular {
                     Sight::Seen => {}
                     Sight::Excused(why) => report.excuse(why),
                     Sight::Missed(_) if oracle.write_may_be_lost(write) => {
-                        report.excuse("all that had it lost it");
+                        report.excuse("every replica that had the write lost it");
                     }
                     Sight::Missed(why) => {
-                        let property = "a read sees what was acknowledged before it";
+                        let property = "a read sees earlier acknowledged writes";
                         return Err(missed(self.name(), property, read, write.name, &why));
                     }
                 }
@@ -188,10 +188,10 @@ impl Invariant for Monotonic {
                     Sight::Seen => {}
                     Sight::Excused(why) => report.excuse(why),
                     Sight::Missed(_) if may_be_lost() => {
-                        report.excuse("all that had it lost it");
+                        report.excuse("every replica that had the write lost it");
                     }
                     Sight::Missed(why) => {
-                        let property = "a read shows what an earlier read showed";
+                        let property = "reads are monotonic";
                         return Err(missed(self.name(), property, read, *name, &why));
                     }
                 }

@@ -116,7 +116,7 @@ impl Invariant for Sessions {
                     wrote.iter().rev().filter(|wrote| wrote.returned < read.invoked).take(LAST);
                 for wrote in own {
                     let known = (wrote.name, wrote.stamp);
-                    shows(oracle, read, known, "a session reads its writes", &mut report)?;
+                    shows(oracle, read, known, "a session reads its own writes", &mut report)?;
                 }
                 let done = reads[..at].iter().rev().filter(|before| before.returned < read.invoked);
                 for before in done.take(LAST) {
@@ -133,7 +133,7 @@ impl Invariant for Sessions {
                 // A batch is tried again whole.
                 let other = |before: &&Wrote| before.name != later.name;
                 for before in wrote.iter().rev().filter(earlier).filter(other).take(LAST) {
-                    let property = "writes of a session come one after the other";
+                    let property = "a session's writes are monotonic";
                     comes_after(oracle, later, before.name, before.stamp, property, &mut report)?;
                 }
             }
@@ -184,7 +184,7 @@ fn goes_on(
     read: &Read,
     report: &mut Report,
 ) -> Result<(), Violation> {
-    let property = "reads of a session do not go back";
+    let property = "a session's reads are monotonic";
     for known in &before.seen.values {
         shows(oracle, read, *known, property, report)?;
     }
@@ -200,7 +200,10 @@ fn goes_on(
         if may_have_ended(oracle, write, before.returned) {
             continue;
         }
-        let what = format!("{} shows what {} saw replaced", read.attempt.op, before.attempt.op);
+        let what = format!(
+            "{} returned a value that {} had seen replaced",
+            read.attempt.op, before.attempt.op
+        );
         return Err(violation(property, read.key, vec![write.name], read.returned, what));
     }
     Ok(())
@@ -215,7 +218,7 @@ fn follows_reads(
     let done = reads.iter().rev().filter(|read| read.returned < later.invoked);
     for read in done.take(LAST) {
         for (name, stamp) in read.seen.values.iter().filter(|(name, _)| *name != later.name) {
-            let property = "writes of a session follow its reads";
+            let property = "a session's writes follow its reads";
             comes_after(oracle, later, *name, *stamp, property, report)?;
         }
     }
@@ -238,7 +241,7 @@ fn comes_after(
         ConflictPolicy::Lww => {
             report.checked += 1;
             if later.stamp <= stamp {
-                return wrong(format!("stamp {:?} is not above {stamp:?}", later.stamp));
+                return wrong(format!("timestamp {:?} is not later than {stamp:?}", later.stamp));
             }
         }
         // Who gives a key an end leaves what it holds.
@@ -251,7 +254,7 @@ fn comes_after(
             let takes = |dot| mints.iter().map(|mint| oracle.covers(mint, dot)).max();
             let left = old.dots.iter().all(|dot| takes(*dot) == Some(Sure::No));
             if !old.dots.is_empty() && left {
-                return wrong("the delete leaves it".to_owned());
+                return wrong("the delete does not cover the earlier write".to_owned());
             }
         }
         ConflictPolicy::Siblings | ConflictPolicy::Typed => {}

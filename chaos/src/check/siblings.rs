@@ -59,7 +59,7 @@ fn check(
         key: Some(key),
         writes: dots.iter().filter_map(|dot| oracle.mint(key, *dot)?.write).collect(),
         at: end.at,
-        what: format!("at {node}"),
+        what: format!("on node {node}"),
     };
     let is_lww = oracle.setting().policy(key) == ConflictPolicy::Lww;
     let winner = alive.iter().map(|mint| (mint.stamp, mint.dot)).max();
@@ -71,13 +71,16 @@ fn check(
             false => alive.iter().map(|by| oracle.covers(by, mint.dot)).max().unwrap_or(Sure::No),
         };
         match (shown.contains(&mint.dot), replaced) {
-            (_, Sure::Maybe) => report.excuse("nobody saw what a delete covered"),
+            (_, Sure::Maybe) => report.excuse("the causal context of a delete was never observed"),
             (true, Sure::No) | (false, Sure::Yes) => {}
             (true, Sure::Yes) if only_the_lost_knew(oracle, key, mint.dot) => {
-                report.excuse("what replaced it was lost when nobody else had it");
+                report.excuse("the only copy of the overwriting write was lost");
             }
             (true, Sure::Yes) => {
-                return Err(violation("no false sibling", BTreeSet::from([mint.dot])));
+                return Err(violation(
+                    "replaced values do not remain as siblings",
+                    BTreeSet::from([mint.dot]),
+                ));
             }
             (false, Sure::No) if lives(oracle, mint) => {
                 return Err(violation("no sibling is lost", BTreeSet::from([mint.dot])));

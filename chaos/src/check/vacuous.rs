@@ -61,10 +61,10 @@ impl Window {
     fn why(&self, kinds: &Kinds, fault: FaultId, at: Micros) -> Option<String> {
         let succeeded: u64 = kinds.values().map(|tries| tries.succeeded).sum();
         if succeeded == 0 && at - self.began >= LONG {
-            return Some(format!("nothing succeeded while fault {} lasted", fault.0));
+            return Some(format!("no operation succeeded during fault {}", fault.0));
         }
         let (kind, asked) = never(kinds)?;
-        Some(format!("none of {asked} tries of {kind} succeeded while fault {} lasted", fault.0))
+        Some(format!("none of {asked} attempts at {kind} succeeded during fault {}", fault.0))
     }
 }
 
@@ -144,12 +144,12 @@ impl Vacuous {
     #[must_use]
     pub fn why(&self) -> Option<String> {
         if let Some((kind, asked)) = never(&self.kinds) {
-            return Some(format!("none of {asked} tries of {kind} succeeded"));
+            return Some(format!("none of {asked} attempts at {kind} succeeded"));
         }
         let idle = self.effects.iter().find(|(_, effect)| **effect == 0).map(|(kind, _)| kind);
         let all_idle = self.effects.values().all(|effect| *effect == 0);
         let idle = idle.filter(|_| all_idle || !self.by_chance);
-        self.dead.clone().or_else(|| idle.map(|kind| format!("no fault `{kind}` had an effect")))
+        self.dead.clone().or_else(|| idle.map(|kind| format!("no `{kind}` fault had an effect")))
     }
 
     /// Which operations met which faults.
@@ -165,7 +165,7 @@ impl Vacuous {
     }
 }
 
-fn kind(ask: &Ask) -> &'static str {
+pub(super) fn kind(ask: &Ask) -> &'static str {
     match ask {
         Ask::Write(write) => match write.kind {
             WriteKind::Put { .. } => "put",

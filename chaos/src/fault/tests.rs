@@ -48,7 +48,10 @@ fn faults_of_a_way_add_up_in_any_order() {
 fn a_fault_is_told_with_the_names_of_its_nodes() {
     let shape = Shape::named("three-dc").unwrap();
     let crash = Fault::Node { node: NodeId(2), what: NodeFault::Crash { loses: Loss::Torn } };
-    assert_eq!(crash.text(shape.topology()), "us-2 crash (loses any part of what is not synced)");
+    assert_eq!(
+        crash.text(shape.topology()),
+        "us-2 crash (power cut, loses part of the unsynced data)"
+    );
     let ways = Ways { from: nodes(&[1, 2, 3, 4]), to: nodes(&[7, 8, 9]), both: false };
     let cut = Fault::Ways { ways, what: WayFault::Cut {} };
     assert_eq!(cut.text(shape.topology()), "us,eu-1 -> ap cut");

@@ -86,14 +86,14 @@ impl fmt::Display for NodeFault {
         match self {
             Self::Crash { loses } => write!(f, " ({loses})"),
             Self::CrashAtSync { nth, after } => {
-                write!(f, " ({} sync {nth} from here)", if *after { "after" } else { "before" })
+                write!(f, " ({} sync number {nth})", if *after { "after" } else { "before" })
             }
             Self::Wipe { part } | Self::Restore { part } => write!(f, " ({part})"),
             Self::Rot { bits } => write!(f, " ({bits} bits)"),
             Self::FullDisk { bytes_left } => write!(f, " ({bytes_left} bytes left)"),
             Self::SlowDisk { by } => write!(f, " (by {by})"),
             Self::ClockStep { by_ms, returns } => {
-                write!(f, " (by {by_ms:+} ms{})", if *returns { ", and back" } else { "" })
+                write!(f, " (by {by_ms:+} ms{})", if *returns { ", temporarily" } else { "" })
             }
             Self::ClockDrift { ppm } => write!(f, " ({ppm:+} ppm)"),
             Self::Kill {}
@@ -112,9 +112,9 @@ impl fmt::Display for NodeFault {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unsynced => "loses what is not synced",
-            Self::Nothing => "loses nothing",
-            Self::Torn => "loses any part of what is not synced",
+            Self::Unsynced => "power cut, loses unsynced data",
+            Self::Nothing => "power cut, loses nothing",
+            Self::Torn => "power cut, loses part of the unsynced data",
         })
     }
 }
@@ -153,7 +153,7 @@ impl fmt::Display for WayFault {
             Self::Narrow { bytes_per_second } => write!(f, " ({bytes_per_second} B/s)"),
             Self::Datagrams { lost_ppm, doubled_ppm, late_ppm, late_by } => write!(
                 f,
-                " (lost {lost_ppm}, doubled {doubled_ppm}, late {late_ppm} ppm by {late_by})"
+                " (ppm: {lost_ppm} lost, {doubled_ppm} duplicated, {late_ppm} delayed by up to {late_by})"
             ),
         }
     }

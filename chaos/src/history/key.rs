@@ -203,8 +203,8 @@ impl fmt::Display for Key {
         write!(f, "table {} k{:06}", self.table, self.number)?;
         match self.row {
             KeyRow::Only => Ok(()),
-            KeyRow::Head => write!(f, ", all of it"),
-            KeyRow::Element(number) => write!(f, ", e{number} of a {:?}", self.kind()),
+            KeyRow::Head => write!(f, ", whole key"),
+            KeyRow::Element(number) => write!(f, ", element e{number} ({:?})", self.kind()),
         }
     }
 }

@@ -85,6 +85,16 @@ pub enum What {
         /// The node.
         node: NodeId,
     },
+    /// A node's process died, and the machine kept everything that it had written.
+    Killed {
+        /// The node.
+        node: NodeId,
+    },
+    /// All replicas of a node serve reads, after its first start, a kill or a power cut.
+    Recovered {
+        /// The node.
+        node: NodeId,
+    },
     /// A node stopped after it had synced everything.
     Stopped {
         /// The node.
@@ -130,7 +140,7 @@ pub enum What {
     DiskChanged {
         /// The node.
         node: NodeId,
-        /// What: anything but [`LossCause::Crash`].
+        /// What: neither [`LossCause::Crash`] nor [`LossCause::Kill`].
         cause: LossCause,
     },
     /// A row of a node is gone, and nothing that the node can see says so.
@@ -415,6 +425,8 @@ pub enum LossCause {
     Restore,
     /// Bytes rotted, or files vanished.
     Damage,
+    /// The process ended, and the machine stayed up.
+    Kill,
 }
 
 /// What a node's disk has no more, of one vnode.

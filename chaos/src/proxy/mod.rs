@@ -45,7 +45,7 @@ pub struct ProxySpec {
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
     /// The proxy's address is taken.
-    #[error("the proxy {from} → {node} cannot listen at {listen}")]
+    #[error("the link proxy {from} → {node} cannot listen on {listen}")]
     Listen {
         /// The datacenter that would dial.
         from: String,
@@ -181,7 +181,7 @@ impl LinkProxies {
             let known = if names.is_empty() {
                 "all nodes are in one datacenter".to_owned()
             } else {
-                format!("there are {}", names.join(", "))
+                format!("the links are {}", names.join(", "))
             };
             ProxyError::UnknownLink { from: from.to_owned(), to: to.to_owned(), known }
         })
@@ -212,7 +212,7 @@ async fn serve(
             Ok((client, _)) => client,
             Err(error) => {
                 // Mostly a lack of file descriptors. The caller's redial comes back.
-                tracing::warn!(%error, %target, "link proxy: a connection was not accepted");
+                tracing::warn!(%error, %target, "link proxy: cannot accept a connection");
                 tokio::task::yield_now().await;
                 continue;
             }

@@ -117,7 +117,9 @@ impl TryFrom<Table> for FaultKind {
         } else {
             let known: Vec<_> = Self::names().collect();
             let known = known.join(", ");
-            Err(toml::de::Error::custom(format!("no fault is of kind `{kind}`; use {known}")))
+            Err(toml::de::Error::custom(format!(
+                "unknown fault kind `{kind}`; expected one of {known}"
+            )))
         }
     }
 }
@@ -155,7 +157,11 @@ impl FaultLine {
         let topology = scenario.shape.topology();
         let nodes = |key, place: &Option<Place>| {
             let Some(place) = place else {
-                return Err((key, "missing".to_owned(), "a place".to_owned()));
+                return Err((
+                    key,
+                    "missing".to_owned(),
+                    "a node, a datacenter or a pattern such as us/*".to_owned(),
+                ));
             };
             let found = place.nodes(topology, ranks);
             found.map_err(|error| (key, place.to_string(), error.to_string()))
@@ -168,7 +174,11 @@ impl FaultLine {
                 to.retain(|node| !from.contains(node));
                 if to.is_empty() {
                     let value = self.to.as_ref().map(Place::to_string).unwrap_or_default();
-                    return Err(("to", value, "somebody who is not in `from`".to_owned()));
+                    return Err((
+                        "to",
+                        value,
+                        "at least one node that is not in `from`".to_owned(),
+                    ));
                 }
                 Ok((from, to))
             }
@@ -182,13 +192,13 @@ impl FaultLine {
         self.whom(scenario, &Ranks::drawn(scenario.shape.topology(), &mut any))?;
         let of_node = matches!(self.kind, FaultKind::Node(_));
         if of_node && (self.from.is_some() || self.to.is_some() || self.one_way) {
-            return wrong("from, to, one_way", "given".to_owned(), "only `node` for this kind");
+            return wrong("from, to, one_way", "set".to_owned(), "only `node` for this fault kind");
         }
         if !of_node && self.node.is_some() {
-            return wrong("node", "given".to_owned(), "only `from` and `to` for this kind");
+            return wrong("node", "set".to_owned(), "only `from` and `to` for this fault kind");
         }
         if self.at >= scenario.sim {
-            return wrong("at", self.at.to_string(), "before `sim` is over");
+            return wrong("at", self.at.to_string(), "a time less than `sim`");
         }
         if self.times == 0 || self.times > MAX_FAULTS {
             return wrong("times", self.times.to_string(), "1 to 1000");

@@ -50,11 +50,13 @@ pub enum InvariantName {
     Liveness,
     /// Something happened at all: otherwise nothing is known.
     Vacuous,
+    /// A request succeeds when enough healthy replicas are reachable.
+    Availability,
 }
 
 impl InvariantName {
     /// All of them, in the order of the list above.
-    pub const EVERY: [Self; 21] = [
+    pub const EVERY: [Self; 22] = [
         Self::Acknowledged,
         Self::Convergence,
         Self::Siblings,
@@ -76,6 +78,7 @@ impl InvariantName {
         Self::Lives,
         Self::Liveness,
         Self::Vacuous,
+        Self::Availability,
     ];
 
     /// Its name in files and verdicts.
@@ -103,6 +106,7 @@ impl InvariantName {
             Self::Lives => "lives",
             Self::Liveness => "liveness",
             Self::Vacuous => "vacuous",
+            Self::Availability => "availability",
         }
     }
 }

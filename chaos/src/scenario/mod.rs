@@ -223,7 +223,7 @@ impl Default for Expect {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScenarioError {
     /// There is none of this name.
-    #[error("there is no scenario `{name}`; use one of {known}, or the path of a file")]
+    #[error("there is no scenario `{name}`; use a file path or one of {known}")]
     Unknown {
         /// The name asked for.
         name: String,
@@ -237,7 +237,7 @@ pub enum ScenarioError {
         bytes: usize,
     },
     /// The file is no TOML, or has a key that scenarios do not have, or a value of the wrong type.
-    #[error("the scenario cannot be read: {message}")]
+    #[error("cannot parse the scenario: {message}")]
     Syntax {
         /// What and where, with the line.
         message: String,
@@ -297,11 +297,11 @@ impl Scenario {
         let sim_ok = self.sim > Micros::ZERO && self.sim <= longest;
         within("sim", self.sim.to_string(), sim_ok, "more than 0s, at most a day")?;
         within("heal", self.heal.to_string(), self.heal <= longest, "at most a day")?;
-        within("table", "empty".to_owned(), !self.tables.is_empty(), "one at least")?;
+        within("table", "empty".to_owned(), !self.tables.is_empty(), "at least one table")?;
         let mut seen = BTreeSet::new();
         for table in &self.tables {
             let once = seen.insert(&table.name);
-            within("table.name", table.name.clone(), once, "each name once")?;
+            within("table.name", table.name.clone(), once, "a unique name")?;
             let plain = TableName::new(&table.name, &table.name).is_ok();
             within("table.name", table.name.clone(), plain, "a-z, 0-9, _ and -")?;
         }
@@ -330,7 +330,11 @@ impl Scenario {
         }
         if budget.shortest > budget.longest || budget.longest > self.sim {
             let value = format!("{} to {}", budget.shortest, budget.longest);
-            return Err(self.invalid("nemesis.shortest, longest", value, "rising, within `sim`"));
+            return Err(self.invalid(
+                "nemesis.shortest, longest",
+                value,
+                "`shortest` <= `longest` <= `sim`",
+            ));
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ enum Part {
 /// A text that is no place, or a place that a topology does not have. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{text}` is no place; it must be a node, a datacenter, or like us/#1, #1/#2, */#1, us/* or *"
+    "invalid target `{text}`; expected a node, a datacenter or a pattern such as us/#1, #1/#2, */#1, us/* or *"
 )]
 pub struct PlaceError {
     text: String,

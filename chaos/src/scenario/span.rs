@@ -18,7 +18,7 @@ const LONGEST: Micros = Micros::from_secs(1_000 * 86_400);
 /// A text that is no time. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{text}` is no time; it must be a whole number and its unit, as 12s, 400ms, 50us or 2m, and at most {LONGEST}"
+    "invalid duration `{text}`; expected an integer with a unit, such as 12s, 400ms, 50us or 2m, up to {LONGEST}"
 )]
 pub struct SpanError {
     text: String,

@@ -170,17 +170,21 @@ impl Workload {
         within("workload.value_bytes", self.value_bytes, 1 << 16, "at most 65536")?;
         within("workload.batch", self.batch, 100, "at most 100")?;
         if self.keys == 0 {
-            return Err(("workload.keys", "0".to_owned(), "1 at least"));
+            return Err(("workload.keys", "0".to_owned(), "at least 1"));
         }
         if self.deadline == Micros::ZERO || self.pause == Micros::ZERO {
             return Err(("workload.deadline, pause", "0s".to_owned(), "more than 0s"));
         }
         if self.mix.values().all(|&weight| weight == 0) {
-            return Err(("workload.mix", "empty".to_owned(), "an operation with a weight"));
+            return Err((
+                "workload.mix",
+                "empty".to_owned(),
+                "at least one operation with a positive weight",
+            ));
         }
         let weightless = |levels: &BTreeMap<_, u32>| levels.values().all(|&weight| weight == 0);
         if weightless(&self.reads) || weightless(&self.writes) {
-            let levels = "a level with a weight";
+            let levels = "at least one consistency level with a positive weight";
             return Err(("workload.reads, writes", "empty".to_owned(), levels));
         }
         let serial = [ConsistencyLevel::Serial, ConsistencyLevel::LocalSerial];
@@ -189,11 +193,19 @@ impl Workload {
             return Err(("workload.serial", level, "SERIAL and LOCAL_SERIAL"));
         }
         if let Some(level) = serial.iter().find(|level| self.writes.contains_key(level)) {
-            return Err(("workload.writes", level.name().to_owned(), "levels that are no SERIAL"));
+            return Err((
+                "workload.writes",
+                level.name().to_owned(),
+                "any level except SERIAL and LOCAL_SERIAL",
+            ));
         }
         let mut unreadable = serial.iter().chain(&[ConsistencyLevel::Any]);
         if let Some(level) = unreadable.find(|level| self.reads.contains_key(level)) {
-            return Err(("workload.reads", level.name().to_owned(), "neither ANY nor SERIAL"));
+            return Err((
+                "workload.reads",
+                level.name().to_owned(),
+                "any level except ANY, SERIAL and LOCAL_SERIAL",
+            ));
         }
         Ok(())
     }

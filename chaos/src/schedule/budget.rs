@@ -106,7 +106,7 @@ impl<'a> Budget<'a> {
     /// From when until when a fault hurts its node; nowhere where both are the same.
     fn hurts(&self, what: &NodeFault, at: Micros, until: Micros) -> (Micros, Micros) {
         match what {
-            // Losing nothing, it is still a stop that is unclean: its data are doubted for a while.
+            // A kill needs less time, but a shorter harm would change the faults of pinned seeds.
             NodeFault::Crash { .. }
             | NodeFault::CrashAtSync { .. }
             | NodeFault::Kill {}

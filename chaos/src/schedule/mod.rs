@@ -49,7 +49,7 @@ pub struct Kept(BTreeMap<FaultId, Option<Micros>>);
 /// A text that does not say which faults to keep. Nothing was run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{text}` names no faults; it must be like `3,17:500ms`: numbers, each with the longest time that it may last if less than planned; or `none`"
+    "invalid fault list `{text}`; expected `none`, or fault numbers with optional maximum durations, such as `3,17:500ms`"
 )]
 pub struct KeptError {
     text: String,

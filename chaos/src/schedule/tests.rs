@@ -4,7 +4,7 @@ use meridian_topology::Shape;
 use meridian_types::NodeId;
 
 use super::*;
-use crate::fault::{NodeFault, WayFault};
+use crate::fault::NodeFault;
 use crate::scenario;
 
 const SEEDS: std::ops::Range<u64> = 0..200;
@@ -69,50 +69,6 @@ fn every_kind_is_drawn_and_most_of_the_faults_find_room() {
     let total: usize = all.iter().map(|schedule| schedule.planned().len()).sum();
     let ordered = scenario.nemesis.unwrap().faults as usize * all.len();
     assert!(total * 10 >= ordered * 8, "{total} of {ordered}");
-}
-
-/// How many nodes of each datacenter a schedule hurts at one time, by a count of its own.
-fn most_hurt_at_once(scenario: &Scenario, schedule: &Schedule) -> usize {
-    let topology = scenario.shape.topology();
-    let sound_after = scenario.nemesis.as_ref().unwrap().sound_after;
-    let mut most = 0;
-    for now in (0..20_000).step_by(50).map(Micros::from_millis) {
-        let hurt = |node: NodeId| {
-            schedule.planned().iter().any(|planned| {
-                let after = |extra| planned.at <= now && now < planned.until + extra;
-                match &planned.fault {
-                    Fault::Node { node: other, what } if *other == node => match what {
-                        NodeFault::ClockStep { .. } | NodeFault::ClockDrift { .. } => false,
-                        NodeFault::Rot { .. } => planned.at <= now,
-                        NodeFault::Restore { .. } => planned.until <= now && after(sound_after),
-                        NodeFault::Wipe { .. } | NodeFault::Crash { .. } => after(sound_after),
-                        _ => after(Micros::ZERO),
-                    },
-                    Fault::Ways { ways, what: WayFault::Cut {} } => {
-                        ways.from == [node] && after(Micros::ZERO)
-                    }
-                    _ => false,
-                }
-            })
-        };
-        let in_dc = topology
-            .dcs()
-            .iter()
-            .map(|dc| topology.nodes_in(dc.id).filter(|node| hurt(node.id)).count());
-        most = most.max(in_dc.max().unwrap_or(0));
-    }
-    most
-}
-
-#[test]
-fn no_more_than_a_minority_is_hurt_at_one_time() {
-    let scenario = mixed();
-    let most = SEEDS.map(|seed| most_hurt_at_once(&scenario, &drawn(&scenario, seed)));
-    assert_eq!(most.max(), Some(1));
-    let mut daring = mixed();
-    daring.nemesis.as_mut().unwrap().hurt_per_dc = Some(3);
-    let most = SEEDS.map(|seed| most_hurt_at_once(&daring, &drawn(&daring, seed)));
-    assert!(most.max() > Some(1), "the count above sees what a larger budget allows");
 }
 
 #[test]
@@ -260,16 +216,4 @@ fn a_schedule_is_told_line_by_line() {
     let expected = "   1    1500ms .. 3500ms    us-2 crash (loses what is not synced)\n   \
                     2        2s .. 5s        eu -> us,ap cut\n";
     assert_eq!(drawn(&scenario, 1).text(shape.topology()), expected);
-}
-
-#[cfg(meridian_mutations)]
-#[test]
-fn without_its_budget_chance_hurts_more_than_a_minority() {
-    use meridian_types::{Mutation, leave_out};
-
-    let scenario = mixed();
-    leave_out(Some(Mutation::BudgetIgnored));
-    let most = SEEDS.map(|seed| most_hurt_at_once(&scenario, &drawn(&scenario, seed))).max();
-    leave_out(None);
-    assert!(most > Some(1), "{most:?}");
 }

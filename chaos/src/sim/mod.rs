@@ -27,7 +27,7 @@ mod trace;
 
 pub use carrier::{Carrier, Counted};
 pub use clock::{Micros, NodeClock};
-pub use disk::{Disk, DiskSnapshot, DiskTiming, Loss, Pace, Part, Rot, Rotten};
+pub use disk::{Disk, DiskSnapshot, DiskTiming, Loss, MetadataDir, Pace, Part, Rot, Rotten};
 pub use draw::{Draw, Purpose, Streams};
 pub use executor::{Executor, Livelock, Order, Owner, Spawner, Task};
 pub use host::{Agenda, Host, HostEvent, Sleep, Work};

@@ -179,8 +179,7 @@ impl World {
                 self.faults.began.insert(fault, (now, lost));
             }
             NodeFault::FullDisk { bytes_left } => {
-                let used = machine.disk.data().used();
-                machine.disk.set_quota(Some(used + bytes_left));
+                machine.disk.fill(Some(*bytes_left));
             }
             NodeFault::SlowDisk { by } => machine.disk.pace().slow_down(*by),
             NodeFault::ClockStep { by_ms, .. } => {
@@ -203,7 +202,7 @@ impl World {
             | NodeFault::Stop {}
             | NodeFault::Wipe { .. } => self.release(id),
             NodeFault::CrashAtSync { .. } => {
-                machine.disk.data().clear_sync_hook();
+                machine.disk.cancel_cut();
                 effect = if machine.life.is_none() { lasted } else { 0 };
                 self.release(id);
             }
@@ -234,7 +233,7 @@ impl World {
                 self.faults.began.insert(fault, (began, 0));
                 return counted;
             }
-            NodeFault::FullDisk { .. } => machine.disk.set_quota(None),
+            NodeFault::FullDisk { .. } => machine.disk.fill(None),
             NodeFault::SlowDisk { by } => machine.disk.pace().speed_up(*by),
             NodeFault::ClockStep { by_ms, returns } => {
                 if *returns {
@@ -353,7 +352,7 @@ pub(super) fn skew_ms(scenario: &Scenario, seed: u64) -> u64 {
 fn loss(loses: fault::Loss, chance: u64) -> Loss {
     match loses {
         fault::Loss::Unsynced => Loss::Unsynced,
-        fault::Loss::Nothing => Loss::Nothing,
+        fault::Loss::Nothing => Loss::WrittenBack,
         fault::Loss::Torn => Loss::Torn(chance),
     }
 }

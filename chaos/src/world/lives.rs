@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_runtime::{Host as _, Node, Parts};
-use meridian_store::{Batches, Hints, MAX_BATCH_BYTES, Registers};
+use meridian_store::{
+    Batches, HintLimits, Hints, MAX_BATCH_BYTES, MemMetadata, Registers, SledMetadata,
+};
 use meridian_telemetry::Metrics;
-use meridian_types::{Incarnation, NodeId};
+use meridian_types::{Incarnation, Mutation, NodeId, broken};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::machine::{Clocks, Ended, Life, Log, Up, applied_of};
@@ -25,6 +27,23 @@ const START_AGAIN: Micros = Micros::from_secs(2);
 pub(super) struct Birth {
     owner: Owner,
     result: Result<(Arc<Node>, Clocks), String>,
+}
+
+/// Opens the hints, the batchlog and the Paxos state.
+fn open_logs(
+    metadata: &SledMetadata,
+    sled: &MemMetadata,
+    limits: HintLimits,
+    fresh: Incarnation,
+) -> Result<(Hints, Batches, Registers), Box<dyn std::error::Error>> {
+    if broken(Mutation::SledOnly) {
+        let (hints, batches) =
+            (Hints::in_memory(sled, limits)?, Batches::in_memory(sled, MAX_BATCH_BYTES)?);
+        return Ok((hints, batches, Registers::in_memory(sled, fresh)?));
+    }
+    let (hints, batches) =
+        (Hints::on_sled(metadata, limits)?, Batches::on_sled(metadata, MAX_BATCH_BYTES)?);
+    Ok((hints, batches, Registers::on_sled(metadata, fresh)?))
 }
 
 impl World {
@@ -47,21 +66,23 @@ impl World {
             Streams::new(seed).draw(Purpose::Node(id)),
             machine.disk.pace(),
         ));
-        let (fs, metadata) = (machine.disk.fs(), machine.disk.metadata());
+        let (fs, metadata) = (machine.disk.fs(), machine.disk.metadata_dir());
         let linker = self.carrier.linker(owner, id);
         let (cluster, births) = (Arc::clone(&self.cluster), Arc::clone(&self.births));
         let started = async move {
             host.sleep(host.now().plus(START_TAKES.to_millis())).await;
-            let hints = Hints::in_memory(&metadata, cluster.hint_limits());
-            let batches = Batches::in_memory(&metadata, MAX_BATCH_BYTES);
+            let sled = metadata.sled();
+            let metadata = metadata.open().map_err(|error| error.to_string())?;
             // Of the seed itself: one thing more that is drawn would change every history.
-            let registers = Registers::in_memory(&metadata, Incarnation(seed));
+            let (hints, batches, registers) =
+                open_logs(&metadata, &sled, cluster.hint_limits(), Incarnation(seed))
+                    .map_err(|error| error.to_string())?;
             let parts = Parts {
                 host,
-                batches: Arc::new(batches.map_err(|error| error.to_string())?),
-                registers: Arc::new(registers.map_err(|error| error.to_string())?),
+                batches: Arc::new(batches),
+                registers: Arc::new(registers),
                 fs,
-                hints: Arc::new(hints.map_err(|error| error.to_string())?),
+                hints: Arc::new(hints),
                 metadata: Arc::new(metadata),
                 links: linker,
             };
@@ -129,15 +150,24 @@ impl World {
         self.tend(id);
     }
 
-    /// Ends a life at once.
+    /// Ends a process at once, by a kill or a power cut.
     pub(super) fn end_life(&mut self, id: NodeId, death: Death, loss: Loss) {
         self.note_end(id);
         let Some(machine) = self.machines.get_mut(&id) else { return };
+        machine.recovering = true;
+        if death == Death::Power || machine.disk.is_cut() {
+            // A power cut also takes what an earlier process left unsynced.
+            if let Some(ended) = machine.ended.as_mut().filter(|it| it.cause == LossCause::Kill) {
+                ended.cause = LossCause::Crash;
+            }
+            self.record.tell(What::Crashed { node: id });
+        } else if machine.life.is_some() {
+            self.record.tell(What::Killed { node: id });
+        }
         let Some(life) = machine.life.take() else {
             return machine.disk.crash(loss);
         };
         self.record.note(life.owner, "ended", 0);
-        self.record.tell(What::Crashed { node: id });
         self.executor.kill(life.owner);
         self.doors.close(id);
         self.carrier.end(id, death);
@@ -155,7 +185,7 @@ impl World {
         let others: BTreeMap<_, _> = others.map(|&other| (other, now(other))).collect();
         if let Some(machine) = self.machines.get_mut(&id) {
             // A life that did not get so far as to know what was lost leaves that to the next.
-            let cause = LossCause::Crash;
+            let cause = LossCause::Kill;
             machine.ended.get_or_insert(Ended { at, cause, had, others });
         }
     }

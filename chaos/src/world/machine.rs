@@ -34,6 +34,8 @@ pub(super) struct Machine {
     pub(super) gone: bool,
     /// Bytes on its disk have rotted.
     pub(super) rotten: bool,
+    /// It is new or has crashed, and not all of its replicas are known to serve reads yet.
+    pub(super) recovering: bool,
     pub(super) snapshots: BTreeMap<FaultId, DiskSnapshot>,
     /// What its last life had, until the next one says what is left.
     pub(super) ended: Option<Ended>,

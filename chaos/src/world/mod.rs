@@ -353,6 +353,7 @@ fn machines(cluster: &Cluster, streams: Streams) -> BTreeMap<NodeId, Machine> {
             awaited: !cluster.is_founder(node.id),
             gone: false,
             rotten: false,
+            recovering: true,
             snapshots: BTreeMap::new(),
             ended: None,
             found: Clocks::new(),

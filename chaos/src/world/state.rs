@@ -8,7 +8,7 @@ use meridian_crdt::typed::{Head, Mask};
 use meridian_crdt::{Actor, VnodeClock};
 use meridian_runtime::Node;
 use meridian_service::{AcceptLoss, CallContext, Request, Service};
-use meridian_types::{KeyspaceId, NodeId, RequestId, RowKey, VnodeId, VnodeKind};
+use meridian_types::{KeyspaceId, NodeId, ReadClass, RequestId, RowKey, VnodeId, VnodeKind};
 
 use super::World;
 use super::machine::Up;
@@ -126,6 +126,7 @@ impl World {
         }
         self.change_owners();
         self.note_forgotten();
+        self.note_recovered();
         for (&id, machine) in &self.machines {
             if let Some(up) = machine.up() {
                 self.count_hints(id, up);
@@ -134,6 +135,21 @@ impl World {
                     self.see_backlog(id, up);
                     self.accept_loss(id, up);
                 }
+            }
+        }
+    }
+
+    /// Reports the nodes whose replicas all serve reads at every level again.
+    fn note_recovered(&mut self) {
+        for (&node, machine) in self.machines.iter_mut().filter(|(_, it)| it.recovering) {
+            let Some(up) = machine.up() else { continue };
+            let is_intact = |&(keyspace, vnode): &(KeyspaceId, VnodeId)| {
+                let answers = |class| up.node.store().standing(keyspace, vnode).answers(class);
+                !up.node.holds(keyspace, vnode) || ReadClass::EVERY.into_iter().all(answers)
+            };
+            if self.cluster.vnodes.keys().all(is_intact) {
+                machine.recovering = false;
+                self.record.tell(What::Recovered { node });
             }
         }
     }

@@ -42,5 +42,5 @@ fn histories_are_judged_by_every_invariant() {
             *times.entry(invariant).or_default() += checked.times;
         }
     }
-    assert!(times.len() >= 21 && times.values().all(|times| *times > 0), "{times:?}");
+    assert!(times.len() >= 22 && times.values().all(|times| *times > 0), "{times:?}");
 }

@@ -4,7 +4,9 @@
 
 mod determinism;
 mod figures;
+mod hurt;
 mod invariants;
+mod load;
 mod overload;
 mod scenarios;
 

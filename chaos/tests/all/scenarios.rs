@@ -9,6 +9,8 @@ use meridian_chaos::scenario;
 use meridian_chaos::sim::{Micros, Order, Trace};
 use meridian_chaos::simulate::simulate;
 
+use crate::hurt::most_hurt;
+
 fn case(name: &str, seed: u64) -> Case {
     Case::whole(Arc::new(scenario::named(name).expect("it is shipped")), name, seed)
 }
@@ -52,6 +54,14 @@ fn a_replay_does_the_same_also_of_a_part() {
     });
     assert_ne!(hashes[0], hashes[1]);
     assert_ne!(hashes[0], run(&case("mixed", 2)).trace_hash);
+}
+
+#[test]
+fn the_nemesis_impairs_only_a_minority_unless_its_budget_allows_more() {
+    let mut mixed = scenario::named("mixed").unwrap();
+    assert_eq!(most_hurt(&mixed), 1);
+    mixed.nemesis.as_mut().unwrap().hurt_per_dc = Some(3);
+    assert!(most_hurt(&mixed) > 1);
 }
 
 /// What seeds found once stays mended.

@@ -50,7 +50,7 @@ fn an_acknowledged_write_is_kept() {
     let all = [dot(1, 1), dot(1, 2)];
     holds("acknowledged", &history, &history.end(&all, &[(2, all[1])]));
     let lost = history.end(&all[..1], &[(1, all[0])]);
-    assert_eq!(judge("acknowledged", &history, &lost), Err("an acknowledged write is kept"));
+    assert_eq!(judge("acknowledged", &history, &lost), Err("an acknowledged write survives"));
 }
 
 #[test]
@@ -58,10 +58,22 @@ fn a_crash_that_takes_back_what_was_synced_is_found_though_others_have_it() {
     let mut history = overwritten(SIBLINGS);
     history.lost(2, LossCause::Crash, &[dot(1, 2)]);
     let end = history.end(&[dot(1, 1), dot(1, 2)], &[(2, dot(1, 2))]);
-    let property = "a crash takes back nothing that was told and synced";
+    let property = "a power cut loses at most the sync interval";
     assert_eq!(judge("acknowledged", &history, &end), Err(property));
     history.setting = setting(SyncPromise::Within(Micros::from_secs(1)));
     holds("acknowledged", &history, &end);
+}
+
+#[test]
+fn a_kill_may_lose_only_unacknowledged_writes_under_any_sync_policy() {
+    let mut history = overwritten(SIBLINGS);
+    history.setting = setting(SyncPromise::Within(Micros::from_secs(1)));
+    let end = history.end(&[dot(1, 1), dot(1, 2)], &[(2, dot(1, 2))]);
+    history.lost(3, LossCause::Kill, &[dot(1, 2)]);
+    holds("acknowledged", &history, &end);
+    history.lost(2, LossCause::Kill, &[dot(1, 2)]);
+    let property = "a process kill loses no acknowledged write";
+    assert_eq!(judge("acknowledged", &history, &end), Err(property));
 }
 
 #[test]
@@ -71,7 +83,7 @@ fn what_all_holders_lost_is_excused_and_counted() {
     history.lost(2, LossCause::Restore, &[dot(1, 2)]);
     let end = history.end(&[dot(1, 1)], &[(1, dot(1, 1))]);
     let report = judge("acknowledged", &history, &end).expect("excused");
-    assert_eq!(report.excused, BTreeMap::from([("all that had it lost it", 1)]));
+    assert_eq!(report.excused, BTreeMap::from([("every replica that had the write lost it", 1)]));
 }
 
 #[test]
@@ -88,6 +100,18 @@ fn a_write_that_nobody_saw_is_lost_where_it_would_show() {
 }
 
 #[test]
+fn a_put_without_a_context_does_not_excuse_the_loss_of_a_sibling() {
+    for (key, is_excused) in [(SIBLINGS, false), (LWW, true)] {
+        let mut history = History::of(key);
+        let attempt = history.write(1, L::Any, PUT, None);
+        history.done(attempt, 1);
+        history.write(2, L::Any, PUT, None);
+        let report = judge("acknowledged", &history, &history.end(&[], &[]));
+        assert_eq!(report.is_ok(), is_excused, "{key}");
+    }
+}
+
+#[test]
 fn replicas_are_equal_in_the_end() {
     let history = overwritten(SIBLINGS);
     let all = [dot(1, 1), dot(1, 2)];
@@ -95,7 +119,7 @@ fn replicas_are_equal_in_the_end() {
     holds("convergence", &history, &end);
     let old: ReplicaState = history.replica(&all[..1], &[(1, all[0])]);
     end.replicas.insert(NodeId(3), old.clone());
-    let property = "all sound replicas are equal in the end";
+    let property = "all intact replicas converge";
     assert_eq!(judge("convergence", &history, &end), Err(property));
     end.replicas.insert(NodeId(3), ReplicaState { sound: false, ..old });
     holds("convergence", &history, &end);
@@ -136,7 +160,7 @@ fn a_value_that_ends_by_itself_is_shown_until_then() {
         let (_, in_time) = shows_nothing(read_at);
         assert_eq!(in_time.map(|report| (report.checked, report.excused.len())), Ok((1, 0)));
         let (_, too_early) = shows_nothing(read_at + 1);
-        assert_eq!(too_early, Err("a read sees what was acknowledged before it"));
+        assert_eq!(too_early, Err("a read sees earlier acknowledged writes"));
     }
 }
 
@@ -150,13 +174,16 @@ fn siblings_are_neither_lost_nor_false() {
     };
     assert_eq!(shows(&[(2, all[1]), (3, all[2])]), Ok(()));
     assert_eq!(shows(&[(2, all[1])]), Err("no sibling is lost"));
-    assert_eq!(shows(&[(1, all[0]), (2, all[1]), (3, all[2])]), Err("no false sibling"));
+    assert_eq!(
+        shows(&[(1, all[0]), (2, all[1]), (3, all[2])]),
+        Err("replaced values do not remain as siblings")
+    );
     let last = overwritten(LWW);
     let shows = |shown: &[(u64, meridian_crdt::Dot)]| {
         judge("siblings", &last, &last.end(&all[..2], shown)).map(|_| ())
     };
     assert_eq!(shows(&[(2, all[1])]), Ok(()));
-    assert_eq!(shows(&[(1, all[0])]), Err("no false sibling"));
+    assert_eq!(shows(&[(1, all[0])]), Err("replaced values do not remain as siblings"));
 }
 
 #[test]
@@ -169,7 +196,7 @@ fn what_was_deleted_does_not_come_back() {
         let not_yet = history.end(&all[..1], &[(1, all[0])]);
         holds("deletes", &history, &not_yet);
         let back = history.end(&all, &[(1, all[0])]);
-        let property = "what a delete covered does not come back";
+        let property = "deleted values are not resurrected";
         assert_eq!(judge("deletes", &history, &back), Err(property));
     }
 }
@@ -238,7 +265,7 @@ fn answers_are_true() {
     let attempt = twice.write(3, L::One, PUT, None);
     twice.done(attempt, 3);
     twice.done(attempt, 3);
-    assert_eq!(judge("answers", &twice, &Final::default()), Err("one answer"));
+    assert_eq!(judge("answers", &twice, &Final::default()), Err("a request has at most one reply"));
 
     let mut applied = overwritten(SIBLINGS);
     let attempt = applied.write(3, L::One, PUT, None);
@@ -247,17 +274,26 @@ fn answers_are_true() {
     assert!(judge("answers", &applied, &Final::default()).is_ok());
     applied.told.pop();
     applied.tell(What::Returned { attempt, answer: failed(Effect::NotApplied) });
-    assert_eq!(judge("answers", &applied, &Final::default()), Err("not_applied is true"));
+    assert_eq!(
+        judge("answers", &applied, &Final::default()),
+        Err("a write reported as not_applied is not stored")
+    );
 
     let mut alone = overwritten(SIBLINGS);
     let attempt = alone.write(3, L::Quorum, PUT, None);
     alone.minted(3, dot(1, 3), 3, &[]);
     alone.done(attempt, 3);
-    assert_eq!(judge("answers", &alone, &Final::default()), Err("an acknowledgement is true"));
+    assert_eq!(
+        judge("answers", &alone, &Final::default()),
+        Err("an acknowledged write has met its consistency level")
+    );
 
     let mut invented = overwritten(SIBLINGS);
     invented.read(L::One, &[9], None);
-    assert_eq!(judge("answers", &invented, &Final::default()), Err("what is read was written"));
+    assert_eq!(
+        judge("answers", &invented, &Final::default()),
+        Err("reads return only written values")
+    );
 }
 
 #[test]
@@ -266,15 +302,21 @@ fn a_dot_names_one_write_and_a_write_is_shown_once() {
     history.read(L::One, &[2], None);
     holds("counters", &history, &Final::default());
     history.read(L::One, &[2, 2], None);
-    assert_eq!(judge("counters", &history, &Final::default()), Err("a write is shown once"));
+    assert_eq!(
+        judge("counters", &history, &Final::default()),
+        Err("a read returns each write at most once")
+    );
     let mut reused = overwritten(SIBLINGS);
     reused.wrote(3, PUT, dot(1, 1), &[]);
-    assert_eq!(judge("counters", &reused, &Final::default()), Err("a dot names one write"));
+    assert_eq!(judge("counters", &reused, &Final::default()), Err("a dot identifies one write"));
     let mut forgotten = overwritten(SIBLINGS);
     forgotten.minted(1, dot(2, 1), 1, &[]);
     holds("counters", &forgotten, &Final::default());
     forgotten.minted(1, dot(1, 3), 1, &[]);
-    assert_eq!(judge("counters", &forgotten, &Final::default()), Err("a life mints a write once"));
+    assert_eq!(
+        judge("counters", &forgotten, &Final::default()),
+        Err("an incarnation assigns one dot per write")
+    );
 }
 
 #[test]
@@ -298,10 +340,10 @@ fn session(key: Key) -> History {
     history
 }
 
-const RYW: &str = "a session reads its writes";
-const BACK: &str = "reads of a session do not go back";
-const AFTER_WRITES: &str = "writes of a session come one after the other";
-const AFTER_READS: &str = "writes of a session follow its reads";
+const RYW: &str = "a session reads its own writes";
+const BACK: &str = "a session's reads are monotonic";
+const AFTER_WRITES: &str = "a session's writes are monotonic";
+const AFTER_READS: &str = "a session's writes follow its reads";
 
 #[test]
 fn a_session_reads_its_writes() {
@@ -401,7 +443,7 @@ fn every_hint_is_accounted_for() {
     lost.tell(counted(1, 3, 2));
     assert_eq!(judge("hints", &lost, &Final::default()), Err("every hint is accounted for"));
     history.tell(counted(1, 4, 2));
-    let early = Err("a hint is removed after its target has it");
+    let early = Err("a hint is removed only after delivery");
     assert_eq!(judge("hints", &history, &Final::default()), early);
     let mut another_life = History::of(SIBLINGS);
     another_life.tell(taken(false));
@@ -428,15 +470,15 @@ fn after_the_faults_everything_works() {
 
     let mut unsound = end.clone();
     unsound.replicas.insert(NodeId(3), ReplicaState::default());
-    assert_eq!(judge("liveness", &history, &unsound), Err("every node is sound"));
+    assert_eq!(judge("liveness", &history, &unsound), Err("every node recovers"));
 
     let attempt = history.write(3, L::All, PUT, None);
     history.tell(What::Returned { attempt, answer: failed(Effect::Unknown) });
-    assert_eq!(judge("liveness", &history, &end), Err("every request succeeds"));
+    assert_eq!(judge("liveness", &history, &end), Err("every request succeeds after recovery"));
 
     let mut late = overwritten(SIBLINGS);
     healed(&mut late, Backlog { hints: 1, ..Backlog::default() });
-    assert_eq!(judge("liveness", &late, &end), Err("nothing is left to do"));
+    assert_eq!(judge("liveness", &late, &end), Err("all background work finishes"));
 }
 
 /// An atomic batch of two writes: its writes, and whether it was acknowledged.
@@ -470,8 +512,11 @@ fn half_a_batch_is_found() {
         holds("batches", &history, &history.end(&dots, &[(1, dots[0]), (2, dots[1])]));
         holds("batches", &history, &history.end(&dots, &[]));
         let half = history.end(&dots[1..], &[(2, dots[1])]);
-        let property =
-            if acknowledged { "what was acknowledged is whole" } else { "all or nothing" };
+        let property = if acknowledged {
+            "an acknowledged batch is complete"
+        } else {
+            "a batch is applied completely or not at all"
+        };
         assert_eq!(judge("batches", &history, &half), Err(property));
     }
     let history = batch_of_two(false);
@@ -481,7 +526,7 @@ fn half_a_batch_is_found() {
 #[test]
 fn an_acknowledged_batch_that_is_gone_is_found() {
     let history = batch_of_two(true);
-    let property = "what was acknowledged is whole";
+    let property = "an acknowledged batch is complete";
     assert_eq!(judge("batches", &history, &history.end(&[], &[])), Err(property));
 }
 
@@ -506,7 +551,7 @@ fn a_life_that_ended_a_while_ago_and_is_counted_is_found() {
     let report = judge("lives", &history, &end).unwrap();
     assert!(!report.excused.is_empty(), "it ended just now");
     let later = Final { at: end.at + Micros::from_secs(11), ..end.clone() };
-    assert_eq!(judge("lives", &history, &later), Err("lives that have ended are counted no more"));
+    assert_eq!(judge("lives", &history, &later), Err("ended incarnations are retired"));
     let closed = Final { at: later.at, ..history.end(&[], &[]) };
     holds("lives", &history, &closed);
 }

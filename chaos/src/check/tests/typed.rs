@@ -38,7 +38,7 @@ fn what_was_added_counts_once() {
     let mut history = History::of(NUMBER);
     history.wrote(1, WriteKind::Add(5), dot(1, 1), &[]);
     history.wrote(2, WriteKind::Add(-2), dot(2, 1), &[dot(1, 1)]);
-    let (known, wrong) = ([dot(1, 1), dot(2, 1)], Err("what was added counts once"));
+    let (known, wrong) = ([dot(1, 1), dot(2, 1)], Err("each increment counts once"));
     let is = |history: &History, known: &[Dot], number| {
         shows("numbers", history, known, &[(NUMBER, number)]).map(|report| report.excused.len())
     };
@@ -64,7 +64,7 @@ fn what_was_added_counts_once() {
     tries(&mut history);
     history.minted(1, dot(2, 2), 1, &[]);
     let twice = [dot(1, 1), dot(2, 1), dot(2, 2)];
-    assert_eq!(is(&history, &twice, "8"), Err("who has an addition does not do it again"));
+    assert_eq!(is(&history, &twice, "8"), Err("a replica deduplicates a retried increment"));
 }
 
 #[test]
@@ -106,11 +106,11 @@ fn a_key_is_gone_after_its_end_and_begins_anew() {
     };
     let mut history = begun(992);
     assert_eq!(is(&history, &known[..2], &[]), Ok(3));
-    assert_eq!(is(&history, &known[..2], &[FIRST]), Err("a key is gone after its end"));
+    assert_eq!(is(&history, &known[..2], &[FIRST]), Err("an expired key is absent"));
     history.key = SECOND;
     history.wrote(3, PUT, known[2], &[]);
     assert_eq!(is(&history, &known, &[SECOND]), Ok(3));
-    let wrong = Err("what is written after an end is there");
+    let wrong = Err("a write after a key's expiry is visible");
     assert_eq!(is(&history, &known, &[]), wrong);
 
     // Node 3 takes it for over, and clears what is younger.
@@ -139,7 +139,7 @@ fn an_addition_wins_over_what_has_not_seen_it() {
     let mut history = History::of(MEMBER);
     let all = [dot(1, 1), dot(1, 2), dot(2, 1)];
     history.wrote(1, PUT, all[0], &[]);
-    let stays = "what was added after all removals is there";
+    let stays = "an element added after all its removals is present";
     assert_eq!(there(&history, &all[..1]), [Ok(3), Err(stays)]);
 
     for removes in [MEMBER, MEMBER.head()] {
@@ -151,7 +151,7 @@ fn an_addition_wins_over_what_has_not_seen_it() {
         history.key = removes;
         history.wrote(2, DELETE, all[1], &all[..1]);
         history.key = MEMBER;
-        let goes = "what was removed when all additions were known is gone";
+        let goes = "an element is absent once a removal has observed all its additions";
         assert_eq!(there(&history, &all[..2]), [Err(goes), Ok(3)]);
         // Somebody has acknowledged another one, and written nothing.
         let [mut silent, mut alone] = [history.clone(), history.clone()];
@@ -172,7 +172,7 @@ fn a_node_counts_what_it_shows() {
     let history = History::of(MEMBER);
     let counts = |rows: &[(Key, &str)]| shows("counts", &history, &[], rows).map(|it| it.checked);
     assert_eq!(counts(&[(MEMBER, "")]), Ok(3));
-    assert_eq!(counts(&[]), Err("a node counts what it shows"));
+    assert_eq!(counts(&[]), Err("a collection's cardinality matches its elements"));
 }
 
 #[test]
@@ -185,12 +185,12 @@ fn readers_are_shown_one_value_of_all_writes() {
     let is = |list| shows("merges", &history, &known, &[(MERGED, list)]).map(|it| it.checked);
     assert_eq!(is("[1,2]"), Ok(3));
     assert_eq!(is("[1,2,3]"), Ok(3));
-    assert_eq!(is("[1]"), Err("every acknowledged write is in it"));
-    assert_eq!(is("[1,2,4]"), Err("what is shown was written"));
-    assert_eq!(is("1"), Err("readers are shown one value"));
+    assert_eq!(is("[1]"), Err("the merged value includes every acknowledged write"));
+    assert_eq!(is("[1,2,4]"), Err("the merged value contains only written values"));
+    assert_eq!(is("1"), Err("reads return one merged value"));
     let mut apart = history.clone();
     let shown = Shown { rows: BTreeMap::from([(MERGED, Bytes::from("[1,2,3]"))]), count: 1 };
     apart.tell(What::Shown { node: NodeId(4), key: MERGED, shown: Some(shown) });
     let apart = shows("merges", &apart, &known, &[(MERGED, "[1,2]")]).map(|it| it.checked);
-    assert_eq!(apart, Err("all nodes show the same"));
+    assert_eq!(apart, Err("all nodes return the same merged value"));
 }

@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 
 use meridian_crdt::Dot;
-use meridian_types::NodeId;
+use meridian_types::{ConsistencyLevel, NodeId};
 
 use super::{Oracle, Try, VnodeDot, Write};
 use crate::history::{Key, Loss, LossCause, Need, SyncPromise};
 
 impl Oracle {
     /// Whether a promise to keep this dot has lapsed: at least `holders` nodes that had it lost it
-    /// in ways that the promise allows for.
+    /// in ways that the promise allows for. A process kill is never one of them.
     #[must_use]
     pub fn may_be_lost(&self, key: Key, dot: Dot, holders: usize) -> bool {
         let Some(place) = self.place(key, dot) else { return false };
         let losers: BTreeSet<NodeId> = self
             .losses_of(place)
-            .filter(|loss| self.is_permitted(loss, key, dot))
+            .filter(|loss| loss.cause != LossCause::Kill && self.is_permitted(loss, key, dot))
             .map(|loss| loss.node)
             .collect();
         losers.len() >= holders.max(1)
@@ -31,10 +31,11 @@ impl Oracle {
     }
 
     /// Whether the sync policy lets a node lose this dot in this way. What was done to the disk is
-    /// beyond it; a crash takes back only what nobody was told of, or what was told just now.
+    /// beyond it. A kill may take only what the node had not acknowledged, and a power cut also what
+    /// it acknowledged within the sync interval.
     #[must_use]
     pub fn is_permitted(&self, loss: &Loss, key: Key, dot: Dot) -> bool {
-        if loss.cause != LossCause::Crash {
+        if !matches!(loss.cause, LossCause::Crash | LossCause::Kill) {
             return true;
         }
         // A node that had lost it before, and got it again, is held to what it told since.
@@ -42,10 +43,19 @@ impl Oracle {
             let earlier = |l: &&Loss| l.node == loss.node && l.since < loss.since;
             self.losses_of(place).filter(earlier).map(|earlier| earlier.since).max()
         });
-        let told = self.mint(key, dot).and_then(|mint| mint.told_by(loss.node, before));
+        let told = self.mint(key, dot).and_then(|mint| {
+            let write = mint.write.and_then(|name| self.write(name));
+            if !write.is_some_and(may_have_reserved_dot) {
+                return mint.told_by(loss.node, before);
+            }
+            // Another node sends a reserved dot, which says nothing about the replica it names.
+            let acks = mint.acks.get(&loss.node)?.iter().copied();
+            acks.filter(|ack| before.is_none_or(|before| *ack > before)).min()
+        });
         let Some(told) = told else { return true };
         match self.setting.sync {
             _ if told > loss.since => true,
+            _ if loss.cause == LossCause::Kill => false,
             SyncPromise::Always => false,
             SyncPromise::Within(window) => loss.since - told <= window,
         }
@@ -69,7 +79,9 @@ impl Oracle {
     fn unnamed_loss(&self, write: &Write, holders: usize) -> bool {
         let of_row = |loss: &&Loss| {
             let place = self.setting.keys.get(&write.key);
-            place.is_some_and(|place| place.vnode == loss.vnode) && loss.since >= write.invoked()
+            place.is_some_and(|place| place.vnode == loss.vnode)
+                && loss.since >= write.invoked()
+                && loss.cause != LossCause::Kill
         };
         let replaced = |t: &Try| !self.disk_changes(t.node).is_empty();
         holders <= 1 && (self.losses.iter().any(|l| of_row(&l)) || write.tries.iter().any(replaced))
@@ -82,4 +94,8 @@ impl Oracle {
         let Some(place) = self.place(key, dot) else { return false };
         self.losses_of(place).any(|loss| loss.gone.contains(dot))
     }
+}
+
+fn may_have_reserved_dot(write: &Write) -> bool {
+    write.batch.is_some() || write.tries.iter().any(|one| one.level == ConsistencyLevel::Any)
 }

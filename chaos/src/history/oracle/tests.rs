@@ -93,6 +93,21 @@ fn a_node_that_got_back_what_it_had_lost_is_held_to_what_it_told_since() {
 }
 
 #[test]
+fn the_replica_that_reserved_a_dot_is_held_only_to_its_own_acknowledgement() {
+    for has_acked in [false, true] {
+        let mut history = History::of(SIBLINGS);
+        history.write(1, L::Any, PUT, None);
+        history.minted(1, dot(2, 1), 1, &[]);
+        if has_acked {
+            history.acked(2, dot(2, 1));
+        }
+        history.lost(2, LossCause::Crash, &[dot(2, 1)]);
+        let oracle = history.oracle(&Final::default());
+        assert_eq!(oracle.is_permitted(&oracle.losses()[0], SIBLINGS, dot(2, 1)), !has_acked);
+    }
+}
+
+#[test]
 fn a_quorum_write_may_be_lost_when_a_quorum_has_lost_it() {
     let mut history = History::of(SIBLINGS);
     history.wrote(1, PUT, dot(1, 1), &[]);

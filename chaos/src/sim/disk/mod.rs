@@ -1,22 +1,20 @@
-//! The disk of a simulated machine: a node's data directory and its metadata, and what may happen
-//! to them. It outlives the node's lives.
+//! The disk of a simulated machine: a node's data directory and its metadata directory. It outlives
+//! the node's processes.
 //!
-//! | what happens | what it takes |
+//! | Event | Loses |
 //! |---|---|
-//! | [`Loss::Nothing`]: the process is killed | what the process had not written. What it had written and not synced is still at risk: a later power cut takes it |
-//! | [`Loss::Unsynced`]: power cut | everything that no sync covered, names as well as bytes; metadata that no flush covered |
-//! | [`Loss::Torn`]: power cut | any part of that, by the seed: each change of a name or not, each file cut anywhere behind its synced prefix, sectors before the cut that read as zeros; of the metadata the last changes, any number of them |
-//! | [`Disk::cut_at_sync`] | as a power cut, in the middle of whatever syncs then: that sync has happened or not, and nobody is told |
-//! | [`Disk::wipe`] | everything of a part, as a new disk in its place |
-//! | [`Disk::restore`] | what was written to a part since the snapshot |
-//! | [`Disk::rot`] | one bit, for good; a node that runs may have the right one in memory |
-//! | [`Disk::set_quota`] | nothing: what finds no room is refused, and that is told |
-//! | [`Pace::set_slowness`] | nothing but time |
-//! | [`Disk::faults`] | what the rule says, until the disk is put to another life |
+//! | [`Loss::Nothing`]: a process kill | What the process had not written. Unsynced bytes stay at risk from a later power cut |
+//! | [`Loss::WrittenBack`]: a power cut | The same, but the next process cannot prove it |
+//! | [`Loss::Unsynced`]: a power cut | All unsynced names and bytes |
+//! | [`Loss::Torn`]: a power cut | Any part of those: names, file tails, single sectors |
+//! | [`Disk::cut_at_sync`] | As a power cut, just before or after a sync that then fails |
+//! | [`Disk::wipe`] | A whole directory |
+//! | [`Disk::restore`] | What was written to a directory since the snapshot |
+//! | [`Disk::rot`] | One bit of the data directory |
+//! | [`Disk::fill`], [`Pace::set_slowness`] | Nothing; writes fail or take longer |
 //!
-//! A life works on [`Disk::fs`] and [`Disk::metadata`] as they were when it began. Whatever ends a
-//! life (everything above `rot` in the table) leaves those to it: an old life that goes
-//! on writing, or is dropped late, does so in nobody's sight.
+//! [`MetadataDir`] says what sled loses. Each event above `rot` leaves the old files to the old
+//! process, so its late writes are never seen.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,10 +25,12 @@ use meridian_vfs::{CrashChoice, FaultFs, Fs, MemFs, SyncMoment, read_all};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+mod metadata;
 mod pace;
 #[cfg(test)]
 mod tests;
 
+pub use metadata::MetadataDir;
 pub use pace::{DiskTiming, Pace};
 
 use super::Draw;
@@ -40,10 +40,26 @@ use super::Draw;
 pub enum Loss {
     /// The process is killed, the machine stays up.
     Nothing,
+    /// A power cut just after the operating system wrote everything back.
+    WrittenBack,
     /// A power cut, on a disk that keeps nothing but what it was told to.
     Unsynced,
     /// A power cut, on a disk that has kept some of the rest, by this seed.
     Torn(u64),
+}
+
+impl Loss {
+    fn applied_to(self, fs: &MemFs) -> MemFs {
+        match self {
+            Self::Nothing => fs.fork(),
+            // The first copy makes everything durable, and the second drops the machine's memory.
+            Self::WrittenBack => {
+                fs.crash_clone(CrashChoice::KeepEverything).crash_clone(CrashChoice::LoseUnsynced)
+            }
+            Self::Unsynced => fs.crash_clone(CrashChoice::LoseUnsynced),
+            Self::Torn(seed) => fs.crash_clone(CrashChoice::Torn(seed)),
+        }
+    }
 }
 
 /// A part of a disk.
@@ -97,37 +113,40 @@ pub struct Rotten {
 
 /// A disk as it was at some moment. Restored as often as one likes.
 #[derive(Clone, Debug)]
-pub struct DiskSnapshot {
-    data: MemFs,
-    metadata: MemMetadata,
-}
+pub struct DiskSnapshot(Content);
 
 /// Data and metadata.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Content {
     data: MemFs,
-    metadata: MemMetadata,
+    metadata: MetadataDir,
 }
 
 impl Content {
     fn after(&self, loss: Loss) -> Self {
-        let Self { data, metadata } = self;
-        match loss {
-            Loss::Nothing => Self { data: data.fork(), metadata: metadata.fork() },
-            Loss::Unsynced => {
-                let (data, metadata) =
-                    (data.crash_clone(CrashChoice::LoseUnsynced), metadata.crash_clone());
-                if broken(Mutation::DropTailOnReplay) {
-                    drop_tail(&data);
-                }
-                Self { data, metadata }
-            }
-            Loss::Torn(seed) => Self {
-                data: data.crash_clone(CrashChoice::Torn(seed)),
-                metadata: metadata.crash_clone_keeping(seed),
-            },
+        let data = loss.applied_to(&self.data);
+        if loss == Loss::Unsynced && broken(Mutation::DropTailOnReplay) {
+            drop_tail(&data);
         }
+        Self { data, metadata: self.metadata.after(loss) }
     }
+
+    fn file_systems(&self) -> [&MemFs; 2] {
+        [&self.data, &self.metadata.durable]
+    }
+}
+
+/// The state of a power cut that waits for a sync.
+#[derive(Debug, Default)]
+enum Cut {
+    #[default]
+    None,
+    Armed {
+        syncs_left: u64,
+        content: Content,
+    },
+    /// What the cut has left.
+    Struck(Content),
 }
 
 /// Bytes that a broken disk forgets although they were synced: a few writes.
@@ -151,17 +170,16 @@ pub struct Disk {
     content: Content,
     faults: FaultFs,
     pace: Pace,
-    /// What a cut at a sync has left.
-    left: Arc<Mutex<Option<Content>>>,
+    cut: Arc<Mutex<Cut>>,
 }
 
 impl Disk {
     /// An empty disk. `draw` decides how long each of its operations takes.
     #[must_use]
     pub fn new(timing: DiskTiming, draw: Draw) -> Self {
-        let content = Content { data: MemFs::new(), metadata: MemMetadata::new() };
+        let content = Content::default();
         let faults = FaultFs::new(Arc::new(content.data.clone()));
-        Self { content, faults, pace: Pace::new(timing, draw), left: Arc::default() }
+        Self { content, faults, pace: Pace::new(timing, draw), cut: Arc::default() }
     }
 
     /// The data directory's file system, for a life.
@@ -170,10 +188,16 @@ impl Disk {
         Arc::new(self.faults.clone())
     }
 
-    /// The metadata, for a life; and where its hints are.
+    /// The metadata directory, for one process.
+    #[must_use]
+    pub fn metadata_dir(&self) -> MetadataDir {
+        self.content.metadata.clone()
+    }
+
+    /// The sled tier of [`Self::metadata_dir`]. A power cut can take even its flushed changes.
     #[must_use]
     pub fn metadata(&self) -> MemMetadata {
-        self.content.metadata.clone()
+        self.content.metadata.sled()
     }
 
     /// The data directory's files, past all faults.
@@ -200,72 +224,87 @@ impl Disk {
         self.content.data.set_quota(bytes);
     }
 
-    /// Ends a life: what the next one finds. After [`Self::cut_at_sync`] has struck, that is what it
-    /// left, whatever the loss.
+    /// Lets each directory grow by at most `bytes_left`; `None` lifts the limit.
+    pub fn fill(&self, bytes_left: Option<u64>) {
+        for fs in self.content.file_systems() {
+            fs.set_quota(bytes_left.map(|left| fs.used() + left));
+        }
+    }
+
+    /// Ends a process. If [`Self::cut_at_sync`] has struck, its loss applies instead of this one.
     pub fn crash(&mut self, loss: Loss) {
         let content = self.ended(loss);
         self.put(content);
     }
 
     fn ended(&self, loss: Loss) -> Content {
-        let left = self.left.lock().take();
-        left.unwrap_or_else(|| self.content.after(loss))
+        match std::mem::take(&mut *self.cut.lock()) {
+            Cut::Struck(content) => content,
+            Cut::None | Cut::Armed { .. } => self.content.after(loss),
+        }
     }
 
-    /// The power goes at the `nth` sync of a file or a directory from now, from 1, before it has
-    /// happened or after. From then on nothing that this life asks of its disk succeeds, that sync
-    /// included: so no promise goes out that the disk does not keep. The world sees
-    /// [`Self::is_cut`] and ends the life.
+    /// Cuts the power before or after the `nth` sync from now, counted from 1 over both directories.
+    /// That sync and all later operations fail, so the node acknowledges nothing that the disk does
+    /// not keep. The world sees [`Self::is_cut`] and ends the process.
     pub fn cut_at_sync(&self, nth: u64, moment: SyncMoment, loss: Loss) {
-        let at = self.content.data.sync_points() + nth;
-        let (metadata, left) = (self.content.metadata.clone(), Arc::clone(&self.left));
-        self.content.data.set_sync_hook(move |data, point| {
-            if point.number == at && point.moment == moment {
-                data.cut_power();
-                metadata.set_failing(true);
-                let (data, metadata) = (data.clone(), metadata.clone());
-                *left.lock() = Some(Content { data, metadata }.after(loss));
-            }
-        });
+        *self.cut.lock() = Cut::Armed { syncs_left: nth, content: self.content.clone() };
+        for fs in self.content.file_systems() {
+            // Weak, because the cut refers to the file system that owns this hook.
+            let cut = Arc::downgrade(&self.cut);
+            fs.set_sync_hook(move |_, point| {
+                let Some(cut) = cut.upgrade().filter(|_| point.moment == moment) else { return };
+                let cut = &mut *cut.lock();
+                let Cut::Armed { syncs_left, content } = cut else { return };
+                *syncs_left = syncs_left.saturating_sub(1);
+                if *syncs_left == 0 {
+                    content.file_systems().into_iter().for_each(MemFs::cut_power);
+                    content.metadata.sled.set_failing(true);
+                    *cut = Cut::Struck(content.after(loss));
+                }
+            });
+        }
     }
 
-    /// Whether [`Self::cut_at_sync`] has struck, and nobody has ended the life yet.
+    /// Cancels a [`Self::cut_at_sync`] that has not struck.
+    pub fn cancel_cut(&self) {
+        if !self.is_cut() {
+            *self.cut.lock() = Cut::None;
+        }
+    }
+
+    /// Whether [`Self::cut_at_sync`] has struck and the process has not been ended yet.
     #[must_use]
     pub fn is_cut(&self) -> bool {
-        self.left.lock().is_some()
+        matches!(*self.cut.lock(), Cut::Struck(_))
     }
 
-    /// A new disk in the place of a part; the rest as after [`Loss::Nothing`].
+    /// Empties a part; the rest is as after [`Loss::Nothing`].
     pub fn wipe(&mut self, part: Part) {
-        let mut content = self.ended(Loss::Nothing);
-        if part.has_data() {
-            content.data = MemFs::new();
-            content.data.set_quota(self.content.data.quota());
-        }
-        if part.has_metadata() {
-            content.metadata = MemMetadata::new();
-        }
-        self.put(content);
+        self.replace(part, Content::default());
     }
 
-    /// The disk as it is now, what was not synced included: of one moment, as no copy of a running
-    /// node's files would be.
+    /// An atomic copy of the disk, including unsynced bytes.
     #[must_use]
     pub fn snapshot(&self) -> DiskSnapshot {
-        let Content { data, metadata } = self.content.after(Loss::Nothing);
-        DiskSnapshot { data, metadata }
+        DiskSnapshot(self.content.after(Loss::Nothing))
     }
 
-    /// Puts a part back as it was; the rest as after [`Loss::Nothing`]. All that is put back is
-    /// durable: it was copied there. The quota is what it is now.
+    /// Restores a part durably; the rest is as after [`Loss::Nothing`].
     pub fn restore(&mut self, snapshot: &DiskSnapshot, part: Part) {
+        self.replace(part, snapshot.0.after(Loss::WrittenBack));
+    }
+
+    fn replace(&mut self, part: Part, new: Content) {
         let mut content = self.ended(Loss::Nothing);
+        for (new, old) in new.file_systems().into_iter().zip(self.content.file_systems()) {
+            new.set_quota(old.quota());
+        }
         if part.has_data() {
-            content.data = snapshot.data.crash_clone(CrashChoice::KeepEverything);
-            content.data.set_quota(self.content.data.quota());
+            content.data = new.data;
         }
         if part.has_metadata() {
-            content.metadata = snapshot.metadata.copy();
+            content.metadata = new.metadata;
         }
         self.put(content);
     }
@@ -293,8 +332,8 @@ impl Disk {
     }
 
     fn put(&mut self, content: Content) {
-        // That of the old life's hook, if it has one, is nobody's.
-        self.left = Arc::default();
+        // Detaches the hooks of the old process.
+        self.cut = Arc::default();
         self.faults = FaultFs::new(Arc::new(content.data.clone()));
         self.content = content;
     }

@@ -2,7 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_store::{
-    Identity, LocalWrite, LogMode, Metadata, Opened, Store, StoreError, StoreOptions, SyncPolicy,
+    Identity, LocalWrite, LogMode, Metadata, Opened, SledMetadata, Store, StoreError, StoreOptions,
+    SyncPolicy,
 };
 use meridian_types::catalog::Version;
 use meridian_types::{
@@ -23,6 +24,7 @@ fn disk() -> Disk {
 struct Life {
     store: Store,
     opened: Opened,
+    metadata: SledMetadata,
 }
 
 impl Life {
@@ -42,10 +44,11 @@ impl Life {
             block_cache_bytes: 1 << 20,
             ..StoreOptions::default()
         };
+        let metadata = disk.metadata_dir().open()?;
         let (store, opened) = Store::open(
             disk.fs(),
             Path::new("/data"),
-            Arc::new(disk.metadata()),
+            Arc::new(metadata.clone()),
             Identity { cluster, node: NodeId(1), node_name, dc, rack },
             options,
             Incarnation(incarnation),
@@ -56,7 +59,7 @@ impl Life {
         catalog.create_keyspace("ks", replication, Version::default()).unwrap();
         catalog.create_table(&name(), TableOptions::default(), Version::default()).unwrap();
         store.join_catalog(&catalog)?;
-        Ok(Self { store, opened })
+        Ok(Self { store, opened, metadata })
     }
 
     fn row(&self, key: &str) -> RowKey {
@@ -160,7 +163,7 @@ fn a_cut_at_a_sync_breaks_no_promise() {
         driver.sync().unwrap();
         life.put("cut").unwrap();
         disk.cut_at_sync(1, moment, Loss::Unsynced);
-        let metadata = disk.metadata();
+        let metadata = life.metadata.clone();
         metadata.put(b"not flushed", b"").unwrap();
         assert!(!disk.is_cut());
         assert!(driver.sync().is_err(), "nobody is told that it was synced");
@@ -171,7 +174,7 @@ fn a_cut_at_a_sync_breaks_no_promise() {
         let next = Life::begin(&disk, 2).unwrap();
         assert!(next.has("kept") && !next.has("after"));
         assert_eq!(next.has("cut"), moment == SyncMoment::After);
-        assert!(disk.metadata().get(b"not flushed").unwrap().is_none());
+        assert!(next.metadata.get(b"not flushed").unwrap().is_none());
     }
 }
 
@@ -273,7 +276,7 @@ fn rot_is_one_bit_of_what_it_says() {
         assert!(Rot::Table.is_of(&rotten.path));
         for (path, _) in disk.data().files() {
             let read = |fs: &MemFs| read_all(fs, &path).unwrap();
-            let (now, was) = (read(disk.data()), read(&was.data));
+            let (now, was) = (read(disk.data()), read(&was.0.data));
             let flipped = now.iter().zip(&was).map(|(now, was)| (now ^ was).count_ones());
             assert_eq!(flipped.sum::<u32>(), u32::from(path == rotten.path), "{path:?}");
         }
@@ -293,8 +296,54 @@ fn rot_is_one_bit_of_what_it_says() {
     assert!(found.unwrap_or(true));
 }
 
+#[test]
+fn a_power_cut_takes_flushed_changes_from_sled_but_not_from_the_metadata_store() {
+    let mut in_sled = BTreeSet::new();
+    for loss in (0..6).map(Loss::Torn).chain([Loss::Unsynced]) {
+        let mut disk = disk();
+        for (value, end) in [(b"old", Loss::Nothing), (b"new", loss)] {
+            let metadata = disk.metadata_dir().open().unwrap();
+            metadata.put(b"catalog", value).unwrap();
+            metadata.flush().unwrap();
+            disk.metadata().flush().unwrap();
+            disk.crash(end);
+        }
+        in_sled.insert(disk.metadata().get(b"catalog").unwrap());
+        let found = disk.metadata_dir().open().unwrap().get(b"catalog").unwrap();
+        assert_eq!(found, Some(Bytes::from("new")), "{loss:?}");
+    }
+    assert_eq!(in_sled, BTreeSet::from([None, Some("old".into()), Some("new".into())]));
+}
+
+#[test]
+fn a_kill_takes_only_unflushed_changes_from_sled() {
+    let mut disk = disk();
+    disk.metadata().put(b"flushed", b"").unwrap();
+    disk.metadata().flush().unwrap();
+    disk.metadata().put(b"buffered", b"").unwrap();
+    disk.crash(Loss::Nothing);
+    let has = |key: &[u8]| disk.metadata().get(key).unwrap().is_some();
+    assert!(has(b"flushed") && !has(b"buffered"));
+}
+
+#[test]
+fn only_a_kill_leaves_proof_that_the_wal_is_complete() {
+    let dir = Path::new("/data");
+    let has_proof = |end: &dyn Fn(&mut Disk)| {
+        let mut disk = disk();
+        disk.fs().volatile_slot(dir).unwrap().store([1, 2]);
+        end(&mut disk);
+        disk.fs().volatile_slot(dir).unwrap().load().is_some()
+    };
+    assert!(has_proof(&|disk| disk.crash(Loss::Nothing)));
+    for loss in [Loss::WrittenBack, Loss::Unsynced, Loss::Torn(1)] {
+        assert!(!has_proof(&|disk| disk.crash(loss)), "{loss:?}");
+    }
+    assert!(!has_proof(&|disk| disk.restore(&disk.snapshot(), Part::Data)));
+}
+
 impl DiskSnapshot {
     fn content(&self) -> Content {
-        Content { data: self.data.fork(), metadata: self.metadata.fork() }
+        self.0.after(Loss::Nothing)
     }
 }

@@ -63,7 +63,7 @@ impl Owner {
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Node { id, life } => write!(f, "node {id} life {life}"),
+            Self::Node { id, life } => write!(f, "node {id} process {life}"),
             Self::Client(number) => write!(f, "client {number}"),
             Self::World => f.write_str("world"),
         }
@@ -81,7 +81,9 @@ pub enum Order {
 
 /// Tasks go on waking each other while no time passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{polls} polls at one time and no end; the last was of {last}")]
+#[error(
+    "livelock: tasks were polled {polls} times without simulated time advancing; the last task belonged to {last}"
+)]
 pub struct Livelock {
     /// Polls that were made.
     pub polls: u64,
