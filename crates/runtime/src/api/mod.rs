@@ -8,5 +8,4 @@ pub(crate) mod admin;
 pub(crate) mod data;
 mod router;
 
-pub(crate) use data::read_level;
 pub(crate) use router::Router;

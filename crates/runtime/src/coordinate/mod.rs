@@ -21,4 +21,4 @@ pub(crate) use pending::PendingWrites;
 pub(crate) use put::{PutAnswer, WriteCoordinator};
 pub(crate) use read::ReadCoordinator;
 pub(crate) use running::Waiting;
-pub(crate) use session::{MaybeSession, Need, OpenSession};
+pub(crate) use session::{MaybeSession, Need, OpenSession, read_level};

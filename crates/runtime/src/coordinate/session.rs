@@ -14,8 +14,6 @@ use meridian_crdt::{
 use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Mutation, VnodeId, broken};
 use parking_lot::Mutex;
 
-use crate::api::read_level;
-
 /// The session of a request, if it has one.
 pub(crate) type MaybeSession<'a> = Option<&'a OpenSession>;
 
@@ -154,5 +152,13 @@ impl OpenSession {
         if seen.len() > 2 * self.limits.vnodes {
             seen.trim(self.limits);
         }
+    }
+}
+
+/// The level at which a write reads the current value.
+pub(crate) fn read_level(level: ConsistencyLevel) -> ConsistencyLevel {
+    match level {
+        ConsistencyLevel::Any => ConsistencyLevel::One,
+        other => other,
     }
 }

@@ -16,8 +16,6 @@ mod sibling_caps;
 mod typed;
 mod write;
 
-use meridian_types::ConsistencyLevel;
-
 pub(crate) use batch::MultiKey;
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;
@@ -27,11 +25,3 @@ pub(crate) use serial::SerialOps;
 pub(crate) use sibling_caps::SiblingCaps;
 pub(crate) use typed::TypedWrites;
 pub(crate) use write::Writes;
-
-/// The level at which a write reads the current value.
-pub(crate) fn read_level(level: ConsistencyLevel) -> ConsistencyLevel {
-    match level {
-        ConsistencyLevel::Any => ConsistencyLevel::One,
-        other => other,
-    }
-}

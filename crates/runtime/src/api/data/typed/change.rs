@@ -16,10 +16,9 @@ use super::TypedWrites;
 use super::pop::check_pop;
 use super::read::KeyReader;
 use crate::api::data::many::{KEYS_AT_ONCE, sent_together};
-use crate::api::data::read_level;
 use crate::api::data::rows::raised_read_error;
 use crate::cluster::TableRef;
-use crate::coordinate::{MaybeSession, OpenSession};
+use crate::coordinate::{MaybeSession, OpenSession, read_level};
 use crate::load::{Budget, Forwarded};
 
 impl TypedWrites {

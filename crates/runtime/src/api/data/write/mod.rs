@@ -14,14 +14,13 @@ use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, TableName, WriteId};
 
 use super::read::Reads;
-use super::read_level;
 use super::resolve::{ResolvedWrite, Resolver};
 use super::rows::RowReader;
 use super::serial::{SerialOps, scope_of};
 use super::sibling_caps::SiblingCaps;
 use super::typed::TypedWrites;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Intents, MaybeSession, WriteCoordinator};
+use crate::coordinate::{Intents, MaybeSession, WriteCoordinator, read_level};
 use crate::env::Env;
 use crate::load::{Budget, Forwarded};
 use crate::net::Rpc;
