@@ -16,6 +16,8 @@ mod sibling_caps;
 mod typed;
 mod write;
 
+use meridian_service::RequestError;
+
 pub(crate) use batch::MultiKey;
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;
@@ -25,3 +27,17 @@ pub(crate) use serial::SerialOps;
 pub(crate) use sibling_caps::SiblingCaps;
 pub(crate) use typed::TypedWrites;
 pub(crate) use write::Writes;
+
+/// Whether a leading replica refused a write without effect, for a reason that may be its own.
+///
+/// That includes `Unavailable`: a replica that has just restarted has its local links before those
+/// to other datacenters.
+fn another_replica_may_lead(error: &RequestError) -> bool {
+    matches!(
+        error,
+        RequestError::Failed { write: false, .. }
+            | RequestError::Unavailable { .. }
+            | RequestError::SessionBehind { .. }
+            | RequestError::Stopping
+    )
+}

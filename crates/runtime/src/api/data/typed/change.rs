@@ -15,6 +15,7 @@ use meridian_types::{ConsistencyLevel, NodeId, ReadClass, RowName, WriteId};
 use super::TypedWrites;
 use super::pop::check_pop;
 use super::read::KeyReader;
+use crate::api::data::another_replica_may_lead;
 use crate::api::data::many::{KEYS_AT_ONCE, sent_together};
 use crate::api::data::rows::raised_read_error;
 use crate::cluster::TableRef;
@@ -69,7 +70,7 @@ impl TypedWrites {
         for leader in before {
             let left = budget.left(self.env.now());
             match self.change_at(&left, *leader, table, change.clone(), session).await {
-                Err(error) if may_go_on(&error) => {}
+                Err(error) if another_replica_may_lead(&error) => {}
                 done => return done,
             }
         }
@@ -163,16 +164,6 @@ impl TypedWrites {
         let reads: Vec<_> = names.into_iter().map(read).collect();
         sent_together(stream::iter(reads).buffered(KEYS_AT_ONCE).try_collect()).await
     }
-}
-
-/// Whether another replica may do it: this one has done nothing, and that says nothing of the others.
-fn may_go_on(error: &RequestError) -> bool {
-    matches!(
-        error,
-        RequestError::Failed { write: false, .. }
-            | RequestError::SessionBehind { .. }
-            | RequestError::Stopping
-    )
 }
 
 /// Refuses steps that do not belong together, and fills in what the key must be.

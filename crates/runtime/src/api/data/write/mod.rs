@@ -11,8 +11,9 @@ use meridian_service::{
     Request, RequestError, Touch, TouchOutcome,
 };
 use meridian_store::Store;
-use meridian_types::{ConsistencyLevel, TableName, WriteId};
+use meridian_types::{ConsistencyLevel, NodeId, TableName, WriteId};
 
+use super::another_replica_may_lead;
 use super::read::Reads;
 use super::resolve::{ResolvedWrite, Resolver};
 use super::rows::RowReader;
@@ -80,7 +81,7 @@ impl Writes {
     pub(crate) async fn put(
         self: &Arc<Self>,
         context: &CallContext,
-        mut put: Put,
+        put: Put,
         forwarded: Forwarded,
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
@@ -99,13 +100,7 @@ impl Writes {
         }
         match self.route_write(&table, &put.item.key, put.consistency, forwarded)? {
             Route::Here => self.put_here(context, &table, put, None).await.map(Outcome::Put),
-            Route::HandTo(node) => {
-                let level = put.consistency;
-                // The ID is assigned here, so that the replica mints one dot however often the
-                // write arrives.
-                put.item.write_id.get_or_insert_with(|| WriteId(self.env.fresh_uuid()));
-                self.rpc.forward(context, node, level, Request::Put(put)).await
-            }
+            Route::HandTo(node) => Box::pin(self.forward_put(context, &table, put, node)).await,
             Route::StoreIntent => self.store_intent(&table, put.item).await.map(Outcome::Put),
         }
     }
@@ -187,6 +182,31 @@ impl Writes {
         let left = budget.left(self.env.now());
         self.put(&left, put, forwarded, session).await?;
         Ok(Outcome::Touched(TouchOutcome { existed: true, changed: true }))
+    }
+
+    /// Forwards a put to `first`, and then to the other local replicas if it declines.
+    async fn forward_put(
+        &self,
+        context: &CallContext,
+        table: &TableRef,
+        mut put: Put,
+        first: NodeId,
+    ) -> Result<Outcome, RequestError> {
+        // The ID is assigned here, so that the replica mints one dot however often the write
+        // arrives.
+        put.item.write_id.get_or_insert_with(|| WriteId(self.env.fresh_uuid()));
+        let replicas = table.keyspace.placement.replicas(self.store.vnode_of(&put.item.key));
+        let is_other = |node: &NodeId| *node != first && self.cluster.is_alive(*node);
+        let mut others = replicas.in_dc(self.env.dc()).iter().copied().filter(is_other);
+        let (budget, mut leader) = (Budget::new(context, self.env.now()), first);
+        loop {
+            let (left, request) = (budget.left(self.env.now()), Request::Put(put.clone()));
+            let result = self.rpc.forward(&left, leader, put.consistency, request).await;
+            match others.next() {
+                Some(next) if result.as_ref().is_err_and(another_replica_may_lead) => leader = next,
+                _ => return result,
+            }
+        }
     }
 
     fn route_write(

@@ -10,6 +10,7 @@ use meridian_service::{
 use meridian_types::{ConsistencyLevel, NodeId, WriteId};
 
 use super::Writes;
+use crate::api::data::another_replica_may_lead;
 use crate::api::data::rows::raised_read_error;
 use crate::cluster::TableRef;
 use crate::coordinate::{Need, OpenSession};
@@ -68,7 +69,13 @@ impl Writes {
         let level = put.consistency;
         // All attempts share the ID, so that they are one write.
         put.item.write_id.get_or_insert_with(|| WriteId(self.env.fresh_uuid()));
+        let mut failure = RequestError::SessionBehind { level };
         for leader in leaders {
+            // Only a lagging datacenter justifies a round trip to another one.
+            let is_behind = matches!(failure, RequestError::SessionBehind { .. });
+            if !is_behind && !self.cluster.is_near(leader) {
+                break;
+            }
             let left = budget.left(self.env.now());
             let result = if leader == self.env.id() {
                 self.put_as_leader(&left, table, put.clone(), session).await
@@ -76,11 +83,11 @@ impl Writes {
                 self.put_through(&left, leader, put.clone(), session).await
             };
             match result {
-                Err(RequestError::SessionBehind { .. }) => {}
+                Err(error) if another_replica_may_lead(&error) => failure = error,
                 other => return other,
             }
         }
-        Err(RequestError::SessionBehind { level })
+        Err(failure)
     }
 
     /// The replicas that may mint the dot, in the order in which they are tried.
