@@ -34,6 +34,8 @@ struct ControlLoop {
     loaded: BTreeMap<(NodeId, HintId), Hint>,
     /// When the rebuild status was last published.
     shown: Millis,
+    /// Whether the rebuild status has changed since then.
+    rebuild_changed: bool,
     /// The gossip round after which the peer status was last published.
     round: Option<Millis>,
 }
@@ -106,8 +108,14 @@ impl ControlPlane {
         let node = Node::new(self.env.id(), peers, near, gossip, options, self.env.now());
         let mut alarm = Alarm::new(Arc::clone(self.env.host()));
         let shown = self.env.now();
-        let mut control =
-            ControlLoop { plane: self, node, loaded: BTreeMap::new(), shown, round: None };
+        let mut control = ControlLoop {
+            plane: self,
+            node,
+            loaded: BTreeMap::new(),
+            shown,
+            rebuild_changed: false,
+            round: None,
+        };
         for peer in control.plane.cluster.topology().clone().nodes() {
             control.step(NodeEvent::PeerFound { node: peer.id, dc: peer.dc });
         }
@@ -201,14 +209,14 @@ impl ControlLoop {
             ) => Some(*peer),
             _ => None,
         };
-        let mut rebuilding = matches!(event, NodeEvent::Rebuild(RebuildEvent::Judged { .. }));
+        self.rebuild_changed |= matches!(event, NodeEvent::Rebuild(RebuildEvent::Judged { .. }));
         let mut regrouped = matches!(event, NodeEvent::Link(_));
         let (mut actions, mut moves, mut rebuilds) = (Vec::new(), Vec::new(), Vec::new());
         self.node.step(event, self.plane.env.now(), &mut actions);
         for action in actions {
             match action {
                 NodeAction::Liveness(change) => {
-                    rebuilding = true;
+                    self.rebuild_changed = true;
                     self.publish_liveness(change);
                 }
                 NodeAction::Judged { node, state } => {
@@ -256,18 +264,18 @@ impl ControlLoop {
         }
         let wait = self.node.hints_wait().unwrap_or_default();
         self.plane.load.pause_hints_until(wait);
-        if rebuilding {
+        if self.rebuild_changed {
             self.publish_rebuild_status();
         }
     }
 
     /// Publishes the rebuild status. That scans all rebuilding vnodes, so it happens less often
-    /// when there are many.
+    /// when there are many, and a later step publishes the change.
     fn publish_rebuild_status(&mut self) {
         let now = self.plane.env.now();
         let lacking = self.node.rebuild().lacking();
         if lacking <= FEW_VNODES || now.since(self.shown) >= REBUILD_STATUS_EVERY_MS {
-            self.shown = now;
+            (self.shown, self.rebuild_changed) = (now, false);
             self.plane.rebuild_state.set_status(self.node.rebuild().outlook());
         }
     }
