@@ -184,7 +184,7 @@ impl Client {
         let deadline = Instant::now() + options.timeout;
         let mut at = endpoints.choose(&[], Instant::now());
         let (mut asked, mut attempts, mut pause) = (Vec::new(), 0, options.pause);
-        let mut unknown = None;
+        let mut earlier = None;
         loop {
             let error = match self.attempt(at, id, request, deadline).await {
                 Ok(outcome) => return Ok(outcome),
@@ -199,11 +199,9 @@ impl Client {
             attempts += u32::from(again || !matches!(error, ClientError::NotReached { .. }));
             let late = Instant::now() + if again { pause } else { Duration::ZERO } >= deadline;
             if next == Next::GiveUp || attempts >= options.attempts || late {
-                return Err(worst(unknown, error));
+                return Err(worst(earlier, error));
             }
-            if error.effect() == Effect::Unknown {
-                unknown.get_or_insert(error);
-            }
+            earlier = Some(worst(earlier, error));
             if again {
                 asked.clear();
                 sleep(pause).await;
@@ -351,12 +349,13 @@ impl Client {
     }
 }
 
-/// An earlier attempt that may have written something is worth more than a later one that did not.
-fn worst(unknown: Option<ClientError>, last: ClientError) -> ClientError {
-    match unknown {
-        Some(unknown) if last.effect() == Effect::NotApplied => unknown,
-        _ => last,
-    }
+/// The error to report after several attempts. An unknown outcome comes first, and a node's answer
+/// says more than a node that could not be reached.
+fn worst(earlier: Option<ClientError>, last: ClientError) -> ClientError {
+    let rank = |error: &ClientError| {
+        (error.effect() == Effect::Unknown, !matches!(error, ClientError::NotReached { .. }))
+    };
+    earlier.filter(|earlier| rank(earlier) > rank(&last)).unwrap_or(last)
 }
 
 /// Names every write that has no name yet.

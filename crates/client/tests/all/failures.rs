@@ -127,6 +127,18 @@ async fn what_was_surely_not_done_is_tried_at_another_node() {
 }
 
 #[tokio::test]
+async fn an_unreachable_node_does_not_hide_the_answer_of_another() {
+    let (node, gone) = (Node::start(|_: &Request| unavailable().into()).await, nobody());
+    for addresses in [[&node.addr, &gone.addr], [&gone.addr, &node.addr]] {
+        for attempts in 1..=4 {
+            let options = meridian_client::ClientOptions { attempts, ..options(addresses) };
+            let client = Client::without_connection(options).unwrap();
+            assert_eq!(client.put(put(None)).await.unwrap_err(), unavailable().into());
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_write_that_could_not_be_repeated_truthfully_is_not() {
     let node = Node::with(vec![timeout(true).into(), timeout(true).into()]).await;
     let client = client(&[&node]).await;
