@@ -165,7 +165,10 @@ impl Cluster {
         })
         .await?;
         for node in self.nodes()? {
-            let client = Client::connect(ClientOptions::new([node.grpc.clone()])).await?;
+            let password = self.settings.iter().find_map(|it| it.strip_prefix("listen.password="));
+            let mut options = ClientOptions::new([node.grpc.clone()]);
+            options.password = password.map(Into::into);
+            let client = Client::connect(options).await?;
             eventually(&format!("{} sees all others", node.name), async || {
                 let view = client.cluster().await;
                 view.is_ok_and(|view| view.nodes.iter().all(|other| other.alive))

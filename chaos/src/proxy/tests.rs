@@ -286,7 +286,7 @@ async fn a_link_that_is_not_there_is_refused_with_those_that_are() {
     let error = proxies.cut("us", "mars").unwrap_err().to_string();
     assert_eq!(
         error,
-        "there is no link from `us` to `mars`; there are ap → eu, eu → ap, eu → us, us → eu"
+        "there is no link from `us` to `mars`; the links are ap → eu, eu → ap, eu → us, us → eu"
     );
     assert!(proxies.status().iter().all(|s| !s.conditions.cut));
 }

@@ -213,7 +213,7 @@ fn a_schedule_is_told_line_by_line() {
         "#,
     );
     let shape = Shape::named("three-dc").unwrap();
-    let expected = "   1    1500ms .. 3500ms    us-2 crash (loses what is not synced)\n   \
+    let expected = "   1    1500ms .. 3500ms    us-2 crash (power cut, loses unsynced data)\n   \
                     2        2s .. 5s        eu -> us,ap cut\n";
     assert_eq!(drawn(&scenario, 1).text(shape.topology()), expected);
 }

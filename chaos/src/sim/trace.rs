@@ -146,7 +146,7 @@ mod tests {
         for other in others {
             assert_ne!(hash_of(same), hash_of(other), "{other}");
         }
-        assert_eq!(same.to_string(), "     1.500000 node 3 life 1 sent 00000000000000ff");
+        assert_eq!(same.to_string(), "     1.500000 node 3 process 1 sent 00000000000000ff");
     }
 
     #[test]

@@ -60,7 +60,7 @@ fn whatever_a_module_does_wrong_is_the_same_fault_on_every_replica() {
             "(i64.const 0x00000000_000003e9)",
             MergeFault::TooLarge { what: "merged value", bytes: 1_001, most: 1_000 },
         ),
-        ("(i64.const -1)", MergeFault::NotUnderstood("refused".into())),
+        ("(i64.const -1)", MergeFault::NotUnderstood("returned an error".into())),
     ] {
         let before = siblings();
         let faults =

@@ -29,7 +29,7 @@ fn admin_requests(node: &Node) -> Result<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn flush_and_compact_run_on_the_selected_nodes() -> Result<()> {
     let cluster = Cluster::start("three-node").await?;
-    cluster.meridian(&["table", "create", "app.kv"])?;
+    cluster.meridian(&["table", "create", "app.kv", "--policy", "lww"])?;
     let nodes = cluster.nodes()?;
     let client = connect(&nodes[0]).await?;
     let table = client.table("app.kv")?.at(ConsistencyLevel::All);

@@ -137,7 +137,7 @@ fn samples_that_are_missing_refused_or_come_out_differently_are_told() {
     };
     assert_eq!(check(golden("2")).map(|passed| passed.golden), Ok(1));
     let Err(told) = check(golden("1")) else { panic!("a wrong answer passed") };
-    assert_eq!(told.to_string(), "golden sample `two` became 2, and not 1");
+    assert_eq!(told.to_string(), "golden sample `two` produced 2 instead of 1");
 }
 
 #[test]
@@ -158,9 +158,9 @@ fn a_counterexample_is_told_so_that_one_can_follow_it() {
   c = "\xff\n"
 
   merge(a, b, c) = 7 Oslo
-  merge(b, a)    = a fault: the function did not end within 9 units of fuel
+  merge(b, a)    = an error: the function did not finish within 9 units of fuel
 
-Replicas receive writes in different orders. They would keep different values for good."#;
+Replicas receive writes in different orders, so they would never converge."#;
     assert_eq!(told.to_string(), expected);
 }
 

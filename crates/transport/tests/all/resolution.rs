@@ -27,7 +27,8 @@ impl Sockets for MockResolver {
     fn resolve<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
         self.lookups.fetch_add(1, Ordering::Relaxed);
         Box::pin(async {
-            tokio::time::sleep(self.delay).await;
+            // The name server hangs for the whole delay.
+            let _elapsed = tokio::time::timeout(self.delay, pending::<()>()).await;
             Ok(self.addresses.clone())
         })
     }

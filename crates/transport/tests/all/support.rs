@@ -280,7 +280,10 @@ async fn pipe(
     mut gate: watch::Receiver<bool>,
     per_kib: Duration,
 ) {
-    let mut buf = vec![0; 64 << 10];
+    // A throttled pipe carries one slice per tick.
+    const SLICE_KIB: u32 = 16;
+    let mut ticks = (!per_kib.is_zero()).then(|| tokio::time::interval(per_kib * SLICE_KIB));
+    let mut buf = vec![0; if ticks.is_some() { SLICE_KIB as usize } else { 64 } << 10];
     loop {
         if gate.wait_for(|open| *open).await.is_err() {
             return;
@@ -289,8 +292,9 @@ async fn pipe(
         if n == 0 || gate.wait_for(|open| *open).await.is_err() {
             return;
         }
-        if !per_kib.is_zero() {
-            tokio::time::sleep(per_kib * u32::try_from(n >> 10).unwrap()).await;
+        if let Some(ticks) = &mut ticks {
+            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            ticks.tick().await;
         }
         if to.write_all(&buf[..n]).await.is_err() {
             return;

@@ -26,9 +26,13 @@ async fn forward(mut client: TcpStream, target: String, mbits: u64) -> std::io::
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
         (client.split(), server.split());
     let slowly = async {
-        let mut buffer = vec![0; 64 << 10];
+        // The link carries one buffer per tick.
+        let mut buffer = vec![0; 32 << 10];
+        let mut ticks =
+            tokio::time::interval(Duration::from_micros(buffer.len() as u64 * 8 / mbits));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while let bytes @ 1.. = from_client.read(&mut buffer).await? {
-            tokio::time::sleep(Duration::from_micros(bytes as u64 * 8 / mbits)).await;
+            ticks.tick().await;
             to_server.write_all(&buffer[..bytes]).await?;
         }
         Ok(())
