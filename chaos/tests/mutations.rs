@@ -33,6 +33,7 @@ macro_rules! aimed {
 }
 
 const ADDITIONS: &str = aimed!("additions");
+const CLEARS: &str = aimed!("clears");
 const ENDS: &str = aimed!("ends");
 const FOLDS: &str = aimed!("folds");
 const HALVES: &str = aimed!("halves");
@@ -125,7 +126,7 @@ caught! {
     answer_unsynced: AnswerUnsynced in BEFORE_SYNC within 60 by Monotonic;
     apply_despite_row_context: ApplyDespiteRowContext in ORDER within 10 by Convergence;
     apply_despite_row_context_undeletes: ApplyDespiteRowContext in ORDER within 15 by Deletes;
-    clear_base: ClearBase in TYPES within 30 by Members;
+    clear_base: ClearBase in CLEARS within 30 by Members;
     delete_without_counts: DeleteWithoutCounts in TYPES within 10 by Numbers;
     drop_tail_on_replay: DropTailOnReplay in SYNCED within 5 by Acknowledged;
     empty_after_clear: EmptyAfterClear in TYPES within 10 by Counts;
