@@ -17,6 +17,7 @@ mod layout;
 mod outcome;
 mod request;
 mod shard;
+mod transaction;
 mod typed;
 
 pub use admin::{AdminCall, AdminServing};
@@ -41,6 +42,9 @@ pub use request::{
     SessionTokens, TableChange, TableWrite, Touch, Verify, WriteCondition,
 };
 pub use shard::Shard;
+pub use transaction::{
+    Interpreter, KeyVersion, Program, Results, Slot, Transacting, Transaction, TransactionOutcome,
+};
 pub use typed::{
     Change, ChangeOutcome, End, KeyElement, KeyOutcome, KeyPart, Mistyped, Only, Pop, ReadKey,
     Shows, Step, StepOutcome,
@@ -71,6 +75,31 @@ pub trait Service: Send + Sync + 'static {
     fn admin(&self, _context: CallContext, call: AdminCall) -> AdminServing<'_> {
         Box::pin(std::future::ready(Err(call.unsupported("this node"))))
     }
+
+    /// Runs a transaction on the keys of one slot. The default refuses it.
+    fn transact(&self, _context: CallContext, _transaction: Transaction) -> Transacting<'_> {
+        transaction::unsupported()
+    }
+
+    /// Runs transactions on different slots, all or none. Readers may see one slot change before
+    /// another. The outcomes are in the order of the parts. The default refuses them.
+    fn transact_all(
+        &self,
+        _context: CallContext,
+        _parts: Vec<Transaction>,
+    ) -> Transacting<'_, Vec<TransactionOutcome>> {
+        transaction::unsupported()
+    }
+
+    /// The hash slot of a key. `None` means that the cluster's partitioner has no slots, so that a
+    /// transaction can use only one key.
+    fn slot_of(&self, _key: &[u8]) -> Option<u16> {
+        None
+    }
+
+    /// Installs the interpreter for [`Program::Commands`]. Every node needs one, because any
+    /// replica may run a transaction.
+    fn set_interpreter(&self, _interpreter: Arc<dyn Interpreter>) {}
 
     /// The time by which the service expires values. Listeners convert TTLs with it, or with the
     /// system clock if it is `None`.

@@ -6,7 +6,7 @@ use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Publication, Request, RequestError, Service,
     Serving, Shard,
 };
-use meridian_types::{Millis, TableName};
+use meridian_types::{Millis, Partitioner, TableName};
 
 use super::Node;
 use crate::load::Forwarded;
@@ -25,6 +25,11 @@ impl Service for Node {
 
     fn admin(&self, context: CallContext, call: AdminCall) -> AdminServing<'_> {
         Box::pin(self.subsystems.operations.call(context, call))
+    }
+
+    fn slot_of(&self, key: &[u8]) -> Option<u16> {
+        let partitioner = self.subsystems.cluster.topology().partitioner();
+        (partitioner == Partitioner::SlotMurmur3).then(|| partitioner.token(key).slot())
     }
 
     fn time(&self) -> Option<Millis> {

@@ -7,6 +7,7 @@
 
 mod commit;
 mod count;
+mod evaluate;
 mod fence;
 mod read;
 mod server;
@@ -26,6 +27,7 @@ use crate::env::{Env, Health, Host, Spawner};
 use wal_flusher::WalFlusher;
 
 pub(crate) use count::MAX_ARRANGED;
+pub(crate) use evaluate::Evaluated;
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
 

@@ -1,0 +1,145 @@
+//! Transactions: programs that one replica runs atomically on the keys of one hash slot.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use meridian_types::{ConsistencyLevel, Hlc, Millis, TableName, WriteId};
+
+use crate::{Outcome, Request, RequestError};
+
+/// A transaction that is being served.
+pub type Transacting<'a, T = TransactionOutcome> =
+    Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send + 'a>>;
+
+/// Reads and writes keys of one hash slot in one atomic step.
+///
+/// The program sees every write that a read at its consistency level would have seen. At quorum
+/// levels, the acknowledged transactions of a datacenter on one key have one order. Concurrent
+/// transactions of different datacenters merge by the table's policy.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Transaction {
+    /// The table.
+    pub table: TableName,
+    /// The keys that the program uses: at least one, all in one slot.
+    pub keys: Vec<Bytes>,
+    /// What to run.
+    pub program: Program,
+    /// How many replicas must answer and acknowledge.
+    pub consistency: ConsistencyLevel,
+    /// An idempotency key, generated if absent. Reuse it in retries.
+    pub write_id: Option<WriteId>,
+    /// The program runs only if each of these keys still has this version.
+    pub watched: Vec<(Bytes, KeyVersion)>,
+    /// Whether the program only reads, so that any replica can run it. A write then fails.
+    pub read_only: bool,
+    /// Whether to return the versions of [`Self::keys`].
+    pub with_versions: bool,
+    /// The tokens of the session that the transaction belongs to; see [`crate::InSession`].
+    pub session: Option<Vec<Bytes>>,
+}
+
+impl Transaction {
+    /// An unconditional read-write transaction outside a session.
+    #[must_use]
+    pub const fn new(
+        table: TableName,
+        keys: Vec<Bytes>,
+        program: Program,
+        consistency: ConsistencyLevel,
+    ) -> Self {
+        Self {
+            table,
+            keys,
+            program,
+            consistency,
+            write_id: None,
+            watched: Vec::new(),
+            read_only: false,
+            with_versions: false,
+            session: None,
+        }
+    }
+
+    /// The size of the transaction's keys and values in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let program = match &self.program {
+            Program::Requests(requests) => requests.iter().map(Request::bytes).sum(),
+            Program::Commands(commands) => commands.len(),
+        };
+        let watched = self.watched.iter().map(|(key, _)| key);
+        program + self.keys.iter().chain(watched).map(Bytes::len).sum::<usize>()
+    }
+}
+
+/// The body of a [`Transaction`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Program {
+    /// Key reads and writes, run in order. If one fails, none is applied.
+    Requests(Vec<Request>),
+    /// Input for the [`Interpreter`] of the replica that runs the transaction.
+    Commands(Bytes),
+}
+
+/// The output of a [`Program`]. The variant corresponds to the program's variant.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Results {
+    /// One outcome per request.
+    Outcomes(Vec<Outcome>),
+    /// The interpreter's output.
+    Replies(Bytes),
+}
+
+/// Identifies a state of a key. Every write, delete and expiry of the key changes it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct KeyVersion(pub u128);
+
+/// The result of a [`Transaction`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TransactionOutcome {
+    /// The program's output; `None` if a watched key had changed and nothing ran.
+    pub results: Option<Results>,
+    /// The versions of [`Transaction::keys`] afterwards, if requested.
+    pub versions: Vec<KeyVersion>,
+    /// The timestamp of the last write; zero if nothing was written.
+    pub stamp: Hlc,
+    /// The updated session token, if the transaction was part of a session.
+    pub session: Option<Bytes>,
+}
+
+/// The keys of one hash slot, as a running transaction sees them.
+pub trait Slot {
+    /// Runs a key read or write. It sees the transaction's earlier writes, and its consistency
+    /// level and write ID are ignored.
+    ///
+    /// # Errors
+    /// The request changed nothing. The transaction's earlier writes remain pending.
+    fn run(&mut self, request: Request) -> Result<Outcome, RequestError>;
+
+    /// The time by which values expire. It is constant during a transaction.
+    fn time(&self) -> Millis;
+}
+
+/// Runs [`Program::Commands`]. A protocol listener supplies it, so that the node needs no
+/// knowledge of that protocol's commands.
+pub trait Interpreter: Send + Sync + 'static {
+    /// Runs the commands and returns their encoded replies. It must not wait for I/O, and it may be
+    /// called again for the same transaction after its pending writes were discarded.
+    ///
+    /// # Errors
+    /// An error aborts the transaction, and nothing is written.
+    fn run(
+        &self,
+        table: &TableName,
+        commands: &Bytes,
+        slot: &mut dyn Slot,
+    ) -> Result<Bytes, RequestError>;
+}
+
+/// The error of a service that cannot run transactions.
+pub(crate) fn unsupported<'a, T: Send + 'a>() -> Transacting<'a, T> {
+    let why = "this service does not support transactions".to_owned();
+    Box::pin(std::future::ready(Err(RequestError::InvalidArgument { what: "transaction", why })))
+}
