@@ -13,6 +13,7 @@ mod peers;
 mod planned;
 mod shards;
 mod topology;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use layouts::AllLayouts;
 use ownership::Sealed;
 use planned::Planned;
 use shards::RespListeners;
+use upgrade::Upgrade;
 
 pub(crate) use catalog::{CatalogView, KeyspaceView, TableRef};
 pub use layouts::KnownLayouts;
@@ -49,6 +51,7 @@ pub(crate) struct ClusterView {
     alive: ArcSwap<AliveView>,
     sealed: Sealed,
     resp_listeners: RespListeners,
+    upgrade: Upgrade,
 }
 
 impl ClusterView {
@@ -68,6 +71,7 @@ impl ClusterView {
             alive: ArcSwap::default(),
             sealed: Sealed::default(),
             resp_listeners: RespListeners::default(),
+            upgrade: Upgrade::default(),
             env,
             store,
         }

@@ -12,6 +12,7 @@ mod identity_check;
 mod membership;
 mod pubsub;
 mod rpc;
+mod upgrade;
 
 pub(crate) use clock_poll::ClockPoller;
 pub(crate) use handshake::{handshake_findings, handshake_profile};
@@ -23,3 +24,4 @@ pub(crate) use rpc::{
     Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode, encode_by,
     operation_failed,
 };
+pub(crate) use upgrade::UpgradeWatch;

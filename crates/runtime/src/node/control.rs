@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use meridian_node::layouts::{Own, Report, StewardAction, StewardEvent};
 use meridian_node::{
-    AntiEntropyEvent, AntiEntropyOptions, HandoffAction, HandoffEvent, LivenessChange, Node,
-    NodeAction, NodeEvent, RebuildEvent,
+    AntiEntropyEvent, AntiEntropyOptions, HandoffAction, HandoffEvent, LinkEvent, LivenessChange,
+    Node, NodeAction, NodeEvent, RebuildEvent,
 };
 use meridian_store::{Hint, HintId, Store};
 use meridian_types::{KeyspaceId, Millis, NodeId};
@@ -16,7 +16,7 @@ use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Host, Spawner, milli
 use crate::hints::{Handoff, Hints};
 use crate::load::Load;
 use crate::migration::VnodeMigration;
-use crate::net::{Gossiper, Rpc};
+use crate::net::{Gossiper, Rpc, UpgradeWatch};
 use crate::paxos::Reconfiguration;
 use crate::repair::{AntiEntropy, Lacks, RebuildState, Rebuilder};
 
@@ -47,6 +47,7 @@ pub(crate) struct ControlPlane {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     gossiper: Arc<Gossiper>,
+    upgrade: Arc<UpgradeWatch>,
     load: Arc<Load>,
     hints: Arc<Hints>,
     handoff: Arc<Handoff>,
@@ -65,6 +66,7 @@ impl ControlPlane {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         gossiper: Arc<Gossiper>,
+        upgrade: Arc<UpgradeWatch>,
         load: Arc<Load>,
         hints: Arc<Hints>,
         handoff: Arc<Handoff>,
@@ -80,6 +82,7 @@ impl ControlPlane {
             cluster,
             rpc,
             gossiper,
+            upgrade,
             load,
             hints,
             handoff,
@@ -210,6 +213,9 @@ impl ControlLoop {
             _ => None,
         };
         self.rebuild_changed |= matches!(event, NodeEvent::Rebuild(RebuildEvent::Judged { .. }));
+        if let NodeEvent::Link(LinkEvent::Up { peer, .. }) = &event {
+            self.plane.upgrade.peer_connected(*peer);
+        }
         let mut regrouped = matches!(event, NodeEvent::Link(_));
         let (mut actions, mut moves, mut rebuilds) = (Vec::new(), Vec::new(), Vec::new());
         self.node.step(event, self.plane.env.now(), &mut actions);
@@ -260,6 +266,7 @@ impl ControlLoop {
         let round = self.node.gossip().next_wakeup();
         if regrouped || round != self.round {
             self.round = round;
+            self.plane.upgrade.gossip_changed(self.node.gossip());
             self.plane.gossiper.publish_members(&self.node);
         }
         let wait = self.node.hints_wait().unwrap_or_default();

@@ -25,7 +25,7 @@ use crate::load::Load;
 use crate::migration::{
     CatalogServer, ChangeApplier, ReplicationFactors, TopologyChanges, VnodeMigration,
 };
-use crate::net::{ClockPoller, Gossiper, IdentityCheck, PubSub, Rpc};
+use crate::net::{ClockPoller, Gossiper, IdentityCheck, PubSub, Rpc, UpgradeWatch};
 use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
 };
@@ -108,6 +108,7 @@ impl Subsystems {
         let rpc = build!(Rpc: env store cluster);
         let pubsub = build!(PubSub: cluster rpc);
         let gossiper = build!(Gossiper: env store cluster rpc);
+        let upgrade = build!(UpgradeWatch: env store cluster rpc);
         let clock_poller = build!(ClockPoller: env store health cluster rpc);
         let identity_check = build!(IdentityCheck: env store cluster rpc; opened.first);
 
@@ -195,8 +196,8 @@ impl Subsystems {
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub load replica_server
             repair_server catalog_sync acceptor pending batches migration catalog_server
             operations router);
-        let control_plane = build!(ControlPlane: env store cluster rpc gossiper load hints handoff
-            rebuild_state anti_entropy rebuilder reconfiguration migration);
+        let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
+            handoff rebuild_state anti_entropy rebuilder reconfiguration migration);
 
         observer.install(Arc::<ChangeApplier>::downgrade(&applier));
         Ok(Self {

@@ -6,6 +6,7 @@
 //! - `merge_modules`: the merge modules that users uploaded.
 
 pub(crate) mod ack_mark;
+mod cluster_protocol;
 pub(crate) mod identity;
 mod merge_modules;
 pub(crate) mod metadata;

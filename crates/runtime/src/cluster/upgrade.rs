@@ -1,0 +1,49 @@
+//! The progress of a rolling upgrade: which peers know internode protocol 3.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arc_swap::ArcSwap;
+use meridian_types::NodeId;
+use meridian_wire::replica::PROTOCOL;
+
+use super::ClusterView;
+
+/// What this node knows about the protocol versions of the others.
+#[derive(Default)]
+pub(super) struct Upgrade {
+    /// The version negotiated on the latest link to each peer.
+    protocols: ArcSwap<BTreeMap<NodeId, u32>>,
+    /// Whether every member was once seen with the current version. This is never reset, so that a
+    /// node that restarts during a partition keeps writing the current formats.
+    finished: AtomicBool,
+}
+
+impl ClusterView {
+    /// Whether a node understands the messages of the current protocol.
+    pub(crate) fn is_upgraded(&self, node: NodeId) -> bool {
+        match self.upgrade.protocols.load().get(&node) {
+            Some(protocol) => *protocol >= PROTOCOL,
+            None => node == self.env.id() || self.upgrade.finished.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Whether every member is upgraded, so that the current value formats may be written.
+    pub(crate) fn all_upgraded(&self) -> bool {
+        self.upgrade.finished.load(Ordering::Relaxed)
+            || self.others().all(|peer| self.is_upgraded(peer.id))
+    }
+
+    /// Records the version that a new link negotiated. Only the control plane calls this.
+    pub(crate) fn note_protocol(&self, node: NodeId, protocol: u32) {
+        let mut protocols = BTreeMap::clone(&self.upgrade.protocols.load());
+        protocols.insert(node, protocol);
+        self.upgrade.protocols.store(Arc::new(protocols));
+    }
+
+    /// Records that the upgrade has finished, and returns whether that is new.
+    pub(crate) fn finish_upgrade(&self) -> bool {
+        !self.upgrade.finished.swap(true, Ordering::Relaxed)
+    }
+}
