@@ -54,7 +54,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use meridian_types::{Millis, TableName};
+use meridian_types::{ConflictPolicy, Millis, TableName};
 
 /// A request that is being served.
 pub type Serving<'a> = Pin<Box<dyn Future<Output = Result<Outcome, RequestError>> + Send + 'a>>;
@@ -94,6 +94,12 @@ pub trait Service: Send + Sync + 'static {
     /// The hash slot of a key. `None` means that the cluster's partitioner has no slots, so that a
     /// transaction can use only one key.
     fn slot_of(&self, _key: &[u8]) -> Option<u16> {
+        None
+    }
+
+    /// The conflict policy of a table, which determines the transactions that it can run. `None`
+    /// means that the table is unknown or that the service runs no transactions.
+    fn policy_of(&self, _table: &TableName) -> Option<ConflictPolicy> {
         None
     }
 

@@ -6,7 +6,7 @@ use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Publication, Request, RequestError, Service,
     Serving, Shard,
 };
-use meridian_types::{Millis, Partitioner, TableName};
+use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName};
 
 use super::Node;
 use crate::load::Forwarded;
@@ -30,6 +30,10 @@ impl Service for Node {
     fn slot_of(&self, key: &[u8]) -> Option<u16> {
         let partitioner = self.subsystems.cluster.topology().partitioner();
         (partitioner == Partitioner::SlotMurmur3).then(|| partitioner.token(key).slot())
+    }
+
+    fn policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
+        Some(self.subsystems.cluster.table(table).ok()?.def.options.policy)
     }
 
     fn time(&self) -> Option<Millis> {
