@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Kind, Mask, Part, Selected, Subkey, Tally};
-use meridian_crdt::{DecodeError, Row, VnodeClock};
+use meridian_crdt::{DecodeError, Dot, Row, VnodeClock};
 use meridian_types::{Millis, Mutation, RowName, TableDef, broken};
 
 use super::lookup::Look;
@@ -15,6 +15,7 @@ use super::operations::Cleared;
 use super::skip_cleared::Walk;
 use crate::error::StoreError;
 use crate::recovery::orphans::proven;
+use crate::rows::group::StagedRow;
 use crate::store::{Inner, Store};
 use crate::tables::view::{Place, Table};
 use crate::vnode::cardinality_cache::{Kept, TalliedKey};
@@ -46,11 +47,20 @@ impl Store {
     pub fn count(&self, table: &TableDef, key: &[u8], now: Millis) -> Result<Counted, StoreError> {
         let (look, clock) = self.look_under(table, key, &[], now)?;
         let (elements, clock) = match look.kind {
-            Some(kind) => self.tally(table, key, kind)?,
+            Some(kind) => self.tally(table, key, kind, false)?,
             None => (Tally::default(), clock),
         };
         let Look { kind, expires, .. } = look;
         Ok(Counted { kind, expires, elements, clock, selected: None })
+    }
+
+    /// Counts a key's elements of one kind and caches the number, however small it is, for
+    /// [`crate::SlotTransaction::cached_count`].
+    ///
+    /// # Errors
+    /// A row cannot be read.
+    pub fn cache_count(&self, table: &TableDef, key: &[u8], kind: Kind) -> Result<(), StoreError> {
+        self.tally(table, key, kind, true).map(drop)
     }
 
     fn tally(
@@ -58,6 +68,7 @@ impl Store {
         table: &TableDef,
         key: &[u8],
         kind: Kind,
+        always_cache: bool,
     ) -> Result<(Tally, Arc<VnodeClock>), StoreError> {
         let inner = &*self.inner;
         let place = inner.locate(&self.row_key(table, RowName::join(key, b"")))?;
@@ -84,7 +95,12 @@ impl Store {
         }
         let mut vnode = table.vnodes.lock(place.vnode);
         Ok(match vnode.tallies.counted(&tallied, count, tally, inner.counted_anew) {
-            Some(now) => (now, vnode.clock().clone()),
+            Some(now) => {
+                if always_cache {
+                    vnode.tallies.put(tallied, Kept::counted(now));
+                }
+                (now, vnode.clock().clone())
+            }
             None => (tally, clock),
         })
     }
@@ -145,6 +161,7 @@ impl Inner {
     /// Rows of a vnode are changed in a way that nobody sums up.
     pub(crate) fn count_anew(&self, vnode: &mut Vnode) {
         vnode.tallies.clear();
+        vnode.watches.clear();
         if std::mem::take(&mut vnode.has_orders) {
             self.orders.forget(vnode.id());
         }
@@ -199,13 +216,14 @@ impl Inner {
         Ok(Tallied::Row(known))
     }
 
-    /// Adds the row as it is now.
+    /// Adds the row as it is now, and ends the watches on its key.
     pub(crate) fn tally_after(
         &self,
         place: &Place,
         vnode: &mut Vnode,
         tallied: Tallied,
     ) -> Result<(), StoreError> {
+        vnode.watches.invalidate(place.table.def.id, place.token);
         match tallied {
             Tallied::Nothing => {}
             Tallied::Row(mut known) => {
@@ -229,6 +247,65 @@ impl Inner {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Updates the caches for the stored rows of a group, given in storage order. The vnode's clock
+    /// must not include the group's dots yet.
+    pub(crate) fn update_caches<'r>(
+        &self,
+        vnode: &mut Vnode,
+        rows: impl Iterator<Item = &'r StagedRow>,
+    ) {
+        if vnode.tallies.is_empty() && !vnode.has_orders {
+            return;
+        }
+        let mut cleared = Cleared::new(|_| true);
+        for row in rows {
+            // The group is stored. The next reader of a corrupt row reports the error.
+            if self.update_caches_of_row(vnode, row, &mut cleared).is_err() {
+                return self.count_anew(vnode);
+            }
+        }
+    }
+
+    fn update_caches_of_row(
+        &self,
+        vnode: &mut Vnode,
+        row: &StagedRow,
+        cleared: &mut Cleared<impl Fn(Dot) -> bool>,
+    ) -> Result<(), StoreError> {
+        let StagedRow { place, before: Some(before), after, .. } = row else { return Ok(()) };
+        let table = &*place.table;
+        let Some(subkey) = table.subkey(&place.key)? else { return Ok(()) };
+        let head = &place.key[..place.key.len() - subkey.to_bytes().len()];
+        let cache_key = |kind| (table.def.id, of_kind(head, kind));
+        let Some(kind) = subkey.kind() else {
+            let mask = table.mask(head, after.entries())?;
+            if mask == table.mask(head, before.entries())? {
+                return Ok(());
+            }
+            let is_empty = vnode.clock().dots().is_subset(mask.dots());
+            for kind in Kind::ALL {
+                let known = self.take_known(vnode, cache_key(kind));
+                if let Some(known) = known.filter(|_| is_empty || broken(Mutation::EmptyAfterClear))
+                {
+                    self.put_known(vnode, known.emptied());
+                }
+            }
+            return Ok(());
+        };
+        let known = self.take_known(vnode, cache_key(kind));
+        // A field's head row can hide any number of rows, so the map is counted again.
+        let Some(mut known) = known.filter(|_| subkey.part != Part::Head) else { return Ok(()) };
+        let stored = Bytes::copy_from_slice(&place.key);
+        cleared.go_to(table, &stored, &self.db.snapshot())?;
+        // If the group emptied the caches, the new mask also hides all of `before`.
+        let before = cleared.left_of(proven(before.clone(), vnode.clock()));
+        let after = cleared.left_of(row.proven_after(vnode.clock()));
+        table.tally(&stored, |subkey| known.take(subkey, &before))?;
+        table.tally(&stored, |subkey| known.add(subkey, &after))?;
+        self.put_known(vnode, known);
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! Typed keys, each of which is stored as a head row followed by its element rows.
 //!
+//! - `slot`: the transaction on which the evaluator runs.
+//! - `slot_caches`: its access to the cardinality cache and the member index.
 //! - `operations`: writes and paged reads.
 //! - `lookup`: the local state of a key, for the replica that leads a change.
 //! - `skip_cleared`: iteration that skips cleared elements.
@@ -15,3 +17,5 @@ pub(crate) mod lookup;
 pub(crate) mod operations;
 pub(crate) mod persisted_counts;
 pub(crate) mod skip_cleared;
+pub(crate) mod slot;
+mod slot_caches;

@@ -82,13 +82,20 @@ impl Hidden {
     }
 
     /// Behind a hidden row: the first stored key that is worth a look. `None`: the next one.
-    pub(crate) fn next(&mut self, store: &Inner, table: &Table, stored: &Bytes) -> Option<Bytes> {
+    ///
+    /// A caller that may hold the vnode's lock must pass the clock.
+    fn next(
+        &mut self,
+        (store, table): (&Inner, &Table),
+        clock: Option<&VnodeClock>,
+        stored: &Bytes,
+    ) -> Option<Bytes> {
         if self.left.as_ref().is_some_and(|left| !stored.starts_with(&left.head)) {
             (self.left, self.passed) = (None, 1);
         }
         if self.passed == PASSED_BEFORE_ASKING && self.left.is_none() {
             let (head, mask) = self.scope();
-            let rows = store.written_beyond(table, (&self.head, &head), mask);
+            let rows = store.written_beyond(table, clock, (&self.head, &head), mask);
             self.left = rows.map(|rows| Left { head, rows });
         }
         let left = self.left.as_ref()?;
@@ -103,13 +110,16 @@ impl Inner {
     fn written_beyond(
         &self,
         table: &Table,
+        clock: Option<&VnodeClock>,
         (key, head): (&Bytes, &Bytes),
         mask: &Mask,
     ) -> Option<Vec<Bytes>> {
         let vnode = self.count.vnode_of(key::token_of(head)?);
-        // It may be later than what is walked through: then there are more rows than needed.
-        let clock = table.vnodes.clock(vnode);
-        let beyond = clock.dots().difference(mask.dots());
+        let beyond = match clock {
+            Some(clock) => clock.dots().difference(mask.dots()),
+            // The current clock may be newer than the scan, which only yields extra rows.
+            None => table.vnodes.clock(vnode).dots().difference(mask.dots()),
+        };
         let rows = self.recent.rows_of((table.vnodes.keyspace, vnode), &beyond)?;
         let is_behind = |(of, row): &(TableId, Bytes)| *of == table.def.id && row.starts_with(head);
         let mut rows: Vec<_> = rows.into_iter().filter(is_behind).map(|(_, row)| row).collect();
@@ -170,7 +180,7 @@ impl Passing {
 
     /// As [`Hidden::next`].
     pub(crate) fn next(&mut self, store: &Inner, table: &Table, stored: &Bytes) -> Option<Bytes> {
-        self.0.as_mut()?.next(store, table, stored)
+        self.0.as_mut()?.next((store, table), None, stored)
     }
 }
 
@@ -204,7 +214,7 @@ impl<'a> Walk<'a> {
         if !self.hidden.hides(stored, &row).map_err(corrupt)? {
             return Ok(Some(self.hidden.hiding.mask().left_of(&row)));
         }
-        if let Some(next) = self.hidden.next(self.store, self.table, stored) {
+        if let Some(next) = self.hidden.next((self.store, self.table), Some(self.clock), stored) {
             let range =
                 (Bound::Included(next.min(self.end.clone())), Bound::Excluded(self.end.clone()));
             self.scan = self.table.tree.scan(range, self.snapshot);

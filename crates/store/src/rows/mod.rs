@@ -3,6 +3,7 @@
 //! - `read`: point reads.
 //! - `scan`: pages of a table in ring order.
 //! - `write`: minting and applying deltas.
+//! - `group`: storing the deltas of a transaction in one batch.
 //! - `future_timestamps`: recovery from timestamps that a wrong clock issued.
 //! - `repair`: the entry points that join rows from read repair and pulls.
 //! - `join_batch`: the batch that joins many rows under one vnode lock.
@@ -11,6 +12,7 @@
 //! - `write_ids`: deduplication of retried writes.
 
 mod future_timestamps;
+pub(crate) mod group;
 pub(crate) mod join_batch;
 pub(crate) mod read;
 mod repair;

@@ -4,12 +4,13 @@
 //! INVARIANT: an entry is looked up and noted under the lock of its row's vnode, so two tries of
 //! one write never mint twice while the table holds the first.
 
+use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{Delta, Entry};
-use meridian_types::{Millis, Mutation, TableId, Token, WriteId, broken};
+use meridian_types::{Millis, Mutation, RowKey, TableId, Token, WriteId, broken};
 use parking_lot::Mutex;
 
 /// Stripes of the table, each with its own lock and its part of the bytes.
@@ -21,9 +22,38 @@ const ENTRY_BYTES: usize = 256;
 /// A client may write several rows under one name (a batch), so the row is part of the name.
 type Name = (WriteId, TableId, Token);
 
+/// What an earlier attempt of a write stored.
+#[derive(Clone, Debug)]
+pub enum KnownWrite {
+    /// A delta that was minted or applied on its own.
+    Delta(Arc<Delta>),
+    /// The group of a transaction.
+    Group(Arc<KnownGroup>),
+}
+
+/// A remembered transaction.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct KnownGroup {
+    /// The deltas; empty if they were too large to keep.
+    pub deltas: Vec<(RowKey, Delta)>,
+    /// The reply, if this replica evaluated the transaction and the reply was small enough to keep.
+    pub reply: Option<SavedReply>,
+}
+
+/// The reply to a transaction. The store does not interpret it.
+#[derive(Debug)]
+pub struct SavedReply {
+    /// The reply.
+    pub value: Box<dyn Any + Send + Sync>,
+    /// Its approximate size in memory.
+    pub bytes: usize,
+}
+
 #[derive(Debug, Default)]
 struct Stripe {
-    deltas: BTreeMap<Name, Arc<Delta>>,
+    /// Each write with its cost in bytes.
+    deltas: BTreeMap<Name, (KnownWrite, usize)>,
     oldest_first: VecDeque<(Millis, Name)>,
     bytes: usize,
 }
@@ -55,9 +85,17 @@ impl WriteIds {
         token: Token,
         now: Millis,
     ) -> Option<Arc<Delta>> {
-        let mut stripe = self.stripe(id).lock();
+        match self.find_any((id, table, token), now)? {
+            KnownWrite::Delta(delta) => Some(delta),
+            KnownWrite::Group(group) => Some(Arc::new(group.deltas.first()?.1.clone())),
+        }
+    }
+
+    /// The delta or group of an earlier attempt.
+    pub(crate) fn find_any(&self, name: Name, now: Millis) -> Option<KnownWrite> {
+        let mut stripe = self.stripe(name.0).lock();
         stripe.forget_before(now, self.ttl_ms);
-        let known = stripe.deltas.get(&(id, table, token)).cloned();
+        let known = stripe.deltas.get(&name).map(|(known, _)| known.clone());
         known.filter(|_| !broken(Mutation::ForgetWriteIds))
     }
 
@@ -75,18 +113,39 @@ impl WriteIds {
         if cost > self.stripe_bytes {
             return;
         }
-        // The value may be a view into a much larger buffer, which must not live for minutes.
-        let value = delta.entry.value.as_deref().map(Bytes::copy_from_slice);
-        let entry = Entry { value, ..delta.entry.clone() };
-        let delta = Arc::new(Delta { entry, context: delta.context.clone() });
-        let mut stripe = self.stripe(id).lock();
+        self.insert((id, table, token), KnownWrite::Delta(Arc::new(detached(delta))), cost, now);
+    }
+
+    /// Remembers a group. Of an oversized one only the name is kept, which still prevents a second
+    /// evaluation.
+    pub(crate) fn note_group(
+        &self,
+        name: Name,
+        group: &[(RowKey, Delta)],
+        reply: Option<SavedReply>,
+        now: Millis,
+    ) {
+        let bytes: usize = group.iter().map(|(row, delta)| row.key.len() + cost(delta)).sum();
+        let (mut known, mut total) = (KnownGroup { deltas: Vec::new(), reply: None }, ENTRY_BYTES);
+        if bytes <= self.stripe_bytes {
+            let copy = |(row, delta): &(RowKey, Delta)| {
+                (RowKey { key: Bytes::copy_from_slice(&row.key), ..*row }, detached(delta))
+            };
+            known.deltas = group.iter().map(copy).collect();
+            known.reply = reply.filter(|reply| bytes + reply.bytes <= self.stripe_bytes);
+            total = bytes + known.reply.as_ref().map_or(0, |reply| reply.bytes);
+        }
+        self.insert(name, KnownWrite::Group(Arc::new(known)), total, now);
+    }
+
+    fn insert(&self, name: Name, known: KnownWrite, cost: usize, now: Millis) {
+        let mut stripe = self.stripe(name.0).lock();
         stripe.forget_before(now, self.ttl_ms);
-        let name = (id, table, token);
         if stripe.deltas.contains_key(&name) {
             return;
         }
         stripe.bytes += cost;
-        stripe.deltas.insert(name, delta);
+        stripe.deltas.insert(name, (known, cost));
         stripe.oldest_first.push_back((now, name));
         while stripe.bytes > self.stripe_bytes && stripe.forget_oldest() {}
     }
@@ -98,6 +157,12 @@ impl WriteIds {
             (entries + stripe.deltas.len(), bytes + stripe.bytes)
         })
     }
+}
+
+/// Copies a delta, whose value may be a view into a large buffer that must not live for minutes.
+fn detached(delta: &Delta) -> Delta {
+    let value = delta.entry.value.as_deref().map(Bytes::copy_from_slice);
+    Delta { entry: Entry { value, ..delta.entry }, context: delta.context.clone() }
 }
 
 fn cost(delta: &Delta) -> usize {
@@ -114,8 +179,8 @@ impl Stripe {
 
     fn forget_oldest(&mut self) -> bool {
         let Some((_, name)) = self.oldest_first.pop_front() else { return false };
-        if let Some(delta) = self.deltas.remove(&name) {
-            self.bytes -= cost(&delta);
+        if let Some((_, cost)) = self.deltas.remove(&name) {
+            self.bytes -= cost;
         }
         true
     }

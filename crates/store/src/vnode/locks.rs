@@ -26,7 +26,9 @@ use super::heat::VnodeLoad;
 use super::replica_state::{Goods, PeerStanding, Standing, VnodeKind, VnodeState};
 use super::retirement_fences::Closings;
 use super::session_waiters::Waiters;
+use super::watches::Watches;
 use crate::error::StoreError;
+use crate::format::key::StoredKey;
 
 /// Dots added one by one to the stored clock, after which it is stored whole: fewer than the engine
 /// lets operands pile up before it reads and merges them on the writer's thread.
@@ -63,6 +65,10 @@ pub(crate) struct Vnode {
     pub(crate) tallies: Tallies,
     /// Whether the members of any key were ever asked for in their order.
     pub(crate) has_orders: bool,
+    /// A recently live row of a collection. It proves the key's type without a scan of tombstones.
+    pub(crate) witness: Option<(TableId, StoredKey)>,
+    /// The versions of watched keys.
+    pub(crate) watches: Watches,
     /// What was asked of it since somebody looked.
     pub(crate) load: VnodeLoad,
     /// The highest counter that this life's actor had used here when the vnode was dropped: its clock does
@@ -270,6 +276,8 @@ impl Vnodes {
             past: Past::default(),
             tallies: Tallies::default(),
             has_orders: false,
+            witness: None,
+            watches: Watches::default(),
             load: VnodeLoad::default(),
             minted: 0,
         };

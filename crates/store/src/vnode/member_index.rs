@@ -9,6 +9,7 @@
 //! and of a set the lowest hashes are as good as any. When they are used up, the rows are looked at again.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use meridian_crdt::Row;
 use meridian_crdt::typed::{Element, Selected, Selection, Span, Subkey, Tally};
@@ -17,7 +18,7 @@ use meridian_types::{KeyspaceId, VnodeId};
 use parking_lot::Mutex;
 
 use super::cardinality_cache::TalliedKey;
-use super::member_selection::{Members, place_of};
+use super::member_selection::{Members, by_score, place_of};
 use super::ranked_list::{MEMBER_BYTES, Member};
 
 /// All orders of a node together; those that nobody took from for the longest time go.
@@ -88,7 +89,8 @@ impl Order {
         Ok(())
     }
 
-    fn note(&mut self, element: Element, is_there: bool) {
+    /// Adds or removes a member without changing the tally.
+    pub(crate) fn note(&mut self, element: Element, is_there: bool) {
         let Some(place) = place_of(&element) else { return };
         if self.begun.is_some() {
             self.changes_bytes += MEMBER_BYTES + place.1.len();
@@ -119,6 +121,35 @@ impl Order {
     pub(crate) fn emptied(&self) -> Option<Box<Self>> {
         let empty = || Self { used: self.used, ..Self::new(self.vnode, self.reversed) };
         self.begun.is_none().then(|| Box::new(empty()))
+    }
+
+    /// The sum over all rows, once the index is built.
+    pub(crate) fn tally(&self) -> Option<Tally> {
+        self.begun.is_none().then_some(self.tally)
+    }
+
+    /// Selects members; `None` if the index lacks some that the selection may find. The count of a
+    /// span without bounds includes only the members in the index.
+    pub(crate) fn select(
+        &mut self,
+        selection: &Selection,
+        named: Option<&Element>,
+    ) -> Option<Selected> {
+        let has_range = match &selection.span {
+            Span::Scores(min, max) => self.has_scores(min, max),
+            _ => self.has(selection),
+        };
+        self.reversed = selection.reversed;
+        has_range.then(|| self.members.select(selection, named))
+    }
+
+    fn has_scores(&self, min: &Bound<f64>, max: &Bound<f64>) -> bool {
+        let place = |bound: &Bound<f64>| match bound {
+            Bound::Included(score) | Bound::Excluded(score) => Some(by_score(*score)),
+            Bound::Unbounded => None,
+        };
+        self.from.as_ref().is_none_or(|from| place(min).is_some_and(|min| from.0 < min))
+            && self.until.as_ref().is_none_or(|end| place(max).is_some_and(|max| max < end.0))
     }
 
     fn is_whole(&self) -> bool {
@@ -198,6 +229,26 @@ impl Orders {
 
     pub(crate) fn put(&self, key: TalliedKey, order: Box<Order>) {
         self.kept.lock().put(key, order);
+    }
+
+    /// Takes a built index out for a transaction. An index that is still being built stays.
+    pub(crate) fn borrow(&self, key: &TalliedKey) -> Option<Box<Order>> {
+        let mut kept = self.kept.lock();
+        kept.orders.get(key).filter(|order| order.begun.is_none())?;
+        kept.take(key)
+    }
+
+    /// Caches an index as the most recently used one.
+    pub(crate) fn give_back(&self, key: TalliedKey, mut order: Box<Order>) {
+        let mut kept = self.kept.lock();
+        kept.take(&key);
+        kept.use_now(&mut order);
+        kept.put(key, order);
+    }
+
+    /// The sum over a key's rows, if its index is built.
+    pub(crate) fn tally(&self, key: &TalliedKey) -> Option<Tally> {
+        self.kept.lock().orders.get(key)?.tally()
     }
 
     /// Begins to note what changes, from the moment that somebody looks at all rows of. `None` where the
@@ -296,6 +347,10 @@ impl Found {
 
     pub(crate) fn add(&mut self, subkey: &Subkey, row: &Row) -> Result<(), DecodeError> {
         self.0.add(subkey, row)
+    }
+
+    pub(crate) fn into_order(self) -> Box<Order> {
+        Box::new(self.0)
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn place_of(element: &Element) -> Option<Member> {
 const SIGN: u64 = 1 << 63;
 
 /// Numbers in the order of scores. Of the two zeros one is stored, and the other one asked for at times.
-fn by_score(score: f64) -> u64 {
+pub(super) fn by_score(score: f64) -> u64 {
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }

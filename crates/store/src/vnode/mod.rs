@@ -12,6 +12,7 @@
 //! - `member_selection`: the members of one set, and selections from them.
 //! - `ranked_list`: a sorted list with lookup by rank.
 //! - `session_waiters`: session reads that wait for the vnode clock.
+//! - `watches`: the versions of watched keys.
 //! - `heat`: load counters and the hot-key sketch.
 
 pub(crate) mod cardinality_cache;
@@ -27,3 +28,4 @@ pub(crate) mod recent_dots;
 pub(crate) mod replica_state;
 pub(crate) mod retirement_fences;
 pub(crate) mod session_waiters;
+pub(crate) mod watches;
