@@ -14,12 +14,14 @@
 use meridian_types::Millis;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::renewal::Renewals;
 use crate::{ConflictPolicy, Covers, Dot, DotSet, Entry, Row, RowVersion};
 
 impl Row {
     /// The entries that are live at a cut: values that do not expire before it, or at it.
     pub fn live(&self, cut: Millis) -> impl Iterator<Item = &Entry> {
-        self.entries().iter().filter(move |entry| entry.is_visible(cut))
+        let renewals = Renewals::of(self);
+        self.entries().iter().filter(move |entry| renewals.shows(entry, cut))
     }
 
     /// A digest of the entries that are live at a cut; `None` where there are none. As fixed as
@@ -43,7 +45,10 @@ impl Row {
             policy != ConflictPolicy::Lww || (own.stamp, own.dot) > (entry.stamp, entry.dot)
         };
         self.context().contains(entry.dot)
-            || self.entries().iter().any(|own| !holder.covers(own.dot) && can_win(own))
+            || self
+                .entries()
+                .iter()
+                .any(|own| !holder.covers(own.dot) && can_win(own) && !own.is_renewal())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_types::Hlc;
+use meridian_types::{Hlc, Millis};
 
 use crate::{Actor, Dot, VnodeClock};
 
@@ -65,6 +65,20 @@ impl Evidence {
         };
         promises.iter().map(up_to).min().unwrap_or_default()
     }
+
+    /// A time that every replica's clock had reached when it reported, provided that `own` has all
+    /// the writes that they had then; zero otherwise. A deadline before it is final: no renewal
+    /// that was made in time can still arrive. `told` must be all replicas of the vnode.
+    #[must_use]
+    pub fn closed_until<'a>(told: impl IntoIterator<Item = &'a Self>, own: &VnodeClock) -> Millis {
+        let reached = |evidence: &Self| {
+            let promises = evidence.promises.iter();
+            let kept = promises.filter(|(actor, promise)| own.base(**actor) >= promise.counter);
+            let latest = kept.map(|(_, promise)| promise.stamp.millis()).max();
+            latest.filter(|_| evidence.clock.is_covered_by(own)).unwrap_or_default()
+        };
+        told.into_iter().map(reached).min().unwrap_or_default()
+    }
 }
 
 #[cfg(test)]
@@ -106,6 +120,19 @@ mod tests {
         assert_eq!(Evidence::stable_stamp([&one, &behind], []), Hlc::ZERO);
         let idle = told(2, promise(0, 10), &[(1, 2)]);
         assert_eq!(Evidence::stable_stamp([&one, &idle], []), Hlc(10));
+    }
+
+    #[test]
+    fn a_time_is_closed_once_every_write_before_it_has_arrived() {
+        let at = |counter, ms| Promise { counter, stamp: Hlc::new(Millis(ms), 0) };
+        let one = told(1, at(1, 20), &[(1, 1)]);
+        let two = told(2, at(1, 30), &[(1, 1), (2, 2)]);
+        let closed = |own: &[(u32, u64)]| {
+            Evidence::closed_until([&one, &two], &told(1, Promise::default(), own).clock)
+        };
+        assert_eq!(closed(&[(1, 1), (2, 2)]), Millis(20));
+        assert_eq!(closed(&[(1, 1), (2, 1)]), Millis(0), "the missing write may be a renewal");
+        assert_eq!(closed(&[(1, 1)]), Millis(0));
     }
 
     #[test]

@@ -65,6 +65,7 @@ mod evidence;
 #[doc(hidden)]
 pub mod fuzzing;
 mod quorums;
+mod renewal;
 mod row;
 mod session;
 mod token;
@@ -79,6 +80,7 @@ pub use dot::{Actor, Dot};
 pub use dotset::DotSet;
 pub use evidence::{Evidence, Promise};
 pub use quorums::Quorums;
+pub use renewal::Renewal;
 pub use row::{Coverage, Covers, Delta, Entry, Row, RowVersion};
 pub use session::{Demand, Session, SessionLimits, SessionToken, SessionTokenError};
 pub use token::{ContextToken, TokenError, TokenKey, TokenScope};

@@ -10,6 +10,7 @@ use meridian_types::{ConflictPolicy, Hlc, Millis, Mutation, broken};
 use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::renewal::Renewals;
 use crate::{Context, Dot, VnodeClock};
 
 /// One dotted value of a row.
@@ -26,7 +27,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether a reader at `now` sees a value in this entry.
+    /// Whether a reader at `now` sees a value in this entry, unless its row holds a
+    /// [`crate::Renewal`] of it: see [`Row::live`].
     #[must_use]
     pub fn is_visible(&self, now: Millis) -> bool {
         self.value.is_some() && self.expires.is_none_or(|at| now < at)
@@ -35,6 +37,13 @@ impl Entry {
     /// What the last writer has most of: the stamp, and the dot where stamps are equal.
     fn rank(&self) -> (Hlc, Dot) {
         (self.stamp, self.dot)
+    }
+
+    /// Orders the entries that compete for one place in an LWW row. A renewal ranks with the
+    /// version that it names, and then by its own timestamp.
+    fn precedence(&self) -> ((Hlc, Dot), (Hlc, Dot)) {
+        let named = self.renewal().and_then(|renewal| renewal.newest());
+        (named.unwrap_or(self.rank()), self.rank())
     }
 
     /// The digest of the entries up to this one, from the digest of those before it. The value
@@ -159,12 +168,14 @@ impl Row {
 
     /// What a reader at `now` sees: live entries by dot, equal bytes once (rule 11).
     ///
-    /// Under [`ConflictPolicy::Lww`] there is at most one entry, so at most one value.
+    /// Under [`ConflictPolicy::Lww`] there is at most one value, and at most one renewal beside it.
     pub fn visible(&self, now: Millis) -> impl Iterator<Item = &Entry> {
+        let renewals = Renewals::of(self);
         self.entries.iter().enumerate().filter_map(move |(at, entry)| {
-            let shown_before =
-                || self.entries[..at].iter().any(|e| e.is_visible(now) && e.value == entry.value);
-            (entry.is_visible(now) && !shown_before()).then_some(entry)
+            let shown_before = || {
+                self.entries[..at].iter().any(|e| e.value == entry.value && renewals.shows(e, now))
+            };
+            (renewals.shows(entry, now) && !shown_before()).then_some(entry)
         })
     }
 
@@ -249,17 +260,13 @@ impl Row {
         entries: impl IntoIterator<Item = E>,
         owned: impl Fn(E) -> Entry,
     ) {
-        if self.entries.len() > 1 {
-            let winner = self.entries.drain(..).max_by_key(Entry::rank);
-            self.entries.extend(winner);
-        }
+        let mut winners = Winners::of(self.entries.drain(..));
         for entry in entries {
-            match self.entries.first_mut() {
-                None => self.entries.push(owned(entry)),
-                Some(mine) if mine.rank() < entry.borrow().rank() => *mine = owned(entry),
-                Some(_) => {}
+            if let Some(place) = winners.place_for(entry.borrow()) {
+                *place = Some(owned(entry));
             }
         }
+        self.entries = winners.into_entries();
     }
 
     /// Adds to what the row covers.
@@ -336,24 +343,11 @@ impl Row {
     }
 
     fn sweep_lww(&mut self, clock: &mut VnodeClock, peer: &Self, peer_clock: &VnodeClock) {
-        self.join_lww(std::iter::empty::<&Entry>(), Entry::clone);
-        let theirs = peer.entries.iter().max_by_key(|entry| entry.rank());
-        match (self.entries.first(), theirs) {
-            (Some(mine), Some(theirs)) if mine.rank() <= theirs.rank() => {
-                if !clock.contains(theirs.dot) {
-                    self.entries = smallvec![theirs.clone()];
-                }
-            }
-            (Some(mine), theirs) if peer_clock.contains(mine.dot) => {
-                clock.insert(mine.dot);
-                // What is below an own entry that goes had lost to nothing else here.
-                self.entries = theirs.cloned().into_iter().collect();
-            }
-            (None, Some(theirs)) if !clock.contains(theirs.dot) => {
-                self.entries.push(theirs.clone());
-            }
-            (Some(_) | None, _) => {}
-        }
+        let mut mine = Winners::of(self.entries.drain(..));
+        let theirs = Winners::of(peer.entries.iter().cloned());
+        sweep_place(&mut mine.value, clock, theirs.value, peer_clock);
+        sweep_place(&mut mine.renewal, clock, theirs.renewal, peer_clock);
+        self.entries = mine.into_entries();
     }
 
     /// Whether a pull must bring this row to a replica with this clock: it has a dot that the
@@ -400,5 +394,64 @@ impl Row {
     #[must_use]
     pub fn digest(&self) -> u128 {
         self.entries.iter().fold(0, |digest, entry| entry.digest_after(digest))
+    }
+}
+
+/// The two places of an LWW row: the last write, and the last renewal of the newest version.
+#[derive(Default)]
+struct Winners {
+    value: Option<Entry>,
+    renewal: Option<Entry>,
+}
+
+impl Winners {
+    fn of(entries: impl Iterator<Item = Entry>) -> Self {
+        let mut winners = Self::default();
+        for entry in entries {
+            if let Some(place) = winners.place_for(&entry) {
+                *place = Some(entry);
+            }
+        }
+        winners
+    }
+
+    /// The place that `entry` wins, if any.
+    fn place_for(&mut self, entry: &Entry) -> Option<&mut Option<Entry>> {
+        let place = if entry.is_renewal() { &mut self.renewal } else { &mut self.value };
+        place.as_ref().is_none_or(|mine| mine.precedence() < entry.precedence()).then_some(place)
+    }
+
+    /// Drops the renewal of a version that has lost. One whose version has yet to arrive stays.
+    fn into_entries(self) -> SmallVec<[Entry; 1]> {
+        let Self { value, renewal } = self;
+        let has_lost =
+            |renewal: &Entry| value.as_ref().is_some_and(|it| renewal.precedence().0.0 < it.stamp);
+        let renewal = renewal.filter(|renewal| !has_lost(renewal));
+        let mut entries: SmallVec<[Entry; 1]> = value.into_iter().chain(renewal).collect();
+        entries.sort_by_key(|entry| entry.dot);
+        entries
+    }
+}
+
+/// [`Row::sweep`] for one place of an LWW row.
+fn sweep_place(
+    place: &mut Option<Entry>,
+    clock: &mut VnodeClock,
+    theirs: Option<Entry>,
+    peer_clock: &VnodeClock,
+) {
+    match (place.as_ref(), theirs) {
+        (Some(mine), Some(theirs)) if mine.precedence() <= theirs.precedence() => {
+            if !clock.contains(theirs.dot) {
+                *place = Some(theirs);
+            }
+        }
+        (Some(mine), theirs) if peer_clock.contains(mine.dot) => {
+            clock.insert(mine.dot);
+            // What is below an own entry that goes had lost to nothing else here.
+            *place = theirs;
+        }
+        (None, Some(theirs)) if !clock.contains(theirs.dot) => *place = Some(theirs),
+        (Some(_) | None, _) => {}
     }
 }

@@ -21,6 +21,7 @@ mod damage;
 mod earlier;
 mod intents;
 mod lww;
+mod renewals;
 mod siblings;
 mod support;
 mod typed;

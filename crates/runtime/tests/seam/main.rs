@@ -6,6 +6,7 @@ mod channels;
 mod clocks;
 mod counts;
 mod dropped;
+mod expiry;
 mod fields;
 mod kept;
 mod late;

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Actor, ConflictPolicy, Entry, Evidence, Promise, Row, VnodeClock};
+use meridian_crdt::{Actor, ConflictPolicy, Dot, Entry, Evidence, Promise, Row, VnodeClock};
 use meridian_lsm::WriteBatch;
 use meridian_types::{Hlc, KeyspaceId, Millis, Mutation, NodeId, TableId, VnodeId, broken};
 
@@ -61,6 +61,9 @@ pub struct Collected {
     pub next: Option<PagePosition>,
 }
 
+/// Whether an entry of a row may be collected.
+type IsDead<'a> = dyn Fn(&Row, &Entry) -> bool + 'a;
+
 /// What may be forgotten now.
 struct Judged {
     /// This replica's own is the first.
@@ -68,16 +71,30 @@ struct Judged {
     /// What all of them have.
     agreed: VnodeClock,
     stable: Hlc,
+    /// A deadline up to this time is final: it has passed on every clock, and this replica has
+    /// every renewal that was made before.
+    closed: Millis,
     now: Millis,
     max_skew_ms: u64,
 }
 
 impl Judged {
-    fn is_dead(&self, policy: ConflictPolicy, entry: &Entry) -> bool {
-        if !self.is_over(entry) {
+    fn is_known(&self, dot: Dot) -> bool {
+        Evidence::is_known(self.told.iter().map(|told| &**told), dot)
+    }
+
+    fn is_dead(&self, policy: ConflictPolicy, row: &Row, entry: &Entry) -> bool {
+        if let Some(renewal) = entry.renewal() {
+            // A renewal leaves with the last of its versions, and waits for those that are late.
+            let mut named = row.entries().iter().filter(|it| renewal.names(it) && !it.is_renewal());
+            return self.is_known(entry.dot)
+                && renewal.dots().all(|dot| self.is_known(dot))
+                && named.all(|version| self.is_dead(policy, row, version));
+        }
+        if !self.is_over(row, entry) {
             return false;
         }
-        let by_dot = || Evidence::is_known(self.told.iter().map(|told| &**told), entry.dot);
+        let by_dot = || self.is_known(entry.dot);
         match policy {
             ConflictPolicy::Siblings | ConflictPolicy::Typed => {
                 by_dot() || broken(Mutation::CollectAtOnce)
@@ -93,12 +110,13 @@ impl Judged {
     }
 
     /// Whether the entry shows nothing to a reader by any clock of the cluster.
-    fn is_over(&self, entry: &Entry) -> bool {
-        match (&entry.value, entry.expires) {
-            (None, _) => true,
-            (Some(_), Some(at)) => at.plus(3 * self.max_skew_ms) <= self.now,
-            (Some(_), None) => false,
-        }
+    fn is_over(&self, row: &Row, entry: &Entry) -> bool {
+        let is_awaited = |other: &Entry| {
+            other.renewal().is_some_and(|it| it.names(entry)) && !self.is_known(other.dot)
+        };
+        entry.value.is_none()
+            || row.expiry_of(entry).is_some_and(|at| at <= self.closed)
+                && !row.entries().iter().any(is_awaited)
     }
 }
 
@@ -182,7 +200,13 @@ impl Inner {
         let mut clocks = told.iter().map(|told| told.clock.dots());
         let first = clocks.next().cloned().unwrap_or_default();
         let agreed = clocks.fold(first, |all, clock| all.difference(&all.difference(clock))).into();
-        Ok(Some(Judged { told, agreed, stable, now: part.now, max_skew_ms: part.max_skew_ms }))
+        let clock = vnodes.clock(part.vnode);
+        let reported = Evidence::closed_until(told.iter().map(|told| &**told), &clock);
+        let (now, max_skew_ms) = (part.now, part.max_skew_ms);
+        // The margin on the reports covers a renewal that waited between its read and its write.
+        let closed =
+            reported.0.saturating_sub(max_skew_ms).min(now.0.saturating_sub(3 * max_skew_ms));
+        Ok(Some(Judged { told, agreed, stable, closed: Millis(closed), now, max_skew_ms }))
     }
 
     fn walk(
@@ -212,8 +236,9 @@ impl Inner {
                 let row = table.decode(&key, Some(value))?;
                 cleared.go_to(table, &key, &snapshot)?;
                 let is_cleared = row.entries().iter().any(|entry| cleared.hides(entry));
-                let is_dead =
-                    |entry: &Entry| judged.is_dead(table.policy(), entry) || cleared.removes(entry);
+                let is_dead = |row: &Row, entry: &Entry| {
+                    judged.is_dead(table.policy(), row, entry) || cleared.removes(entry)
+                };
                 // What somebody does not know yet is looked at again.
                 let waits = |entry: &Entry| cleared.hides(entry) && !cleared.removes(entry);
                 done.left += u64::from(cleared.waits() || row.entries().iter().any(waits));
@@ -238,7 +263,7 @@ impl Inner {
         &self,
         table: &Table,
         part: &Collecting<'_>,
-        (judged, is_dead): (&Judged, &dyn Fn(&Entry) -> bool),
+        (judged, is_dead): (&Judged, &IsDead<'_>),
         key: &Bytes,
         done: &mut Collected,
     ) -> Result<bool, StoreError> {
@@ -251,7 +276,7 @@ impl Inner {
         let policy = table.policy();
         let before = table.row_now(key)?;
         let (dead, kept): (Vec<Entry>, Vec<Entry>) =
-            before.entries().iter().cloned().partition(is_dead);
+            before.entries().iter().cloned().partition(|entry| is_dead(&before, entry));
         let mut after = Row::new(kept, before.context().clone());
         if policy == ConflictPolicy::Siblings {
             // What goes stays covered until the base covers it.

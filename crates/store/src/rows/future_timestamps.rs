@@ -3,9 +3,11 @@
 //! Two things outlast the wrong clock: the node's HLC, which [`Store::rewind_hlc`] resets, and LWW
 //! rows, which later writes supersede with a [`successor`] timestamp that no HLC follows.
 
+use meridian_crdt::Renewal;
 use meridian_lsm::WriteBatch;
 use meridian_types::{ConflictPolicy, Hlc, Millis};
 
+use super::write::LocalWrite;
 use crate::error::StoreError;
 use crate::format::records::{self, AHEAD_KEY, MARK_KEY, PROMISED_KEY};
 use crate::store::{Inner, Store};
@@ -78,6 +80,18 @@ impl Inner {
         }
         self.stamps.observe(stored, now)?;
         Ok(self.stamps.tick(now))
+    }
+
+    /// Moves the HLC past the version that a renewal names, which this replica may not have yet.
+    /// A write above every timestamp of the vnode then outranks that version too.
+    pub(super) fn follow_renewed(&self, write: &LocalWrite, now: Millis) -> Result<(), StoreError> {
+        let renewal = Renewal::from_write(write.value.as_ref(), write.expires);
+        if let Some((stamp, _)) = renewal.and_then(|it| it.newest())
+            && !is_future(stamp, now)
+        {
+            self.stamps.observe(stamp, now)?;
+        }
+        Ok(())
     }
 
     /// The lowest timestamp with which a reserved write wins over a row from the future. The

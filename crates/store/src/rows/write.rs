@@ -179,6 +179,7 @@ impl Inner {
             return Ok(Minted { delta, retried: true, commit });
         }
         let dot = self.next_dot(&vnode, vnode.clock())?;
+        self.follow_renewed(&write, now)?;
         let (context, found) = self.context_of(&place, &vnode, write.context)?;
         if context.contains(dot) {
             let (keyspace, vnode) = (row.keyspace, row.vnode);
@@ -328,7 +329,8 @@ impl Inner {
             Row::new([delta.entry.clone()], Context::default()).to_bytes()
         };
         let table = &place.table;
-        if table.policy() == ConflictPolicy::Lww && vnode.is_above_all(delta.entry.stamp) {
+        let replaces = table.policy() == ConflictPolicy::Lww && !delta.entry.is_renewal();
+        if replaces && vnode.is_above_all(delta.entry.stamp) {
             // It wins over whatever is there, so that nobody need ever look at that again.
             batch.put(&table.tree, &place.key, operand);
         } else {

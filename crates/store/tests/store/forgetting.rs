@@ -1,6 +1,6 @@
 //! Forgetting, by what replicas durably know (rules 8 and 12).
 
-use meridian_crdt::{Actor, Delta, Promise};
+use meridian_crdt::{Actor, Delta, Promise, Renewal};
 use meridian_store::{
     Collected, Collecting, EndedPull, Goods, OtherReplicas, PeerStanding, Reserved, Reserving,
     VnodeKind,
@@ -359,7 +359,7 @@ fn a_life_that_has_ended_holds_lww_tables_back() {
 }
 
 #[test]
-fn an_expired_value_goes_when_no_clock_shows_it() {
+fn an_expired_value_stays_until_every_replica_has_reported_after_its_deadline() {
     let cluster = Cluster::new();
     for table in [SIBLINGS, LWW] {
         let node = &cluster.nodes[0];
@@ -368,10 +368,55 @@ fn an_expired_value_goes_when_no_clock_shows_it() {
         let minted = node.store.mint(&node.row(table, "k"), write, NOW).unwrap();
         cluster.send(table, &minted.delta);
     }
-    cluster.settle(at(100));
-    cluster.settle(at(200));
-    assert_eq!(cluster.collect(0, at(1_000 + 3 * SKEW_MS - 1)).entries, 0);
-    assert_eq!(cluster.collect(0, at(1_000 + 3 * SKEW_MS)).entries, 2);
+    cluster.settle(NOW);
+    let late = at(1_000 + 3 * SKEW_MS);
+    assert_eq!(cluster.collect(0, late).entries, 0, "the others may have renewed it since");
+}
+
+/// Every node has the value `v` of key `k`, which expires at 1,000.
+fn with_expiring_value(table: &str) -> Cluster {
+    let cluster = Cluster::new();
+    let node = &cluster.nodes[0];
+    let write = LocalWrite { expires: Some(at(1_000)), ..write("v", WriteContext::None) };
+    cluster.send(table, &node.store.mint(&node.row(table, "k"), write, NOW).unwrap().delta);
+    cluster
+}
+
+#[test]
+fn an_expired_value_goes_when_no_clock_shows_it() {
+    for table in [SIBLINGS, LWW] {
+        let cluster = with_expiring_value(table);
+        cluster.settle(at(2_000));
+        assert_eq!(cluster.collect(0, at(1_000 + 3 * SKEW_MS - 1)).entries, 0);
+        assert_eq!(cluster.collect(0, at(1_000 + 3 * SKEW_MS)).entries, 1);
+    }
+}
+
+#[test]
+fn a_value_waits_for_a_late_renewal_and_leaves_with_it() {
+    for table in [SIBLINGS, LWW] {
+        let cluster = with_expiring_value(table);
+        let node = &cluster.nodes[1];
+        let (renewal, replaced) =
+            Renewal::of(&node.read(table, "k"), at(500), Some(at(20_000))).unwrap();
+        let write = LocalWrite {
+            value: Some(renewal.to_bytes()),
+            expires: Some(Renewal::EXPIRES),
+            context: WriteContext::Seen(replaced),
+            ..LocalWrite::default()
+        };
+        let late = node.store.mint(&node.row(table, "k"), write, at(500)).unwrap().delta;
+        let collected_at = |now: u64| {
+            cluster.settle(at(now - 2 * SKEW_MS));
+            cluster.collect(0, at(now)).entries
+        };
+        assert_eq!(collected_at(10_000), 0, "a write of node 2 is missing");
+        cluster.send(table, &late);
+        assert_eq!(collected_at(15_000), 0);
+        assert_eq!(cluster.nodes[0].read(table, "k").visible(at(15_000)).count(), 1);
+        assert_eq!(collected_at(30_000), 2);
+        assert!(cluster.nodes[0].is_empty(table));
+    }
 }
 
 #[test]

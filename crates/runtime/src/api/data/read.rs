@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_coordinator::GetDone;
 use meridian_service::{CallContext, Get, GetOutcome, RequestError};
 use meridian_store::Store;
+use meridian_types::ConsistencyLevel;
 
 use super::resolve::Resolver;
 use super::rows::RowReader;
 use super::serial::{SerialOps, scope_of};
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{MaybeSession, ReadCoordinator};
 use crate::env::Env;
 use crate::net::Rpc;
@@ -87,27 +89,7 @@ impl Reads {
             return Box::pin(self.get_value(context, get, session)).await;
         }
         let Get { table: _, key, consistency, with_context } = get;
-        self.env.options().limits.check_key(&key)?;
-        let done = match session {
-            None => {
-                let read = key.clone();
-                self.read_coordinator
-                    .get_row(context, &table, read, consistency, with_context, None)?
-                    .answer()
-                    .await
-            }
-            Some(session) => {
-                let read = key.clone();
-                Box::pin(self.row_reader.read_in_session(
-                    context,
-                    &table,
-                    read,
-                    consistency,
-                    session,
-                ))
-                .await
-            }
-        }?;
+        let done = self.get_row(context, &table, &key, consistency, with_context, session).await?;
         let GetDone { row, reader, .. } = &done;
         // The context covers all siblings, also where one value is shown: a put with it replaces them.
         let context = reader.as_ref().filter(|_| with_context);
@@ -117,5 +99,28 @@ impl Reads {
             Shown::Stored => self.resolver.visible_values(row),
         };
         Ok(GetOutcome { values, context })
+    }
+
+    /// Reads the row of a key of a table that is not typed.
+    pub(super) async fn get_row(
+        &self,
+        context: &CallContext,
+        table: &TableRef,
+        key: &Bytes,
+        level: ConsistencyLevel,
+        with_context: bool,
+        session: MaybeSession<'_>,
+    ) -> Result<GetDone, RequestError> {
+        self.env.options().limits.check_key(key)?;
+        let key = key.clone();
+        match session {
+            None => {
+                let reads = &self.read_coordinator;
+                reads.get_row(context, table, key, level, with_context, None)?.answer().await
+            }
+            Some(session) => {
+                Box::pin(self.row_reader.read_in_session(context, table, key, level, session)).await
+            }
+        }
     }
 }

@@ -49,7 +49,7 @@ impl Resolver {
             let value = entry.value.clone()?;
             Some(ReadValue { value, stamp: entry.stamp, expires: entry.expires })
         };
-        row.visible(self.env.wall()).filter_map(value).collect()
+        row.renewed().visible(self.env.wall()).filter_map(value).collect()
     }
 
     pub(super) fn seal(&self, table: &TableRef, key: &[u8], context: &Context) -> Bytes {

@@ -75,7 +75,7 @@ impl Inner {
             return;
         }
         let cut = self.stamps.last().millis();
-        dropped.retain(|entry| entry.is_visible(cut));
+        dropped.retain(|entry| before.live(cut).any(|live| live.dot == entry.dot));
         if let Some(clock) = source.clock() {
             let own = RowVersion { row: before.clone(), clock: vnode.clock().clone() };
             let peer = RowVersion { row: other.clone(), clock: Arc::new(clock) };

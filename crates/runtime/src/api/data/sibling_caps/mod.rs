@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::stream;
 use futures::stream::StreamExt;
 use meridian_coordinator::BatchWrite;
-use meridian_crdt::{Context, Entry, Row};
+use meridian_crdt::{Context, Entry, Renewal, Row};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, Strength, murmur3};
@@ -174,7 +174,11 @@ impl SiblingCaps {
         mut new: NewValue,
         max_merged_bytes: usize,
     ) -> Result<NewValue, RequestError> {
-        let siblings = new.siblings(row);
+        if Renewal::from_write(Some(&new.value), new.expires).is_some() {
+            return Ok(new);
+        }
+        let row = row.renewed();
+        let siblings = new.siblings(&row);
         let fits = new.fits_beside(&siblings);
         self.tracker.looked(key_hash(table, key), !fits);
         if fits {

@@ -1,6 +1,7 @@
 //! Writes of single keys: puts, deletes, changes of expiry.
 
 mod session;
+mod touch;
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use meridian_coordinator::{Route, route};
 use meridian_service::{
     CallContext, Condition, Delete, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome,
-    Request, RequestError, Touch, TouchOutcome,
+    Request, RequestError,
 };
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, NodeId, TableName, WriteId};
@@ -138,50 +139,6 @@ impl Writes {
             Outcome::Put(done) => Ok(Outcome::Put(PutOutcome { existed, ..done })),
             other => Ok(other),
         }
-    }
-
-    pub(crate) async fn touch(
-        self: &Arc<Self>,
-        context: &CallContext,
-        touch: Touch,
-        forwarded: Forwarded,
-        session: MaybeSession<'_>,
-    ) -> Result<Outcome, RequestError> {
-        if let Some(scope) = scope_of(touch.consistency) {
-            return Box::pin(self.serial.serial_touch(context, touch, scope))
-                .await
-                .map(Outcome::Touched);
-        }
-        if self.cluster.table(&touch.table)?.is_typed() {
-            let touched = Box::pin(self.typed_writes.touch_key(context, touch, forwarded, session));
-            return touched.await.map(Outcome::Touched);
-        }
-        let Touch { table, key, expiry, consistency } = touch;
-        let budget = Budget::new(context, self.env.now());
-        let before = self.value_before(context, &table, &key, consistency, session).await?;
-        let value = match before.values.as_slice() {
-            [] => return Ok(Outcome::Touched(TouchOutcome::default())),
-            [value] => value.clone(),
-            several => return Err(RequestError::Siblings { count: several.len() }),
-        };
-        let expires = match expiry {
-            Expiry::At(at) => Some(at),
-            Expiry::Never | Expiry::TableDefault | Expiry::Keep => None,
-        };
-        if expires == value.expires {
-            return Ok(Outcome::Touched(TouchOutcome { existed: true, changed: false }));
-        }
-        let item = PutItem {
-            key,
-            value: Some(value.value),
-            expiry,
-            context: before.context,
-            write_id: None,
-        };
-        let put = Put { table, item, condition: None, consistency, with_context: false };
-        let left = budget.left(self.env.now());
-        self.put(&left, put, forwarded, session).await?;
-        Ok(Outcome::Touched(TouchOutcome { existed: true, changed: true }))
     }
 
     /// Forwards a put to `first`, and then to the other local replicas if it declines.
