@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use meridian_service::{
-    AdminCall, AdminServing, Audience, CallContext, Publication, Request, RequestError, Service,
-    Serving, Shard,
+    AdminCall, AdminServing, Audience, CallContext, Interpreter, Publication, Request,
+    RequestError, Service, Serving, Shard,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName};
 
@@ -25,6 +25,10 @@ impl Service for Node {
 
     fn admin(&self, context: CallContext, call: AdminCall) -> AdminServing<'_> {
         Box::pin(self.subsystems.operations.call(context, call))
+    }
+
+    fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {
+        self.subsystems.evaluator.set_interpreter(interpreter);
     }
 
     fn slot_of(&self, key: &[u8]) -> Option<u16> {

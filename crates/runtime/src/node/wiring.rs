@@ -32,7 +32,7 @@ use crate::paxos::{
 use crate::repair::{
     ActorRetirement, AntiEntropy, RebuildState, Rebuilder, RepairServer, TombstoneGc, Verifier,
 };
-use crate::replica::{Replica, ReplicaServer};
+use crate::replica::{Evaluator, Replica, ReplicaServer};
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
 macro_rules! build {
@@ -62,6 +62,7 @@ pub(super) struct Subsystems {
     pub(super) identity_check: Arc<IdentityCheck>,
     pub(super) load: Arc<Load>,
     pub(super) replica: Arc<Replica>,
+    pub(super) evaluator: Arc<Evaluator>,
     pub(super) hints: Arc<Hints>,
     pub(super) rebuild_state: Arc<RebuildState>,
     pub(super) gc: Arc<TombstoneGc>,
@@ -115,6 +116,7 @@ impl Subsystems {
         let load = build!(Load: env cluster);
 
         let replica = build!(Replica: env store health cluster);
+        let evaluator = build!(Evaluator: env store replica);
         let replica_server = build!(ReplicaServer: env store cluster rpc load replica);
 
         let hints = build!(Hints: env health cluster rpc; hints);
@@ -166,7 +168,7 @@ impl Subsystems {
         let reads = build!(Reads: env store cluster rpc replica read_coordinator resolver row_reader
             serial);
         let typed_writes = build!(TypedWrites: env store cluster rpc load replica write_coordinator
-            resolver row_reader reads);
+            resolver row_reader reads evaluator);
         let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
             row_reader serial sibling_caps reads typed_writes);
         let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
@@ -212,6 +214,7 @@ impl Subsystems {
             identity_check,
             load,
             replica,
+            evaluator,
             hints,
             rebuild_state,
             gc,

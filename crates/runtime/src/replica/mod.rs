@@ -26,8 +26,7 @@ use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use wal_flusher::WalFlusher;
 
-pub(crate) use count::MAX_ARRANGED;
-pub(crate) use evaluate::Evaluated;
+pub(crate) use evaluate::{Attempt, Evaluated, Evaluator};
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
 

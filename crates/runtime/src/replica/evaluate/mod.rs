@@ -1,21 +1,256 @@
 //! Runs transactions on this replica's rows.
+//!
+//! The pure evaluator runs on a slot transaction of the store, under the vnode lock.
+
+mod retry;
+mod snapshot;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_crdt::{Delta, VnodeClock};
-use meridian_service::TransactionOutcome;
-use meridian_store::Commit;
-use meridian_types::RowKey;
+use meridian_evaluator::{Evaluation, Preparation, Settings, Snapshot, Stop, Write};
+use meridian_service::{
+    Effect, Interpreter, KeyOutcome, KeyVersion, ReadKey, RequestError, Results, Transaction,
+    TransactionOutcome,
+};
+use meridian_store::{Commit, SlotKey, SlotWrite, Store, StoreError};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, RowKey, TableName};
+use parking_lot::RwLock;
+
+use self::snapshot::SlotSnapshot;
+use super::Replica;
+use crate::cluster::TableRef;
+use crate::env::{Env, Spawner};
+
+/// How often one request prepares a collection before it gives up. Each attempt prepares one.
+const MAX_PREPARATIONS: usize = 64;
 
 /// A transaction that has run on this replica.
 #[derive(Debug)]
 pub(crate) struct Evaluated {
-    /// The result for the client, without a session token.
-    pub(crate) outcome: TransactionOutcome,
+    /// The result for the client, without a session token. An error means that this is a retry of
+    /// an applied write whose reply this replica does not know; still replicate the group.
+    pub(crate) outcome: Result<TransactionOutcome, RequestError>,
     /// The deltas in dot order, already stored here. Empty if nothing was written.
     pub(crate) group: Vec<(RowKey, Delta)>,
     /// Must settle before the group or the outcome leaves this node. It covers what was read, too.
     pub(crate) commit: Commit,
-    /// The vnode's clock when the program ran, with or without the group's dots.
+    /// The vnode's clock when the program ran, with the group's dots.
     pub(crate) clock: Arc<VnodeClock>,
+    /// Whether an earlier attempt with the same write ID wrote the group.
+    pub(crate) retried: bool,
+}
+
+/// A read of one key from one state of this replica.
+#[derive(Debug)]
+pub(crate) struct LocalRead {
+    /// What the rows show. An error, such as a wrong type, is an answer as well.
+    pub(crate) outcome: Result<KeyOutcome, RequestError>,
+    /// Settles when everything that was read is committed.
+    pub(crate) commit: Commit,
+    /// The vnode's clock at the time of the read.
+    pub(crate) clock: Arc<VnodeClock>,
+}
+
+/// The result of one attempt to evaluate.
+#[derive(Debug)]
+pub(crate) enum Attempt<T = Evaluated> {
+    Done(T),
+    /// Nothing was written. Call [`Evaluator::prepare`], then try again.
+    NeedsIndex(Box<Preparation>),
+}
+
+/// A program that has run and whose deltas are not stored yet.
+struct Uncommitted {
+    /// `None` if a watched key had changed.
+    results: Option<Results>,
+    writes: Vec<SlotWrite>,
+    /// Whether each of the transaction's keys exists afterwards, if versions were requested.
+    exist: Vec<bool>,
+}
+
+/// Evaluates transactions and reads on typed tables.
+pub(crate) struct Evaluator {
+    env: Arc<Env>,
+    store: Store,
+    replica: Arc<Replica>,
+    interpreter: RwLock<Option<Arc<dyn Interpreter>>>,
+}
+
+impl Evaluator {
+    pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
+        Self { env, store, replica, interpreter: RwLock::default() }
+    }
+
+    /// Installs the interpreter for [`meridian_service::Program::Commands`].
+    pub(crate) fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {
+        *self.interpreter.write() = Some(interpreter);
+    }
+
+    /// Runs a transaction and stores its deltas in one WAL batch. An error has written nothing,
+    /// unless it says otherwise. `epoch` is the layout that the caller planned with.
+    pub(crate) fn evaluate(
+        &self,
+        table: &TableRef,
+        transaction: &Transaction,
+        epoch: Option<Epoch>,
+    ) -> Result<Attempt, RequestError> {
+        let Some(first) = transaction.keys.first() else {
+            let why = "a transaction needs at least one key".to_owned();
+            return Err(RequestError::InvalidArgument { what: "keys", why });
+        };
+        let (level, now) = (transaction.consistency, self.env.wall());
+        self.with_snapshot(table, (first, level), epoch, now, |snapshot| {
+            let first = snapshot.locate(first).map_err(Stop::Failed)?;
+            if let Some(retried) = retry::earlier_attempt(snapshot, transaction, &first)? {
+                return Ok(retried);
+            }
+            let mut settings = self.settings(table, &transaction.table, now);
+            settings.read_only = transaction.read_only;
+            let uncommitted = self.run(snapshot, settings, transaction)?;
+            commit(snapshot, transaction, &first, uncommitted).map_err(Stop::Aborted)
+        })
+    }
+
+    /// Reads a key from one state of this replica. Keys expire by `now`.
+    pub(crate) fn read(
+        &self,
+        table: &TableRef,
+        read: &ReadKey,
+        now: Millis,
+    ) -> Result<Attempt<LocalRead>, RequestError> {
+        self.with_snapshot(table, (&read.key, read.consistency), None, now, |snapshot| {
+            let settings = self.settings(table, &read.table, now);
+            let outcome = match Evaluation::new(snapshot, settings).read(read) {
+                Ok(outcome) => Ok(outcome),
+                Err(Stop::Failed(error)) => Err(error),
+                Err(stop) => return Err(stop),
+            };
+            let key = snapshot.locate(&read.key).map_err(Stop::Failed)?;
+            let slot = &mut *snapshot.slot;
+            slot.count_read(&key);
+            Ok(LocalRead { outcome, commit: slot.last_commit(false), clock: slot.clock().clone() })
+        })
+    }
+
+    /// Counts or indexes a large collection on the blocking pool. `attempts` is the number of
+    /// preparations that the request has already made.
+    pub(crate) async fn prepare(
+        &self,
+        table: &TableRef,
+        preparation: Box<Preparation>,
+        attempts: usize,
+    ) -> Result<(), RequestError> {
+        if attempts >= MAX_PREPARATIONS {
+            let queue = "sets whose members are taken at the same time";
+            return Err(RequestError::Overloaded { queue, limit: MAX_PREPARATIONS });
+        }
+        let Preparation { key, kind, selection, .. } = *preparation;
+        let failed = |why: String| RequestError::Storage { why, effect: Effect::NotApplied };
+        if let Some(selection) = selection {
+            let arranged = self.replica.arrange(&table.def, &key, kind, &selection).await;
+            return arranged.map_err(|refusal| failed(refusal.to_string()));
+        }
+        let table = Arc::clone(&table.def);
+        let counted = self.replica.off_thread(move |replica| {
+            let counted = replica.store.cache_count(&table, &key, kind);
+            counted.map_err(|error| replica.refusal(&error).to_string())
+        });
+        counted.await.map_err(|aborted| failed(aborted.to_string()))?.map_err(failed)
+    }
+
+    /// Locks the vnode of `key` for the duration of `body`.
+    fn with_snapshot<T>(
+        &self,
+        table: &TableRef,
+        (key, level): (&Bytes, ConsistencyLevel),
+        epoch: Option<Epoch>,
+        now: Millis,
+        body: impl FnOnce(&mut SlotSnapshot<'_, '_>) -> Result<T, Stop>,
+    ) -> Result<Attempt<T>, RequestError> {
+        let place = (table.def.id, self.store.vnode_of(key));
+        let done = self.store.with_slot(place, epoch, now, |slot| {
+            body(&mut SlotSnapshot { slot, evaluator: self, level })
+        });
+        match done.map_err(|error| self.request_error(&error, level))? {
+            Ok(done) => Ok(Attempt::Done(done)),
+            Err(Stop::Needs(preparation)) => Ok(Attempt::NeedsIndex(preparation)),
+            Err(stop) => Err(stop.into_error()),
+        }
+    }
+
+    fn settings<'a>(&self, table: &TableRef, name: &'a TableName, now: Millis) -> Settings<'a> {
+        let mut settings = Settings::new(name, now);
+        settings.limits = self.env.options().limits;
+        settings.default_expiry = table.def.options.default_end(now);
+        settings
+    }
+
+    /// Checks the watched keys and runs the program, without storing anything.
+    fn run(
+        &self,
+        snapshot: &mut SlotSnapshot<'_, '_>,
+        settings: Settings<'_>,
+        transaction: &Transaction,
+    ) -> Result<Uncommitted, Stop> {
+        let mut is_unchanged = true;
+        for (key, expected) in &transaction.watched {
+            let exists = Evaluation::new(snapshot, settings).exists(key)?;
+            is_unchanged &= snapshot.version(key, exists).map_err(Stop::Failed)? == *expected;
+        }
+        let mut evaluation = Evaluation::new(snapshot, settings);
+        let interpreter = self.interpreter.read();
+        let run = || evaluation.run_program(&transaction.program, interpreter.as_deref());
+        let results = is_unchanged.then(run).transpose()?;
+        let versioned = transaction.keys.iter().filter(|_| transaction.with_versions);
+        let exist = versioned.map(|key| evaluation.exists(key)).collect::<Result<_, _>>()?;
+        let write = |Write { key, name, delta, stored, .. }| SlotWrite { key, name, delta, stored };
+        Ok(Uncommitted {
+            results,
+            writes: evaluation.finish().into_iter().map(write).collect(),
+            exist,
+        })
+    }
+
+    fn request_error(&self, error: &StoreError, level: ConsistencyLevel) -> RequestError {
+        match error {
+            StoreError::StaleEpoch { .. } | StoreError::Left { .. } => {
+                RequestError::OwnersChanged { level, write: false }
+            }
+            StoreError::Key(refused) => RequestError::Key(*refused),
+            StoreError::WrongVnode { .. } => RequestError::InvalidArgument {
+                what: "keys",
+                why: "the keys of a transaction must share one hash slot".to_owned(),
+            },
+            other => {
+                let (why, effect) = (self.replica.refusal(other).to_string(), Effect::NotApplied);
+                RequestError::Storage { why, effect }
+            }
+        }
+    }
+}
+
+/// Stores the deltas of a program, and remembers them for retries. `first` is its first key.
+fn commit(
+    snapshot: &mut SlotSnapshot<'_, '_>,
+    transaction: &Transaction,
+    first: &SlotKey,
+    Uncommitted { results, writes, exist }: Uncommitted,
+) -> Result<Evaluated, RequestError> {
+    let group = snapshot.slot.commit(writes).map_err(|error| snapshot.error(&error))?;
+    // These keys were located before the commit, so this cannot fail.
+    let versions = transaction.keys.iter().zip(exist);
+    let versions = versions.map(|(key, exists)| snapshot.version(key, exists));
+    let versions: Vec<KeyVersion> = versions.collect::<Result<_, _>>()?;
+    let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max().unwrap_or_default();
+    let outcome = TransactionOutcome { results, versions, stamp, session: None };
+    let slot = &mut *snapshot.slot;
+    match transaction.write_id {
+        _ if group.is_empty() => slot.count_read(first),
+        Some(id) => slot.remember((id, first), &group, retry::saved_reply(&outcome)),
+        None => {}
+    }
+    let (commit, clock) = (slot.last_commit(!group.is_empty()), slot.clock().clone());
+    Ok(Evaluated { outcome: Ok(outcome), group, commit, clock, retried: false })
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use futures::stream;
 use futures::stream::{StreamExt, TryStreamExt};
 use meridian_coordinator::leaders;
-use meridian_crdt::typed::{Operation, Subkey};
+use meridian_crdt::typed::Subkey;
+use meridian_evaluator::check_change;
 use meridian_service::{
     CallContext, Change, ChangeOutcome, InSession, Outcome, Request, RequestError, SessionOutcome,
 };
 use meridian_types::{ConsistencyLevel, NodeId, ReadClass, RowName, WriteId};
 
 use super::TypedWrites;
-use super::pop::check_pop;
 use super::read::KeyReader;
 use crate::api::data::another_replica_may_lead;
 use crate::api::data::many::{KEYS_AT_ONCE, sent_together};
@@ -33,10 +33,7 @@ impl TypedWrites {
         let level = change.consistency;
         self.env.options().limits.check_key(&change.key)?;
         let table = self.resolver.typed_table(&change.table, level)?;
-        match change.pop {
-            Some(pop) => check_pop(&change, pop)?,
-            None => check_steps(&mut change, self.env.options().limits.batch_keys)?,
-        }
+        change.kind = check_change(&change, &self.env.options().limits)?;
         if forwarded == Forwarded::Yes {
             return self.lead(context, &table, change, session).await;
         }
@@ -164,23 +161,4 @@ impl TypedWrites {
         let reads: Vec<_> = names.into_iter().map(read).collect();
         sent_together(stream::iter(reads).buffered(KEYS_AT_ONCE).try_collect()).await
     }
-}
-
-/// Refuses steps that do not belong together, and fills in what the key must be.
-fn check_steps(change: &mut Change, most: usize) -> Result<(), RequestError> {
-    let refused = |why: String| Err(RequestError::InvalidArgument { what: "steps", why });
-    let steps = &change.steps;
-    if steps.is_empty() || steps.len() > most {
-        return refused(format!("{} steps; 1 to {most} are allowed", steps.len()));
-    }
-    for step in steps {
-        if step.field.is_some() && matches!(step.operation, Operation::Expire(_)) {
-            return refused("a map field cannot have its own expiry; set it on the map".to_owned());
-        }
-        let Some(kind) = step.operation.subkey(step.field.clone()).kind() else { continue };
-        if *change.kind.get_or_insert(kind) != kind {
-            return refused("the steps apply to different data types".to_owned());
-        }
-    }
-    Ok(())
 }

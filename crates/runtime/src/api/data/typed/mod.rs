@@ -7,22 +7,15 @@
 
 mod change;
 mod count;
-mod field;
 mod lead;
 mod plain;
-mod pop;
 mod read;
 mod scan;
 mod shown;
 
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use meridian_crdt::typed::Subkey;
 use meridian_store::Store;
-use meridian_types::TableId;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::read::Reads;
 use super::resolve::Resolver;
@@ -32,43 +25,7 @@ use crate::coordinate::WriteCoordinator;
 use crate::env::Env;
 use crate::load::Load;
 use crate::net::Rpc;
-use crate::replica::Replica;
-
-/// Keys share them by their hash. Enough that threads rarely meet at one.
-const STRIPES: usize = 256;
-
-/// Lets one change at a time look at a key and write to it, on the replica that leads it.
-///
-/// Lock order: before every other lock; nobody waits for another node while it is held.
-#[derive(Debug)]
-pub(crate) struct KeyLocks {
-    stripes: [Mutex<Option<Witness>>; STRIPES],
-}
-
-/// A row that showed something when the last change of its stripe was over: likely to say at once what
-/// the key is, where thousands of rows before it were just deleted.
-#[derive(Debug)]
-struct Witness {
-    table: TableId,
-    key: Bytes,
-    row: Subkey,
-}
-
-impl Default for KeyLocks {
-    fn default() -> Self {
-        let stripes = std::array::from_fn(|_| Mutex::default());
-        Self { stripes }
-    }
-}
-
-impl KeyLocks {
-    fn take(&self, table: TableId, key: &[u8]) -> MutexGuard<'_, Option<Witness>> {
-        let mut hasher = DefaultHasher::new();
-        (table, key).hash(&mut hasher);
-        let stripe = usize::try_from(hasher.finish() % STRIPES as u64).unwrap_or_default();
-        self.stripes[stripe].lock()
-    }
-}
+use crate::replica::{Evaluator, Replica};
 
 /// Serves changes of typed keys.
 pub(crate) struct TypedWrites {
@@ -82,8 +39,7 @@ pub(crate) struct TypedWrites {
     resolver: Arc<Resolver>,
     row_reader: Arc<RowReader>,
     reads: Arc<Reads>,
-    /// Serialises the changes that this node leads.
-    locks: KeyLocks,
+    evaluator: Arc<Evaluator>,
 }
 
 impl TypedWrites {
@@ -99,9 +55,9 @@ impl TypedWrites {
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
         reads: Arc<Reads>,
+        evaluator: Arc<Evaluator>,
     ) -> Self {
         Self {
-            locks: KeyLocks::default(),
             env,
             store,
             cluster,
@@ -112,6 +68,7 @@ impl TypedWrites {
             resolver,
             row_reader,
             reads,
+            evaluator,
         }
     }
 }

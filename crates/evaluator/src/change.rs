@@ -1,0 +1,206 @@
+//! Runs the steps of a change.
+
+use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span, Subkey};
+use meridian_service::{
+    ChangeOutcome, Condition, End, Mistyped, Only, Pop, Shows, Step, StepOutcome, WriteCondition,
+};
+
+use crate::overlay::{KeyId, Overlay, encode};
+use crate::{Snapshot, Stop};
+
+/// The parts of a checked [`meridian_service::Change`] that the evaluator needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Plan<'p> {
+    pub(crate) kind: Option<Kind>,
+    pub(crate) replaces: bool,
+    pub(crate) condition: WriteCondition,
+    pub(crate) steps: &'p [Step],
+    pub(crate) pop: Option<Pop>,
+    pub(crate) shows: Shows,
+}
+
+/// A change in progress.
+pub(crate) struct Changing<'c, 'a, S: Snapshot> {
+    pub(crate) overlay: &'c mut Overlay<'a, S>,
+    pub(crate) key: KeyId,
+    /// The key's type. A collection keeps it, and its expiry, until the change is over, even if a
+    /// step removes its last element.
+    pub(crate) kind: Option<Kind>,
+    shows: Shows,
+}
+
+impl<S: Snapshot> Overlay<'_, S> {
+    pub(crate) fn change(&mut self, key: KeyId, plan: Plan<'_>) -> Result<ChangeOutcome, Stop> {
+        let pop = plan.kind.zip(plan.pop.map(|pop| self.selection_of(pop)));
+        if let Some((kind, selection)) = &pop {
+            self.open_index(key, *kind, selection)?;
+        }
+        let likely = plan.steps.first().map(likely_row);
+        let kind = self.kind(key, likely.as_ref())?;
+        let holds = match plan.condition {
+            None => true,
+            Some(Condition::Absent) => kind.is_none(),
+            Some(Condition::Present) => kind.is_some(),
+        };
+        if !holds {
+            return Ok(ChangeOutcome { kind, ..ChangeOutcome::default() });
+        }
+        let shows = if pop.is_some() { Shows::Before } else { plan.shows };
+        let mut changing = Changing { overlay: self, key, kind, shows };
+        if kind.is_some() && plan.kind.is_some_and(|wanted| kind != Some(wanted)) {
+            if !plan.replaces {
+                return Err(Mistyped::OtherKind.into());
+            }
+            changing.delete()?;
+        }
+        let steps = match pop {
+            Some((kind, selection)) => changing.pop(kind, &selection)?,
+            None => plan.steps.iter().map(|step| changing.step(step)).collect::<Result<_, _>>()?,
+        };
+        Ok(ChangeOutcome { applied: true, kind, steps, stamp: self.request_stamp() })
+    }
+
+    fn selection_of(&mut self, Pop { end, count }: Pop) -> Selection {
+        let span = match end {
+            End::Random => Span::Random { seed: self.snapshot.random(), repeats: false },
+            End::Lowest | End::Highest => Span::All,
+        };
+        Selection { span, reversed: end == End::Highest, skip: 0, count: count as u64 }
+    }
+}
+
+/// The row that most likely proves the key's type before a step.
+fn likely_row(step: &Step) -> Subkey {
+    match &step.operation {
+        Operation::Clear => Operation::Delete.subkey(step.field.clone()),
+        operation => operation.subkey(step.field.clone()),
+    }
+}
+
+impl<S: Snapshot> Changing<'_, '_, S> {
+    fn step(&mut self, step: &Step) -> Result<StepOutcome, Stop> {
+        self.overlay.budget.charge(1, 0);
+        self.overlay.budget.check()?;
+        match (&step.operation, &step.field) {
+            (Operation::Clear, None) => {
+                let existed = self.kind.is_some();
+                self.delete()?;
+                Ok(StepOutcome { applied: true, existed, changed: existed, element: None })
+            }
+            (Operation::Expire(at), _) => self.expire(*at, &step.only),
+            (Operation::Clear, Some(field)) => self.clear_field(field, &step.only),
+            (_, Some(field)) => self.change_field(field, step),
+            (_, None) => self.change_element(step, &step.only),
+        }
+    }
+
+    fn pop(&mut self, kind: Kind, selection: &Selection) -> Result<Vec<StepOutcome>, Stop> {
+        let mut popped = Vec::new();
+        if self.kind.is_none() {
+            return Ok(popped);
+        }
+        for member in self.overlay.select(self.key, kind, selection)?.members {
+            let removal = match member {
+                Element::Member(name) => Operation::Remove(name),
+                Element::Scored(name, _) => Operation::Unscore(name),
+                _ => continue,
+            };
+            popped.push(self.change_element(&Step::new(removal), &Only::Present)?);
+        }
+        popped.retain(|step| step.existed);
+        Ok(popped)
+    }
+
+    /// Applies a step to its row if `only` holds.
+    pub(crate) fn change_element(&mut self, step: &Step, only: &Only) -> Result<StepOutcome, Stop> {
+        let Step { field, operation, .. } = step;
+        let subkey = operation.subkey(field.clone());
+        let before = self.overlay.element(self.key, &subkey)?;
+        let (existed, removes) = (before.is_some(), removes(operation));
+        let applied = holds(only, before.as_ref(), operation);
+        if !applied || removes && !existed {
+            let element = before.filter(|_| self.shows != Shows::Nothing);
+            return Ok(StepOutcome { applied, existed, changed: false, element });
+        }
+        if !removes {
+            self.drop_old_expiry()?;
+        }
+        self.overlay.write(self.key, field.as_ref(), operation)?;
+        let after = self.overlay.element(self.key, &subkey)?;
+        if after.is_some() {
+            self.kind = subkey.kind();
+            if self.kind != Some(Kind::Value) {
+                let located = &self.overlay.keys[self.key].located;
+                self.overlay.snapshot.set_witness(located, &encode(&subkey));
+            }
+        }
+        let changed = before != after;
+        let element = match self.shows {
+            Shows::Nothing => None,
+            Shows::Before => before,
+            Shows::After => after,
+        };
+        Ok(StepOutcome { applied: true, existed, changed, element })
+    }
+
+    /// Deletes the key, whatever its type.
+    pub(crate) fn delete(&mut self) -> Result<(), Stop> {
+        let Some(kind) = self.kind.take() else { return Ok(()) };
+        let has_more = kind != Kind::Value || self.overlay.has_rows_beside_value(self.key)?;
+        Operation::deleting(kind, has_more)
+            .try_for_each(|operation| self.overlay.write(self.key, None, &operation))
+    }
+}
+
+/// Whether an operation removes an element.
+pub(crate) fn removes(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Delete | Operation::Remove(_) | Operation::Unscore(_) | Operation::Switch(false)
+    )
+}
+
+/// Whether a step's precondition holds for its element.
+pub(crate) fn holds(only: &Only, before: Option<&Element>, operation: &Operation) -> bool {
+    let score = match before {
+        Some(Element::Scored(_, score)) => Some(*score),
+        _ => None,
+    };
+    let next = match operation {
+        Operation::Score(_, next) => Some(*next),
+        Operation::Raise(_, by) => score.map(|score| score + by),
+        _ => None,
+    };
+    match only {
+        Only::Always => true,
+        Only::Absent => before.is_none(),
+        Only::Present => before.is_some(),
+        Only::Value(value) => matches!(before, Some(Element::Value(is)) if is == value),
+        Only::Higher => score.is_none_or(|score| next > Some(score)),
+        Only::Lower => score.is_none_or(|score| next < Some(score)),
+        Only::PresentAndHigher => score.is_some_and(|score| next > Some(score)),
+        Only::PresentAndLower => score.is_some_and(|score| next < Some(score)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn a_new_score_is_compared_with_the_current_one() {
+        let member = Bytes::from_static(b"m");
+        let before = Element::Scored(member.clone(), 2.0);
+        let score = |score| Operation::Score(member.clone(), score);
+        assert!(holds(&Only::Higher, Some(&before), &score(3.0)));
+        assert!(!holds(&Only::Higher, Some(&before), &score(2.0)));
+        assert!(!holds(&Only::Lower, Some(&before), &score(2.0)));
+        assert!(holds(&Only::Lower, Some(&before), &Operation::Raise(member.clone(), -1.0)));
+        assert!(holds(&Only::Higher, None, &score(0.0)), "a missing member passes both");
+        assert!(holds(&Only::PresentAndHigher, Some(&before), &score(3.0)));
+        assert!(!holds(&Only::PresentAndLower, Some(&before), &score(3.0)));
+        assert!(!holds(&Only::PresentAndHigher, None, &score(0.0)));
+    }
+}

@@ -1,0 +1,36 @@
+//! The evaluator for typed tables: (snapshot of a slot, program) -> (replies, group of deltas).
+//!
+//! An [`Evaluation`] runs requests on a [`Snapshot`] and an overlay of its own pending writes. It
+//! stores nothing: the caller takes the deltas from [`Evaluation::finish`] and stores all of them in
+//! one batch, or drops them.
+//!
+//! - `program`: requests and programs, each all or nothing.
+//! - `change`, `field`, `expiry`: what the steps of a change write.
+//! - `read`: the parts of a key.
+//! - `lookup`, `cardinality`: a key's type, size and ordered members, without a scan where possible.
+//! - `overlay`: the rows of a key, pending writes included.
+//! - `retry`: the reply to a retry, on a replica that only received the deltas.
+
+#![deny(missing_docs)]
+
+mod budget;
+mod cardinality;
+mod change;
+mod check;
+mod expiry;
+mod field;
+mod lookup;
+mod overlay;
+mod program;
+mod read;
+mod retry;
+mod snapshot;
+mod stop;
+
+pub use budget::{MAX_GROUP_BYTES, MAX_READ_BYTES, MAX_ROWS_EXAMINED};
+pub use check::check_change;
+pub use overlay::Write;
+pub use program::{Evaluation, Settings};
+pub use retry::{may_run_twice, replay, saved_results};
+pub use snapshot::{Rows, Snapshot};
+pub use stop::{Preparation, Stop};

@@ -1,0 +1,298 @@
+//! The rows of a slot as a program sees them: the snapshot, with the pending writes on top.
+//!
+//! Each row is read from the snapshot at most once.
+
+mod scan;
+mod write;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use meridian_crdt::Row;
+use meridian_crdt::typed::{Element, Head, Kind, Mask, Part, Subkey};
+use meridian_types::{Hlc, Millis};
+
+pub(crate) use self::scan::Range;
+use self::write::Group;
+pub use self::write::Write;
+use crate::budget::Budget;
+use crate::{Settings, Snapshot, Stop};
+
+/// A key that the program has used, as an index into [`Overlay::keys`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyId(usize);
+
+/// What a client sees of a row.
+#[derive(Clone, Debug)]
+pub(crate) struct Visible {
+    pub(crate) element: Element,
+    pub(crate) stamp: Hlc,
+}
+
+pub(crate) struct Overlay<'a, S: Snapshot> {
+    pub(crate) snapshot: &'a mut S,
+    pub(crate) settings: Settings<'a>,
+    pub(crate) budget: Budget,
+    pub(crate) keys: Keys<S::Key>,
+    group: Group,
+}
+
+/// The keys that the program has used.
+pub(crate) struct Keys<K> {
+    states: Vec<KeyState<K>>,
+    /// All keys but the first, which is usually the only one.
+    ids: BTreeMap<Bytes, KeyId>,
+}
+
+impl<K> std::ops::Index<KeyId> for Keys<K> {
+    type Output = KeyState<K>;
+
+    fn index(&self, id: KeyId) -> &KeyState<K> {
+        &self.states[id.0]
+    }
+}
+
+impl<K> std::ops::IndexMut<KeyId> for Keys<K> {
+    fn index_mut(&mut self, id: KeyId) -> &mut KeyState<K> {
+        &mut self.states[id.0]
+    }
+}
+
+pub(crate) struct KeyState<K> {
+    pub(crate) name: Bytes,
+    pub(crate) located: K,
+    head: CachedRow,
+    /// The other rows that were read or written, by encoded subkey.
+    rows: BTreeMap<Bytes, Box<CachedRow>>,
+    /// What the head row hides.
+    pub(crate) mask: Mask,
+    /// The deadline in the head row, which may have passed.
+    pub(crate) expires: Option<Millis>,
+    /// Whether the program has changed the mask, so that the snapshot's caches do not apply.
+    pub(crate) is_cleared: bool,
+    /// Whether the program has written to a field that may hold more than a value.
+    pub(crate) has_nested_writes: bool,
+    /// The number of deltas when the program last wrote a head row of the key.
+    barrier: usize,
+    pub(crate) memo: Memo,
+}
+
+/// Results of lookups. A write updates or forgets them.
+#[derive(Debug, Default)]
+pub(crate) struct Memo {
+    /// The key's data type, if it is known.
+    pub(crate) kind: Option<Option<Kind>>,
+    pub(crate) count: Option<(Kind, u64)>,
+    /// The kind whose member index is open and includes the pending writes.
+    pub(crate) index: Option<Kind>,
+}
+
+#[derive(Debug)]
+struct CachedRow {
+    stored: Row,
+    pending: Option<PendingRow>,
+}
+
+#[derive(Debug)]
+struct PendingRow {
+    row: Row,
+    /// The position of its delta in the group.
+    delta: usize,
+}
+
+impl CachedRow {
+    fn current(&self) -> &Row {
+        self.pending.as_ref().map_or(&self.stored, |pending| &pending.row)
+    }
+}
+
+/// The only row of a kind that has no members.
+pub(crate) fn single_row(field: Option<Bytes>, kind: Kind) -> Subkey {
+    Subkey { field, part: Part::Row(kind, Bytes::new()) }
+}
+
+pub(crate) fn encode(subkey: &Subkey) -> Bytes {
+    match subkey {
+        Subkey { field: None, part: Part::Row(Kind::Value, _) } => {
+            Bytes::from_static(&[Kind::Value as u8])
+        }
+        _ => subkey.to_bytes().into(),
+    }
+}
+
+fn value_bytes(row: &Row) -> usize {
+    row.entries().iter().filter_map(|entry| entry.value.as_ref()).map(Bytes::len).sum()
+}
+
+impl<K> KeyState<K> {
+    /// The head row, masked entries included.
+    pub(crate) fn head_row(&self) -> &Row {
+        self.head.current()
+    }
+
+    /// Whether the key has expired, so that none of its rows is visible.
+    pub(crate) fn has_expired(&self, now: Millis) -> bool {
+        self.expires.is_some_and(|at| at <= now)
+    }
+
+    /// The number of rows that the program has read or written.
+    pub(crate) fn cached_rows(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// What a client sees of a row under `mask`. Every read of an element goes through here.
+    fn show(
+        &self,
+        (mask, now): (&Mask, Millis),
+        subkey: &Subkey,
+        row: &Row,
+    ) -> Result<Option<Visible>, Stop> {
+        if self.has_expired(now) || row.entries().is_empty() {
+            return Ok(None);
+        }
+        let row = if mask.is_empty() { Cow::Borrowed(row) } else { Cow::Owned(mask.left_of(row)) };
+        let stamp = row.entries().iter().map(|entry| entry.stamp).max().unwrap_or(Hlc::ZERO);
+        Ok(Element::of(subkey, &row)?.map(|element| Visible { element, stamp }))
+    }
+
+    /// What a field's own head row hides. That row must be loaded.
+    fn field_mask(&self, field: &Bytes) -> Result<Mask, Stop> {
+        let head = self.rows.get(&Subkey::head(Some(field.clone())).to_bytes()[..]);
+        Ok(Mask::from(Head::of(head.into_iter().flat_map(|it| it.current().entries()))?.cleared))
+    }
+
+    /// Everything that is hidden of the key's own rows, or of a field's.
+    fn mask_of(&self, field: Option<&Bytes>) -> Result<Cow<'_, Mask>, Stop> {
+        let own = field.map(|field| self.field_mask(field)).transpose()?.unwrap_or_default();
+        if own.is_empty() {
+            return Ok(Cow::Borrowed(&self.mask));
+        }
+        let mut hidden = own.dots().clone();
+        hidden.union_with(self.mask.dots());
+        Ok(Cow::Owned(Mask::from(hidden)))
+    }
+
+    /// Decodes the head row after it was read, written or rolled back.
+    fn decode_head(&mut self) -> Result<(), Stop> {
+        let head = Head::of(self.head.current().entries())?;
+        self.is_cleared = self.head.pending.is_some()
+            && Head::of(self.head.stored.entries())?.cleared != head.cleared;
+        (self.mask, self.expires) = (Mask::from(head.cleared), head.expires);
+        Ok(())
+    }
+
+    fn cached_mut(&mut self, subkey: &[u8]) -> Option<&mut CachedRow> {
+        match subkey {
+            [] => Some(&mut self.head),
+            _ => self.rows.get_mut(subkey).map(|row| &mut **row),
+        }
+    }
+
+    /// A row that was loaded.
+    fn cached(&self, subkey: &[u8]) -> &CachedRow {
+        if subkey.is_empty() { &self.head } else { &self.rows[subkey] }
+    }
+}
+
+impl<'a, S: Snapshot> Overlay<'a, S> {
+    pub(crate) fn new(snapshot: &'a mut S, settings: Settings<'a>) -> Self {
+        let keys = Keys { states: Vec::with_capacity(1), ids: BTreeMap::new() };
+        Self { snapshot, settings, budget: Budget::default(), keys, group: Group::default() }
+    }
+
+    /// Locates a key and reads its head row, once per program.
+    pub(crate) fn key(&mut self, name: &Bytes) -> Result<KeyId, Stop> {
+        if self.keys.states.first().is_some_and(|first| first.name == *name) {
+            return Ok(KeyId(0));
+        }
+        if let Some(id) = self.keys.ids.get(name) {
+            return Ok(*id);
+        }
+        self.settings.limits.check_key(name).map_err(|error| Stop::Failed(error.into()))?;
+        let located = self.snapshot.locate(name).map_err(Stop::Failed)?;
+        let stored = self.snapshot.row(&located, b"").map_err(Stop::Aborted)?;
+        self.budget.charge(1, value_bytes(&stored));
+        let mut state = KeyState {
+            name: name.clone(),
+            located,
+            head: CachedRow { stored, pending: None },
+            rows: BTreeMap::new(),
+            mask: Mask::default(),
+            expires: None,
+            is_cleared: false,
+            has_nested_writes: false,
+            barrier: 0,
+            memo: Memo::default(),
+        };
+        state.decode_head()?;
+        let id = KeyId(self.keys.states.len());
+        if id.0 > 0 {
+            self.keys.ids.insert(name.clone(), id);
+        }
+        self.keys.states.push(state);
+        Ok(id)
+    }
+
+    /// Loads a row, and returns its encoded subkey.
+    fn load(&mut self, key: KeyId, subkey: &Subkey) -> Result<Bytes, Stop> {
+        let (state, encoded) = (&mut self.keys[key], encode(subkey));
+        if !encoded.is_empty() && !state.rows.contains_key(&encoded) {
+            let stored = self.snapshot.row(&state.located, &encoded).map_err(Stop::Aborted)?;
+            self.budget.charge(1, value_bytes(&stored));
+            state.rows.insert(encoded.clone(), Box::new(CachedRow { stored, pending: None }));
+        }
+        Ok(encoded)
+    }
+
+    /// Loads a row and the head row of its field.
+    fn load_with_head(&mut self, key: KeyId, subkey: &Subkey) -> Result<Bytes, Stop> {
+        if subkey.field.is_some() && subkey.part != Part::Head {
+            self.load(key, &Subkey::head(subkey.field.clone()))?;
+        }
+        self.load(key, subkey)
+    }
+
+    /// What a client sees of one row.
+    pub(crate) fn visible(&mut self, key: KeyId, subkey: &Subkey) -> Result<Option<Visible>, Stop> {
+        let encoded = self.load_with_head(key, subkey)?;
+        let state = &self.keys[key];
+        let mask = state.mask_of(subkey.field.as_ref())?;
+        state.show((&mask, self.settings.now), subkey, state.cached(&encoded).current())
+    }
+
+    pub(crate) fn element(&mut self, key: KeyId, subkey: &Subkey) -> Result<Option<Element>, Stop> {
+        Ok(self.visible(key, subkey)?.map(|visible| visible.element))
+    }
+
+    /// Whether a field has a head row that the key's mask does not hide. A field without one holds
+    /// a value or nothing.
+    pub(crate) fn field_has_head(&mut self, key: KeyId, field: &Bytes) -> Result<bool, Stop> {
+        let encoded = self.load(key, &Subkey::head(Some(field.clone())))?;
+        let state = &self.keys[key];
+        let mut entries = state.cached(&encoded).current().entries().iter();
+        Ok(!state.has_expired(self.settings.now) && entries.any(|it| !state.mask.hides(it.dot)))
+    }
+
+    /// The stored and the current element of each row of one kind that the program has written.
+    /// The program must not have changed the masks of these rows.
+    pub(crate) fn pending_changes(
+        &mut self,
+        key: KeyId,
+        kind: Kind,
+    ) -> Result<Vec<[Option<Element>; 2]>, Stop> {
+        let (state, mut changes) = (&self.keys[key], Vec::new());
+        self.budget.charge(state.rows.len(), 0);
+        for (encoded, cached) in &state.rows {
+            let Some(pending) = cached.pending.as_ref().filter(|_| encoded[0] == kind as u8) else {
+                continue;
+            };
+            let subkey = Subkey::from_bytes(encoded)?;
+            let mask = state.mask_of(subkey.field.as_ref())?;
+            let show = |row| state.show((&mask, self.settings.now), &subkey, row);
+            let both = [show(&cached.stored)?, show(&pending.row)?];
+            changes.push(both.map(|visible| visible.map(|it| it.element)));
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,248 @@
+//! Pending writes: building a delta, adding it to the group, and rolling a request back.
+
+use bytes::Bytes;
+use meridian_crdt::typed::{Element, Kind, Mask, Operation, Part, Seen, Subkey};
+use meridian_crdt::{Delta, Dot, DotSet, Row, VnodeClock};
+use meridian_types::{Hlc, Limits, RowName};
+
+use super::{KeyId, Memo, Overlay, PendingRow};
+use crate::budget::{check_group, size_of_delta};
+use crate::{Snapshot, Stop};
+
+/// One delta of a program's group.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Write<K> {
+    /// The key, as [`Snapshot::locate`] returned it.
+    pub key: K,
+    /// The row's [`RowName`].
+    pub name: Bytes,
+    /// The change.
+    pub delta: Delta,
+    /// The row in the snapshot. Only the first delta of each row has it.
+    pub stored: Option<Row>,
+}
+
+/// The deltas of a program, with consecutive dots.
+#[derive(Debug, Default)]
+pub(super) struct Group {
+    deltas: Vec<PendingDelta>,
+    bytes: usize,
+    /// The snapshot's clock plus the dots of the first so many deltas. One delta needs none.
+    clock: Option<(VnodeClock, usize)>,
+    /// How to revert the writes of the current request.
+    undo: Vec<Undo>,
+}
+
+#[derive(Debug)]
+struct PendingDelta {
+    key: KeyId,
+    subkey: Bytes,
+    name: Bytes,
+    delta: Delta,
+    is_first_of_row: bool,
+}
+
+#[derive(Debug)]
+struct Undo {
+    /// The position of the delta that was added or overwritten.
+    position: usize,
+    overwritten: Option<Delta>,
+    row: Option<PendingRow>,
+    bytes: usize,
+}
+
+impl Group {
+    /// Brings [`Self::clock`] up to date.
+    fn advance_clock(&mut self, stored: &VnodeClock) {
+        if self.deltas.is_empty() {
+            return;
+        }
+        let (clock, included) = self.clock.get_or_insert_with(|| (stored.clone(), 0));
+        for pending in &self.deltas[*included..] {
+            clock.insert(pending.delta.entry.dot);
+        }
+        *included = self.deltas.len();
+    }
+}
+
+impl<S: Snapshot> Overlay<'_, S> {
+    /// Applies an operation to its row, unless it changes nothing.
+    pub(crate) fn write(
+        &mut self,
+        key: KeyId,
+        field: Option<&Bytes>,
+        operation: &Operation,
+    ) -> Result<(), Stop> {
+        self.write_sparing(key, field, operation, &DotSet::default())
+    }
+
+    /// As [`Self::write`]. A clear leaves the `spared` dots visible.
+    pub(crate) fn write_sparing(
+        &mut self,
+        key: KeyId,
+        field: Option<&Bytes>,
+        operation: &Operation,
+        spared: &DotSet,
+    ) -> Result<(), Stop> {
+        let subkey = operation.subkey(field.cloned());
+        let encoded = self.load_with_head(key, &subkey)?;
+        let state = &self.keys[key];
+        // A row that is written again keeps its delta and dot, unless a head row was written in
+        // between: that head row may name the dot.
+        let pending = state.cached(&encoded).pending.as_ref().map(|pending| pending.delta);
+        let reused = pending.filter(|at| subkey.part != Part::Head && *at >= state.barrier);
+        let (dot, stamp) = match reused.map(|at| &self.group.deltas[at].delta.entry) {
+            Some(entry) => (entry.dot, entry.stamp),
+            None => (self.next_dot()?, self.snapshot.next_stamp()),
+        };
+        self.group.advance_clock(self.snapshot.clock());
+        let clock = self.group.clock.as_ref().map_or(self.snapshot.clock(), |(clock, _)| clock);
+        let field_mask = field.map(|field| state.field_mask(field)).transpose()?;
+        let masks: &[&Mask] = match &field_mask {
+            Some(field_mask) => &[&state.mask, field_mask],
+            None => &[&state.mask],
+        };
+        let seen = Seen { row: state.cached(&encoded).current(), masks, clock, dot, stamp, spared };
+        let Some(mut delta) = operation.delta(&seen)? else { return Ok(()) };
+        if let Some(at) = reused {
+            delta.context.clone_from(&self.group.deltas[at].delta.context);
+        }
+        // The delta replaces every entry of the row.
+        let row = Row::new([delta.entry.clone()], delta.context.stripped(clock));
+        let is_tracked = state.memo.count.is_some() || state.memo.index.is_some();
+        let before = if is_tracked { self.element(key, &subkey)? } else { None };
+        self.push(key, encoded, (delta, row), reused)?;
+        self.update_memo(key, &subkey, is_tracked.then_some(before))
+    }
+
+    fn next_dot(&self) -> Result<Dot, Stop> {
+        match self.group.deltas.last().map(|last| last.delta.entry.dot) {
+            Some(last) => match last.counter.checked_add(1) {
+                Some(counter) => Ok(Dot::new(last.actor, counter)),
+                None => Err(Stop::invalid("transaction", "the vnode's dot counter is exhausted")),
+            },
+            None => self.snapshot.first_dot().map_err(Stop::Aborted),
+        }
+    }
+
+    fn push(
+        &mut self,
+        key: KeyId,
+        subkey: Bytes,
+        (delta, row): (Delta, Row),
+        reused: Option<usize>,
+    ) -> Result<(), Stop> {
+        let (state, group) = (&mut self.keys[key], &mut self.group);
+        let name = RowName::join(&state.name, &subkey);
+        let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
+        let fits = Limits::DEFAULT.check_key(&name).and(Limits::DEFAULT.check_value(value_bytes));
+        fits.map_err(|error| Stop::Failed(error.into()))?;
+        let freed = reused.map_or(0, |at| size_of_delta(&name, &group.deltas[at].delta));
+        let bytes = group.bytes - freed + size_of_delta(&name, &delta);
+        check_group(bytes)?;
+        let position = reused.unwrap_or(group.deltas.len());
+        let pending = PendingRow { row, delta: position };
+        let row = state.cached_mut(&subkey).and_then(|cached| cached.pending.replace(pending));
+        let overwritten = match reused {
+            Some(at) => Some(std::mem::replace(&mut group.deltas[at].delta, delta)),
+            None => {
+                let is_first_of_row = row.is_none();
+                group.deltas.push(PendingDelta { key, subkey, name, delta, is_first_of_row });
+                None
+            }
+        };
+        let bytes = std::mem::replace(&mut group.bytes, bytes);
+        group.undo.push(Undo { position, overwritten, row, bytes });
+        Ok(())
+    }
+
+    /// Updates what is known of a key after a write. `before` is the row's previous element, given
+    /// if a count or an index needs it.
+    fn update_memo(
+        &mut self,
+        key: KeyId,
+        subkey: &Subkey,
+        before: Option<Option<Element>>,
+    ) -> Result<(), Stop> {
+        let state = &mut self.keys[key];
+        state.memo.kind = None;
+        if subkey.part == Part::Head {
+            state.barrier = self.group.deltas.len();
+        }
+        let Some(kind) = subkey.kind() else {
+            let mask = std::mem::take(&mut state.mask);
+            state.decode_head()?;
+            if mask != state.mask {
+                state.memo = Memo::default();
+            }
+            return Ok(());
+        };
+        if subkey.field.is_some() && !matches!(subkey.part, Part::Row(Kind::Value, _)) {
+            state.has_nested_writes = true;
+            state.memo.count = None;
+        }
+        let Some(before) = before else { return Ok(()) };
+        let after = self.element(key, subkey)?;
+        let state = &mut self.keys[key];
+        if let Some((_, count)) = state.memo.count.as_mut().filter(|(of, _)| *of == kind) {
+            *count = (*count + u64::from(after.is_some())).saturating_sub(before.is_some().into());
+        }
+        if state.memo.index == Some(kind) {
+            self.edit_index(key, kind, [before, after]);
+        }
+        Ok(())
+    }
+
+    /// Runs one request, and reverts its writes if it fails. Calls must not be nested.
+    pub(crate) fn atomically<T>(
+        &mut self,
+        request: impl FnOnce(&mut Self) -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        self.group.undo.clear();
+        self.budget.charge(1, 0);
+        self.budget.check()?;
+        let result = request(self);
+        if result.is_err() {
+            self.roll_back()?;
+        }
+        result
+    }
+
+    fn roll_back(&mut self) -> Result<(), Stop> {
+        let group = &mut self.group;
+        while let Some(Undo { position, overwritten, row, bytes }) = group.undo.pop() {
+            let pending = &mut group.deltas[position];
+            let state = &mut self.keys[pending.key];
+            if let Some(cached) = state.cached_mut(&pending.subkey) {
+                cached.pending = row;
+            }
+            state.memo = Memo::default();
+            if pending.subkey.is_empty() {
+                state.decode_head()?;
+            }
+            match overwritten {
+                Some(delta) => pending.delta = delta,
+                None => group.deltas.truncate(position),
+            }
+            (group.bytes, group.clock) = (bytes, None);
+        }
+        Ok(())
+    }
+
+    /// The highest timestamp that the current request has written; zero if it wrote nothing.
+    pub(crate) fn request_stamp(&self) -> Hlc {
+        let stamp = |undo: &Undo| self.group.deltas[undo.position].delta.entry.stamp;
+        self.group.undo.iter().map(stamp).max().unwrap_or(Hlc::ZERO)
+    }
+
+    pub(crate) fn into_writes(mut self) -> Vec<Write<S::Key>> {
+        let write = |PendingDelta { key, subkey, name, delta, is_first_of_row }| {
+            let state = &mut self.keys[key];
+            let cached = state.cached_mut(&subkey).filter(|_| is_first_of_row);
+            let stored = cached.map(|cached| std::mem::take(&mut cached.stored));
+            Write { key: state.located.clone(), name, delta, stored }
+        };
+        self.group.deltas.into_iter().map(write).collect()
+    }
+}

@@ -1,0 +1,275 @@
+//! Runs programs and their requests.
+
+use bytes::Bytes;
+use meridian_crdt::typed::{Element, Kind, Operation};
+use meridian_service::{
+    BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, Interpreter, KeyOutcome, KeyPart,
+    Outcome, Program, PutOutcome, ReadKey, ReadValue, Request, RequestError, Results, Shows, Slot,
+    Step, Touch, TouchOutcome, WriteCondition,
+};
+use meridian_types::{Limits, Millis, TableName};
+
+use crate::budget::MAX_REPLY_BYTES;
+use crate::change::Plan;
+use crate::check::{check_change, check_count, check_read};
+use crate::overlay::{Overlay, Write};
+use crate::{Snapshot, Stop};
+
+/// The inputs of an evaluation besides its snapshot and program.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Settings<'a> {
+    /// The table that every request must name.
+    pub table: &'a TableName,
+    /// The time by which keys expire.
+    pub now: Millis,
+    /// The deadline of a put that uses the table's default TTL.
+    pub default_expiry: Option<Millis>,
+    /// The limits for each request.
+    pub limits: Limits,
+    /// Whether writes are refused.
+    pub read_only: bool,
+}
+
+impl<'a> Settings<'a> {
+    /// Read-write access with default limits and no default TTL.
+    #[must_use]
+    pub const fn new(table: &'a TableName, now: Millis) -> Self {
+        Self { table, now, default_expiry: None, limits: Limits::DEFAULT, read_only: false }
+    }
+}
+
+/// One run of a program on one snapshot.
+pub struct Evaluation<'a, S: Snapshot> {
+    overlay: Overlay<'a, S>,
+    /// Ends the program, even if an interpreter ignores the error that it got.
+    abort: Option<Stop>,
+}
+
+impl<'a, S: Snapshot> Evaluation<'a, S> {
+    /// Starts an evaluation without pending writes.
+    pub fn new(snapshot: &'a mut S, settings: Settings<'a>) -> Self {
+        Self { overlay: Overlay::new(snapshot, settings), abort: None }
+    }
+
+    /// Runs a program. [`Program::Commands`] needs an interpreter.
+    ///
+    /// # Errors
+    /// The program did not finish. Drop the evaluation without calling [`Self::finish`].
+    pub fn run_program(
+        &mut self,
+        program: &Program,
+        interpreter: Option<&dyn Interpreter>,
+    ) -> Result<Results, Stop> {
+        match program {
+            Program::Requests(requests) => {
+                let outcomes = requests.iter().map(|request| self.request(request));
+                outcomes.collect::<Result<_, _>>().map(Results::Outcomes)
+            }
+            Program::Commands(commands) => {
+                // A node installs its interpreter while it starts. Another replica can lead.
+                let interpreter = interpreter.ok_or(Stop::Aborted(RequestError::Stopping))?;
+                let replies = interpreter.run(self.overlay.settings.table, commands, self);
+                match self.abort.take() {
+                    Some(stop) => Err(stop),
+                    None => replies.map(Results::Replies).map_err(Stop::Aborted),
+                }
+            }
+        }
+    }
+
+    /// Reads a part of a key.
+    ///
+    /// # Errors
+    /// The read is invalid, the key has another type, or a large collection must be prepared.
+    pub fn read(&mut self, read: &ReadKey) -> Result<KeyOutcome, Stop> {
+        self.check_table(&read.table)?;
+        check_read(read, &self.overlay.settings.limits).map_err(Stop::Failed)?;
+        self.read_part(&read.key, read.field.as_ref(), &read.part)
+    }
+
+    /// Whether a key exists.
+    ///
+    /// # Errors
+    /// The key is invalid or a row is unreadable.
+    pub fn exists(&mut self, key: &Bytes) -> Result<bool, Stop> {
+        Ok(self.read_part(key, None, &KeyPart::Kind)?.kind.is_some())
+    }
+
+    /// The program's deltas, with consecutive dots. They must be stored together.
+    #[must_use]
+    pub fn finish(self) -> Vec<Write<S::Key>> {
+        self.overlay.into_writes()
+    }
+
+    /// Runs one request. If it fails, it leaves no pending write.
+    ///
+    /// # Errors
+    /// See [`Stop`].
+    pub fn request(&mut self, request: &Request) -> Result<Outcome, Stop> {
+        match request {
+            Request::ReadKey(read) => self.read(read).map(Outcome::Key),
+            Request::Get(get) => {
+                self.check_table(&get.table)?;
+                self.get(&get.key).map(Outcome::Got)
+            }
+            Request::MultiGet(gets) => {
+                self.check_table(&gets.table)?;
+                self.multi_get(&gets.keys).map(Outcome::MultiGot)
+            }
+            Request::Change(change) => self.change(change).map(Outcome::Changed),
+            Request::Touch(touch) => self.touch(touch).map(Outcome::Touched),
+            Request::Put(put) => {
+                self.check_write(&put.table)?;
+                let item = &put.item;
+                let value = item.value.as_ref().map(|value| (value, item.expiry));
+                self.put(&item.key, value, put.condition).map(Outcome::Put)
+            }
+            Request::Delete(delete) => {
+                self.check_write(&delete.table)?;
+                self.put(&delete.key, None, None).map(Outcome::Put)
+            }
+            Request::Batch(batch) => {
+                self.check_write(&batch.table)?;
+                let limits = &self.overlay.settings.limits;
+                check_count(batch.items.len(), limits).map_err(Stop::Failed)?;
+                let results = batch.items.iter().map(|item| {
+                    let value = item.value.as_ref().map(|value| (value, item.expiry));
+                    per_key(self.put(&item.key, value, None))
+                });
+                Ok(Outcome::Batch(BatchOutcome { results: results.collect::<Result<_, _>>()? }))
+            }
+            _ => Err(Stop::invalid("transaction", "only key reads and writes are allowed")),
+        }
+    }
+
+    fn check_table(&self, table: &TableName) -> Result<(), Stop> {
+        let own = self.overlay.settings.table;
+        if table != own {
+            return Err(Stop::invalid(
+                "table",
+                format!("a transaction on {own} cannot use {table}"),
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_write(&self, table: &TableName) -> Result<(), Stop> {
+        if self.overlay.settings.read_only {
+            return Err(Stop::invalid("transaction", "a read-only transaction cannot write"));
+        }
+        self.check_table(table)
+    }
+
+    fn read_part(
+        &mut self,
+        key: &Bytes,
+        field: Option<&Bytes>,
+        part: &KeyPart,
+    ) -> Result<KeyOutcome, Stop> {
+        self.overlay.atomically(|overlay| {
+            let key = overlay.key(key)?;
+            overlay.read(key, field, part)
+        })
+    }
+
+    fn apply(&mut self, key: &Bytes, plan: Plan<'_>) -> Result<ChangeOutcome, Stop> {
+        self.overlay.atomically(|overlay| {
+            let key = overlay.key(key)?;
+            overlay.change(key, plan)
+        })
+    }
+
+    fn get(&mut self, key: &Bytes) -> Result<GetOutcome, Stop> {
+        let found = self.read_part(key, None, &KeyPart::Members(Kind::Value, Vec::new()))?;
+        let expires = found.expires;
+        let values = found.elements.into_iter().filter_map(|it| match it.element {
+            Element::Value(value) => Some(ReadValue { value, stamp: it.stamp, expires }),
+            _ => None,
+        });
+        Ok(GetOutcome { values: values.collect(), context: None })
+    }
+
+    fn multi_get(&mut self, keys: &[Bytes]) -> Result<Vec<Result<GetOutcome, RequestError>>, Stop> {
+        check_count(keys.len(), &self.overlay.settings.limits).map_err(Stop::Failed)?;
+        let (mut results, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for key in keys {
+            let result = match bytes < MAX_REPLY_BYTES {
+                true => per_key(self.get(key))?,
+                false => Err(RequestError::AnswerFull { limit: MAX_REPLY_BYTES }),
+            };
+            bytes += result.as_ref().map_or(0, GetOutcome::bytes);
+            results.push(result);
+        }
+        Ok(results)
+    }
+
+    fn change(&mut self, change: &Change) -> Result<ChangeOutcome, Stop> {
+        self.check_write(&change.table)?;
+        let kind = check_change(change, &self.overlay.settings.limits).map_err(Stop::Failed)?;
+        let Change { replaces, condition, pop, shows, .. } = *change;
+        let plan = Plan { kind, replaces, condition, steps: &change.steps, pop, shows };
+        self.apply(&change.key, plan)
+    }
+
+    /// Writes a string, or deletes the key if there is no value.
+    fn put(
+        &mut self,
+        key: &Bytes,
+        value: Option<(&Bytes, Expiry)>,
+        condition: WriteCondition,
+    ) -> Result<PutOutcome, Stop> {
+        let set = |value: &Bytes| Step::new(Operation::Set(value.clone()));
+        let expire = |at| Step::new(Operation::Expire(at));
+        let default = self.overlay.settings.default_expiry;
+        let steps: &[Step] = match value {
+            None => &[Step::new(Operation::Clear)],
+            Some((value, Expiry::Keep)) => &[set(value)],
+            Some((value, Expiry::Never)) => &[set(value), expire(None)],
+            Some((value, Expiry::At(at))) => &[set(value), expire(Some(at))],
+            Some((value, Expiry::TableDefault)) => &[set(value), expire(default)],
+        };
+        let kind = value.map(|_| Kind::Value);
+        let done = self.apply(key, Plan { kind, replaces: true, condition, ..plan_of(steps) })?;
+        let existed = Some(done.kind.is_some());
+        Ok(PutOutcome { applied: done.applied, existed, context: None, stamp: done.stamp })
+    }
+
+    fn touch(&mut self, touch: &Touch) -> Result<TouchOutcome, Stop> {
+        self.check_write(&touch.table)?;
+        let at = match touch.expiry {
+            Expiry::At(at) => Some(at),
+            Expiry::Never | Expiry::TableDefault | Expiry::Keep => None,
+        };
+        let done = self.apply(&touch.key, plan_of(&[Step::new(Operation::Expire(at))]))?;
+        let step = done.steps.into_iter().next().unwrap_or_default();
+        Ok(TouchOutcome { existed: step.existed, changed: step.changed })
+    }
+}
+
+const fn plan_of(steps: &[Step]) -> Plan<'_> {
+    Plan { kind: None, replaces: false, condition: None, steps, pop: None, shows: Shows::Nothing }
+}
+
+/// Separates the failure of one key of a request from a reason to end the program.
+fn per_key<T>(result: Result<T, Stop>) -> Result<Result<T, RequestError>, Stop> {
+    match result {
+        Ok(done) => Ok(Ok(done)),
+        Err(Stop::Failed(error)) => Ok(Err(error)),
+        Err(stop) => Err(stop),
+    }
+}
+
+impl<S: Snapshot> Slot for Evaluation<'_, S> {
+    fn run(&mut self, request: Request) -> Result<Outcome, RequestError> {
+        if let Some(stop) = &self.abort {
+            return Err(stop.clone().into_error());
+        }
+        per_key(self.request(&request))
+            .unwrap_or_else(|stop| Err(self.abort.insert(stop).clone().into_error()))
+    }
+
+    fn time(&self) -> Millis {
+        self.overlay.settings.now
+    }
+}

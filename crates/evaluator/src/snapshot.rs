@@ -1,0 +1,84 @@
+//! What the evaluator needs from a replica.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
+use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
+use meridian_service::RequestError;
+use meridian_types::Hlc;
+
+/// Rows with their encoded subkeys, in storage order.
+pub type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Row), RequestError>> + 'a>;
+
+/// The stored rows of one vnode of one table. They must not change during an evaluation.
+///
+/// The evaluator encodes subkeys with [`meridian_crdt::typed::Subkey::to_bytes`].
+#[expect(clippy::missing_errors_doc, reason = "every error means that a row cannot be read")]
+pub trait Snapshot {
+    /// A located key.
+    type Key: Clone;
+
+    /// Locates a key, or refuses one that belongs to another vnode.
+    fn locate(&self, key: &[u8]) -> Result<Self::Key, RequestError>;
+
+    /// The vnode's clock.
+    fn clock(&self) -> &VnodeClock;
+
+    /// One row, masked entries included. A missing row is empty.
+    fn row(&self, key: &Self::Key, subkey: &[u8]) -> Result<Row, RequestError>;
+
+    /// The rows below the head row with the subkey `head.0`, from `range.0` up to but excluding
+    /// `range.1`. The scan may omit entries that the mask `head.1` or a field's head row hides.
+    fn scan<'a>(
+        &'a self,
+        key: &Self::Key,
+        head: (&[u8], Mask),
+        range: (Bound<&[u8]>, Option<&[u8]>),
+    ) -> Rows<'a>;
+
+    /// The dots that other replicas wrote to an expired key after it had expired.
+    fn written_after_expiry(&self, key: &Self::Key, head: &Row) -> Result<DotSet, RequestError>;
+
+    /// The dot of the first delta. The other deltas take the following counters.
+    fn first_dot(&self) -> Result<Dot, RequestError>;
+
+    /// A timestamp above all earlier ones.
+    fn next_stamp(&mut self) -> Hlc;
+
+    /// A random number.
+    fn random(&mut self) -> u64;
+
+    /// The number of a key's stored elements of one kind, if it is known without a scan.
+    fn cached_count(&self, key: &Self::Key, kind: Kind) -> Option<Tally>;
+
+    /// Opens an index of a key's stored members, without earlier edits. Returns false if the index
+    /// must be built first.
+    fn open_index(
+        &mut self,
+        key: &Self::Key,
+        kind: Kind,
+        selection: &Selection,
+    ) -> Result<bool, RequestError>;
+
+    /// Opens an index without members.
+    fn open_empty_index(&mut self, key: &Self::Key, kind: Kind, selection: &Selection);
+
+    /// Adds a member to an open index, or removes it. The edit ends with the evaluation.
+    fn edit_index(&mut self, key: &Self::Key, kind: Kind, member: Element, is_present: bool);
+
+    /// Selects from an open index. `named` is the member that the selection names, if it exists.
+    /// Returns `None` if the index is partial and lacks the selected range.
+    fn select(
+        &mut self,
+        key: &Self::Key,
+        selection: (Kind, &Selection),
+        named: Option<&Element>,
+    ) -> Option<Selected>;
+
+    /// The subkey of a row of the key that is likely to be live.
+    fn witness(&self, key: &Self::Key) -> Option<Bytes>;
+
+    /// Suggests a row for [`Self::witness`] in later evaluations.
+    fn set_witness(&mut self, key: &Self::Key, subkey: &[u8]);
+}

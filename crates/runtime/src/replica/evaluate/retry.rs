@@ -1,0 +1,59 @@
+//! Answers a retried transaction from what its first attempt wrote.
+
+use meridian_evaluator::{Snapshot, Stop, may_run_twice, replay, saved_results};
+use meridian_service::{RequestError, Transaction, TransactionOutcome};
+use meridian_store::{KnownWrite, SavedReply, SlotKey};
+
+use super::Evaluated;
+use super::snapshot::SlotSnapshot;
+
+pub(super) fn saved_reply(outcome: &TransactionOutcome) -> SavedReply {
+    let (results, bytes) = outcome.results.as_ref().map(saved_results).unzip();
+    let versions = outcome.versions.clone();
+    let bytes = bytes.unwrap_or(0) + size_of_val(&versions[..]);
+    let saved = TransactionOutcome { results, versions, stamp: outcome.stamp, session: None };
+    SavedReply { value: Box::new(saved), bytes }
+}
+
+/// The result of an earlier attempt with the same write ID, if this replica has its deltas.
+pub(super) fn earlier_attempt(
+    snapshot: &SlotSnapshot<'_, '_>,
+    transaction: &Transaction,
+    first: &SlotKey,
+) -> Result<Option<Evaluated>, Stop> {
+    let Some(id) = transaction.write_id.filter(|_| !transaction.read_only) else { return Ok(None) };
+    let slot = &*snapshot.slot;
+    // A replica that only received the group knows it by the first key that was written.
+    let mut known = slot.known_write(id, first);
+    for key in &transaction.keys[1..] {
+        let key = snapshot.locate(key).map_err(Stop::Failed)?;
+        known = known.or_else(|| slot.known_write(id, &key));
+    }
+    let (group, saved) = match &known {
+        None => return Ok(None),
+        // Single deltas arrive during a rolling upgrade. The rest of their write is unknown.
+        Some(KnownWrite::Delta(_)) => (Vec::new(), None),
+        Some(KnownWrite::Group(known)) => (known.deltas.clone(), known.reply.as_ref()),
+    };
+    if group.is_empty() && transaction.watched.is_empty() && may_run_twice(&transaction.program) {
+        return Ok(None);
+    }
+    let saved = saved.and_then(|reply| reply.value.downcast_ref::<TransactionOutcome>()).cloned();
+    let replayed = || {
+        let results =
+            replay(&transaction.program, &group).filter(|_| !transaction.with_versions)?;
+        let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max()?;
+        Some(TransactionOutcome { results: Some(results), stamp, ..TransactionOutcome::default() })
+    };
+    let outcome = saved.or_else(replayed).ok_or_else(|| RequestError::Failed {
+        level: transaction.consistency,
+        acks: Vec::new(),
+        why:
+            "an earlier attempt of this write was evaluated, but its reply is no longer available; \
+              read the key to see the result"
+                .to_owned(),
+        write: true,
+    });
+    let (commit, clock) = (slot.last_commit(true), slot.clock().clone());
+    Ok(Some(Evaluated { outcome, group, commit, clock, retried: true }))
+}

@@ -1,0 +1,112 @@
+//! Presents a slot transaction of the store as the evaluator's snapshot.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
+use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
+use meridian_evaluator::{Rows, Snapshot};
+use meridian_service::{KeyVersion, RequestError};
+use meridian_store::{SlotKey, SlotTransaction, StoreError};
+use meridian_types::{ConsistencyLevel, Hlc};
+
+use super::Evaluator;
+
+pub(super) struct SlotSnapshot<'a, 'lock> {
+    pub(super) slot: &'a mut SlotTransaction<'lock>,
+    pub(super) evaluator: &'a Evaluator,
+    /// For error messages.
+    pub(super) level: ConsistencyLevel,
+}
+
+impl SlotSnapshot<'_, '_> {
+    pub(super) fn error(&self, error: &StoreError) -> RequestError {
+        self.evaluator.request_error(error, self.level)
+    }
+
+    /// A key's version. Expiry writes no row, so the version includes whether the key exists.
+    pub(super) fn version(&mut self, key: &[u8], exists: bool) -> Result<KeyVersion, RequestError> {
+        let key = self.locate(key)?;
+        Ok(KeyVersion(self.slot.watch(&key) ^ (u128::from(exists) << 127)))
+    }
+}
+
+impl Snapshot for SlotSnapshot<'_, '_> {
+    type Key = SlotKey;
+
+    fn locate(&self, key: &[u8]) -> Result<SlotKey, RequestError> {
+        self.slot.locate(key).map_err(|error| self.error(&error))
+    }
+
+    fn clock(&self) -> &VnodeClock {
+        self.slot.clock()
+    }
+
+    fn row(&self, key: &SlotKey, subkey: &[u8]) -> Result<Row, RequestError> {
+        self.slot.row(key, subkey).map_err(|error| self.error(&error))
+    }
+
+    fn scan<'a>(
+        &'a self,
+        key: &SlotKey,
+        head: (&[u8], Mask),
+        range: (Bound<&[u8]>, Option<&[u8]>),
+    ) -> Rows<'a> {
+        let rows = self.slot.scan(key, head, range);
+        Box::new(rows.map(|row| row.map_err(|error| self.error(&error))))
+    }
+
+    fn written_after_expiry(&self, key: &SlotKey, head: &Row) -> Result<DotSet, RequestError> {
+        self.slot.written_after_expiry(key, head).map_err(|error| self.error(&error))
+    }
+
+    fn first_dot(&self) -> Result<Dot, RequestError> {
+        self.slot.first_dot().map_err(|error| self.error(&error))
+    }
+
+    fn next_stamp(&mut self) -> Hlc {
+        self.slot.next_stamp()
+    }
+
+    fn random(&mut self) -> u64 {
+        self.evaluator.env.random()
+    }
+
+    fn cached_count(&self, key: &SlotKey, kind: Kind) -> Option<Tally> {
+        self.slot.cached_count(key, kind)
+    }
+
+    fn open_index(
+        &mut self,
+        key: &SlotKey,
+        kind: Kind,
+        selection: &Selection,
+    ) -> Result<bool, RequestError> {
+        self.slot.open_index(key, kind, selection).map_err(|error| self.error(&error))
+    }
+
+    fn open_empty_index(&mut self, key: &SlotKey, kind: Kind, selection: &Selection) {
+        self.slot.open_empty_index(key, kind, selection);
+    }
+
+    fn edit_index(&mut self, key: &SlotKey, kind: Kind, member: Element, is_present: bool) {
+        self.slot.edit_index(key, kind, member, is_present);
+    }
+
+    fn select(
+        &mut self,
+        key: &SlotKey,
+        selection: (Kind, &Selection),
+        named: Option<&Element>,
+    ) -> Option<Selected> {
+        self.slot.select(key, selection, named)
+    }
+
+    fn witness(&self, key: &SlotKey) -> Option<Bytes> {
+        self.slot.witness(key)
+    }
+
+    fn set_witness(&mut self, key: &SlotKey, subkey: &[u8]) {
+        self.slot.set_witness(key, subkey);
+    }
+}
