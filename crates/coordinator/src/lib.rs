@@ -71,6 +71,7 @@ mod failure;
 pub mod get;
 mod joint;
 mod lead;
+pub mod leadership;
 pub mod majority;
 pub mod message;
 pub mod page;

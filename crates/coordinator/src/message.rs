@@ -5,17 +5,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::typed::{Kind, Selected, Selection, Tally};
 use meridian_crdt::{Context, Delta, Dot, Row, RowVersion, VnodeClock};
-use meridian_service::{Outcome, Request, RequestError};
+use meridian_service::{Outcome, Request, RequestError, TransactionOutcome};
 use meridian_types::{
     BatchId, Epoch, Hlc, KeptAs, KeyspaceId, Millis, NodeId, ReadClass, RingPosition, RowKey,
     TableId, VnodeId, WriteId,
 };
+
+use crate::leadership::{ForwardedTransaction, GroupWrite, Probe};
 
 /// From a coordinator to a replica.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReplicaRequest {
     /// Apply a delta.
     Write(WriteDelta),
+    /// Apply the deltas of a transaction atomically. Needs protocol 3, like the next two.
+    WriteGroup(Box<GroupWrite>),
+    /// Report the vnode's clock to a replica that is about to run a transaction.
+    Probe(Probe),
+    /// Run a transaction as its leading replica.
+    Transact(Box<ForwardedTransaction>),
     /// Read a row, or its digest.
     Read {
         /// The row.
@@ -231,6 +239,10 @@ pub enum ReplicaReply {
     Written(Written),
     /// The row.
     Row(RowVersion),
+    /// The vnode's clock. Its writes are as durable as the sync policy requires.
+    Probed(Arc<VnodeClock>),
+    /// The result of a forwarded transaction.
+    Transacted(Box<Result<TransactionOutcome, RequestError>>),
     /// The digest of the row's entries.
     Digest(u128),
     /// The version is joined.
@@ -342,4 +354,10 @@ pub enum Refusal {
     /// Somebody was told that the batch's dots are not needed any more.
     #[error("the batch was aborted")]
     GivenUp,
+    /// Another replica holds the vnode's lease. Nothing was changed.
+    #[error("another replica is leading the vnode")]
+    Leased,
+    /// The group is applied, but its leader had missed a transaction of another leader.
+    #[error("another replica led a concurrent transaction")]
+    Superseded,
 }

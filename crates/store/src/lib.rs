@@ -101,8 +101,8 @@ pub use logs::batchlog::{
     BatchCounters, BatchError, Batches, KeptBatch, KeptWrite, MAX_BATCH_BYTES,
 };
 pub use logs::hints::{
-    Fulfilment, HINT_WINDOW_MS, Hint, HintCounters, HintError, HintId, HintLimits, HintLog,
-    HintMemory, Hints, Intent, Undelivered,
+    Fulfilment, GroupHint, HINT_WINDOW_MS, Hint, HintCounters, HintError, HintId, HintLimits,
+    HintLog, HintMemory, Hints, Intent, Undelivered,
 };
 pub use logs::registers::{KeptVotes, RegisterError, Registers, VnodeRegisters};
 pub use meta::identity::{Identity, require_new_incarnation};

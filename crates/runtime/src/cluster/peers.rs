@@ -45,6 +45,7 @@ pub(crate) struct Peer {
     unsound: ArcSwapOption<Unsound>,
     half_round_trip_ms: AtomicU64,
     takes_channels: AtomicBool,
+    stopping: AtomicBool,
     status: Mutex<PeerStatus>,
 }
 
@@ -76,6 +77,15 @@ impl Peer {
     /// Whether the peer accepts published messages.
     pub(crate) fn takes_channels(&self) -> bool {
         self.takes_channels.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_stopping(&self, stopping: bool) {
+        self.stopping.store(stopping, Ordering::Relaxed);
+    }
+
+    /// Whether the peer has refused a request on its current link because it is shutting down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
     }
 
     /// The estimated one-way latency.
@@ -132,6 +142,7 @@ impl Peers {
                 unsound,
                 half_round_trip_ms: AtomicU64::new(0),
                 takes_channels: AtomicBool::new(false),
+                stopping: AtomicBool::new(false),
                 status: Mutex::new(unknown),
             }
         };

@@ -1,13 +1,16 @@
 //! Coordination: runs reads and writes on the replicas that their consistency level requires.
 //!
-//! Owns the batchlog, the pending ANY writes and the loaded merge functions. The quorum rules are
-//! in `meridian-coordinator`; this subsystem performs the actions of its state machines.
+//! Owns the batchlog, the pending ANY writes, the leases of vnodes and the loaded merge functions.
+//! The quorum rules are in `meridian-coordinator`; this subsystem performs the actions of its
+//! state machines.
 //!
-//! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints` and `paxos`.
+//! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `repair` and `paxos`.
 
 mod batchlog;
 mod functions;
+mod group;
 mod intents;
+mod leadership;
 mod pending;
 mod put;
 mod read;
@@ -16,7 +19,9 @@ mod session;
 
 pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadline};
 pub(crate) use functions::Merger;
+pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};
+pub(crate) use leadership::{Follower, Leadership, LedVnodes, Prober, Turn};
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::{PutAnswer, WriteCoordinator};
 pub(crate) use read::ReadCoordinator;

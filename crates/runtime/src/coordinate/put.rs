@@ -7,7 +7,8 @@ use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
 };
 use meridian_coordinator::{
-    Failure, PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite, WritePlan,
+    Cause, Failure, PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite,
+    WritePlan,
 };
 use meridian_crdt::{Context, Delta};
 use meridian_service::{CallContext, RequestError};
@@ -18,6 +19,7 @@ use meridian_types::{
 };
 use meridian_wire::replica::PeerBody;
 
+use super::group::{Attachment, Group};
 use super::running::{Running, Waiting};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, millis};
@@ -37,7 +39,11 @@ pub(crate) struct Written {
 
 pub(crate) type PutAnswer = Result<Written, RequestError>;
 
-type RunningPut = Running<PutMachine, PutAnswer>;
+/// A put machine and the rest of its group, if it replicates one.
+struct RunningPut {
+    run: Running<PutMachine, PutAnswer>,
+    group: Option<Attachment>,
+}
 
 /// A put that waits for its replicas.
 struct PutExchange {
@@ -61,7 +67,7 @@ impl Exchange for PutExchange {
     }
 
     fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
-        self.put.scheduled = None;
+        self.put.run.scheduled = None;
         self.coordinator.step_put_locked(call, &mut self.put, PutEvent::TimePassed);
     }
 
@@ -163,6 +169,64 @@ impl WriteCoordinator {
         })
     }
 
+    /// Stores a group whose dots exist, if this node is a replica, and replicates it.
+    pub(crate) async fn put_group(
+        self: &Arc<Self>,
+        call: &CallContext,
+        group: &Group,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
+        let Some((row, _)) = group.writes.last() else { return Ok(()) };
+        let (me, dc, view) = (self.env.id(), self.env.dc(), self.cluster.catalog());
+        let unknown = RequestError::OwnersChanged { level, write: false };
+        let replicas = view.keyspace(row.keyspace).ok_or(unknown)?.placement.replicas(row.vnode);
+        let alive = |node| self.cluster.is_alive(node);
+        let plan = WritePlan::named(level, dc, me, replicas, alive, self.cluster.topology())?;
+        self.rpc.check_room()?;
+        let mut commit = None;
+        if plan.replicas.iter().any(|replica| replica.node == me) {
+            let applied = self.store.apply_group(&group.writes, group.write_id, self.env.wall());
+            let admitted = applied.map_err(|error| self.replica.refusal(&error)).and_then(|it| {
+                self.replica.check_epoch(row.keyspace, row.vnode, plan.epochs.of(dc))?;
+                Ok(it.commit)
+            });
+            commit = Some(admitted.map_err(|refusal| {
+                let (cause, tally) = (Cause::Refused { node: me, refusal }, plan.tally.clone());
+                Failure { level, write: true, cause, tally }.into_error(self.cluster.topology())
+            })?);
+        }
+        self.replicate_group(call, plan, group, commit).await
+    }
+
+    /// Replicates a group once `commit` has settled, and waits for the plan's level. Until every
+    /// node is upgraded, each delta is a write of its own.
+    pub(crate) async fn replicate_group(
+        self: &Arc<Self>,
+        call: &CallContext,
+        plan: WritePlan,
+        group: &Group,
+        commit: Option<Commit>,
+    ) -> Result<(), RequestError> {
+        let Some(((row, last), earlier)) = group.writes.split_last() else { return Ok(()) };
+        let (level, what) = (plan.level, PutWrite { row: row.clone(), write_id: group.write_id });
+        let (mut others, mut attachment) = (Vec::new(), None);
+        if self.cluster.all_upgraded() {
+            let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone()));
+            attachment =
+                Some(Attachment { earlier: earlier.collect(), basis: group.basis.clone() });
+        } else {
+            for (row, delta) in earlier {
+                let what = PutWrite { row: row.clone(), write_id: None };
+                others.push(self.replicate(call, plan.clone(), what, Ok((delta.clone(), commit))));
+            }
+        }
+        let last = self.replicate_with(call, plan, what, Ok((last.clone(), commit)), attachment);
+        for write in others.into_iter().chain([last]) {
+            write.written(level).await?;
+        }
+        Ok(())
+    }
+
     /// Starts a put. `mint` returns the delta, and the commit that must settle before the delta is
     /// sent.
     fn begin_put(
@@ -185,7 +249,19 @@ impl WriteCoordinator {
         what: PutWrite,
         minted: Result<(Delta, Option<Commit>), Refusal>,
     ) -> Waiting<PutAnswer> {
-        let (level, mut bytes) = (plan.level, what.row.key.len());
+        self.replicate_with(call, plan, what, minted, None)
+    }
+
+    fn replicate_with(
+        self: &Arc<Self>,
+        call: &CallContext,
+        plan: WritePlan,
+        what: PutWrite,
+        minted: Result<(Delta, Option<Commit>), Refusal>,
+        group: Option<Attachment>,
+    ) -> Waiting<PutAnswer> {
+        let level = plan.level;
+        let mut bytes = what.row.key.len() + group.as_ref().map_or(0, Attachment::bytes);
         let now = self.env.now();
         let timing = PutTiming {
             deadline: now.plus(millis(call.timeout)),
@@ -193,8 +269,8 @@ impl WriteCoordinator {
         };
         // The first action is always `Mint`, and it is done here.
         let machine = PutMachine::start(plan, what, timing, &mut PutActions::new());
-        let mut put = Running::new(machine, call.id, timing.deadline);
-        put.counts_hints = level == ConsistencyLevel::Any;
+        let mut put = RunningPut { run: Running::new(machine, call.id, timing.deadline), group };
+        put.run.counts_hints = level == ConsistencyLevel::Any;
         let (event, unsettled) = match minted {
             Ok((delta, commit)) => {
                 bytes += delta.entry.value.as_ref().map_or(0, Bytes::len);
@@ -208,7 +284,7 @@ impl WriteCoordinator {
             Some(commit) => self.wait_for_mint(put, bytes, event, &commit),
             None => {
                 let mut actions = PutActions::new();
-                put.machine.step(event, now, &mut actions);
+                put.run.machine.step(event, now, &mut actions);
                 self.run_put(put, bytes, actions, now)
             }
         }
@@ -223,11 +299,11 @@ impl WriteCoordinator {
         now: Millis,
     ) -> Waiting<PutAnswer> {
         let call = self.rpc.next_call();
-        if put.machine.is_done() {
+        if put.run.machine.is_done() {
             self.perform_put(call, &mut put, actions, now);
-            return put.wait();
+            return put.run.wait();
         }
-        let waiting = put.wait();
+        let waiting = put.run.wait();
         let exchange = PutExchange { coordinator: Arc::clone(self), put };
         let exchange = self.rpc.register(call, exchange, bytes);
         {
@@ -247,7 +323,7 @@ impl WriteCoordinator {
         commit: &Commit,
     ) -> Waiting<PutAnswer> {
         let call = self.rpc.next_call();
-        let waiting = put.wait();
+        let waiting = put.run.wait();
         let exchange = PutExchange { coordinator: Arc::clone(self), put };
         let exchange = self.rpc.register(call, exchange, bytes);
         {
@@ -270,14 +346,14 @@ impl WriteCoordinator {
     fn step_put_locked(self: &Arc<Self>, call: Call, put: &mut RunningPut, event: PutEvent) {
         let now = self.env.now();
         let mut actions = PutActions::new();
-        put.machine.step(event, now, &mut actions);
+        put.run.machine.step(event, now, &mut actions);
         self.perform_put(call, put, actions, now);
         self.put_stepped(call, put);
     }
 
     fn put_stepped(&self, call: Call, put: &mut RunningPut) {
-        let (done, wakeup) = (put.machine.is_done(), put.machine.next_wakeup());
-        self.rpc.after_step(call, done, wakeup, &mut put.scheduled);
+        let (done, wakeup) = (put.run.machine.is_done(), put.run.machine.next_wakeup());
+        self.rpc.after_step(call, done, wakeup, &mut put.run.scheduled);
     }
 
     /// Performs the machine's actions, and those that result from them.
@@ -288,24 +364,26 @@ impl WriteCoordinator {
         mut actions: PutActions,
         now: Millis,
     ) {
-        let mut copies = EncodedCopies { call, trace: put.trace, plain: None };
+        let mut copies = EncodedCopies { call, trace: put.run.trace, plain: None };
         while !actions.is_empty() {
             let mut next = PutActions::new();
             for action in actions {
                 match action {
                     PutAction::Mint | PutAction::Done => {}
                     PutAction::Send { to, write } => {
-                        if self.rpc.send(to, Class::Foreground, copies.of(write)).is_err() {
-                            put.machine.step(PutEvent::SendRefused { to }, now, &mut next);
+                        let copy = copies.of(write, put.group.as_ref(), self.cluster.is_near(to));
+                        if self.rpc.send(to, Class::Foreground, copy).is_err() {
+                            put.run.machine.step(PutEvent::SendRefused { to }, now, &mut next);
                         }
                     }
                     PutAction::StoreHint { target, write } => {
-                        let counts = put.counts_hints && !put.is_answered();
-                        self.hints.store(target, write, call, counts);
+                        let counts = put.run.counts_hints && !put.run.is_answered();
+                        let earlier = put.group.as_ref().map(|group| group.earlier.clone());
+                        self.hints.store_group(target, write, earlier, call, counts);
                     }
                     PutAction::Reply(result) => {
-                        let answer = self.put_answer(&put.machine, result);
-                        put.reply(answer);
+                        let answer = self.put_answer(&put.run.machine, result);
+                        put.run.reply(answer);
                     }
                 }
             }
@@ -326,25 +404,28 @@ impl WriteCoordinator {
     }
 }
 
-/// The replica writes of one put differ only in their forwarding lists and epochs. Those without a
-/// forwarding list are encoded once per epoch.
+/// The replica writes of one put differ only in their forwarding lists, epochs and whether they stay
+/// in this datacenter. Those without a forwarding list are encoded once for each of the latter two.
 struct EncodedCopies {
     call: Call,
     trace: RequestId,
-    /// The last such encoding and its epoch.
-    plain: Option<(Epoch, Bytes)>,
+    /// The last such encoding, with its epoch and locality.
+    plain: Option<((Epoch, bool), Bytes)>,
 }
 
 impl EncodedCopies {
-    fn of(&mut self, write: WriteDelta) -> Bytes {
-        let (forwarded, epoch) = (!write.forward_to.is_empty(), write.epoch);
-        if let Some((_, plain)) = self.plain.as_ref().filter(|it| !forwarded && it.0 == epoch) {
+    fn of(&mut self, write: WriteDelta, group: Option<&Attachment>, is_local: bool) -> Bytes {
+        let (forwarded, variant) = (!write.forward_to.is_empty(), (write.epoch, is_local));
+        if let Some((_, plain)) = self.plain.as_ref().filter(|it| !forwarded && it.0 == variant) {
             return plain.clone();
         }
-        let body = PeerBody::Request(ReplicaRequest::Write(write));
-        let encoded = encode(self.call, Some(self.trace), body);
+        let request = match group {
+            None => ReplicaRequest::Write(write),
+            Some(group) => ReplicaRequest::WriteGroup(Box::new(group.message(write, is_local))),
+        };
+        let encoded = encode(self.call, Some(self.trace), PeerBody::Request(request));
         if !forwarded {
-            self.plain = Some((epoch, encoded.clone()));
+            self.plain = Some((variant, encoded.clone()));
         }
         encoded
     }

@@ -6,7 +6,7 @@
 use meridian_gossip::Message;
 use meridian_node::layouts::{MovesEvent, Report, StewardEvent};
 use meridian_node::{HandoffEvent, NodeEvent, RebuildEvent};
-use meridian_store::{Hint, HintId};
+use meridian_store::{GroupHint, HintId};
 use meridian_types::{KeyspaceId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -23,7 +23,7 @@ pub(crate) enum ControlEvent {
     Loaded {
         target: NodeId,
         after: Option<HintId>,
-        hints: Vec<(HintId, Hint)>,
+        hints: Vec<(HintId, GroupHint)>,
         /// The hints that the target already has.
         known: Vec<HintId>,
     },

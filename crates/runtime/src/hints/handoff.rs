@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest, VnodeDot, WriteDelta, Written};
 use meridian_node::{HandoffEvent, NodeEvent};
-use meridian_store::{Fulfilment, Hint, HintId};
+use meridian_store::{Fulfilment, GroupHint, HintId};
 use meridian_transport::Class;
 use meridian_types::NodeId;
 use meridian_wire::replica::PeerBody;
@@ -24,6 +25,9 @@ const HINT_TIMEOUT_MS: u64 = meridian_node::limits::HINT_TIMEOUT_MS;
 /// The number of hints from which it pays to ask which are needed. Asking costs a round trip and
 /// about a seventh of a small hint's size per hint.
 const ASKED_FROM: usize = 8;
+
+/// A hint with more deltas than this is sent without asking, which bounds the question's size.
+const MAX_ASKED_DELTAS: usize = 16;
 
 /// How long a replica may take to report which hints it already has.
 const HOLDS_TIMEOUT_MS: u64 = 10_000;
@@ -52,7 +56,7 @@ impl Handoff {
     pub(crate) fn load(self: &Arc<Self>, target: NodeId, after: Option<HintId>, limit: usize) {
         self.spawn(move |this| async move {
             let read = move |this: &Arc<Self>| {
-                let page = this.hints.log().page(target, after, limit, HINT_PAGE_BYTES);
+                let page = this.hints.log().page_of_groups(target, after, limit, HINT_PAGE_BYTES);
                 // The log may have discarded a corrupt hint.
                 this.hints.report_undelivered();
                 page
@@ -77,31 +81,43 @@ impl Handoff {
 
     /// The hints that need not be sent. Without a reply all are sent, because a duplicate delta is
     /// harmless.
-    async fn known_to(self: &Arc<Self>, target: NodeId, hints: &[(HintId, Hint)]) -> Vec<HintId> {
+    async fn known_to(
+        self: &Arc<Self>,
+        target: NodeId,
+        hints: &[(HintId, GroupHint)],
+    ) -> Vec<HintId> {
         if hints.len() < ASKED_FROM {
             return Vec::new();
         }
-        let dot = |(_, hint): &(HintId, Hint)| VnodeDot {
-            keyspace: hint.row.keyspace,
-            vnode: hint.row.vnode,
-            dot: hint.delta.entry.dot,
-        };
-        let holds = ReplicaRequest::Holds(hints.iter().map(dot).collect());
+        let asked = || hints.iter().filter(|(_, hint)| hint.writes().count() <= MAX_ASKED_DELTAS);
+        let dots = asked().flat_map(|(_, hint)| {
+            hint.writes().map(|(_, delta)| VnodeDot::of(&hint.last.row, delta))
+        });
+        let holds = ReplicaRequest::Holds(dots.collect());
         match self
             .rpc
             .ask(target, Class::Background, None, PeerBody::Request(holds), HOLDS_TIMEOUT_MS)
             .await
         {
             Ok(PeerBody::Reply(ReplicaReply::Held(held))) => {
-                let held = hints.iter().zip(held).filter(|(_, held)| *held);
-                held.map(|((id, _), _)| *id).collect()
+                let mut held = held.into_iter();
+                let is_held = |(_, hint): &&(HintId, GroupHint)| {
+                    hint.writes().filter(|_| held.next() != Some(true)).count() == 0
+                };
+                asked().filter(is_held).map(|(id, _)| *id).collect()
             }
             Ok(_) | Err(_) => Vec::new(),
         }
     }
 
     /// Sends a hint, and reports the result to the control plane.
-    pub(crate) fn deliver(self: &Arc<Self>, target: NodeId, id: meridian_node::HintId, hint: Hint) {
+    pub(crate) fn deliver(
+        self: &Arc<Self>,
+        target: NodeId,
+        id: meridian_node::HintId,
+        hint: GroupHint,
+    ) {
+        let GroupHint { last: hint, earlier } = hint;
         self.spawn(move |this| async move {
             let Some(epoch) = this.cluster.epoch_for_owner(&hint.row, target) else {
                 // The vnode has migrated with all acknowledged writes. Anti-entropy covers the
@@ -119,7 +135,13 @@ impl Handoff {
                 hinted: true,
                 epoch,
             };
-            let body = PeerBody::Request(ReplicaRequest::Write(write));
+            let body = PeerBody::Request(match earlier {
+                None => ReplicaRequest::Write(write),
+                Some(earlier) => {
+                    let group = GroupWrite { last: write, earlier, basis: None };
+                    ReplicaRequest::WriteGroup(Box::new(group))
+                }
+            });
             let answer = this.rpc.ask(target, Class::Background, None, body, HINT_TIMEOUT_MS).await;
             let event = match answer {
                 Ok(PeerBody::Reply(ReplicaReply::Written(Written { known, credit }))) => {

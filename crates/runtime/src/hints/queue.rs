@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use meridian_coordinator::message::WriteDelta;
+use meridian_crdt::Delta;
 use meridian_node::{AntiEntropyEvent, NodeEvent};
-use meridian_store::{Hint, HintError, HintLog, Undelivered};
+use meridian_store::{GroupHint, Hint, HintError, HintLog, Undelivered};
 use meridian_types::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -36,7 +37,7 @@ const BATCH: usize = 256;
 /// A hint on its way to the log.
 struct QueuedHint {
     target: NodeId,
-    hint: Box<Hint>,
+    hint: Box<GroupHint>,
     bytes: usize,
     call: Call,
     durable: bool,
@@ -100,17 +101,32 @@ impl Hints {
         call: Call,
         durable: bool,
     ) {
+        self.store_group(target, write, None, call, durable);
+    }
+
+    /// As [`Self::store`], with the earlier deltas of the write's transaction.
+    pub(crate) fn store_group(
+        self: &Arc<Self>,
+        target: NodeId,
+        write: WriteDelta,
+        earlier: Option<Vec<(Bytes, Delta)>>,
+        call: Call,
+        durable: bool,
+    ) {
         let WriteDelta { row, delta, write_id, .. } = write;
-        let hint = Box::new(Hint { row, delta, write_id, created: self.env.wall() });
-        let value = hint.delta.entry.value.as_ref().map_or(0, Bytes::len);
-        let bytes = HINT_WEIGHT + hint.row.key.len() + value;
+        let last = Hint { row, delta, write_id, created: self.env.wall() };
+        let hint = Box::new(GroupHint { last, earlier });
+        let size = |(name, delta): (&Bytes, &Delta)| {
+            HINT_WEIGHT + name.len() + delta.entry.value.as_ref().map_or(0, Bytes::len)
+        };
+        let bytes: usize = hint.writes().map(size).sum();
         let mut queue = self.queue.lock();
         let fits = queue.hints.is_empty() || queue.bytes + bytes <= self.log.memory().queue_bytes();
         let full = queue.hints.len() == MAX_QUEUED || !fits;
         if queue.stopped || full {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             // The running append job reports it.
-            queue.given_up.entry(target).or_default().insert(Some(hint.row.keyspace));
+            queue.given_up.entry(target).or_default().insert(Some(hint.last.row.keyspace));
             return;
         }
         queue.bytes += bytes;
@@ -200,20 +216,17 @@ impl Hints {
         let mut waiting: Vec<(Call, NodeId)> = Vec::new();
         let mut targets = BTreeMap::<NodeId, usize>::new();
         for QueuedHint { target, hint, call, durable, bytes } in batch {
-            let appended = match durable {
-                true => self.log.append(target, &hint),
-                false => self.log.append_best_effort(target, &hint),
-            };
+            let appended = self.log.append_group(target, &hint, durable);
             self.queue.lock().bytes -= bytes;
             match appended {
-                Ok(_) => {
+                Ok(()) => {
                     *targets.entry(target).or_insert(0) += 1;
                     if durable {
                         waiting.push((call, target));
                     }
                 }
                 Err(error) => {
-                    let keyspace = Some(hint.row.keyspace);
+                    let keyspace = Some(hint.last.row.keyspace);
                     self.queue.lock().given_up.entry(target).or_default().insert(keyspace);
                     self.note_append_failure(&error);
                 }

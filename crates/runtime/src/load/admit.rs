@@ -46,7 +46,17 @@ impl Load {
         context: &CallContext,
         request: &Request,
     ) -> Result<Permit<'_>, RequestError> {
-        let bytes = WEIGHT * request.keys() as u64 + request.bytes() as u64;
+        self.admit_sized(context, request.keys(), request.bytes())
+    }
+
+    /// Admits a request with this many keys and bytes.
+    pub(crate) fn admit_sized(
+        &self,
+        context: &CallContext,
+        keys: usize,
+        bytes: usize,
+    ) -> Result<Permit<'_>, RequestError> {
+        let bytes = WEIGHT * keys as u64 + bytes as u64;
         let admission = &self.admission;
         let now = self.env.now();
         match admission.admit(bytes, millis(context.timeout), now) {

@@ -20,6 +20,9 @@ const MAX_FROM_DISK: usize = 64;
 /// not share the limit of page reads.
 const MAX_REPAIRS: usize = 64;
 
+/// The maximum number of groups and probes that wait for this replica to catch up.
+const MAX_LAGGING: usize = 4_096;
+
 /// The concurrency limit of each kind of peer request.
 pub(crate) struct PeerLimits {
     /// Page reads and votes.
@@ -30,6 +33,8 @@ pub(crate) struct PeerLimits {
     pub(crate) repairs: Arc<Semaphore>,
     /// Forwarded client requests.
     pub(crate) forwarded: Arc<Semaphore>,
+    /// Groups and probes that depend on writes which this replica lacks.
+    pub(crate) lagging: Arc<Semaphore>,
     /// Requests about pending writes.
     pub(crate) pending: Arc<Semaphore>,
 }
@@ -42,6 +47,7 @@ impl Default for PeerLimits {
             from_disk: at_most(MAX_FROM_DISK),
             repairs: at_most(MAX_REPAIRS),
             forwarded: at_most(MAX_FORWARDED),
+            lagging: at_most(MAX_LAGGING),
             pending: at_most(MAX_PENDING_REQUESTS),
         }
     }

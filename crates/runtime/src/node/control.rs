@@ -8,10 +8,11 @@ use meridian_node::{
     AntiEntropyEvent, AntiEntropyOptions, HandoffAction, HandoffEvent, LinkEvent, LivenessChange,
     Node, NodeAction, NodeEvent, RebuildEvent,
 };
-use meridian_store::{Hint, HintId, Store};
+use meridian_store::{GroupHint, HintId, Store};
 use meridian_types::{KeyspaceId, Millis, NodeId};
 
 use crate::cluster::ClusterView;
+use crate::coordinate::LedVnodes;
 use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Host, Spawner, millis};
 use crate::hints::{Handoff, Hints};
 use crate::load::Load;
@@ -31,7 +32,7 @@ struct ControlLoop {
     plane: Arc<ControlPlane>,
     node: Node,
     /// Hints that are loaded and not delivered yet; bounded by the machine's page.
-    loaded: BTreeMap<(NodeId, HintId), Hint>,
+    loaded: BTreeMap<(NodeId, HintId), GroupHint>,
     /// When the rebuild status was last published.
     shown: Millis,
     /// Whether the rebuild status has changed since then.
@@ -55,6 +56,7 @@ pub(crate) struct ControlPlane {
     anti_entropy: Arc<AntiEntropy>,
     rebuilder: Arc<Rebuilder>,
     reconfiguration: Arc<Reconfiguration>,
+    led_vnodes: Arc<LedVnodes>,
     migration: Arc<VnodeMigration>,
 }
 
@@ -74,6 +76,7 @@ impl ControlPlane {
         anti_entropy: Arc<AntiEntropy>,
         rebuilder: Arc<Rebuilder>,
         reconfiguration: Arc<Reconfiguration>,
+        led_vnodes: Arc<LedVnodes>,
         migration: Arc<VnodeMigration>,
     ) -> Self {
         Self {
@@ -90,6 +93,7 @@ impl ControlPlane {
             anti_entropy,
             rebuilder,
             reconfiguration,
+            led_vnodes,
             migration,
         }
     }
@@ -291,6 +295,10 @@ impl ControlLoop {
         self.plane.cluster.set_alive(self.node.liveness().view());
         let (LivenessChange::Rose { node, .. } | LivenessChange::Fell { node }) = change;
         self.plane.store.void_evidence(node);
+        self.plane.led_vnodes.release(node);
+        if let Some(peer) = self.plane.cluster.peers().get(node) {
+            peer.set_stopping(false);
+        }
         match change {
             LivenessChange::Rose { node, restarted } => {
                 tracing::info!(

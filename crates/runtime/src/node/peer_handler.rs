@@ -15,7 +15,7 @@ use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMess
 use crate::api::Router;
 use crate::api::admin::Operations;
 use crate::cluster::{ClusterView, Peer};
-use crate::coordinate::{BatchCoordinator, PendingWrites};
+use crate::coordinate::{BatchCoordinator, Follower, PendingWrites};
 use crate::env::{ControlEvent, Env, Host, Spawner};
 use crate::load::{Forwarded, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
@@ -80,6 +80,7 @@ impl Inbound for WeakPeerHandler {
 fn table_of(request: &ReplicaRequest) -> Option<TableId> {
     match request {
         ReplicaRequest::Write(write) => Some(write.row.table),
+        ReplicaRequest::WriteGroup(group) => Some(group.last.row.table),
         ReplicaRequest::Read { row, .. } | ReplicaRequest::Join { row, .. } => Some(row.table),
         ReplicaRequest::Page(page) => Some(page.table),
         ReplicaRequest::Count(count) => Some(count.head.table),
@@ -101,6 +102,7 @@ pub(crate) struct PeerHandler {
     acceptor: Arc<Acceptor>,
     pending: Arc<PendingWrites>,
     batches: Arc<BatchCoordinator>,
+    follower: Arc<Follower>,
     migration: Arc<VnodeMigration>,
     catalog_server: Arc<CatalogServer>,
     operations: Arc<Operations>,
@@ -122,6 +124,7 @@ impl PeerHandler {
         acceptor: Arc<Acceptor>,
         pending: Arc<PendingWrites>,
         batches: Arc<BatchCoordinator>,
+        follower: Arc<Follower>,
         migration: Arc<VnodeMigration>,
         catalog_server: Arc<CatalogServer>,
         operations: Arc<Operations>,
@@ -140,6 +143,7 @@ impl PeerHandler {
             acceptor,
             pending,
             batches,
+            follower,
             migration,
             catalog_server,
             operations,
@@ -222,6 +226,12 @@ impl PeerHandler {
     fn serve_peer(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
         match request {
             ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write),
+            ReplicaRequest::WriteGroup(group) => self.follower.serve_group(caller, *group),
+            ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
+            ReplicaRequest::Transact(_) => {
+                let refusal = Refusal::Malformed("this node runs no transactions".to_owned());
+                self.rpc.answer(caller, ReplicaReply::Refused(refusal));
+            }
             ReplicaRequest::Read { row, kind, class, epoch, seen: None } => {
                 self.replica_server.serve_read(caller, &row, (kind, class, epoch), false);
             }

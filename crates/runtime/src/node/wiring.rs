@@ -16,8 +16,8 @@ use crate::api::data::{
 };
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
-    BatchCoordinator, Batchlog, IntentCalls, Intents, Merger, PendingWrites, ReadCoordinator,
-    WriteCoordinator,
+    BatchCoordinator, Batchlog, Follower, IntentCalls, Intents, Leadership, LedVnodes, Merger,
+    PendingWrites, Prober, ReadCoordinator, WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, Hints};
@@ -30,7 +30,8 @@ use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
 };
 use crate::repair::{
-    ActorRetirement, AntiEntropy, RebuildState, Rebuilder, RepairServer, TombstoneGc, Verifier,
+    ActorRetirement, AntiEntropy, CatchUp, RebuildState, Rebuilder, RepairServer, TombstoneGc,
+    Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer};
 
@@ -124,6 +125,7 @@ impl Subsystems {
 
         let rebuild_state = build!(RebuildState: env store health cluster replica);
         let anti_entropy = build!(AntiEntropy: env store health cluster rpc load rebuild_state);
+        let catch_up = build!(CatchUp: env store replica anti_entropy);
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
         let gc = build!(TombstoneGc: env store health cluster rpc);
         let retirement = build!(ActorRetirement: env store health cluster rpc);
@@ -144,6 +146,12 @@ impl Subsystems {
             layout_chain);
         let read_coordinator = build!(ReadCoordinator: env store cluster rpc load replica
             layout_chain);
+        let led_vnodes = build!(LedVnodes: env store cluster);
+        let prober = build!(Prober: env store cluster rpc replica read_coordinator);
+        let follower = build!(Follower: env store rpc load replica replica_server catch_up
+            led_vnodes);
+        let leadership = build!(Leadership: env cluster load replica catch_up layout_chain
+            write_coordinator read_coordinator led_vnodes prober);
         let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
             replica hints);
         let intents = build!(Intents: env store intent_calls health cluster hints pending);
@@ -196,10 +204,10 @@ impl Subsystems {
             multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub load replica_server
-            repair_server catalog_sync acceptor pending batches migration catalog_server
-            operations router);
+            repair_server catalog_sync acceptor pending batches follower migration
+            catalog_server operations router);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
-            handoff rebuild_state anti_entropy rebuilder reconfiguration migration);
+            handoff rebuild_state anti_entropy rebuilder reconfiguration led_vnodes migration);
 
         observer.install(Arc::<ChangeApplier>::downgrade(&applier));
         Ok(Self {

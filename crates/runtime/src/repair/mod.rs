@@ -7,6 +7,7 @@
 //! Calls `env`, `cluster`, `net`, `load` and `replica`.
 
 mod anti_entropy;
+mod catch_up;
 mod in_order;
 mod rebuild;
 mod rebuild_state;
@@ -16,6 +17,7 @@ mod tombstone_gc;
 mod verification;
 
 pub(crate) use anti_entropy::AntiEntropy;
+pub(crate) use catch_up::CatchUp;
 pub(crate) use rebuild::Rebuilder;
 pub(crate) use rebuild_state::{Lacks, RebuildState};
 pub(crate) use retirement::ActorRetirement;

@@ -51,7 +51,7 @@ impl Replica {
 
     /// Whether the vnode has left this node as of the request's epoch, so that nothing stored here
     /// would count.
-    pub(super) fn has_left(&self, keyspace: KeyspaceId, vnode: VnodeId, epoch: Epoch) -> bool {
+    pub(crate) fn has_left(&self, keyspace: KeyspaceId, vnode: VnodeId, epoch: Epoch) -> bool {
         let view = self.cluster.catalog();
         let Some(keyspace_view) = view.keyspace(keyspace).filter(|it| it.changed.is_some()) else {
             return false;

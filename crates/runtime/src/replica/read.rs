@@ -87,6 +87,18 @@ impl Replica {
         self.store.all_answer(keyspace, first, last, class) || (first.0..=last.0).all(one)
     }
 
+    /// Whether this replica's answer counts for a read of this class that was planned at `epoch`.
+    pub(crate) fn check_read(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        epoch: Epoch,
+        class: ReadClass,
+    ) -> Result<(), Refusal> {
+        self.admit_read(keyspace, vnode, epoch, class)?;
+        if self.is_eligible(keyspace, vnode, class) { Ok(()) } else { Err(Refusal::Rebuilding) }
+    }
+
     /// Reads a row for this read class, or says why the replica refuses.
     pub(crate) fn read_as(
         &self,
@@ -95,10 +107,7 @@ impl Replica {
         epoch: Epoch,
         in_session: bool,
     ) -> Result<Reading, Refusal> {
-        self.admit_read(row.keyspace, row.vnode, epoch, class)?;
-        if !self.is_eligible(row.keyspace, row.vnode, class) {
-            return Err(Refusal::Rebuilding);
-        }
+        self.check_read(row.keyspace, row.vnode, epoch, class)?;
         let read = self.timed(row, |store| store.read_with_commit(row));
         let read = read.map_err(|error| self.refusal(&error))?;
         let at_once = class == ReadClass::One && !in_session || broken(Mutation::AnswerUnsynced);

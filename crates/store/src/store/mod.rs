@@ -151,6 +151,18 @@ impl Store {
         view.keyspaces.get(&keyspace).map_or_else(Arc::default, |vnodes| vnodes.clock(vnode))
     }
 
+    /// The clock of a vnode and the commit of its last change; `None` if the vnode is unknown.
+    #[must_use]
+    pub fn clock_with_commit(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+    ) -> Option<(Arc<VnodeClock>, Commit)> {
+        let vnodes = self.vnodes_of(keyspace, vnode)?;
+        let state = vnodes.lock(vnode);
+        Some((state.clock().clone(), state.commit()))
+    }
+
     /// The vnodes of a keyspace, if this one is among them.
     pub(crate) fn vnodes_of(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Option<Arc<Vnodes>> {
         let vnodes = self.inner.view().keyspaces.get(&keyspace).cloned()?;

@@ -56,19 +56,35 @@ const BATCH: Shape = Shape(&[(1, Shape(&[(2, ERROR)]))]);
 const PAGE: Shape = Shape(&[(1, Shape(&[(2, LEAF)]))]);
 const REPLICAS: Shape = Shape(&[(1, Shape(&[(3, LEAF)]))]);
 
+/// Keys, requests, watched keys and session tokens.
+const TRANSACTION: Shape =
+    Shape(&[(2, LEAF), (3, Shape(&[(1, CLIENT_REQUEST)])), (7, LEAF), (10, Shape(&[(1, LEAF)]))]);
+/// Outcomes, an error and versions.
+const TRANSACTED: Shape = Shape(&[(1, Shape(&[(1, CLIENT_OUTCOME)])), (3, ERROR), (4, LEAF)]);
+
 const MESSAGE: Shape = Shape(&[
     (
         3,
         Shape(&[
             (4, Shape(&[(9, LEAF)])), // what a session has seen
             (5, CLIENT_REQUEST),
+            (100, Shape(&[(2, LEAF)])), // group: deltas
+            (102, Shape(&[(1, TRANSACTION)])),
             (9, Shape(&[(1, LEAF)])),  // dots
             (10, Shape(&[(3, LEAF)])), // batch: writes
             (11, Shape(&[(1, LEAF)])), // names of batches
         ]),
     ),
     // a page's rows; a batch's writes
-    (4, Shape(&[(5, Shape(&[(1, LEAF)])), (6, CLIENT_OUTCOME), (14, Shape(&[(3, LEAF)]))])),
+    (
+        4,
+        Shape(&[
+            (5, Shape(&[(1, LEAF)])),
+            (6, CLIENT_OUTCOME),
+            (14, Shape(&[(3, LEAF)])),
+            (101, TRANSACTED),
+        ]),
+    ),
     // pulls: clocks, and spans that the puller has; rows to inspect
     (5, Shape(&[(2, Shape(&[(7, LEAF)])), (3, MANY), (11, Shape(&[(3, LEAF)])), (13, MANY)])),
     (

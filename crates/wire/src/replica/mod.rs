@@ -10,6 +10,7 @@ mod evidence;
 mod gossip;
 mod guard;
 mod kept;
+mod leadership;
 mod lives;
 mod moves;
 mod operation;

@@ -23,6 +23,8 @@ impl From<&ReplicaReply> for v1::ReplicaReply {
                 row: version.row.to_bytes().into(),
                 clock: version.clock.to_bytes().into(),
             }),
+            ReplicaReply::Probed(clock) => Kind::Probed(clock.to_bytes().into()),
+            ReplicaReply::Transacted(result) => Kind::Transacted((**result).clone().into()),
             ReplicaReply::Digest(digest) => Kind::Digest((*digest).into()),
             ReplicaReply::Joined => Kind::Joined(v1::Nothing {}),
             ReplicaReply::Page(page) => Kind::Page(page.into()),
@@ -62,6 +64,8 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
                 row: row(&version.row)?,
                 clock: Arc::new(clock(&version.clock)?),
             }),
+            Kind::Probed(bytes) => Self::Probed(Arc::new(clock(&bytes)?)),
+            Kind::Transacted(result) => Self::Transacted(Box::new(result.into_result()?)),
             Kind::Digest(digest) => Self::Digest(digest.into()),
             Kind::Joined(v1::Nothing {}) => Self::Joined,
             Kind::Page(page) => Self::Page(page.try_into()?),
@@ -163,6 +167,8 @@ impl From<&Refusal> for v1::Refusal {
             Refusal::Behind => Why::Behind(v1::Nothing {}),
             Refusal::Malformed(why) => Why::Malformed(why.clone()),
             Refusal::GivenUp => Why::GivenUp(v1::Nothing {}),
+            Refusal::Leased => Why::Leased(v1::Nothing {}),
+            Refusal::Superseded => Why::Superseded(v1::Nothing {}),
         };
         Self { why: Some(why) }
     }
@@ -187,6 +193,8 @@ impl TryFrom<v1::Refusal> for Refusal {
             Why::Behind(v1::Nothing {}) => Self::Behind,
             Why::Malformed(why) => Self::Malformed(why),
             Why::GivenUp(v1::Nothing {}) => Self::GivenUp,
+            Why::Leased(v1::Nothing {}) => Self::Leased,
+            Why::Superseded(v1::Nothing {}) => Self::Superseded,
         })
     }
 }

@@ -14,6 +14,9 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
     fn from(request: &ReplicaRequest) -> Self {
         let kind = match request {
             ReplicaRequest::Write(write) => Kind::Write(write.into()),
+            ReplicaRequest::WriteGroup(group) => Kind::WriteGroup((&**group).into()),
+            ReplicaRequest::Probe(probe) => Kind::Probe(probe.into()),
+            ReplicaRequest::Transact(forwarded) => Kind::Transact((&**forwarded).into()),
             ReplicaRequest::Read { row, kind, class, epoch, seen } => Kind::Read(v1::ReadRow {
                 row: Some(row.into()),
                 kind: v1::ReadKind::from(*kind).into(),
@@ -63,6 +66,9 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
     fn try_from(request: v1::ReplicaRequest) -> Result<Self, WireFault> {
         Ok(match request.request.ok_or(WireFault::Missing("request"))? {
             Kind::Write(write) => Self::Write(write.try_into()?),
+            Kind::WriteGroup(group) => Self::WriteGroup(Box::new(group.try_into()?)),
+            Kind::Probe(probe) => Self::Probe(probe.try_into()?),
+            Kind::Transact(forwarded) => Self::Transact(Box::new(forwarded.try_into()?)),
             Kind::Read(read) => Self::Read {
                 kind: read.kind().try_into()?,
                 class: read.class().try_into()?,

@@ -379,17 +379,7 @@ fn get_events(from: NodeId, reply: ReplicaReply) -> impl Iterator<Item = GetEven
             Some(GetEvent::ReadRefused { from, refusal: refusal.clone() }),
             Some(GetEvent::RepairRefused { from, refusal }),
         ),
-        ReplicaReply::Written(_)
-        | ReplicaReply::Page(_)
-        | ReplicaReply::Counted(_)
-        | ReplicaReply::Coordinated(_)
-        | ReplicaReply::Reserved { .. }
-        | ReplicaReply::Named(_)
-        | ReplicaReply::Needed(_)
-        | ReplicaReply::Held(_)
-        | ReplicaReply::Clock { .. }
-        | ReplicaReply::BatchKept
-        | ReplicaReply::KeptBefore(_) => (None, None),
+        _ => (None, None),
     };
     first.into_iter().chain(second)
 }

@@ -99,6 +99,21 @@ impl AntiEntropy {
         stream::once(begun).flatten().map(end).buffer_unordered(TOGETHER).ready_chunks(PULL_BATCH)
     }
 
+    /// Pulls a vnode for a waiting request: ahead of background traffic and without throttling.
+    pub(crate) async fn pull_urgently(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+    ) {
+        let mut session = self.start(peer, keyspace, vnode, PullKind::Missing);
+        session.class = Class::Foreground;
+        match self.run(session).await {
+            Ok(pulled) => self.cluster.peers().pulled(peer, pulled.rows),
+            Err(error) => self.pull_failed(peer, keyspace, &[vnode], &error),
+        }
+    }
+
     fn before(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> BTreeMap<VnodeId, Before> {
         vnodes.iter().map(|vnode| (*vnode, Before::of(self, keyspace, *vnode))).collect()
     }
@@ -222,7 +237,7 @@ impl AntiEntropy {
             match session.actions.pop() {
                 None => return Err(PullError::PeerDown),
                 Some(PullAction::Request(request)) => {
-                    let event = self.ask_page(session.peer, request).await;
+                    let event = self.ask_page(session.peer, session.class, request).await;
                     session.step(self, event);
                 }
                 Some(PullAction::Ended(result)) => {
@@ -249,7 +264,9 @@ impl AntiEntropy {
         self: &Arc<Self>,
         mut sessions: Vec<Session>,
     ) -> Result<Vec<Session>, PullError> {
-        self.load.throttle_repair(sessions.iter().map(Session::bytes).sum()).await;
+        if sessions.iter().all(|session| session.class == Class::Background) {
+            self.load.throttle_repair(sessions.iter().map(Session::bytes).sum()).await;
+        }
         let join = move |this: &Arc<Self>| {
             sessions.iter_mut().try_for_each(|session| session.join(this)).map(|()| sessions)
         };
@@ -257,11 +274,18 @@ impl AntiEntropy {
         joined.unwrap_or_else(|aborted| Err(PullError::Store(aborted.to_string())))
     }
 
-    async fn ask_page(self: &Arc<Self>, peer: NodeId, request: PullRequest) -> PullEvent {
+    async fn ask_page(
+        self: &Arc<Self>,
+        peer: NodeId,
+        class: Class,
+        request: PullRequest,
+    ) -> PullEvent {
         let (place, own) = ((request.keyspace, request.vnode), request.clock.clone());
         let body = PeerBody::Repair(RepairRequest::Pull(request));
-        self.wait_turn(peer).await;
-        match self.rpc.ask(peer, Class::Background, None, body, PAGE_TIMEOUT_MS).await {
+        if class == Class::Background {
+            self.wait_turn(peer).await;
+        }
+        match self.rpc.ask(peer, class, None, body, PAGE_TIMEOUT_MS).await {
             Ok(PeerBody::RepairReply(RepairReply::Page(page))) => {
                 self.note_page(peer, place, &page, &own);
                 match self.meet(place, &page).await {

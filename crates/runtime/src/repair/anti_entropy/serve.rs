@@ -9,6 +9,7 @@ use meridian_repair::message::{
     HeldSpan, PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledRow, RepairReply,
 };
 use meridian_store::{PULL_ROWS_EXAMINED, StoreError, VnodePage};
+use meridian_transport::Class;
 use meridian_types::{KeyspaceId, NodeId, VnodeId};
 use meridian_wire::replica::PeerBody;
 
@@ -34,8 +35,9 @@ impl AntiEntropy {
             _ => 0,
         };
         let (peer, now) = (caller.node, self.env.now());
+        let is_throttled = bytes > 0 && caller.class != Class::Foreground;
         // Between datacenters the puller always does the throttling.
-        let rate = self.rows_a_second(peer).filter(|_| bytes > 0 && self.cluster.is_near(peer));
+        let rate = self.rows_a_second(peer).filter(|_| is_throttled && self.cluster.is_near(peer));
         let pause = rate.map_or(0, |rate| {
             self.load.rate_limits().outgoing.came(peer, bytes, rate, now);
             self.load.rate_limits().outgoing.pause(peer, now).min(MAX_THROTTLE_MS)

@@ -7,6 +7,7 @@ use meridian_crdt::{Row, VnodeClock};
 use meridian_repair::message::{HeldSpan, PullPosition, PulledRow};
 use meridian_repair::{PullAction, PullError, PullEvent, PullOptions, PullSession, Sweep};
 use meridian_store::{EndedPull, FullPull, PagePosition, StoreError};
+use meridian_transport::Class;
 use meridian_types::{KeyspaceId, NodeId, TableId, VnodeId};
 
 use super::AntiEntropy;
@@ -37,6 +38,8 @@ pub(super) struct Session {
     pub(super) peer: NodeId,
     pub(super) machine: PullSession,
     pub(super) actions: Vec<PullAction>,
+    /// [`Class::Foreground`] if a client waits for the pull, which is then not throttled.
+    pub(super) class: Class,
     /// As in [`Before`].
     round: usize,
     drops: u64,
@@ -77,7 +80,16 @@ impl Session {
         let Before { own, round, drops } = before;
         let (mut actions, told_at) = (Vec::new(), Arc::new(own.clone()));
         let machine = begin(own, &mut actions);
-        Self { peer, machine, actions, round, drops, told_at, guard: None }
+        Self {
+            peer,
+            machine,
+            actions,
+            class: Class::Background,
+            round,
+            drops,
+            told_at,
+            guard: None,
+        }
     }
 
     /// The peer and the vnode.

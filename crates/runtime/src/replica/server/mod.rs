@@ -53,7 +53,7 @@ impl ReplicaServer {
     }
 
     /// Answers once a commit is as durable as the sync policy says.
-    fn answer_when_committed(
+    pub(crate) fn answer_when_committed(
         self: &Arc<Self>,
         caller: Caller,
         reply: ReplicaReply,

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta, Written};
+use meridian_crdt::Delta;
 use meridian_store::{Applied, StoreError};
-use meridian_types::RowKey;
+use meridian_types::{NodeId, RowKey};
 use meridian_wire::replica::PeerBody;
 
 use super::ReplicaServer;
@@ -37,24 +38,44 @@ impl ReplicaServer {
         applied: Result<Applied, Option<StoreError>>,
     ) {
         let forward_to = std::mem::take(&mut write.forward_to);
-        let hinted = write.hinted.then(|| hint_bytes(&write));
-        let RowKey { keyspace, vnode, table, .. } = write.row;
-        let epoch = write.epoch;
-        let ack_to = Caller { node: write.reply_to, ..caller };
         if !forward_to.is_empty() {
-            let body = PeerBody::Request(ReplicaRequest::Write(write));
-            let copy = encode(caller.call, caller.trace, body);
-            for node in forward_to {
-                // If forwarding fails, the coordinator misses the acknowledgement and stores a
-                // hint.
-                if let Err(why) = self.rpc.send(node, caller.class, copy.clone()) {
-                    tracing::debug!(
-                        peer = %self.cluster.name_of(node), ?why,
-                        "cannot forward a replica write"
-                    );
-                }
+            self.forward(caller, forward_to, ReplicaRequest::Write(write.clone()));
+        }
+        let bytes = Self::bytes_of(&write.row, &write.delta);
+        self.acknowledge(Caller { node: write.reply_to, ..caller }, &write, applied, bytes);
+    }
+
+    /// Passes a write from another datacenter to the other replicas in this one.
+    pub(crate) fn forward(&self, caller: Caller, nodes: Vec<NodeId>, write: ReplicaRequest) {
+        let copy = encode(caller.call, caller.trace, PeerBody::Request(write));
+        for node in nodes {
+            // If forwarding fails, the coordinator misses the acknowledgement and stores a hint.
+            if let Err(why) = self.rpc.send(node, caller.class, copy.clone()) {
+                tracing::debug!(
+                    peer = %self.cluster.name_of(node), ?why,
+                    "cannot forward a replica write"
+                );
             }
         }
+    }
+
+    /// The size by which a hint is charged to its sender's credit.
+    pub(crate) fn bytes_of(row: &RowKey, delta: &Delta) -> u64 {
+        (row.key.len() + delta.entry.value.as_ref().map_or(0, bytes::Bytes::len)) as u64
+    }
+
+    /// Tells the coordinator what became of a write of this size. `applied` is `Err(None)` if the
+    /// vnode has left this node.
+    pub(crate) fn acknowledge(
+        self: &Arc<Self>,
+        ack_to: Caller,
+        write: &WriteDelta,
+        applied: Result<Applied, Option<StoreError>>,
+        bytes: u64,
+    ) {
+        let hinted = write.hinted.then_some(bytes);
+        let RowKey { keyspace, vnode, table, .. } = write.row;
+        let epoch = write.epoch;
         // A hint does not count towards a quorum, so it needs no epoch check.
         if hinted.is_none()
             && let Err(refusal) = self.replica.check_epoch(keyspace, vnode, epoch)
@@ -84,9 +105,4 @@ impl ReplicaServer {
             Err(None) => self.rpc.answer(ack_to, ReplicaReply::Refused(Refusal::Overloaded)),
         }
     }
-}
-
-fn hint_bytes(write: &WriteDelta) -> u64 {
-    let value = write.delta.entry.value.as_ref().map_or(0, bytes::Bytes::len);
-    (write.row.key.len() + value) as u64
 }

@@ -7,9 +7,11 @@ use meridian_types::{
     Hlc, Incarnation, KeyspaceId, Millis, NodeId, RowKey, TableId, VnodeId, WriteId,
 };
 
-use super::{Hint, Intent};
+use super::{GroupHint, Hint, Intent};
 
 const HINT_VERSION: u8 = 1;
+/// The deltas of a transaction.
+const GROUP_HINT_VERSION: u8 = 2;
 const INTENT_VERSION: u8 = 2;
 /// Had neither a context nor a dot.
 const INTENT_WITHOUT_CONTEXT: u8 = 1;
@@ -59,6 +61,42 @@ impl Hint {
         };
         let delta = Delta::from_bytes(&bytes.slice(reader.position()..))?;
         Ok(Self { row, delta, write_id, created })
+    }
+}
+
+impl GroupHint {
+    /// The stored bytes. For a transaction these are version 2, the number of earlier deltas, the
+    /// name and delta of each, and then the last delta as a hint of version 1.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let Some(earlier) = &self.earlier else { return self.last.to_bytes() };
+        let mut out = vec![GROUP_HINT_VERSION];
+        put_u64(&mut out, earlier.len() as u64);
+        for (name, delta) in earlier {
+            put_bytes(&mut out, name);
+            put_bytes(&mut out, &delta.to_bytes());
+        }
+        out.extend_from_slice(&self.last.to_bytes());
+        out
+    }
+
+    /// Decodes a hint of either version; names and values are views into `bytes`.
+    ///
+    /// # Errors
+    /// The bytes are not a valid hint.
+    pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        if reader.u8("hint")? != GROUP_HINT_VERSION {
+            return Ok(Self { last: Hint::from_bytes(bytes)?, earlier: None });
+        }
+        let mut earlier = Vec::new();
+        for _ in 0..reader.count(2, "deltas of a hint")? {
+            let name = reader.shared_bytes(bytes, "row name in a hint")?;
+            earlier
+                .push((name, Delta::from_bytes(&reader.shared_bytes(bytes, "delta in a hint")?)?));
+        }
+        let last = Hint::from_bytes(&bytes.slice(reader.position()..))?;
+        Ok(Self { last, earlier: Some(earlier) })
     }
 }
 

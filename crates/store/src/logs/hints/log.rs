@@ -16,8 +16,8 @@ use meridian_types::{Millis, Mutation, NodeId, broken};
 use parking_lot::Mutex;
 
 use super::{
-    Fulfilment, Hint, HintCounters, HintError, HintId, HintLimits, HintLog, HintMemory, Intent,
-    Undelivered,
+    Fulfilment, GroupHint, Hint, HintCounters, HintError, HintId, HintLimits, HintLog, HintMemory,
+    Intent, Undelivered,
 };
 use crate::meta::metadata::{
     HINT_TREE_PREFIX, MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata, Usage,
@@ -182,10 +182,9 @@ impl Hints {
     fn append_with(
         &self,
         target: NodeId,
-        hint: &Hint,
+        bytes: &[u8],
         insert: Insert,
     ) -> Result<HintId, HintError> {
-        let bytes = hint.to_bytes();
         let mut book = self.book.lock();
         let book = &mut *book;
         let id = book.next_id();
@@ -196,7 +195,7 @@ impl Hints {
                 place.insert(Shelf::open(&*self.trees, &name)?)
             }
         };
-        book.counters.hint_bytes += shelf.insert(id, &bytes, insert)?;
+        book.counters.hint_bytes += shelf.insert(id, bytes, insert)?;
         book.counters.stored += 1;
         self.make_room(book)?;
         Ok(HintId(id))
@@ -214,8 +213,8 @@ impl Hints {
             let oldest =
                 shelf.map(|shelf| page_of(&*shelf.tree, None, 1, usize::MAX)).transpose()?;
             let mut oldest = oldest.into_iter().flatten();
-            let hint = oldest.next().and_then(|(_, bytes)| Hint::from_bytes(&bytes).ok());
-            book.give_up(node, id, hint.as_ref())?;
+            let hint = oldest.next().and_then(|(_, bytes)| GroupHint::from_bytes(&bytes).ok());
+            book.give_up(node, id, hint.as_ref().map(|hint| &hint.last))?;
             book.counters.dropped += 1;
         }
         Ok(())
@@ -281,11 +280,26 @@ impl Book {
 
 impl HintLog for Hints {
     fn append(&self, target: NodeId, hint: &Hint) -> Result<HintId, HintError> {
-        self.append_with(target, hint, |tree, key, value| tree.insert(key, value))
+        self.append_with(target, &hint.to_bytes(), |tree, key, value| tree.insert(key, value))
     }
 
     fn append_best_effort(&self, target: NodeId, hint: &Hint) -> Result<HintId, HintError> {
-        self.append_with(target, hint, |tree, key, value| tree.insert_best_effort(key, value))
+        self.append_with(target, &hint.to_bytes(), |tree, key, value| {
+            tree.insert_best_effort(key, value)
+        })
+    }
+
+    fn append_group(
+        &self,
+        target: NodeId,
+        group: &GroupHint,
+        durable: bool,
+    ) -> Result<(), HintError> {
+        let insert: Insert = match durable {
+            true => |tree, key, value| tree.insert(key, value),
+            false => |tree, key, value| tree.insert_best_effort(key, value),
+        };
+        self.append_with(target, &group.to_bytes(), insert).map(drop)
     }
 
     fn maintain(&self) -> Result<(), HintError> {
@@ -307,13 +321,24 @@ impl HintLog for Hints {
         max_hints: usize,
         max_bytes: usize,
     ) -> Result<Vec<(HintId, Hint)>, HintError> {
+        let groups = self.page_of_groups(target, after, max_hints, max_bytes)?.into_iter();
+        Ok(groups.flat_map(|(id, group)| group.into_parts().map(move |hint| (id, hint))).collect())
+    }
+
+    fn page_of_groups(
+        &self,
+        target: NodeId,
+        after: Option<HintId>,
+        max_hints: usize,
+        max_bytes: usize,
+    ) -> Result<Vec<(HintId, GroupHint)>, HintError> {
         // Not locked while it is read: requests keep hints and wait for that.
         let tree = self.book.lock().targets.get(&target).map(|shelf| Arc::clone(&shelf.tree));
         let Some(tree) = tree else { return Ok(Vec::new()) };
         let items = page_of(&*tree, after, max_hints, max_bytes)?;
         let mut hints = Vec::with_capacity(items.len());
         for (id, bytes) in items {
-            match Hint::from_bytes(&bytes) {
+            match GroupHint::from_bytes(&bytes) {
                 Ok(hint) => hints.push((id, hint)),
                 Err(cause) => self.book.lock().damaged(target, id, &cause)?,
             }

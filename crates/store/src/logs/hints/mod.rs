@@ -69,6 +69,35 @@ impl Hint {
     }
 }
 
+/// A hint with the other deltas of its transaction, so that they are delivered together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupHint {
+    /// The last delta.
+    pub last: Hint,
+    /// The other deltas in dot order, by row name. `None` for a write outside a transaction.
+    pub earlier: Option<Vec<(Bytes, Delta)>>,
+}
+
+impl GroupHint {
+    /// The row name and delta of each write, in dot order.
+    pub fn writes(&self) -> impl Iterator<Item = (&Bytes, &Delta)> {
+        let earlier = self.earlier.iter().flatten().map(|(name, delta)| (name, delta));
+        earlier.chain([(&self.last.row.key, &self.last.delta)])
+    }
+
+    /// One hint per write.
+    fn into_parts(self) -> impl Iterator<Item = Hint> {
+        let (row, created) = (self.last.row.clone(), self.last.created);
+        let part = move |(key, delta)| Hint {
+            row: RowKey { key, ..row.clone() },
+            delta,
+            write_id: None,
+            created,
+        };
+        self.earlier.into_iter().flatten().map(part).chain([self.last])
+    }
+}
+
 /// A write at ANY that reached no replica (rule 14). It has no dot until a replica reserves one;
 /// from then on it is a delta that may be sent to anybody, as often as it takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,6 +217,39 @@ pub trait HintLog: Send + Sync + Debug {
     /// See [`HintError`].
     fn append_best_effort(&self, target: NodeId, hint: &Hint) -> Result<HintId, HintError> {
         self.append(target, hint)
+    }
+
+    /// Stores the deltas of a transaction as one hint; as [`Self::append`] if `durable`, otherwise as
+    /// [`Self::append_best_effort`]. The default stores them one by one.
+    ///
+    /// # Errors
+    /// See [`HintError`].
+    fn append_group(
+        &self,
+        target: NodeId,
+        group: &GroupHint,
+        durable: bool,
+    ) -> Result<(), HintError> {
+        group.clone().into_parts().try_for_each(|hint| match durable {
+            true => self.append(target, &hint).map(drop),
+            false => self.append_best_effort(target, &hint).map(drop),
+        })
+    }
+
+    /// As [`Self::page`], but the deltas of a transaction stay together. [`Self::page`] lists each
+    /// of them under the group's ID.
+    ///
+    /// # Errors
+    /// As [`Self::page`].
+    fn page_of_groups(
+        &self,
+        target: NodeId,
+        after: Option<HintId>,
+        max_hints: usize,
+        max_bytes: usize,
+    ) -> Result<Vec<(HintId, GroupHint)>, HintError> {
+        let hints = self.page(target, after, max_hints, max_bytes)?.into_iter();
+        Ok(hints.map(|(id, last)| (id, GroupHint { last, earlier: None })).collect())
     }
 
     /// Frees the disk space of removed entries and recovers from a full disk. Waits for the disk;

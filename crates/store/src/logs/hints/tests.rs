@@ -375,3 +375,27 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_deltas_of_a_transaction_are_stored_and_delivered_as_one_hint() {
+    let earlier = vec![(Bytes::from_static(b"a"), hint(3, 0).delta)];
+    let group = GroupHint { last: hint(4, 200), earlier: Some(earlier) };
+    let delta = |counter| format!("310102000000000000010201000002000000000000010{counter}");
+    assert_eq!(
+        hex(&group.to_bytes()),
+        format!(
+            "0201016124{}000000000000000576616c7565\
+             010101ac0207036b6579c801abababababababababababababababab{}000000000000000576616c7565",
+            delta("203"),
+            delta("204"),
+        )
+    );
+    let log = Hints::in_memory(&MemMetadata::default(), HintLimits::default()).unwrap();
+    log.append(NodeId(1), &hint(2, 100)).unwrap();
+    log.append_group(NodeId(1), &group, false).unwrap();
+    let single = GroupHint { last: hint(2, 100), earlier: None };
+    let page = log.page_of_groups(NodeId(1), None, 10, usize::MAX).unwrap();
+    assert_eq!(page, [(HintId(1), single), (HintId(2), group)]);
+    assert_eq!(log.page(NodeId(1), None, 10, usize::MAX).unwrap().len(), 3);
+    assert_eq!(log.expire(Millis(u64::MAX), &nobody).unwrap()[&NodeId(1)], 2);
+}

@@ -1,0 +1,100 @@
+//! Collects the vnode clocks of as many replicas as a read would ask.
+
+use std::sync::Arc;
+
+use meridian_crdt::VnodeClock;
+use meridian_types::{ConsistencyLevel, Epoch, NodeId};
+
+use crate::failure::{Failure, Refusals};
+use crate::message::{ReadKind, Refusal};
+use crate::plan::ReadPlan;
+use crate::read_set::{Asks, ReadSet, ReaderState};
+use crate::tally::Verdict;
+
+/// One round of [`super::Probe`]s.
+#[derive(Clone, Debug)]
+pub struct ProbeRound {
+    level: ConsistencyLevel,
+    replicas: ReadSet,
+    /// Requests that the caller has not taken yet. Their kind is ignored.
+    asks: Asks,
+    clocks: Vec<(NodeId, Arc<VnodeClock>)>,
+    refusals: Refusals,
+    is_contested: bool,
+}
+
+impl ProbeRound {
+    /// Starts a round with the plan's contacts and the spares that `also` selects.
+    #[must_use]
+    pub fn start(plan: &ReadPlan, also: impl Fn(NodeId) -> bool) -> Self {
+        let mut asks = Asks::new();
+        let mut replicas = ReadSet::start(plan, &mut asks);
+        for replica in &mut replicas.readers {
+            if replica.state == ReaderState::Spare && also(replica.node) {
+                replica.state = ReaderState::Asked(ReadKind::Data);
+                asks.push((replica.node, ReadKind::Data));
+            }
+        }
+        let (clocks, refusals) = (Vec::new(), Refusals::default());
+        Self { level: plan.level, replicas, asks, clocks, refusals, is_contested: false }
+    }
+
+    /// Takes a request to send now: the replica, and the epoch that the request carries.
+    pub fn next_request(&mut self) -> Option<(NodeId, Epoch)> {
+        let (node, _) = self.asks.pop()?;
+        Some((node, self.replicas.epoch_for(node)))
+    }
+
+    /// Records a replica's clock.
+    pub fn answered(&mut self, from: NodeId, clock: Arc<VnodeClock>) {
+        if self.replicas.asked_for(from).is_some_and(|kind| self.replicas.answered(from, kind)) {
+            self.clocks.push((from, clock));
+        }
+    }
+
+    /// Records that a replica refused or, with `None`, did not answer. A spare replaces it.
+    pub fn failed(&mut self, from: NodeId, refusal: Option<Refusal>) {
+        if !self.replicas.failed(from) {
+            return;
+        }
+        if let Some(refusal) = refusal {
+            self.is_contested |= refusal == Refusal::Leased;
+            self.refusals.note(from, refusal);
+        }
+        self.replicas.top_up(&mut self.asks);
+    }
+
+    /// Asks one spare in addition to the replicas that have not answered.
+    pub fn hedge(&mut self) {
+        self.replicas.hedge(&mut self.asks);
+    }
+
+    /// The replicas that were asked and have not answered.
+    pub fn awaited(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.replicas.awaited()
+    }
+
+    /// Whether more answers are needed and can still arrive.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        self.replicas.tally.verdict() == Verdict::Pending
+    }
+
+    /// Whether a replica refused because another node holds its lease. A later round may succeed.
+    #[must_use]
+    pub const fn is_contested(&self) -> bool {
+        self.is_contested
+    }
+
+    /// The clocks, by replica.
+    ///
+    /// # Errors
+    /// Too few replicas answered for the level.
+    pub fn finish(mut self) -> Result<Vec<(NodeId, Arc<VnodeClock>)>, Box<Failure>> {
+        if self.replicas.tally.verdict() == Verdict::Met {
+            return Ok(self.clocks);
+        }
+        let (level, cause) = (self.level, self.refusals.take_cause());
+        Err(Box::new(Failure { level, write: false, cause, tally: self.replicas.tally }))
+    }
+}

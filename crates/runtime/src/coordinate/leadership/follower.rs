@@ -1,0 +1,195 @@
+//! Serves the probes and groups of leading replicas.
+
+use std::sync::Arc;
+
+use meridian_coordinator::leadership::{Basis, GroupWrite, Probe};
+use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_crdt::{Context, Delta, Dot, VnodeClock};
+use meridian_store::{Applied, Commit, Store, StoreError};
+use meridian_types::{KeyspaceId, NodeId, RowKey, VnodeId};
+
+use super::vnodes::LedVnodes;
+use crate::env::{Env, Host, Spawner, millis};
+use crate::load::Load;
+use crate::net::{Caller, Rpc};
+use crate::repair::CatchUp;
+use crate::replica::{Replica, ReplicaServer};
+
+/// Whether this replica's acknowledgement of an applied group counts.
+enum Verdict {
+    Accepted,
+    /// It counts once this replica has these writes, on which the group depends.
+    Lacks(Context),
+    Superseded,
+}
+
+/// This node as one of the replicas that a leader asks.
+pub(crate) struct Follower {
+    env: Arc<Env>,
+    store: Store,
+    rpc: Arc<Rpc>,
+    load: Arc<Load>,
+    replica: Arc<Replica>,
+    replica_server: Arc<ReplicaServer>,
+    catch_up: Arc<CatchUp>,
+    vnodes: Arc<LedVnodes>,
+}
+
+impl Follower {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        rpc: Arc<Rpc>,
+        load: Arc<Load>,
+        replica: Arc<Replica>,
+        replica_server: Arc<ReplicaServer>,
+        catch_up: Arc<CatchUp>,
+        vnodes: Arc<LedVnodes>,
+    ) -> Self {
+        Self { env, store, rpc, load, replica, replica_server, catch_up, vnodes }
+    }
+
+    /// Answers with this replica's clock, once a crash can no longer take any of it back.
+    pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, probe: Probe) {
+        let Probe { keyspace, vnode, class, epoch, leads, needs } = probe;
+        let answer = move |this: &Arc<Self>| {
+            let (me, now) = (this.env.id(), this.env.now());
+            let admitted = this.replica.check_read(keyspace, vnode, epoch, class).and_then(|()| {
+                // An unknown keyspace or vnode must not get an entry.
+                this.store.clock_with_commit(keyspace, vnode).ok_or(Refusal::Rebuilding)?;
+                this.vnodes.with((keyspace, vnode), |led| {
+                    if leads && !led.lease.request(caller.node, me, now) {
+                        return Err(Refusal::Leased);
+                    }
+                    this.store.clock_with_commit(keyspace, vnode).ok_or(Refusal::Rebuilding)
+                })
+            });
+            let (reply, commit) = match admitted {
+                Ok((clock, commit)) => (ReplicaReply::Probed(clock), commit),
+                Err(refusal) => (ReplicaReply::Refused(refusal), Commit::default()),
+            };
+            this.replica_server.answer_when_committed(caller, reply, &commit);
+        };
+        match needs.filter(|needs| !self.store.clock(keyspace, vnode).has_all(needs)) {
+            None => answer(self),
+            Some(needs) => self.after_catching_up(caller, (keyspace, vnode), needs, answer),
+        }
+    }
+
+    /// Applies a group, forwards it within this datacenter, and acknowledges it if its leader was
+    /// up to date. A refused group is applied too: its dots exist, so every replica needs them.
+    pub(crate) fn serve_group(self: &Arc<Self>, caller: Caller, mut group: GroupWrite) {
+        let forward_to = std::mem::take(&mut group.last.forward_to);
+        if !forward_to.is_empty() {
+            let copy = ReplicaRequest::WriteGroup(Box::new(group.clone()));
+            self.replica_server.forward(caller, forward_to, copy);
+        }
+        let GroupWrite { last, earlier, basis } = group;
+        let caller = Caller { node: last.reply_to, ..caller };
+        let RowKey { keyspace, vnode, .. } = last.row;
+        let named = |(key, delta)| (RowKey { key, ..last.row.clone() }, delta);
+        let mut writes: Vec<(RowKey, Delta)> = earlier.into_iter().map(named).collect();
+        writes.push((last.row.clone(), last.delta.clone()));
+        let apply = || {
+            let now = self.env.wall();
+            self.replica.timed(&last.row, |store| store.apply_group(&writes, last.write_id, now))
+        };
+        let dots: Vec<Dot> = writes.iter().map(|(_, delta)| delta.entry.dot).collect();
+        let (applied, verdict) = match basis {
+            _ if self.replica.has_left(keyspace, vnode, last.epoch) => {
+                (Err(None), Verdict::Accepted)
+            }
+            None => (apply().map_err(Some), Verdict::Accepted),
+            Some(basis) => match self.check((keyspace, vnode), caller.node, &dots, &basis, apply) {
+                Ok((applied, verdict)) => (Ok(applied), verdict),
+                Err(error) => (Err(Some(error)), Verdict::Accepted),
+            },
+        };
+        let bytes = writes.iter().map(|(row, delta)| ReplicaServer::bytes_of(row, delta)).sum();
+        let acknowledge = move |this: &Arc<Self>| {
+            this.replica_server.acknowledge(caller, &last, applied, bytes);
+        };
+        match verdict {
+            Verdict::Accepted => acknowledge(self),
+            Verdict::Superseded => {
+                self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Superseded))
+            }
+            Verdict::Lacks(dots) => {
+                self.after_catching_up(caller, (keyspace, vnode), dots, move |this| {
+                    // The pulled writes must be as durable as the group.
+                    let pulled = this.store.latest();
+                    this.replica.when_committed(
+                        &pulled,
+                        this,
+                        move |this, settled| match settled {
+                            Ok(()) => acknowledge(this),
+                            Err(refusal) => this.rpc.answer(caller, ReplicaReply::Refused(refusal)),
+                        },
+                    );
+                })
+            }
+        }
+    }
+
+    /// Applies a group and compares its basis with the vnode's history, in one step.
+    fn check(
+        &self,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        leader: NodeId,
+        dots: &[Dot],
+        basis: &Basis,
+        apply: impl FnOnce() -> Result<Applied, StoreError>,
+    ) -> Result<(Applied, Verdict), StoreError> {
+        self.vnodes.with((keyspace, vnode), |led| {
+            let applied = apply()?;
+            let Basis::Clock(basis) = basis else {
+                let is_valid = dots.first().is_none_or(|first| led.history.accepts_retry(*first));
+                return Ok((
+                    applied,
+                    if is_valid { Verdict::Accepted } else { Verdict::Superseded },
+                ));
+            };
+            let (own, local) = (self.store.clock(keyspace, vnode), self.vnodes.local_dots(basis));
+            if !led.history.accept(dots, (basis, &local), &own) {
+                return Ok((applied, Verdict::Superseded));
+            }
+            led.lease.heard_from(leader, self.env.id(), self.env.now());
+            // The next leader may catch up with this replica alone, and must find everything that
+            // the group's replies depended on.
+            if local.is_subset(own.dots()) {
+                return Ok((applied, Verdict::Accepted));
+            }
+            Ok((applied, Verdict::Lacks(VnodeClock::from(local).to_context())))
+        })
+    }
+
+    /// Calls `then` once this replica has `wanted`, which the caller has. Refuses the request if
+    /// that takes too long.
+    fn after_catching_up(
+        self: &Arc<Self>,
+        caller: Caller,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        wanted: Context,
+        then: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().lagging).try_acquire_owned() else {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
+        };
+        let timeout = millis(self.env.options().request_timeout);
+        let until = caller.deadline.unwrap_or_else(|| self.env.now().plus(timeout));
+        self.spawn(move |this| async move {
+            match this.catch_up.reach(keyspace, vnode, &wanted, caller.node, until).await {
+                true => then(&this),
+                false => this.rpc.answer(caller, ReplicaReply::Refused(Refusal::Rebuilding)),
+            }
+            drop(permit);
+        });
+    }
+}
+
+impl Spawner for Follower {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

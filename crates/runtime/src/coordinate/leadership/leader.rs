@@ -1,0 +1,336 @@
+//! This node as the replica that runs a transaction: it catches up, evaluates and replicates.
+
+use std::sync::Arc;
+
+use meridian_coordinator::leadership::{Basis, LEASE_MS, Probe, ProbeRound};
+use meridian_coordinator::{WritePlan, leaders};
+use meridian_crdt::{Context, Dot, VnodeClock};
+use meridian_service::{Effect, RequestError};
+use meridian_store::Commit;
+use meridian_types::{
+    ConsistencyLevel, Epoch, KeyspaceId, Millis, NodeId, ReadClass, RowKey, VnodeId,
+};
+
+use super::prober::Prober;
+use super::vnodes::LedVnodes;
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{Group, ReadCoordinator, WriteCoordinator, read_level};
+use crate::env::{Env, millis};
+use crate::load::{Budget, Load};
+use crate::paxos::LayoutChain;
+use crate::repair::CatchUp;
+use crate::replica::Replica;
+
+/// The shortest pause before a round is repeated, in milliseconds. A random part of up to three
+/// times as much is added, so that two candidates do not keep colliding.
+const RETRY_PAUSE_MS: u64 = 4;
+
+/// A replica's permission to evaluate one transaction: it has every write that a read would have
+/// seen when [`Leadership::prepare`] was called.
+pub(crate) struct Turn {
+    vnode: (KeyspaceId, VnodeId),
+    /// Planned before the probe, so that its epochs are no newer than the probe's.
+    plan: WritePlan,
+    epoch: Epoch,
+    /// The term of this replica's own lease, and when the others' leases end. `None` if the
+    /// transaction is not ordered with those of other leaders.
+    lease: Option<(u64, Millis)>,
+    /// The clocks of the other replicas that answered.
+    clocks: Vec<Arc<VnodeClock>>,
+}
+
+impl Turn {
+    /// The epoch under which the store must admit the transaction's writes.
+    pub(crate) const fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// What the other replicas check for a group that was computed at `clock`.
+    pub(crate) fn basis(&self, clock: &Arc<VnodeClock>) -> Option<Basis> {
+        self.lease.map(|_| Basis::Clock(Arc::clone(clock)))
+    }
+
+    /// What they check for a group that an earlier attempt computed.
+    pub(crate) fn basis_of_retry(&self) -> Option<Basis> {
+        self.lease.map(|_| Basis::Retry)
+    }
+}
+
+/// Makes this replica current and exclusive for a transaction, and replicates the result.
+pub(crate) struct Leadership {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    load: Arc<Load>,
+    replica: Arc<Replica>,
+    catch_up: Arc<CatchUp>,
+    layout_chain: Arc<LayoutChain>,
+    write_coordinator: Arc<WriteCoordinator>,
+    read_coordinator: Arc<ReadCoordinator>,
+    vnodes: Arc<LedVnodes>,
+    prober: Arc<Prober>,
+}
+
+impl Leadership {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        load: Arc<Load>,
+        replica: Arc<Replica>,
+        catch_up: Arc<CatchUp>,
+        layout_chain: Arc<LayoutChain>,
+        write_coordinator: Arc<WriteCoordinator>,
+        read_coordinator: Arc<ReadCoordinator>,
+        vnodes: Arc<LedVnodes>,
+        prober: Arc<Prober>,
+    ) -> Self {
+        Self {
+            env,
+            cluster,
+            load,
+            replica,
+            catch_up,
+            layout_chain,
+            write_coordinator,
+            read_coordinator,
+            vnodes,
+            prober,
+        }
+    }
+
+    /// The replicas that may lead a vnode, in the order in which every coordinator of this
+    /// datacenter tries them.
+    pub(crate) fn candidates(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<Vec<NodeId>, RequestError> {
+        let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read_level(level)));
+        let is_unresponsive = |node| {
+            let peer = self.cluster.peers().get(node);
+            peer.is_some_and(|peer| peer.silence.is_stalled() || peer.is_stopping())
+        };
+        let doubtful =
+            |node| is_unresponsive(node) || self.replica.is_doubtful(node, keyspace, vnode, class);
+        let (alive, topology) = (|node| self.cluster.is_alive(node), self.cluster.topology());
+        let replicas = table.keyspace.placement.replicas(vnode);
+        Ok(leaders(level, self.env.dc(), replicas, alive, doubtful, topology)?.into_vec())
+    }
+
+    /// Catches up with the replicas that a read at `read_at` would ask. With `leads`, a quorum
+    /// level also takes their leases. An error has changed nothing.
+    pub(crate) async fn prepare(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        vnode: VnodeId,
+        (level, read_at): (ConsistencyLevel, ConsistencyLevel),
+        leads: bool,
+    ) -> Result<Turn, RequestError> {
+        let (me, dc, topology) = (self.env.id(), self.env.dc(), self.cluster.topology());
+        let (replicas, alive) =
+            (table.keyspace.placement.replicas(vnode), |node| self.cluster.is_alive(node));
+        let plan = WritePlan::new(level, dc, me, replicas, alive, topology)?;
+        let (place, epoch) = ((table.keyspace.def.id, vnode), plan.epochs.of(dc));
+        let mut turn = Turn { vnode: place, plan, epoch, lease: None, clocks: Vec::new() };
+        let is_alone = ReadClass::of(read_at) == ReadClass::One || turn.plan.replicas.len() == 1;
+        if is_alone || !self.cluster.all_upgraded() {
+            return Ok(turn);
+        }
+        self.check_intact(table, vnode, read_at)?;
+        let leads = leads && is_ordered(level);
+        let mut valid_ms = LEASE_MS;
+        loop {
+            let started = self.env.now();
+            self.load.check_time(&budget.left(started), level)?;
+            let round =
+                self.try_prepare(budget, table, &mut turn, read_at, leads.then_some(valid_ms));
+            if !Box::pin(round).await? {
+                self.env.pause(RETRY_PAUSE_MS + self.env.random() % (3 * RETRY_PAUSE_MS)).await;
+            } else if turn.lease.is_none_or(|(_, until)| self.env.now() < until) {
+                return Ok(turn);
+            } else {
+                // This process may have been paused, and another replica may have led meanwhile.
+                // If every round is this slow, the next one is accepted.
+                valid_ms = 2 * self.env.now().since(started);
+            }
+        }
+    }
+
+    /// Runs `evaluate` while no other transaction or group changes the vnode. `group_of` returns
+    /// the dots that it wrote and the clock that it saw. `None` means that this replica may have
+    /// lost the lease, and must prepare again.
+    pub(crate) fn exclusively<T>(
+        &self,
+        turn: &Turn,
+        evaluate: impl FnOnce() -> T,
+        group_of: impl FnOnce(&T) -> Option<(Vec<Dot>, &VnodeClock)>,
+    ) -> Option<T> {
+        let Some((term, until)) = turn.lease else { return Some(evaluate()) };
+        self.vnodes.with(turn.vnode, |led| {
+            if led.lease.term() != term || self.env.now() >= until {
+                return None;
+            }
+            let result = evaluate();
+            if let Some((dots, clock)) = group_of(&result) {
+                led.history.record(&dots, &self.vnodes.local_dots(clock));
+            }
+            Some(result)
+        })
+    }
+
+    /// Replicates a group that this replica has stored, and waits for the level.
+    ///
+    /// If the vnode's owners change meanwhile, the same group goes to the new ones. The error never
+    /// invites a retry elsewhere, because another leader would apply the transaction again.
+    pub(crate) async fn replicate(
+        &self,
+        budget: &Budget,
+        turn: Turn,
+        group: Group,
+        commit: Commit,
+    ) -> Result<(), RequestError> {
+        let (level, call) = (turn.plan.level, budget.left(self.env.now()));
+        let mut result =
+            self.write_coordinator.replicate_group(&call, turn.plan, &group, Some(commit)).await;
+        let mut pause = RETRY_PAUSE_MS;
+        while matches!(result, Err(RequestError::OwnersChanged { .. }))
+            && millis(budget.left(self.env.now()).timeout) > pause
+        {
+            self.env.pause(pause).await;
+            pause *= 2;
+            let call = budget.left(self.env.now());
+            result = Box::pin(self.write_coordinator.put_group(&call, &group, level)).await;
+        }
+        result.map_err(|error| match error {
+            RequestError::OwnersChanged { .. } => unknown(level, &error),
+            _ if error.effect() == Effect::NotApplied => unknown(level, &error),
+            _ => error,
+        })
+    }
+
+    /// Makes sure that the level's replicas have everything that a transaction without writes has
+    /// seen, so that no later request sees less.
+    pub(crate) async fn confirm(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        turn: &Turn,
+        seen: &VnodeClock,
+    ) -> Result<(), RequestError> {
+        let (level, (keyspace, vnode)) = (read_level(turn.plan.level), turn.vnode);
+        if self.replica.check_epoch(keyspace, vnode, turn.epoch).is_err() {
+            return Err(RequestError::OwnersChanged { level, write: false });
+        }
+        if turn.clocks.is_empty() || ReadClass::of(level) == ReadClass::One {
+            return Ok(());
+        }
+        let needs = writes_of(seen);
+        if turn.clocks.iter().all(|clock| clock.has_all(&needs)) {
+            return Ok(());
+        }
+        let mut round =
+            ProbeRound::start(&self.read_coordinator.plan_read(table, vnode, level)?, |_| false);
+        let (class, needs) = (ReadClass::of(level), Some(needs));
+        let probe = Probe { keyspace, vnode, class, epoch: turn.epoch, leads: false, needs };
+        Box::pin(self.prober.run(&budget.left(self.env.now()), &mut round, &probe)).await;
+        self.finish(table, vnode, round).map(drop)
+    }
+
+    /// One round and the pulls that it calls for. Returns `false` if another attempt may succeed.
+    /// With `lease_ms`, the round takes the leases and the turn is valid for that long.
+    async fn try_prepare(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        turn: &mut Turn,
+        read_at: ConsistencyLevel,
+        lease_ms: Option<u64>,
+    ) -> Result<bool, RequestError> {
+        let ((keyspace, vnode), me, started) = (turn.vnode, self.env.id(), self.env.now());
+        let (leads, mut takes_over) = (lease_ms.is_some(), false);
+        let term = leads.then(|| {
+            self.vnodes.with(turn.vnode, |led| {
+                takes_over = !led.lease.is_held_by(me, started);
+                led.lease.request(me, me, started);
+                led.lease.term()
+            })
+        });
+        // The previous leader hands over at once, whereas the others wait for its lease to end.
+        let plan = self.read_coordinator.plan_read(table, vnode, read_at)?;
+        let mut round = ProbeRound::start(&plan, |node| takes_over && self.cluster.is_near(node));
+        let class = ReadClass::of(read_at);
+        let probe = Probe { keyspace, vnode, class, epoch: turn.epoch, leads, needs: None };
+        let call = budget.left(started);
+        self.prober.run(&call, &mut round, &probe).await;
+        let is_contested = round.is_contested();
+        let mut clocks = match self.finish(table, vnode, round) {
+            Err(_) if is_contested => return Ok(false),
+            clocks => clocks?,
+        };
+        clocks.retain(|(node, _)| *node != me);
+        let deadline = started.plus(millis(call.timeout));
+        for (node, clock) in &clocks {
+            if !self.catch_up.reach(keyspace, vnode, &writes_of(clock), *node, deadline).await {
+                return Ok(false);
+            }
+        }
+        turn.clocks = clocks.into_iter().map(|(_, clock)| clock).collect();
+        turn.lease = term.zip(lease_ms.map(|valid| started.plus(valid)));
+        Ok(true)
+    }
+
+    fn finish(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        round: ProbeRound,
+    ) -> Result<Vec<(NodeId, Arc<VnodeClock>)>, RequestError> {
+        round.finish().map_err(|failure| {
+            let (keyspace, table) = (table.keyspace.def.id, table.def.id);
+            let row = RowKey { keyspace, table, vnode, key: bytes::Bytes::new() };
+            self.layout_chain.note_owners(&row, &failure);
+            failure.into_error(self.cluster.topology())
+        })
+    }
+
+    /// Leaves the transaction to an intact replica while this one is rebuilding the vnode.
+    fn check_intact(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
+        let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(level));
+        let is_intact = |node: &NodeId| {
+            self.cluster.is_alive(*node) && !self.replica.is_doubtful(*node, keyspace, vnode, class)
+        };
+        let replicas = table.keyspace.placement.replicas(vnode);
+        if is_intact(&self.env.id()) || !replicas.in_dc(self.env.dc()).iter().any(is_intact) {
+            return Ok(());
+        }
+        let why = format!(
+            "{} is rebuilding the vnode; the request had no effect",
+            self.cluster.name_of(self.env.id())
+        );
+        Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
+    }
+}
+
+/// Whether any two acknowledged writes at this level share a replica.
+const fn is_ordered(level: ConsistencyLevel) -> bool {
+    use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
+    matches!(level, LocalQuorum | EachQuorum | Quorum | All)
+}
+
+/// The writes of a clock. Replicas learn of retired incarnations at different times, but all have
+/// their writes.
+fn writes_of(clock: &VnodeClock) -> Context {
+    VnodeClock::from(clock.dots().counted()).to_context()
+}
+
+fn unknown(level: ConsistencyLevel, cause: &RequestError) -> RequestError {
+    let why = format!("the write is stored on one replica, but was not replicated: {cause}");
+    RequestError::Failed { level, acks: Vec::new(), why, write: true }
+}

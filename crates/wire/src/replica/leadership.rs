@@ -1,0 +1,273 @@
+//! Transactions, probes and groups of deltas.
+
+use std::sync::Arc;
+
+use meridian_coordinator::leadership::{Basis, ForwardedTransaction, GroupWrite, Probe};
+use meridian_service::{
+    KeyVersion, Outcome, Program, Request, RequestError, Results, Transaction, TransactionOutcome,
+};
+use meridian_types::{ConsistencyLevel, Epoch, Hlc, KeyspaceId, VnodeId};
+
+use super::WireFault;
+use super::parts::{clock, context, delta, required};
+use crate::client::consistency;
+use crate::v1;
+use crate::v1::group_write::Basis as WireBasis;
+use crate::v1::transaction::Program as WireProgram;
+use crate::v1::transaction_result::Result as WireResult;
+
+impl From<&Probe> for v1::Probe {
+    fn from(probe: &Probe) -> Self {
+        Self {
+            keyspace: probe.keyspace.0,
+            vnode: probe.vnode.0,
+            class: v1::ReadClass::from(probe.class).into(),
+            epoch: probe.epoch.0,
+            leads: probe.leads,
+            needs: probe.needs.as_ref().map(|needs| needs.to_bytes().into()),
+        }
+    }
+}
+
+impl TryFrom<v1::Probe> for Probe {
+    type Error = WireFault;
+
+    fn try_from(probe: v1::Probe) -> Result<Self, WireFault> {
+        Ok(Self {
+            keyspace: KeyspaceId(probe.keyspace),
+            vnode: VnodeId(probe.vnode),
+            class: probe.class().try_into()?,
+            epoch: Epoch(probe.epoch),
+            leads: probe.leads,
+            needs: probe.needs.as_deref().map(context).transpose()?,
+        })
+    }
+}
+
+impl From<&GroupWrite> for v1::GroupWrite {
+    fn from(group: &GroupWrite) -> Self {
+        let earlier = group.earlier.iter().map(|(name, delta)| v1::group_write::Part {
+            name: name.clone(),
+            delta: delta.to_bytes().into(),
+        });
+        let basis = group.basis.as_ref().map(|basis| match basis {
+            Basis::Clock(clock) => WireBasis::Clock(clock.to_bytes().into()),
+            Basis::Retry => WireBasis::Retry(v1::Nothing {}),
+        });
+        Self { last: Some((&group.last).into()), earlier: earlier.collect(), basis }
+    }
+}
+
+impl TryFrom<v1::GroupWrite> for GroupWrite {
+    type Error = WireFault;
+
+    fn try_from(group: v1::GroupWrite) -> Result<Self, WireFault> {
+        let earlier = group.earlier.into_iter().map(|part| Ok((part.name, delta(&part.delta)?)));
+        Ok(Self {
+            last: group.last.ok_or(WireFault::Missing("last delta of a group"))?.try_into()?,
+            earlier: earlier.collect::<Result<_, WireFault>>()?,
+            basis: match group.basis {
+                None => None,
+                Some(WireBasis::Clock(bytes)) => Some(Basis::Clock(Arc::new(clock(&bytes)?))),
+                Some(WireBasis::Retry(v1::Nothing {})) => Some(Basis::Retry),
+            },
+        })
+    }
+}
+
+impl From<&ForwardedTransaction> for v1::ForwardedTransaction {
+    fn from(forwarded: &ForwardedTransaction) -> Self {
+        let read_at = consistency(forwarded.read_at).into();
+        Self { transaction: Some((&forwarded.transaction).into()), read_at }
+    }
+}
+
+impl TryFrom<v1::ForwardedTransaction> for ForwardedTransaction {
+    type Error = WireFault;
+
+    fn try_from(forwarded: v1::ForwardedTransaction) -> Result<Self, WireFault> {
+        let transaction = forwarded.transaction.ok_or(WireFault::Missing("transaction"))?;
+        Ok(Self { transaction: transaction.try_into()?, read_at: level(forwarded.read_at)? })
+    }
+}
+
+impl From<&Transaction> for v1::Transaction {
+    fn from(transaction: &Transaction) -> Self {
+        let program = match &transaction.program {
+            Program::Commands(commands) => WireProgram::Commands(commands.clone()),
+            Program::Requests(requests) => WireProgram::Requests(v1::transaction::Requests {
+                requests: requests.iter().cloned().map(Into::into).collect(),
+            }),
+        };
+        let watched = transaction.watched.iter().map(|(key, version)| v1::transaction::Watched {
+            key: key.clone(),
+            version: Some(version.0.into()),
+        });
+        let session = transaction.session.clone().map(|tokens| v1::transaction::Session { tokens });
+        Self {
+            table: transaction.table.clone().into(),
+            keys: transaction.keys.clone(),
+            program: Some(program),
+            consistency: consistency(transaction.consistency).into(),
+            write_id: transaction.write_id.map(Into::into),
+            watched: watched.collect(),
+            read_only: transaction.read_only,
+            with_versions: transaction.with_versions,
+            session,
+        }
+    }
+}
+
+impl TryFrom<v1::Transaction> for Transaction {
+    type Error = WireFault;
+
+    fn try_from(sent: v1::Transaction) -> Result<Self, WireFault> {
+        let table = sent.table.parse().map_err(|why: meridian_types::TableNameError| {
+            WireFault::Invalid { field: "table of a transaction", why: why.to_string() }
+        })?;
+        let program = match sent.program.ok_or(WireFault::Missing("program"))? {
+            WireProgram::Commands(commands) => Program::Commands(commands),
+            WireProgram::Requests(list) => {
+                let requests = list.requests.into_iter().map(Request::try_from);
+                Program::Requests(requests.collect::<Result<_, _>>()?)
+            }
+        };
+        let mut transaction = Self::new(table, sent.keys, program, level(sent.consistency)?);
+        for watched in sent.watched {
+            let version = KeyVersion(required(watched.version, "version of a watched key")?);
+            transaction.watched.push((watched.key, version));
+        }
+        transaction.write_id = sent.write_id.map(Into::into);
+        transaction.read_only = sent.read_only;
+        transaction.with_versions = sent.with_versions;
+        transaction.session = sent.session.map(|session| session.tokens);
+        Ok(transaction)
+    }
+}
+
+impl From<Result<TransactionOutcome, RequestError>> for v1::TransactionResult {
+    fn from(result: Result<TransactionOutcome, RequestError>) -> Self {
+        let TransactionOutcome { results, versions, stamp, session } = match result {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                return Self {
+                    result: Some(WireResult::Error((&error).into())),
+                    ..Self::default()
+                };
+            }
+        };
+        let result = results.map(|results| match results {
+            Results::Replies(replies) => WireResult::Replies(replies),
+            Results::Outcomes(outcomes) => WireResult::Outcomes(v1::transaction_result::Outcomes {
+                outcomes: outcomes.into_iter().map(|outcome| Ok(outcome).into()).collect(),
+            }),
+        });
+        let versions = versions.into_iter().map(|version| version.0.into()).collect();
+        Self { result, versions, stamp: stamp.0, session }
+    }
+}
+
+impl v1::TransactionResult {
+    pub(super) fn into_result(self) -> Result<Result<TransactionOutcome, RequestError>, WireFault> {
+        let results = match self.result {
+            None => None,
+            Some(WireResult::Error(error)) => return Ok(Err(error.try_into()?)),
+            Some(WireResult::Replies(replies)) => Some(Results::Replies(replies)),
+            Some(WireResult::Outcomes(list)) => {
+                let outcomes = list.outcomes.into_iter().map(successful);
+                Some(Results::Outcomes(outcomes.collect::<Result<_, _>>()?))
+            }
+        };
+        let versions = self.versions.into_iter().map(|it| KeyVersion(it.into())).collect();
+        let (stamp, session) = (Hlc(self.stamp), self.session);
+        Ok(Ok(TransactionOutcome { results, versions, stamp, session }))
+    }
+}
+
+/// A failed request fails its whole transaction, so the list of outcomes has no errors.
+fn successful(outcome: v1::ClientOutcome) -> Result<Outcome, WireFault> {
+    outcome.into_result()?.map_err(|error| WireFault::Invalid {
+        field: "outcome in a transaction",
+        why: error.to_string(),
+    })
+}
+
+fn level(number: i32) -> Result<ConsistencyLevel, WireFault> {
+    let level = u8::try_from(number).ok().and_then(ConsistencyLevel::from_number);
+    level.ok_or(WireFault::Missing("consistency level"))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta};
+    use meridian_crdt::{Actor, Context, Delta, Dot, DotSet, Entry, VnodeClock};
+    use meridian_service::{Get, PutOutcome};
+    use meridian_types::{Incarnation, NodeId, ReadClass, RowKey, TableId, TableName, WriteId};
+
+    use super::*;
+    use crate::replica::{PeerBody, PeerMessage};
+
+    const KEY: Bytes = Bytes::from_static(b"key");
+    const DOT: Dot =
+        Dot { actor: Actor { node: NodeId(1), incarnation: Incarnation(2) }, counter: 3 };
+
+    fn round_trip(body: PeerBody) {
+        let message = PeerMessage { call: 1, trace: None, deadline_ms: None, body };
+        assert_eq!(PeerMessage::decode(message.encode()).unwrap(), message);
+    }
+
+    fn a_clock() -> Arc<VnodeClock> {
+        Arc::new([DOT].into_iter().collect::<DotSet>().into())
+    }
+
+    #[test]
+    fn transactions_and_their_results_round_trip() {
+        let (table, consistency): (TableName, _) = ("a.b".parse().unwrap(), ConsistencyLevel::Two);
+        let get = Get { table: table.clone(), key: KEY, consistency, with_context: false };
+        for program in [Program::Commands(KEY), Program::Requests(vec![Request::Get(get)])] {
+            let mut transaction = Transaction::new(table.clone(), vec![KEY], program, consistency);
+            transaction.write_id = Some(WriteId::from_bytes([7; 16]));
+            transaction.watched = vec![(KEY, KeyVersion(u128::MAX - 1))];
+            (transaction.read_only, transaction.session) = (true, Some(Vec::new()));
+            let forwarded = ForwardedTransaction { transaction, read_at: ConsistencyLevel::All };
+            round_trip(PeerBody::Request(ReplicaRequest::Transact(Box::new(forwarded))));
+        }
+        let outcomes = Results::Outcomes(vec![Outcome::Put(PutOutcome::default())]);
+        let results = [None, Some(Results::Replies(KEY)), Some(outcomes)].map(|results| {
+            let versions = vec![KeyVersion(5)];
+            Ok(TransactionOutcome { results, versions, stamp: Hlc(9), session: Some(KEY) })
+        });
+        for result in results.into_iter().chain([Err(RequestError::Stopping)]) {
+            round_trip(PeerBody::Reply(ReplicaReply::Transacted(Box::new(result))));
+        }
+    }
+
+    #[test]
+    fn probes_groups_and_their_replies_round_trip() {
+        let (keyspace, vnode, epoch) = (KeyspaceId(1), VnodeId(2), Epoch(3));
+        let needs = Some(a_clock().to_context());
+        let probe = Probe { keyspace, vnode, class: ReadClass::One, epoch, leads: true, needs };
+        round_trip(PeerBody::Request(ReplicaRequest::Probe(probe)));
+        round_trip(PeerBody::Reply(ReplicaReply::Probed(a_clock())));
+        for refusal in [Refusal::Leased, Refusal::Superseded] {
+            round_trip(PeerBody::Reply(ReplicaReply::Refused(refusal)));
+        }
+        let entry = Entry { dot: DOT, stamp: Hlc(4), expires: None, value: Some(KEY) };
+        let delta = Delta { entry, context: Context::default() };
+        let last = WriteDelta {
+            row: RowKey { keyspace, table: TableId(4), vnode, key: KEY },
+            delta: delta.clone(),
+            write_id: None,
+            forward_to: vec![NodeId(5)],
+            reply_to: NodeId(1),
+            hinted: false,
+            epoch,
+        };
+        for basis in [None, Some(Basis::Retry), Some(Basis::Clock(a_clock()))] {
+            let group =
+                GroupWrite { last: last.clone(), earlier: vec![(KEY, delta.clone())], basis };
+            round_trip(PeerBody::Request(ReplicaRequest::WriteGroup(Box::new(group))));
+        }
+    }
+}
