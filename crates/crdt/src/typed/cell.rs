@@ -1,23 +1,19 @@
-//! A value that is written and counted on at the same time, from everywhere.
+//! A value that every datacenter can assign and increment at the same time.
 //!
-//! What was last written is a register: the highest stamp wins. What is added to it is counted in
-//! *slots*: one for each actor, which alone adds to it, so a slot only grows and its highest state is
-//! the true one. Whoever writes a new value notes in every slot how much of it that value has seen.
-//! So a write and an increment that did not know of each other both keep their meaning, and an
-//! increment that arrives twice counts once.
-//!
-//! A slot is named by the dot that opened it. An actor goes on in it only as long as it surely finds
-//! there all that it ever counted: going on from an earlier state would give a number a second meaning.
-//! Two things take states away, and after each of them an actor opens another slot: a clear that this
-//! replica knows, whoever wrote what it hides, and one that only the writer of a sibling knew, who
-//! replaced what was hidden and did not take it over. A slot notes what was known of both when it was
-//! opened.
+//! The assignment with the highest timestamp wins. Increments are kept per actor beside it
+//! ([`Counts`]), and an assignment or deletion resets those that it observed. Every write repeats the
+//! whole cell, so a concurrent increment carries a copy of an assignment that may have been replaced
+//! or cleared meanwhile. The copy keeps its original dot, by which readers recognise it.
 
 use bytes::Bytes;
 use meridian_types::Hlc;
-use meridian_types::varint::{DecodeError, Reader, put_u64};
+use meridian_types::varint::{DecodeError, Reader};
 
-use crate::{Dot, Entry};
+use super::counts::Counts;
+use super::decimal::Decimal;
+use super::slots::{Amount, Slots};
+use crate::codec::check_version;
+use crate::{Actor, CounterSet, Dot, DotSet, Entry};
 
 /// Why an operation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,7 +21,7 @@ pub enum Refused {
     /// The value is a text that is no number. Nothing was changed.
     #[error("the value is not a number")]
     NotANumber,
-    /// The number, or what one actor ever added to it, would be beyond its range. Nothing was changed.
+    /// The number would be beyond its range. Nothing was changed.
     #[error("the number would be out of range")]
     Overflow,
     /// The stored bytes are none that this kind of row can have. Nothing was changed.
@@ -33,37 +29,10 @@ pub enum Refused {
     Corrupt(#[from] DecodeError),
 }
 
-/// What one actor counted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Slot {
-    added: u64,
-    removed: u64,
-    /// What of both the last written value has seen.
-    // INVARIANT: at most what there is.
-    added_seen: u64,
-    removed_seen: u64,
-    /// What was known of clears when it was opened: see [`Cell::count`]. 0 before any.
-    opened_after: u64,
-}
-
-impl Slot {
-    fn join(&mut self, other: &Self) {
-        self.added = self.added.max(other.added);
-        self.removed = self.removed.max(other.removed);
-        self.added_seen = self.added_seen.max(other.added_seen);
-        self.removed_seen = self.removed_seen.max(other.removed_seen);
-        self.opened_after = self.opened_after.max(other.opened_after);
-    }
-
-    fn counts(&self) -> bool {
-        self.added > self.added_seen || self.removed > self.removed_seen
-    }
-}
-
-/// A written value; `None` once it is deleted.
+/// An assigned value. The release format marks a deleted one with `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Text {
-    /// The write that it is from. A deletion keeps it, so that it takes nothing else away.
+    /// The write that assigned it.
     by: Writer,
     bytes: Option<Bytes>,
 }
@@ -74,26 +43,19 @@ impl Text {
     }
 }
 
-/// A write's stamp and dot: what the last one has most of.
+/// A write's timestamp and dot, which order assignments.
 pub(super) type Writer = (Hlc, Dot);
 
 /// The value of a row that holds a text, a number or a score: a join of everything that its writers
 /// had seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cell {
+    // INVARIANT: not in `replaced`.
     text: Option<Text>,
-    // INVARIANT: sorted, no dot twice, no slot that counted nothing.
-    slots: Vec<(Dot, Slot)>,
-    /// Goes up when a write replaces a state and leaves its slots out, because they were cleared: then it is
-    /// higher than in that state.
-    left_out: u64,
-}
-
-/// How a cell counts: whole numbers, or the bits of a double, whose order is that of the numbers as
-/// long as they are not negative.
-pub(super) enum Amount {
-    Whole(i64),
-    Score(f64),
+    /// The numeric assignments that were overwritten or deleted. Increments may still carry them.
+    replaced: DotSet,
+    counts: Counts,
+    slots: Slots,
 }
 
 impl Cell {
@@ -102,44 +64,98 @@ impl Cell {
     /// # Errors
     /// A value that no cell encodes to.
     pub fn of<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Result<Self, DecodeError> {
-        let mut all = Self::default();
+        Ok(Self::merge(entries, |_| false)?.0)
+    }
+
+    /// Joins siblings without the writes that `is_cleared` names, also where a surviving sibling
+    /// repeats them. Returns the assignments that lost, too.
+    fn merge<'a>(
+        entries: impl IntoIterator<Item = &'a Entry>,
+        is_cleared: impl Fn(Dot) -> bool,
+    ) -> Result<(Self, Vec<Text>), DecodeError> {
+        let (mut all, mut lost) = (None::<Self>, Vec::new());
         for entry in entries {
-            if let Some(value) = &entry.value {
-                all.join(Self::from_bytes(value, (entry.stamp, entry.dot))?);
+            let Some(value) = &entry.value else { continue };
+            let mut cell = Self::from_bytes(value, (entry.stamp, entry.dot))?;
+            if is_cleared(entry.dot) {
+                cell.text = None;
+                cell.reset();
+            } else if cell.is_current() {
+                // A release-format cell keeps its text: clients have been shown sums that include it.
+                cell.text.take_if(|text| is_cleared(text.by.1));
+                cell.counts.reset(&is_cleared);
+            }
+            match &mut all {
+                None => all = Some(cell),
+                Some(all) => {
+                    lost.extend(cell.text.take());
+                    all.join_counts(cell);
+                }
             }
         }
-        Ok(all)
+        let mut all = all.unwrap_or_default();
+        if !lost.is_empty() || all.text.as_ref().is_some_and(|it| all.replaced.contains(it.by.1)) {
+            lost.extend(all.text.take());
+            lost.retain(|text| !all.replaced.contains(text.by.1));
+            lost.sort_by_key(Text::rank);
+            all.text = lost.pop();
+            lost.retain(|text| all.text.as_ref().is_some_and(|winner| winner.by != text.by));
+        }
+        Ok((all, lost))
+    }
+
+    /// What a reader sees of siblings under a mask.
+    pub(super) fn under(
+        entries: &[Entry],
+        is_cleared: impl Fn(Dot) -> bool,
+    ) -> Result<Self, DecodeError> {
+        Ok(Self::merge(entries, is_cleared)?.0)
+    }
+
+    /// The state that a write in the current format continues from. It keeps the runs of cleared
+    /// entries, because their actors go on with them.
+    pub(super) fn for_write(
+        entries: &[Entry],
+        is_cleared: impl Fn(Dot) -> bool,
+        is_score: bool,
+    ) -> Result<Self, DecodeError> {
+        let (mut cell, lost) = Self::merge(entries, is_cleared)?;
+        lost.iter().for_each(|text| cell.note_replaced(text, is_score));
+        Ok(cell)
+    }
+
+    /// Whether the text is from one of these writes.
+    pub(super) fn has_text_by(&self, is_one: impl Fn(Dot) -> bool) -> bool {
+        self.text.as_ref().is_some_and(|text| is_one(text.by.1))
+    }
+
+    /// Makes the text that of the write `own`.
+    pub(super) fn adopt_text(&mut self, own: Writer) {
+        if let Some(text) = &mut self.text {
+            text.by = own;
+        }
     }
 
     /// Joins another state.
-    pub fn join(&mut self, other: Self) {
-        let is_newer =
-            |text: &Text| self.text.as_ref().is_none_or(|mine| mine.rank() < text.rank());
-        if other.text.as_ref().is_some_and(is_newer) {
-            self.text = other.text;
-        }
-        for (dot, slot) in other.slots {
-            self.slot(dot).join(&slot);
-        }
-        self.left_out = self.left_out.max(other.left_out);
+    pub fn join(&mut self, mut other: Self) {
+        let texts = [self.text.take(), other.text.take()];
+        self.join_counts(other);
+        let left = texts.into_iter().flatten().filter(|text| !self.replaced.contains(text.by.1));
+        self.text = left.max_by_key(Text::rank);
+    }
+
+    /// Joins everything but the text.
+    fn join_counts(&mut self, other: Self) {
+        self.replaced.union_with(&other.replaced);
+        self.slots.join(&other.slots);
+        self.counts.join(other.counts);
+        self.counts.reset_folded(|dot| self.slots.is_reset(dot));
+        self.slots.take(false, |actor| self.counts.is_folded(actor));
     }
 
     /// Notes that the next write replaces a state that was cleared.
     pub(super) fn leave_out(&mut self, cleared: &Self) {
-        if cleared.was_counted_on() {
-            self.left_out = self.left_out.max(cleared.left_out.saturating_add(1));
-        }
-    }
-
-    fn slot(&mut self, dot: Dot) -> &mut Slot {
-        let at = match self.slots.binary_search_by_key(&dot, |(dot, _)| *dot) {
-            Ok(at) => at,
-            Err(at) => {
-                self.slots.insert(at, (dot, Slot::default()));
-                at
-            }
-        };
-        &mut self.slots[at].1
+        self.slots.leave_out(&cleared.slots);
     }
 
     /// Whether there is nothing to show: nothing was written that was not deleted, and nothing was
@@ -149,12 +165,18 @@ impl Cell {
         self.text().is_none() && !self.counts()
     }
 
-    fn knows_clears(&self) -> bool {
-        self.left_out > 0 || self.slots.iter().any(|(_, slot)| slot.opened_after != 0)
+    /// Whether the cell needs the current format.
+    pub(super) fn is_current(&self) -> bool {
+        !self.counts.is_empty() || !self.replaced.is_empty()
+    }
+
+    /// One dot for each actor's increments that have not been reset.
+    pub(super) fn counting_dots(&self) -> impl Iterator<Item = Dot> {
+        self.slots.live_dots().chain(self.counts.live_dots())
     }
 
     fn counts(&self) -> bool {
-        self.slots.iter().any(|(_, slot)| slot.counts())
+        self.counting_dots().next().is_some()
     }
 
     pub(super) fn text(&self) -> Option<&Bytes> {
@@ -165,99 +187,142 @@ impl Cell {
     /// number hides what was counted beside it.
     #[must_use]
     pub fn value(&self) -> Option<Bytes> {
-        match self.number() {
-            Some(number) if self.counts() => Some(number.to_string().into()),
-            _ => self.text().cloned(),
+        match self.counts().then(|| self.decimal()).flatten() {
+            Some(number) => Some(number.to_string().into()),
+            None => self.text().cloned(),
         }
+    }
+
+    /// The value as an exact number; 0 if there is none.
+    pub(super) fn decimal(&self) -> Option<Decimal> {
+        let counted = self.counts.sum();
+        let written = match self.text() {
+            None => Decimal::default(),
+            // Release-format increments add only to integers.
+            Some(text) if counted.is_none() && self.counts() => i128::from(parsed(text)?).into(),
+            Some(text) => Decimal::parse(text)?,
+        };
+        let slots = Decimal::from(self.slots.whole());
+        Some(written.plus(&slots).plus(&counted.unwrap_or_default()))
     }
 
     /// The value, if it is a whole number or there is none yet.
     #[must_use]
     pub fn number(&self) -> Option<i128> {
-        let written = match self.text() {
-            Some(text) => i128::from(parsed(text)?),
-            None => 0,
-        };
-        let counted = self.slots.iter().map(|(_, slot)| {
-            let added = i128::from(slot.added - slot.added_seen);
-            added - i128::from(slot.removed - slot.removed_seen)
-        });
-        Some(written + counted.sum::<i128>())
+        match self.text() {
+            Some(text) if !self.counts() => parsed(text).map(i128::from),
+            _ => self.decimal()?.to_whole(),
+        }
     }
 
     /// The value as the score of a member of a sorted set.
     #[must_use]
     pub fn score(&self) -> Option<f64> {
-        let written = match self.text() {
-            Some(text) => f64::from_bits(u64::from_be_bytes(text.as_ref().try_into().ok()?)),
-            None if self.counts() => 0.0,
-            None => return None,
-        };
-        // In the order of the slots: sums of doubles depend on it.
-        let counted = self.slots.iter().map(|(_, slot)| {
-            let [added, removed, added_seen, removed_seen] =
-                [slot.added, slot.removed, slot.added_seen, slot.removed_seen].map(f64::from_bits);
-            (added - added_seen) - (removed - removed_seen)
-        });
-        Some(counted.fold(written, |sum, counted| sum + counted))
+        let assigned = self.assigned_score().filter(|_| !self.is_empty())?;
+        let exact = self.counts.sum().and_then(|sum| Some(Decimal::of_float(assigned)?.plus(&sum)));
+        Some(exact.map_or(assigned, |exact| exact.to_float()))
     }
 
-    /// Writes a value, which has seen all that was counted.
+    /// The score before it is rounded to a double; `None` if it is infinite.
+    pub(super) fn exact_score(&self) -> Option<Decimal> {
+        let assigned = Decimal::of_float(self.assigned_score()?)?;
+        Some(assigned.plus(&self.counts.sum().unwrap_or_default()))
+    }
+
+    /// The assigned score plus the release-format increments.
+    fn assigned_score(&self) -> Option<f64> {
+        let bits = self.text().map_or(Some([0; 8]), |text| text.as_ref().try_into().ok())?;
+        Some(self.slots.score(f64::from_be_bytes(bits)))
+    }
+
+    /// Assigns a value and resets the increments.
     pub(super) fn write(&mut self, bytes: Bytes, (stamp, dot): Writer) {
         // A stamp that was too far ahead to be followed must not win over what replaces it.
         let above = self.text.as_ref().map_or(Hlc::ZERO, |text| text.by.0.next());
         self.text = Some(Text { by: (stamp.max(above), dot), bytes: Some(bytes) });
-        self.see_all();
+        self.reset();
     }
 
-    /// Deletes the value and all that was counted.
+    /// Deletes the value and resets the increments, in the release format.
     pub(super) fn delete(&mut self) {
         if let Some(text) = &mut self.text {
             text.bytes = None;
         }
-        self.see_all();
+        self.reset();
     }
 
-    fn see_all(&mut self) {
-        for (_, slot) in &mut self.slots {
-            (slot.added_seen, slot.removed_seen) = (slot.added, slot.removed);
+    /// Replaces the value with another one or with nothing, in the current format.
+    pub(super) fn replace(&mut self, bytes: Option<Bytes>, own: Writer, is_score: bool) {
+        if let Some(text) = self.text.clone() {
+            self.note_replaced(&text, is_score);
+        }
+        match bytes {
+            Some(bytes) => self.write(bytes, own),
+            None => {
+                self.text = None;
+                self.reset();
+            }
         }
     }
 
-    /// Whether somebody has counted on this value, so that a deletion must say how much it has seen:
-    /// a marker would take slots away that their actors go on with.
+    /// Records an assignment as replaced, if an increment can carry a copy of it.
+    fn note_replaced(&mut self, text: &Text, is_score: bool) {
+        let is_number = |bytes: &Bytes| Decimal::parse(bytes).is_some();
+        if is_score || self.was_counted_on() || text.bytes.as_ref().is_none_or(is_number) {
+            let Dot { actor, counter } = text.by.1;
+            self.replaced.insert_counters(actor, &CounterSet::up_to(counter));
+        }
+    }
+
+    fn reset(&mut self) {
+        self.slots.reset();
+        self.counts.reset(|_| true);
+    }
+
+    /// Whether the cell has increments, even reset ones. A deletion must then record how much it
+    /// saw, which a plain tombstone cannot.
     pub(super) fn was_counted_on(&self) -> bool {
-        !self.slots.is_empty() || self.left_out > 0
+        self.slots.were_used() || !self.counts.is_empty()
     }
 
-    /// Counts, in the slot of the actor whose dot this is; in a new one if anything was cleared since the
-    /// old one was opened. `hidden` is the digest of all that is hidden here, 0 if that is nothing.
+    /// Adds an increment in the current format; see [`Counts::add`].
+    pub(super) fn add(&mut self, amount: Decimal, own: Dot, lane: u64) {
+        self.counts.add(amount, own, lane);
+    }
+
+    /// Adds an increment in the release format; see [`Slots::count`].
     pub(super) fn count(&mut self, by: &Amount, own: Dot, hidden: u64) -> Result<(), Refused> {
-        let after = hidden.wrapping_add(self.left_out);
-        let is_own =
-            |(dot, slot): &&(Dot, Slot)| dot.actor == own.actor && slot.opened_after == after;
-        let name = self.slots.iter().rfind(is_own).map_or(own, |(dot, _)| *dot);
-        let mut next = self.clone();
-        let slot = next.slot(name);
-        slot.opened_after = after;
-        match *by {
-            Amount::Whole(n) => {
-                let total = if n < 0 { &mut slot.removed } else { &mut slot.added };
-                *total = total.checked_add(n.unsigned_abs()).ok_or(Refused::Overflow)?;
-                let number = next.number().ok_or(Refused::NotANumber)?;
-                i64::try_from(number).ok().ok_or(Refused::Overflow)?;
+        self.slots.count(by, own, hidden)
+    }
+
+    /// Folds what the cell records of the incarnations that `retired` has closed, and returns whether
+    /// there was anything. Every write that this replica lacks must have seen all their writes.
+    pub(super) fn fold(&mut self, retired: &DotSet, is_score: bool) -> bool {
+        let mut changed = false;
+        for (node, incarnation) in retired.closings() {
+            let through = Actor { node, incarnation };
+            let is_retired = |actor: Actor| actor.node == node && actor <= through;
+            let actors = self.slots.actors().chain(self.counts.actors());
+            // Folding a single run saves too little to rewrite every counter after a crash.
+            let least = if self.counts.has_folded(node) { 1 } else { 2 };
+            if actors.filter(|actor| is_retired(*actor)).count() >= least {
+                let slots = self.slots.take(is_score, is_retired);
+                self.counts.fold(through, slots);
+                changed = true;
             }
-            Amount::Score(by) => {
-                let total = if by < 0.0 { &mut slot.removed } else { &mut slot.added };
-                let sum = f64::from_bits(*total) + by.abs();
-                if !sum.is_finite() {
-                    return Err(Refused::Overflow);
-                }
-                *total = sum.to_bits();
+            // The range of replaced assignments must end below the one that is still current.
+            let current =
+                self.text.as_ref().map(|text| text.by.1.actor).filter(|it| is_retired(*it));
+            let replaced = self.replaced.actors().map(|(actor, _)| actor);
+            let goes = |actor: &Actor| is_retired(*actor) && current.is_none_or(|it| *actor < it);
+            let goes: Vec<Actor> = replaced.filter(goes).collect();
+            if let Some(last) = goes.last()
+                && (goes.len() > 1 || self.replaced.closed(node).is_some())
+            {
+                changed |= self.replaced.close(node, last.incarnation);
             }
         }
-        *self = next;
-        Ok(())
+        changed
     }
 }
 
@@ -269,8 +334,10 @@ pub(super) fn parsed(text: &[u8]) -> Option<i64> {
 }
 
 const VERSION: u8 = 0x01;
-/// Says also what was known of clears.
+/// Adds what slots knew of clears.
 const AFTER_CLEARS: u8 = 0x02;
+/// Adds replaced assignments and runs.
+const CURRENT: u8 = 0x03;
 const VERSION_BITS: u8 = 0x0f;
 /// The text runs to the end.
 const TEXT: u8 = 0x10;
@@ -280,15 +347,27 @@ const DELETED: u8 = 0x20;
 const OTHER: u8 = 0x40;
 const SLOTS: u8 = 0x80;
 const WHAT: &str = "cell";
-/// Fewest bytes of a slot: its dot and four numbers.
-const SLOT_MIN_BYTES: usize = 10 + 4;
+
+/// Whether an entry of a cell's row has the current format.
+pub(super) fn is_current(entry: &Entry) -> bool {
+    let header = entry.value.as_ref().and_then(|value| value.first());
+    header.is_some_and(|header| header & VERSION_BITS == CURRENT)
+}
 
 impl Cell {
+    fn version(&self) -> u8 {
+        match (self.is_current(), self.slots.know_clears()) {
+            (true, _) => CURRENT,
+            (false, true) => AFTER_CLEARS,
+            (false, false) => VERSION,
+        }
+    }
+
     /// The canonical bytes, for the entry of this write.
     #[must_use]
     pub(crate) fn to_bytes(&self, own: Writer) -> Bytes {
-        let is_after_clears = self.knows_clears();
-        let (mut header, mut out) = (if is_after_clears { AFTER_CLEARS } else { VERSION }, vec![0]);
+        let version = self.version();
+        let (mut header, mut out) = (version, vec![0]);
         if let Some(text) = &self.text {
             header |= if text.bytes.is_some() { TEXT } else { DELETED };
             if text.by != own {
@@ -297,21 +376,12 @@ impl Cell {
                 text.by.1.encode(&mut out);
             }
         }
-        if is_after_clears {
-            put_u64(&mut out, self.left_out);
-        }
-        if !self.slots.is_empty() {
-            header |= SLOTS;
-            put_u64(&mut out, self.slots.len() as u64);
-            for (dot, slot) in &self.slots {
-                dot.encode(&mut out);
-                for n in [slot.added, slot.removed, slot.added_seen, slot.removed_seen] {
-                    put_u64(&mut out, n);
-                }
-                if is_after_clears {
-                    out.extend_from_slice(&slot.opened_after.to_be_bytes());
-                }
-            }
+        header |= if self.slots.is_empty() { 0 } else { SLOTS };
+        self.slots.encode(&mut out, version != VERSION);
+        if version == CURRENT {
+            out.push(self.replaced.version());
+            self.replaced.encode(&mut out);
+            self.counts.encode(&mut out);
         }
         out.extend_from_slice(self.text().map_or(&b""[..], Bytes::as_ref));
         out[0] = header;
@@ -326,7 +396,7 @@ impl Cell {
         let mut reader = Reader::new(bytes);
         let header = reader.u8(WHAT)?;
         let version = header & VERSION_BITS;
-        if version != VERSION && version != AFTER_CLEARS {
+        if !(VERSION..=CURRENT).contains(&version) {
             return Err(DecodeError::UnknownVersion { what: WHAT, version });
         }
         let written = header & (TEXT | DELETED);
@@ -340,33 +410,21 @@ impl Cell {
         if header & OTHER != 0 && by == own {
             return Err(reader.invalid(WHAT));
         }
-        let is_after_clears = version == AFTER_CLEARS;
-        let left_out = if is_after_clears { reader.u64(WHAT)? } else { 0 };
-        let slots =
-            if header & SLOTS == 0 { Vec::new() } else { slots(&mut reader, is_after_clears)? };
+        let slots = Slots::decode(&mut reader, version != VERSION, header & SLOTS != 0)?;
+        let mut cell = Self { slots, ..Self::default() };
+        if version == CURRENT {
+            let dots_version = reader.u8(WHAT)?;
+            check_version(WHAT, dots_version)?;
+            cell.replaced = DotSet::decode(&mut reader, dots_version)?;
+            cell.counts = Counts::decode(&mut reader)?;
+        }
         let rest = bytes.slice(reader.position()..);
-        if written != TEXT && !rest.is_empty() {
-            return Err(reader.invalid(WHAT));
-        }
+        let is_sound = (written == TEXT || rest.is_empty())
+            && (written == 0 || !cell.replaced.contains(by.1))
+            && !cell.slots.actors().any(|actor| cell.counts.is_folded(actor))
+            && cell.version() == version;
         let text = Text { by, bytes: (written == TEXT).then_some(rest) };
-        let cell = Self { text: (written != 0).then_some(text), slots, left_out };
-        if is_after_clears == cell.knows_clears() { Ok(cell) } else { Err(reader.invalid(WHAT)) }
+        cell.text = (written != 0).then_some(text);
+        if is_sound { Ok(cell) } else { Err(reader.invalid(WHAT)) }
     }
-}
-
-fn slots(reader: &mut Reader<'_>, is_after_clears: bool) -> Result<Vec<(Dot, Slot)>, DecodeError> {
-    let count = reader.count(SLOT_MIN_BYTES, WHAT)?;
-    let mut slots: Vec<(Dot, Slot)> = Vec::with_capacity(count);
-    for _ in 0..count {
-        let dot = Dot::decode(reader)?;
-        let [added, removed, added_seen, removed_seen] =
-            [reader.u64(WHAT)?, reader.u64(WHAT)?, reader.u64(WHAT)?, reader.u64(WHAT)?];
-        let opened_after = if is_after_clears { reader.fixed_u64(WHAT)? } else { 0 };
-        let is_sound = added_seen <= added && removed_seen <= removed && (added | removed) > 0;
-        if !is_sound || slots.last().is_some_and(|(last, _)| *last >= dot) {
-            return Err(reader.invalid(WHAT));
-        }
-        slots.push((dot, Slot { added, removed, added_seen, removed_seen, opened_after }));
-    }
-    if slots.is_empty() { Err(reader.invalid(WHAT)) } else { Ok(slots) }
 }

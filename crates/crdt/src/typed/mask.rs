@@ -10,7 +10,7 @@ use meridian_types::varint::DecodeError;
 use meridian_types::{Mutation, broken};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::typed::{Head, Part, Subkey};
+use crate::typed::{Cell, Head, Part, Subkey, cell};
 use crate::{Dot, DotSet, Entry, Row, VnodeClock};
 
 /// What a replica hides of a key: kept beside its head row, and not replicated.
@@ -73,6 +73,28 @@ impl Mask {
     pub fn left_of(&self, row: &Row) -> Row {
         let left = row.entries().iter().filter(|entry| !self.hides(entry.dot));
         Row::new(left.cloned(), row.context().clone())
+    }
+
+    /// A row as a reader sees it. Unlike [`Self::left_of`], this also removes the cleared assignments
+    /// and increments that a surviving increment repeats. The result must not be stored or sent.
+    ///
+    /// # Errors
+    /// A value that the row cannot have.
+    pub fn shown(&self, subkey: &Subkey, row: &Row) -> Result<Row, DecodeError> {
+        let left = self.left_of(row);
+        if self.is_empty() || !subkey.is_cell() || !row.entries().iter().any(cell::is_current) {
+            return Ok(left);
+        }
+        let values = left.entries().iter().filter(|entry| entry.value.is_some());
+        let Some(last) = values.max_by_key(|entry| (entry.stamp, entry.dot)) else {
+            return Ok(left);
+        };
+        let cell = Cell::under(row.entries(), |dot| self.hides(dot))?;
+        if cell == Cell::of(left.entries())? {
+            return Ok(left);
+        }
+        let value = Some(cell.to_bytes((last.stamp, last.dot)));
+        Ok(Row::new([Entry { value, ..last.clone() }], row.context().clone()))
     }
 
     /// Decides what may be removed from the rows of the key.

@@ -14,12 +14,17 @@
 //! same time give.
 
 mod cell;
+mod counts;
+mod decimal;
 mod element;
 mod head;
 mod mask;
+mod number;
 mod operation;
+mod reclaim;
 mod selection;
 mod sketch;
+mod slots;
 mod subkey;
 mod tally;
 
@@ -27,7 +32,9 @@ pub use cell::{Cell, Refused};
 pub use element::{Element, Reading};
 pub use head::Head;
 pub use mask::{Hiding, Mask, Purge};
+pub use number::{Format, TOMBSTONE_EXPIRY, needs_reset, reset_cleared};
 pub use operation::{Operation, Seen};
+pub use reclaim::{Horizon, Reclaim, Rewrite, goes_with_row, is_tombstone};
 pub use selection::{Selected, Selection, Span};
 pub use sketch::{ROWS as SKETCH_ROWS, Registers, estimate};
 pub use subkey::{Kind, Part, Subkey};

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use meridian_types::{Hlc, Millis, Mutation, broken};
 
-use super::cell::{self, Amount};
+use super::number::CellWrite;
 use super::sketch::Place;
-use crate::typed::{Cell, Head, Kind, Mask, Part, Refused, Registers, Subkey};
+use crate::typed::{Format, Head, Kind, Mask, Part, Refused, Registers, Subkey};
 use crate::{Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// A change of one row of a key, or of a field of a map.
@@ -48,6 +48,8 @@ pub enum Operation {
     Observe(Bytes),
     /// Merges one row of another HyperLogLog, identified by its index: `PFMERGE`.
     Absorb(u8, Box<Registers>),
+    /// Adds to a numeric value in exact decimal arithmetic: `INCRBYFLOAT`, `HINCRBYFLOAT`.
+    AddFloat(f64),
 }
 
 /// What the leading replica has when an operation comes to its row, all of one moment.
@@ -81,20 +83,6 @@ impl Seen<'_> {
     fn has_member(&self) -> bool {
         self.entries().any(|entry| entry.value.is_some())
     }
-
-    /// What a write to the row goes on from.
-    fn cell(&self) -> Result<Cell, Refused> {
-        let mut cell = Cell::of(self.entries())?;
-        for cleared in self.row.entries().iter().filter(|entry| self.is_cleared(entry)) {
-            cell.leave_out(&Cell::of([cleared])?);
-        }
-        Ok(cell)
-    }
-
-    /// A digest of all that is hidden; 0 if that is nothing.
-    fn hidden(&self) -> u64 {
-        self.masks.iter().fold(0, |all: u64, mask| all.rotate_left(1) ^ mask.digest())
-    }
 }
 
 impl Operation {
@@ -114,7 +102,7 @@ impl Operation {
         let sketch = |row: u8| Part::Row(Kind::HyperLogLog, Bytes::copy_from_slice(&[row]));
         let part = match self {
             Self::Clear | Self::Expire(_) => Part::Head,
-            Self::Set(_) | Self::Add(_) | Self::Delete => one(Kind::Value),
+            Self::Set(_) | Self::Add(_) | Self::AddFloat(_) | Self::Delete => one(Kind::Value),
             Self::Assign(_) => one(Kind::MvRegister),
             Self::Switch(_) => one(Kind::Flag),
             Self::Grow(_) => one(Kind::GCounter),
@@ -136,23 +124,34 @@ impl Operation {
     /// # Errors
     /// What cannot be done to the value that is there.
     pub fn delta(&self, seen: &Seen<'_>) -> Result<Option<Delta>, Refused> {
-        let Some(value) = self.value(seen)? else { return Ok(None) };
-        let entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value };
+        self.delta_as(seen, Format::Release)
+    }
+
+    /// As [`Self::delta`], which writes [`Format::Release`], in a given format.
+    ///
+    /// # Errors
+    /// As [`Self::delta`].
+    pub fn delta_as(&self, seen: &Seen<'_>, format: Format) -> Result<Option<Delta>, Refused> {
+        let Some(value) = self.value(seen, format)? else { return Ok(None) };
+        let mut entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value };
+        if matches!(self, Self::Delete | Self::Unscore(_)) {
+            CellWrite::of_value(seen, format).mark_deleted(&mut entry);
+        }
         Ok(Some(Delta { entry, context: seen.row.reader_context(seen.clock) }))
     }
 
     /// The value of the new entry, `Some(None)` for a marker.
-    fn value(&self, seen: &Seen<'_>) -> Result<Option<Option<Bytes>>, Refused> {
+    fn value(&self, seen: &Seen<'_>, format: Format) -> Result<Option<Option<Bytes>>, Refused> {
+        let value = || CellWrite::of_value(seen, format);
+        let score = || CellWrite::of_score(seen, format);
         Ok(match self {
             Self::Clear | Self::Expire(_) => return self.head(seen),
-            Self::Set(bytes) => Some(Some(written(seen, bytes.clone())?)),
-            Self::Add(n) => return counted(seen, &Amount::Whole(*n), Bytes::from_static(b"0")),
-            Self::Grow(n) => {
-                let by = Amount::Whole(i64::from(*n));
-                return counted(seen, &by, Bytes::from_static(b"0"));
-            }
-            Self::Delete => return deleted(seen, |text| cell::parsed(text).is_some()),
-            Self::Unscore(_) => return deleted(seen, |_| false),
+            Self::Set(bytes) => value().assign(bytes.clone())?,
+            Self::Add(n) => value().add(*n)?,
+            Self::AddFloat(by) => value().add_float(*by)?,
+            Self::Grow(n) => value().add(i64::from(*n))?,
+            Self::Delete => value().delete()?,
+            Self::Unscore(_) => score().delete()?,
             Self::Assign(bytes) => Some(Some(bytes.clone())),
             Self::Insert(_) if broken(Mutation::SkipKnownMember) && seen.has_member() => None,
             // Also where it is there already: a removal at the same time has not seen this one.
@@ -160,10 +159,8 @@ impl Operation {
                 Some(Some(Bytes::new()))
             }
             Self::Switch(false) | Self::Remove(_) => seen.has_member().then_some(None),
-            Self::Score(_, score) => Some(Some(written(seen, score_bytes(*score)?)?)),
-            Self::Raise(_, by) => {
-                return counted(seen, &Amount::Score(finite(*by)?), score_bytes(0.0)?);
-            }
+            Self::Score(_, to) => score().assign_score(*to)?,
+            Self::Raise(_, by) => score().raise(*by)?,
             Self::Observe(item) => {
                 let mut registers = Registers::of(seen.entries())?;
                 registers.observe(Place::of(item)).then(|| Some(registers.to_bytes()))
@@ -189,54 +186,4 @@ impl Operation {
         };
         Ok(Some(Some(head.to_bytes())))
     }
-}
-
-fn written(seen: &Seen<'_>, bytes: Bytes) -> Result<Bytes, Refused> {
-    let mut cell = seen.cell()?;
-    cell.write(bytes, (seen.stamp, seen.dot));
-    Ok(cell.to_bytes((seen.stamp, seen.dot)))
-}
-
-/// Adding nothing to nothing writes a `zero`, for then there is something.
-fn counted(seen: &Seen<'_>, by: &Amount, zero: Bytes) -> Result<Option<Option<Bytes>>, Refused> {
-    let mut cell = seen.cell()?;
-    if matches!(by, Amount::Whole(0)) || matches!(by, Amount::Score(by) if *by == 0.0) {
-        if matches!(by, Amount::Whole(_)) && cell.number().is_none() {
-            return Err(Refused::NotANumber);
-        }
-        let zero = cell.is_empty().then(|| written(seen, zero));
-        return Ok(zero.transpose()?.map(Some));
-    }
-    cell.count(by, seen.dot, seen.hidden())?;
-    Ok(Some(Some(cell.to_bytes((seen.stamp, seen.dot)))))
-}
-
-/// Also looks at what was cleared a moment before: what has seen it may still come. A marker is enough
-/// where nobody has counted, and nobody can be about to.
-fn deleted(
-    seen: &Seen<'_>,
-    may_be_counted_on: impl Fn(&[u8]) -> bool,
-) -> Result<Option<Option<Bytes>>, Refused> {
-    let mut cell = Cell::of(seen.row.entries())?;
-    if cell.is_empty() {
-        return Ok(None);
-    }
-    if !cell.was_counted_on() && !cell.text().is_some_and(|text| may_be_counted_on(text)) {
-        return Ok(Some(None));
-    }
-    cell.delete();
-    let marker = broken(Mutation::DeleteWithoutCounts);
-    Ok(Some((!marker).then(|| cell.to_bytes((seen.stamp, seen.dot)))))
-}
-
-fn score_bytes(score: f64) -> Result<Bytes, Refused> {
-    if score.is_nan() {
-        return Err(Refused::NotANumber);
-    }
-    // Of the two zeros one, so that equal scores are equal bytes.
-    Ok(Bytes::copy_from_slice(&(score + 0.0).to_bits().to_be_bytes()))
-}
-
-fn finite(by: f64) -> Result<f64, Refused> {
-    if by.is_finite() { Ok(by) } else { Err(Refused::NotANumber) }
 }

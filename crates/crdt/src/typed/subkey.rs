@@ -104,6 +104,12 @@ impl Subkey {
         }
     }
 
+    /// Whether the row holds a [`crate::typed::Cell`].
+    #[must_use]
+    pub const fn is_cell(&self) -> bool {
+        matches!(self.part, Part::Row(Kind::Value | Kind::GCounter | Kind::SortedSet, _))
+    }
+
     /// The bytes behind the key. None of them: the key's head row.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {

@@ -5,8 +5,11 @@ use super::replica::Replica;
 
 /// Place and value of each row that a command writes, in hex.
 fn written(commands: &[&str]) -> Vec<(String, String)> {
+    written_by(Replica::new(1), commands)
+}
+
+fn written_by(mut replica: Replica, commands: &[&str]) -> Vec<(String, String)> {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let mut replica = Replica::new(1);
     let mut sent = Vec::new();
     for command in commands {
         sent = run(&mut replica, command, NOW).unwrap();
@@ -53,6 +56,23 @@ fn golden_bytes() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn golden_bytes_of_version_3_cells() {
+    let examples: &[(&[&str], &str)] = &[
+        (&["SET hi"], "116869"),
+        (
+            &["SET 5", "INCRBY 2"],
+            "53 0000000000000001 ACTOR01 00 0100 01 ACTOR02 00 0000 01 020104 00 35",
+        ),
+        (&["INCRBYFLOAT -0.5", "DEL"], "03 00 0100 01 ACTOR01 00 0141ffff8fbbbad6adf00d 00 00"),
+        (&["SET 5", "DEL"], "03 00 0101 ACTOR010000 00 00"),
+    ];
+    for (commands, value) in examples {
+        let value = value.replace(' ', "").replace("ACTOR", "01b0416fd02161f27e");
+        assert_eq!(written_by(Replica::upgraded(1), commands), [("01".to_owned(), value)]);
+    }
 }
 
 /// Which register an item goes to is as fixed as the bytes.

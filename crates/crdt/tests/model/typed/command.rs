@@ -57,6 +57,7 @@ fn operations(replica: &Replica, command: &str, now: Millis) -> (Option<Bytes>, 
             return (None, vec![Operation::Set(bytes(value)), Operation::Expire(None)]);
         }
         ["INCRBY", by] => Operation::Add(number(by)),
+        ["INCRBYFLOAT", by] => Operation::AddFloat(by.parse().unwrap()),
         ["ASSIGN", value] => Operation::Assign(bytes(value)),
         ["SWITCH", to] => Operation::Switch(to == "on"),
         ["GROW", by] => Operation::Grow(u32::try_from(number(by)).unwrap()),

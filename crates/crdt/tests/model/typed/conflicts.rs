@@ -47,7 +47,7 @@ fn tables() -> Vec<Table> {
 
 /// What both replicas show after two commands that did not know of each other.
 fn together(before: &[String], one: &str, other: &str, broken: Option<Mutation>) -> String {
-    let (mut here, mut there) = (Replica::new(1), Replica::new(2));
+    let (mut here, mut there) = (Replica::upgraded(1), Replica::upgraded(2));
     (here.broken, there.broken) = (broken, broken);
     for command in before {
         run(&mut here, command, NOW).unwrap();
@@ -90,7 +90,7 @@ fn the_page_says_what_every_two_operations_give() {
     }
     assert!(wrong.is_empty(), "these lines are otherwise:\n{}", wrong.join("\n"));
     let all = "DEL EXPIRE PERSIST SET INCRBY ASSIGN SWITCH GROW SADD SREM GADD ZADD ZINCRBY ZREM \
-               PFADD HDEL HSET HINCRBY HSADD HSREM";
+               PFADD HDEL HSET HINCRBY HSADD HSREM INCRBYFLOAT";
     let missing: Vec<&str> = all.split(' ').filter(|word| !known.contains(*word)).collect();
     assert!(missing.is_empty(), "the page does not speak of {missing:?}");
 }

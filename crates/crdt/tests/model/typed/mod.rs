@@ -2,6 +2,7 @@
 //! under loss, repetition and any order; and their bytes.
 #![allow(clippy::unwrap_used, reason = "what the tests wrote themselves can be read")]
 
+mod arithmetic;
 mod bytes;
 mod command;
 mod conflicts;

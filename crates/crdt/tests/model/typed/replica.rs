@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{
-    Element, Head, Kind, Mask, Operation, Part, Reading, Refused, Seen, Subkey, Tally, estimate,
+    Element, Format, Head, Kind, Mask, Operation, Part, Reading, Refused, Seen, Subkey, Tally,
+    estimate,
 };
 use meridian_crdt::{ConflictPolicy, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_types::{Hlc, Millis};
@@ -34,11 +35,17 @@ pub(crate) struct Replica {
     /// How many elements there are, kept by differences.
     tally: Tally,
     pub(crate) broken: Option<Mutation>,
+    /// Whether it writes the current format.
+    pub(crate) is_upgraded: bool,
 }
 
 impl Replica {
     pub(crate) fn new(node: usize) -> Self {
         Self { node, ..Self::default() }
+    }
+
+    pub(crate) fn upgraded(node: usize) -> Self {
+        Self { is_upgraded: true, ..Self::new(node) }
     }
 
     /// The same replica under another name.
@@ -65,7 +72,9 @@ impl Replica {
 
     /// A row without what is hidden.
     pub(crate) fn left(&self, subkey: &Subkey) -> Row {
-        self.masks(subkey).iter().fold(self.row(subkey), |row, mask| mask.left_of(&row))
+        let mut hidden = DotSet::default();
+        self.masks(subkey).iter().for_each(|mask| hidden.union_with(mask.dots()));
+        Mask::from(hidden).shown(subkey, &self.row(subkey)).unwrap()
     }
 
     pub(crate) fn head(&self, field: Option<Bytes>) -> Head {
@@ -118,7 +127,8 @@ impl Replica {
             stamp: self.stamp.next(),
             spared,
         };
-        let Some(mut delta) = operation.delta(&seen)? else { return Ok(None) };
+        let format = if self.is_upgraded { Format::Current } else { Format::Release };
+        let Some(mut delta) = operation.delta_as(&seen, format)? else { return Ok(None) };
         match (self.broken, operation) {
             (Some(Mutation::ShareSlots), Operation::Add(_)) => {
                 let one = Dot::new(life(usize::MAX >> 33, 0), 1);

@@ -1,0 +1,284 @@
+//! The increments of a number.
+//!
+//! Each actor adds to its own [`Run`], so the longest copy of a run is the true one, and an
+//! increment that arrives twice counts once. A reset records how far it saw each run. A clear of the
+//! whole key records only dots, so a run also lists its recent increments by dot.
+
+use meridian_types::NodeId;
+use meridian_types::varint::{DecodeError, Reader, put_u64};
+
+use super::decimal::Decimal;
+use crate::{Actor, Dot};
+
+/// The most steps that a run keeps apart.
+const MAX_STEPS: usize = 16;
+/// How many of the newest steps are never merged.
+const EXACT_STEPS: usize = 8;
+const WHAT: &str = "increments of a cell";
+
+/// An amount, and the dot counter of the last increment in it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Step {
+    counter: u64,
+    amount: Decimal,
+}
+
+/// The increments of one actor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Run {
+    /// The first increment. An actor opens another run if the row lost this one to collection.
+    opened: Dot,
+    /// Separates increments of one actor that may not see each other.
+    lane: u64,
+    /// The sum of the increments that a reset observed.
+    reset: Step,
+    // INVARIANT: counters rise, starting above that of `reset`.
+    steps: Vec<Step>,
+}
+
+impl Run {
+    fn last(&self) -> Dot {
+        Dot::new(self.opened.actor, self.steps.last().unwrap_or(&self.reset).counter)
+    }
+
+    fn sum(&self) -> Decimal {
+        self.steps.iter().fold(Decimal::default(), |sum, step| sum.plus(&step.amount))
+    }
+
+    /// Resets the first `count` steps.
+    fn reset_steps(&mut self, count: usize) {
+        for Step { counter, amount } in self.steps.drain(..count) {
+            self.reset = Step { counter, amount: self.reset.amount.plus(&amount) };
+        }
+    }
+
+    fn join(&mut self, mut other: Self) {
+        if other.last() > self.last() {
+            std::mem::swap(self, &mut other);
+        }
+        if other.reset.counter <= self.reset.counter {
+            return;
+        }
+        self.reset_steps(self.steps.partition_point(|step| step.counter <= other.reset.counter));
+        // The reset may have seen a part of a merged step.
+        if let Some(step) = self.steps.first_mut() {
+            step.amount = step.amount.minus(&other.reset.amount.minus(&self.reset.amount));
+        }
+        self.reset = other.reset;
+    }
+
+    /// Merges the two neighbouring steps whose span is smallest in relation to their age.
+    fn thin_out(&mut self) {
+        if self.steps.len() <= MAX_STEPS {
+            return;
+        }
+        let last = self.last().counter;
+        let mut start = self.reset.counter.max(self.opened.counter - 1);
+        let costs =
+            self.steps[..=MAX_STEPS - EXACT_STEPS].windows(2).enumerate().map(|(at, two)| {
+                let from = std::mem::replace(&mut start, two[0].counter);
+                ((u128::from(two[1].counter - from) << 32) / u128::from(last - from), at)
+            });
+        let at = costs.min().map_or(0, |(_, at)| at);
+        let merged = self.steps.remove(at);
+        self.steps[at].amount = self.steps[at].amount.plus(&merged.amount);
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.opened.encode(out);
+        put_u64(out, self.lane);
+        put_u64(out, self.reset.counter);
+        self.reset.amount.encode(out);
+        put_u64(out, self.steps.len() as u64);
+        let mut before = self.reset.counter;
+        for step in &self.steps {
+            put_u64(out, step.counter - std::mem::replace(&mut before, step.counter));
+            step.amount.encode(out);
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (opened, lane) = (Dot::decode(reader)?, reader.u64(WHAT)?);
+        let reset = Step { counter: reader.u64(WHAT)?, amount: Decimal::decode(reader)? };
+        let count = reader.count(2, WHAT)?;
+        // One more for the increment that usually follows.
+        let mut run = Self { opened, lane, reset, steps: Vec::with_capacity(count + 1) };
+        for _ in 0..count {
+            let (before, gap) = (run.last().counter, reader.u64(WHAT)?);
+            let counter = before.checked_add(gap).filter(|it| gap > 0 && *it >= opened.counter);
+            let counter = counter.ok_or_else(|| reader.invalid(WHAT))?;
+            run.steps.push(Step { counter, amount: Decimal::decode(reader)? });
+        }
+        let is_sound = count <= MAX_STEPS && run.last() >= opened;
+        if is_sound { Ok(run) } else { Err(reader.invalid(WHAT)) }
+    }
+}
+
+/// What is left of the runs of a node's retired incarnations.
+///
+/// Every write that the folding replica lacked had seen all of these runs. A concurrent reset
+/// therefore removes the whole sum, and one dot is enough to recognise such a reset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Folded {
+    /// The last incarnation that is folded.
+    through: Actor,
+    /// The highest dot in the sum, and the sum; `None` after a reset.
+    live: Option<(Dot, Decimal)>,
+}
+
+impl Folded {
+    fn covers(&self, actor: Actor) -> bool {
+        actor.node == self.through.node && actor <= self.through
+    }
+
+    fn join(&mut self, mut other: Self) {
+        if other.through > self.through {
+            std::mem::swap(self, &mut other);
+        }
+        self.live.take_if(|(dot, _)| other.live.is_none() && other.covers(dot.actor));
+    }
+}
+
+/// All increments of a number.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts {
+    // INVARIANT: sorted by opening dot; none is covered by `folded`.
+    runs: Vec<Run>,
+    // INVARIANT: sorted, one per node.
+    folded: Vec<Folded>,
+}
+
+impl Counts {
+    pub(super) fn is_empty(&self) -> bool {
+        self.runs.is_empty() && self.folded.is_empty()
+    }
+
+    /// The last dot of each run or folded sum that has not been reset.
+    pub(super) fn live_dots(&self) -> impl Iterator<Item = Dot> {
+        let folded = self.folded.iter().filter_map(|it| Some(it.live.as_ref()?.0));
+        self.runs.iter().filter(|run| !run.steps.is_empty()).map(Run::last).chain(folded)
+    }
+
+    /// The sum of the increments that have not been reset; `None` if there are none.
+    pub(super) fn sum(&self) -> Option<Decimal> {
+        let runs = self.runs.iter().filter(|run| !run.steps.is_empty()).map(Run::sum);
+        let folded = self.folded.iter().filter_map(|it| Some(it.live.as_ref()?.1.clone()));
+        runs.chain(folded).reduce(|sum, part| sum.plus(&part))
+    }
+
+    /// The actors that have a run.
+    pub(super) fn actors(&self) -> impl Iterator<Item = Actor> {
+        self.runs.iter().map(|run| run.opened.actor)
+    }
+
+    pub(super) fn has_folded(&self, node: NodeId) -> bool {
+        self.folded.iter().any(|folded| folded.through.node == node)
+    }
+
+    pub(super) fn is_folded(&self, actor: Actor) -> bool {
+        self.folded.iter().any(|folded| folded.covers(actor))
+    }
+
+    /// Adds an increment to the run of the actor of `dot`.
+    pub(super) fn add(&mut self, amount: Decimal, dot: Dot, lane: u64) {
+        let is_own = |run: &Run| run.opened.actor == dot.actor && run.lane == lane;
+        let at = self.runs.iter().rposition(is_own).unwrap_or_else(|| {
+            let at = self.runs.partition_point(|run| run.opened < dot);
+            let run = Run { opened: dot, lane, reset: Step::default(), steps: Vec::new() };
+            self.runs.insert(at, run);
+            at
+        });
+        let run = &mut self.runs[at];
+        let counter = dot.counter.max(run.last().counter.saturating_add(1));
+        run.steps.push(Step { counter, amount });
+        run.thin_out();
+    }
+
+    /// Resets the increments whose dots were observed, and the earlier ones of the same runs.
+    pub(super) fn reset(&mut self, was_observed: impl Fn(Dot) -> bool) {
+        for run in &mut self.runs {
+            let observed = |step: &Step| was_observed(Dot::new(run.opened.actor, step.counter));
+            let count = run.steps.iter().rposition(observed).map_or(0, |at| at + 1);
+            run.reset_steps(count);
+        }
+        self.reset_folded(was_observed);
+    }
+
+    /// Resets the folded sums whose highest dots were observed.
+    pub(super) fn reset_folded(&mut self, was_observed: impl Fn(Dot) -> bool) {
+        for folded in &mut self.folded {
+            folded.live.take_if(|(dot, _)| was_observed(*dot));
+        }
+    }
+
+    pub(super) fn join(&mut self, other: Self) {
+        for run in other.runs {
+            match self.runs.binary_search_by_key(&run.opened, |it| it.opened) {
+                Ok(at) => self.runs[at].join(run),
+                Err(at) => self.runs.insert(at, run),
+            }
+        }
+        for folded in other.folded {
+            match self.folded.binary_search_by_key(&folded.through.node, |it| it.through.node) {
+                Ok(at) => self.folded[at].join(folded),
+                Err(at) => self.folded.insert(at, folded),
+            }
+        }
+        let mut runs = std::mem::take(&mut self.runs);
+        self.reset_folded(|dot| runs.iter().any(|run| run.steps.is_empty() && run.last() == dot));
+        runs.retain(|run| !self.is_folded(run.opened.actor));
+        self.runs = runs;
+    }
+
+    /// Folds the runs of a node's incarnations up to `through`, together with `others`: amounts of
+    /// the same incarnations that are stored elsewhere.
+    pub(super) fn fold(&mut self, through: Actor, others: Vec<(Dot, Decimal)>) {
+        let mut folded = Folded { through, live: None };
+        let mut parts = others;
+        let runs = self.runs.extract_if(.., |run| folded.covers(run.opened.actor));
+        parts.extend(runs.filter(|run| !run.steps.is_empty()).map(|run| (run.last(), run.sum())));
+        let before = self.folded.extract_if(.., |it| it.through.node == through.node).next();
+        if let Some(before) = before {
+            folded.through = folded.through.max(before.through);
+            parts.extend(before.live);
+        }
+        folded.live = parts.into_iter().reduce(|a, b| (a.0.max(b.0), a.1.plus(&b.1)));
+        self.folded.insert(self.folded.partition_point(|it| it.through < through), folded);
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.runs.len() as u64);
+        self.runs.iter().for_each(|run| run.encode(out));
+        put_u64(out, self.folded.len() as u64);
+        for folded in &self.folded {
+            folded.through.encode(out);
+            out.push(u8::from(folded.live.is_some()));
+            if let Some((dot, sum)) = &folded.live {
+                dot.encode(out);
+                sum.encode(out);
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut counts = Self::default();
+        for _ in 0..reader.count(Actor::MIN_BYTES, WHAT)? {
+            counts.runs.push(Run::decode(reader)?);
+        }
+        for _ in 0..reader.count(Actor::MIN_BYTES, WHAT)? {
+            let through = Actor::decode(reader)?;
+            let live = match reader.u8(WHAT)? {
+                0 => None,
+                1 => Some((Dot::decode(reader)?, Decimal::decode(reader)?)),
+                _ => return Err(reader.invalid(WHAT)),
+            };
+            counts.folded.push(Folded { through, live });
+        }
+        let is_own = |it: &Folded| it.live.as_ref().is_none_or(|(dot, _)| it.covers(dot.actor));
+        let is_sound = counts.runs.is_sorted_by(|a, b| a.opened < b.opened)
+            && counts.folded.is_sorted_by(|a, b| a.through.node < b.through.node)
+            && counts.folded.iter().all(is_own)
+            && !counts.actors().any(|actor| counts.is_folded(actor));
+        if is_sound { Ok(counts) } else { Err(reader.invalid(WHAT)) }
+    }
+}

@@ -1,0 +1,205 @@
+//! Assignments, increments and deletions of a [`Cell`], in either stored format.
+
+use bytes::Bytes;
+use meridian_types::{Millis, Mutation, broken};
+
+use super::cell::{self, Writer};
+use super::decimal::Decimal;
+use super::slots::Amount;
+use crate::typed::{Cell, Kind, Part, Refused, Seen, Subkey};
+use crate::{Delta, Dot, Entry, Row};
+
+/// The expiry of a tombstone that has a payload: a deleted number or a retired head. Readers decode
+/// such an entry, while repair and verification treat it like any other tombstone.
+pub const TOMBSTONE_EXPIRY: Millis = Millis(1);
+
+/// Redis prints a float with at most this many decimals.
+const FLOAT_DECIMALS: usize = 17;
+
+/// The stored formats that a write may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Format {
+    /// Only what the first release can read, for as long as a node may run it.
+    Release,
+    /// The newest formats.
+    Current,
+}
+
+/// Whether a clear of the row's key should be followed by [`reset_cleared`] for this row.
+///
+/// A clear names only dots, and a counter lists only its recent increments by dot. The reset records
+/// the exact totals, however many concurrent increments follow.
+///
+/// # Errors
+/// A value that the row cannot have.
+pub fn needs_reset(subkey: &Subkey, row: &Row) -> Result<bool, Refused> {
+    Ok(subkey.is_cell() && Cell::of(row.entries())?.counting_dots().next().is_some())
+}
+
+/// The delta that deletes the counter in a row which was just cleared, in [`Format::Current`].
+///
+/// # Errors
+/// A value that the row cannot have.
+pub fn reset_cleared(subkey: &Subkey, seen: &Seen<'_>) -> Result<Option<Delta>, Refused> {
+    let is_score = matches!(subkey.part, Part::Row(Kind::SortedSet, _));
+    let write = CellWrite { seen, is_current: true, is_score };
+    let Some(value) = write.delete()? else { return Ok(None) };
+    let mut entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value };
+    write.mark_deleted(&mut entry);
+    Ok(Some(Delta { entry, context: seen.row.reader_context(seen.clock) }))
+}
+
+/// The new entry's value: `None` to write nothing, `Some(None)` for a plain tombstone.
+type Written = Result<Option<Option<Bytes>>, Refused>;
+
+/// A write to the row of a value, counter or score.
+pub(super) struct CellWrite<'a> {
+    seen: &'a Seen<'a>,
+    is_current: bool,
+    is_score: bool,
+}
+
+impl<'a> CellWrite<'a> {
+    pub(super) fn of_value(seen: &'a Seen<'a>, format: Format) -> Self {
+        // A row in the current format proves that every node was upgraded.
+        let is_current =
+            format == Format::Current || seen.row.entries().iter().any(cell::is_current);
+        Self { seen, is_current, is_score: false }
+    }
+
+    pub(super) fn of_score(seen: &'a Seen<'a>, format: Format) -> Self {
+        Self { is_score: true, ..Self::of_value(seen, format) }
+    }
+
+    fn own(&self) -> Writer {
+        (self.seen.stamp, self.seen.dot)
+    }
+
+    fn is_cleared(&self, dot: Dot) -> bool {
+        self.seen.masks.iter().any(|mask| mask.hides(dot))
+    }
+
+    /// The state that the write continues from.
+    fn cell(&self) -> Result<Cell, Refused> {
+        let entries = self.seen.row.entries();
+        if self.is_current {
+            let is_cleared = |dot| self.is_cleared(dot);
+            return Ok(Cell::for_write(entries, is_cleared, self.is_score)?);
+        }
+        let mut cell = Cell::of(entries.iter().filter(|entry| !self.is_cleared(entry.dot)))?;
+        for cleared in entries.iter().filter(|entry| self.is_cleared(entry.dot)) {
+            cell.leave_out(&Cell::of([cleared])?);
+        }
+        Ok(cell)
+    }
+
+    fn store(&self, cell: &Cell) -> Written {
+        Ok(Some(Some(cell.to_bytes(self.own()))))
+    }
+
+    pub(super) fn assign(&self, bytes: Bytes) -> Written {
+        let mut cell = self.cell()?;
+        match self.is_current {
+            true => cell.replace(Some(bytes), self.own(), self.is_score),
+            false => cell.write(bytes, self.own()),
+        }
+        self.store(&cell)
+    }
+
+    pub(super) fn assign_score(&self, score: f64) -> Written {
+        if score.is_nan() {
+            return Err(Refused::NotANumber);
+        }
+        // Adding zero turns -0 into 0, so that equal scores have equal bytes.
+        self.assign(Bytes::copy_from_slice(&(score + 0.0).to_be_bytes()))
+    }
+
+    pub(super) fn add(&self, by: i64) -> Written {
+        let cell = self.cell()?;
+        let sum = cell.number().ok_or(Refused::NotANumber)?.saturating_add(by.into());
+        match by {
+            0 if !cell.is_empty() => Ok(None),
+            _ if i64::try_from(sum).is_err() => Err(Refused::Overflow),
+            _ if self.is_current => self.count(cell, i128::from(by).into()),
+            0 => self.assign(Bytes::from_static(b"0")),
+            _ => self.count_in_slot(cell, &Amount::Whole(by)),
+        }
+    }
+
+    pub(super) fn add_float(&self, by: f64) -> Written {
+        let cell = self.cell()?;
+        let number = cell.decimal().ok_or(Refused::NotANumber)?;
+        let mut text = by.to_string();
+        if text.split_once('.').is_some_and(|(_, decimals)| decimals.len() > FLOAT_DECIMALS) {
+            text = format!("{by:.FLOAT_DECIMALS$}");
+        }
+        let by = Decimal::parse(text.as_bytes()).ok_or(Refused::Overflow)?;
+        let sum = number.plus(&by);
+        if !sum.to_float().is_finite() {
+            return Err(Refused::Overflow);
+        }
+        // The release format has no fractional increments.
+        if self.is_current { self.count(cell, by) } else { self.assign(sum.to_string().into()) }
+    }
+
+    pub(super) fn raise(&self, by: f64) -> Written {
+        let cell = self.cell()?;
+        let before = cell.score();
+        let after = before.unwrap_or_default() + by;
+        match (cell.exact_score(), Decimal::of_float(after)) {
+            _ if by == 0.0 && before.is_some() => Ok(None),
+            // The amount includes the rounding, so the sum is the double that Redis computes.
+            (Some(before), Some(after)) if self.is_current => {
+                self.count(cell, after.minus(&before))
+            }
+            (Some(_), Some(_)) if by != 0.0 => self.count_in_slot(cell, &Amount::Score(by)),
+            _ => self.assign_score(after),
+        }
+    }
+
+    fn count(&self, mut cell: Cell, amount: Decimal) -> Written {
+        // A cleared text that a release-format sibling kept would vanish in the current format.
+        if cell.has_text_by(|dot| self.is_cleared(dot)) {
+            cell.adopt_text(self.own());
+        }
+        cell.add(amount, self.seen.dot, 0);
+        self.store(&cell)
+    }
+
+    fn count_in_slot(&self, mut cell: Cell, by: &Amount) -> Written {
+        let masks = self.seen.masks.iter();
+        let hidden = masks.fold(0, |all: u64, mask| all.rotate_left(1) ^ mask.digest());
+        cell.count(by, self.seen.dot, hidden)?;
+        self.store(&cell)
+    }
+
+    /// Also deletes what was just cleared, because a concurrent increment may repeat it. A plain
+    /// tombstone is enough where no increment can.
+    pub(super) fn delete(&self) -> Written {
+        let mut cell = Cell::of(self.seen.row.entries())?;
+        if cell.is_empty() {
+            return Ok(None);
+        }
+        let has_payload = if self.is_current {
+            cell = Cell::for_write(self.seen.row.entries(), |_| false, self.is_score)?;
+            cell.replace(None, self.own(), self.is_score);
+            cell.is_current() || cell.was_counted_on()
+        } else {
+            let is_number = cell.text().is_some_and(|text| cell::parsed(text).is_some());
+            cell.delete();
+            cell.was_counted_on() || is_number && !self.is_score
+        };
+        match has_payload && !broken(Mutation::DeleteWithoutCounts) {
+            true => self.store(&cell),
+            false => Ok(Some(None)),
+        }
+    }
+
+    /// Marks the entry that [`Self::delete`] produced as a tombstone.
+    pub(super) fn mark_deleted(&self, entry: &mut Entry) {
+        if self.is_current && entry.value.is_some() {
+            entry.expires = Some(TOMBSTONE_EXPIRY);
+        }
+    }
+}
