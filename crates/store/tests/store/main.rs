@@ -12,6 +12,7 @@ mod damage;
 mod driven;
 mod dropped;
 mod forgetting;
+mod groups;
 mod lives;
 mod lost;
 mod model;

@@ -1,0 +1,68 @@
+//! How many rows commands read.
+
+use bytes::Bytes;
+use meridian_crdt::typed::Operation::{Add, Clear, Insert, Remove, Score, Set};
+use meridian_crdt::typed::Span;
+use meridian_service::{End, KeyPart};
+
+use crate::replica::{Cost, Replica};
+use crate::{change, found, get, pop, read, select, texts};
+
+const MEMBERS: u32 = 3_000;
+
+fn name(n: u32) -> Bytes {
+    format!("m{n:05}").into()
+}
+
+#[test]
+fn a_command_on_an_existing_string_reads_two_rows_and_scans_nothing() {
+    let replica = Replica::new(1);
+    replica.run(&[change("k", [Set("1".into())])]);
+    for request in [get("k"), change("k", [Set("2".into())]), change("k", [Add(1)])] {
+        replica.one(&request).unwrap();
+        assert_eq!(replica.cost.get(), Cost { point_reads: 2, scans: 0, scanned_rows: 0 });
+    }
+}
+
+#[test]
+fn counts_ranks_and_pops_of_a_large_set_scan_it_once_even_after_pending_writes() {
+    let replica = Replica::new(1);
+    replica.run(&[change("z", (0..MEMBERS).map(|n| Score(name(n), n.into())))]);
+    replica.run(&[pop("z", End::Lowest, 1_000)]);
+    let (outcomes, _) = replica.run(&[
+        change("z", [Score("first".into(), -1.0), Score(name(MEMBERS - 1), 0.0)]),
+        read("z", KeyPart::Count),
+        select("z", Span::Member(name(1_000)), 1),
+        pop("z", End::Lowest, 3),
+        read("z", KeyPart::Count),
+    ]);
+    assert_eq!([1, 2, 4].map(|at| found(&outcomes[at]).count), [2_001, 2, 1_998]);
+    assert_eq!(texts(&outcomes[3]), ["first", "m02999", "m01000"]);
+    assert!(replica.cost.get().scanned_rows < 100, "{:?}", replica.cost.get());
+    assert_eq!(replica.preparations.get(), 1);
+}
+
+#[test]
+fn a_large_set_is_counted_once() {
+    let replica = Replica::new(1);
+    replica.run(&[change("s", (0..MEMBERS).map(|n| Insert(name(n))))]);
+    for round in 1..=3 {
+        let added = change("s", [Insert(name(MEMBERS + round))]);
+        let (outcomes, _) = replica.run(&[added, read("s", KeyPart::Count)]);
+        assert_eq!(found(&outcomes[1]).count, u64::from(MEMBERS + round));
+        assert!(replica.cost.get().scanned_rows < 10, "{:?}", replica.cost.get());
+    }
+    assert_eq!(replica.preparations.get(), 1);
+    let (outcomes, _) =
+        replica.run(&[change("s", [Clear, Insert(name(1))]), read("s", KeyPart::Count)]);
+    assert_eq!((found(&outcomes[1]).count, replica.preparations.get()), (1, 1));
+}
+
+#[test]
+fn tombstones_before_the_first_member_are_not_scanned() {
+    let replica = Replica::new(1);
+    replica.run(&[change("s", (0..MEMBERS).map(|n| Insert(name(n))))]);
+    replica.run(&[change("s", (0..MEMBERS - 1).map(|n| Remove(name(n))))]);
+    replica.run(&[change("s", [Insert(name(MEMBERS))])]);
+    assert!(replica.cost.get().scanned_rows < 100, "{:?}", replica.cost.get());
+}

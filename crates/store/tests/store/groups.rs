@@ -1,0 +1,131 @@
+//! Groups of deltas: one WAL batch, retries by write id(), and the versions of watched keys.
+
+use meridian_crdt::{Delta, Dot, Entry};
+use meridian_store::{KnownWrite, SlotTransaction, SlotWrite};
+use meridian_types::{RowName, WriteId};
+use meridian_vfs::CrashChoice;
+
+use super::typed::{pull, shown, typed};
+use super::*;
+
+fn id() -> WriteId {
+    WriteId::from_bytes([7; 16])
+}
+
+fn with_slot<T>(node: &Node, body: impl FnOnce(&mut SlotTransaction<'_>) -> T) -> T {
+    let place = (typed(node).id, node.store.vnode_of(b"k"));
+    node.store.with_slot(place, None, NOW, body).unwrap()
+}
+
+/// Adds members to the set `k` in one transaction.
+fn add(node: &Node, members: &[String]) -> Result<Vec<(RowKey, Delta)>, StoreError> {
+    with_slot(node, |slot| {
+        let (key, first) = (slot.locate(b"k")?, slot.first_dot()?);
+        let write = |(member, counter): (&String, u64)| {
+            let (dot, stamp) = (Dot::new(first.actor, counter), slot.next_stamp());
+            let entry = Entry { dot, stamp, expires: None, value: Some(Bytes::new()) };
+            let insert = meridian_crdt::typed::Operation::Insert(member.clone().into());
+            let name = RowName::join(b"k", &insert.subkey(None).to_bytes());
+            let delta = Delta { entry, context: Context::default() };
+            SlotWrite { key: key.clone(), name, delta, stored: None }
+        };
+        let writes = members.iter().zip(first.counter..).map(write).collect();
+        slot.commit(writes)
+    })
+}
+
+fn members(group: usize, count: usize) -> Vec<String> {
+    (0..count).map(|n| format!("{group:02}-{n:02}-{}", "x".repeat(100))).collect()
+}
+
+#[test]
+fn a_power_cut_keeps_all_of_a_group_or_nothing() {
+    const GROUPS: usize = 8;
+    const SIZE: usize = 10;
+    let (leader, follower) = (Node::new(1), Node::new(2));
+    for node in [&leader, &follower] {
+        typed(node);
+        node.store.sync().unwrap();
+    }
+    for number in 0..GROUPS {
+        let group = add(&leader, &members(number, SIZE)).unwrap();
+        let applied = follower.store.apply_group(&group, None, NOW).unwrap();
+        follower.store.wait(&applied.commit).unwrap();
+        leader.store.wait(&leader.store.latest()).unwrap();
+    }
+    for node in [&leader, &follower] {
+        let mut torn = 0;
+        for seed in 0..40 {
+            let fs = node.fs.crash_clone(CrashChoice::Torn(seed));
+            let after = Node::on(node.number, fs, node.metadata.crash_clone(), 100 + seed);
+            let kept = shown(&after, "k", 1_000).len();
+            let clock = after.store.clock(typed(&after).keyspace, after.store.vnode_of(b"k"));
+            assert_eq!((kept % SIZE, clock.dots().len()), (0, kept as u64), "seed {seed}");
+            torn += usize::from(0 < kept && kept < GROUPS * SIZE);
+        }
+        assert!(torn > 0, "some cuts must fall between the groups");
+    }
+}
+
+#[test]
+fn a_refused_row_leaves_the_other_rows_unwritten() {
+    let (leader, follower) = (Node::new(1), Node::new(2));
+    let refused = add(&leader, &["a".to_owned(), "x".repeat(5_000)]);
+    assert!(matches!(refused, Err(StoreError::Key(_))), "{refused:?}");
+    assert!(shown(&leader, "k", 10).is_empty());
+
+    let mut group = add(&leader, &members(0, 3)).unwrap();
+    assert_eq!(group[0].1.entry.dot.counter, 1, "the refused group used no dot");
+    group[2].1.entry.stamp = Hlc::new(NOW.plus(86_400_000), 0);
+    typed(&follower);
+    let refused = follower.store.apply_group(&group, Some(id()), NOW);
+    assert!(matches!(refused, Err(StoreError::Stamp(_))), "{refused:?}");
+    assert!(shown(&follower, "k", 10).is_empty());
+    assert!(!follower.store.knows_write(&typed(&follower), b"k", id(), NOW));
+}
+
+#[test]
+fn a_replica_skips_known_dots_and_remembers_the_whole_group() {
+    let (leader, follower) = (Node::new(1), Node::new(2));
+    let group = add(&leader, &members(0, 3)).unwrap();
+    let table = typed(&follower);
+    follower.store.apply(&group[1].0, &group[1].1, None, NOW).unwrap();
+    follower.store.cache_count(&table, b"k", meridian_crdt::typed::Kind::Set).unwrap();
+    assert!(follower.store.apply_group(&group, Some(id()), NOW).unwrap().new);
+    assert!(!follower.store.apply_group(&group, Some(id()), NOW).unwrap().new);
+    let count = |node: &Node| node.store.count(&table, b"k", NOW).unwrap().elements;
+    assert_eq!((count(&follower), count(&follower).rows), (count(&leader), 3));
+    let known = with_slot(&follower, |slot| slot.known_write(id(), &slot.locate(b"k").unwrap()));
+    assert!(matches!(known, Some(KnownWrite::Group(known)) if known.deltas == group));
+}
+
+#[test]
+fn every_path_of_a_write_changes_the_version_of_its_key_only() {
+    let (node, other) = (Node::new(1), Node::new(2));
+    let version = |key: &str| {
+        with_slot(&node, |slot| {
+            let key = slot.locate(key.as_bytes()).unwrap();
+            slot.watch(&key)
+        })
+    };
+    let remote = |number| add(&other, &members(number, 1)).unwrap();
+    let writes: [&dyn Fn(); 4] = [
+        &|| drop(add(&node, &members(0, 1)).unwrap()),
+        &|| _ = node.store.apply_group(&remote(1), None, NOW).unwrap(),
+        &|| {
+            remote(2).iter().for_each(|(row, it)| _ = node.store.apply(row, it, None, NOW).unwrap())
+        },
+        &|| {
+            remote(3);
+            pull(&node, &other, "k");
+        },
+    ];
+    let (neighbour, mut seen) = (version("{k}neighbour"), vec![version("k")]);
+    for write in writes {
+        assert_eq!(seen.last(), Some(&version("k")));
+        write();
+        assert!(!seen.contains(&version("k")));
+        seen.push(version("k"));
+    }
+    assert_eq!(version("{k}neighbour"), neighbour);
+}
