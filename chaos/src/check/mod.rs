@@ -11,6 +11,7 @@ mod acknowledged;
 mod answers;
 mod availability;
 mod batches;
+mod commands;
 mod convergence;
 mod counters;
 mod counts;
@@ -43,6 +44,8 @@ pub use acknowledged::Acknowledged;
 pub use answers::Answers;
 pub use availability::Availability;
 pub use batches::Batches;
+use commands::Commands;
+pub use commands::{Contract, TableFacts};
 pub use convergence::Convergence;
 pub use counters::Counters;
 pub use counts::Counts;
@@ -150,6 +153,9 @@ impl Checks {
             Box::new(Merges),
             Box::new(Ends),
             Box::new(Registers::default()),
+            Box::new(Commands::new(Contract::Visibility)),
+            Box::new(Commands::new(Contract::Atomicity)),
+            Box::new(Commands::new(Contract::Order)),
         ];
         let invariants = all.into_iter().filter(|one| wanted(one.name())).collect();
         Self { oracle: Oracle::new(setting), invariants }

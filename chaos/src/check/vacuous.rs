@@ -14,7 +14,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Answer, Ask, Attempt, FaultId, Observation, What, WriteAnswer, WriteKind};
+use crate::history::{
+    Answer, Ask, Attempt, Call, FaultId, Observation, What, WriteAnswer, WriteKind,
+};
 use crate::run::{Meetings, Tries};
 use crate::sim::Micros;
 
@@ -121,6 +123,7 @@ impl Vacuous {
                     }
                 }
             }
+            What::Called(call) if !call.is_final => self.called(call),
             What::Abandoned { attempt } => {
                 self.waiting.remove(attempt);
             }
@@ -137,6 +140,17 @@ impl Vacuous {
                 *self.effects.entry(window.kind).or_default() += effect;
             }
             _ => {}
+        }
+    }
+
+    fn called(&mut self, call: &Call) {
+        let asked =
+            Asked { kind: call.kind(), deadline: call.ended, succeeded: call.result.is_ok() };
+        let tries = self.kinds.entry(asked.kind).or_default();
+        tries.asked += 1;
+        tries.succeeded += u64::from(asked.succeeded);
+        for window in self.windows.values_mut().filter(|window| window.began <= call.began) {
+            window.asked.insert(Attempt { op: call.id, number: 0 }, asked);
         }
     }
 

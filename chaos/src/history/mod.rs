@@ -8,6 +8,7 @@
 //! Knows: the words of clients and of replicas (keys, dots, rows, levels).
 //! Must not know: how the world runs them. Everything here is a value; no time, no chance.
 
+mod call;
 mod end;
 mod key;
 mod name;
@@ -17,6 +18,7 @@ mod setting;
 #[cfg(test)]
 pub(crate) mod testing;
 
+pub use call::{Call, Command, DataType, Object, Op, Reply};
 pub use end::{Final, ReplicaState, VnodeState};
 pub use key::{Key, KeyRow};
 pub use name::{ClientId, FaultId, OpId, SessionId, WriteName};

@@ -9,7 +9,7 @@ use meridian_types::{
     ConsistencyLevel, DcId, Hlc, Incarnation, KeyspaceId, Millis, NodeId, TableId, VnodeId,
 };
 
-use super::{ClientId, FaultId, Key, OpId, SessionId, VnodeState, WriteName};
+use super::{Call, ClientId, FaultId, Key, OpId, SessionId, VnodeState, WriteName};
 use crate::sim::Micros;
 
 /// Something that happened.
@@ -206,6 +206,8 @@ pub enum What {
         /// What.
         backlog: Backlog,
     },
+    /// A call of a command workload completed.
+    Called(Call),
 }
 
 /// One try of an operation: retries are numbered from 0.

@@ -52,11 +52,17 @@ pub enum InvariantName {
     Vacuous,
     /// A request succeeds when enough healthy replicas are reachable.
     Availability,
+    /// A command sees every write that a read at its level would have seen.
+    Visibility,
+    /// The commands of one datacenter on one hash slot are linearizable.
+    Order,
+    /// A command or transaction is all or nothing.
+    Atomicity,
 }
 
 impl InvariantName {
     /// All of them, in the order of the list above.
-    pub const EVERY: [Self; 22] = [
+    pub const EVERY: [Self; 25] = [
         Self::Acknowledged,
         Self::Convergence,
         Self::Siblings,
@@ -79,6 +85,9 @@ impl InvariantName {
         Self::Liveness,
         Self::Vacuous,
         Self::Availability,
+        Self::Visibility,
+        Self::Order,
+        Self::Atomicity,
     ];
 
     /// Its name in files and verdicts.
@@ -107,6 +116,9 @@ impl InvariantName {
             Self::Liveness => "liveness",
             Self::Vacuous => "vacuous",
             Self::Availability => "availability",
+            Self::Visibility => "visibility",
+            Self::Order => "order",
+            Self::Atomicity => "atomicity",
         }
     }
 }

@@ -103,6 +103,20 @@ pub enum OpKind {
     SerialSwap,
     /// Deletes its value.
     SerialDelete,
+    /// `GET`, `SET`, `SETNX` and `DEL`; on a typed table also `GETSET` and `INCRBY`.
+    StringCommands,
+    /// On a typed table: `SMEMBERS`, `SADD`, `SREM`, `SPOP` and `DEL`.
+    SetCommands,
+    /// On a typed table: `HGETALL`, `HSET` and `HDEL` of two fields, `HINCRBY` and `DEL`.
+    HashCommands,
+    /// `SET` with and without a TTL, `EXPIRE`, `DEL` and reads, from all datacenters.
+    ExpiryCommands,
+    /// On a typed table: transactions on a string and a hash in one slot.
+    Transaction,
+    /// On a typed table: atomic batches on keys of three slots, and reads of one slot.
+    CrossSlot,
+    /// Reads, puts and deletes of the same keys at the levels of `serial` and at the others.
+    SerialMixed,
 }
 
 impl OpKind {
@@ -130,8 +144,29 @@ impl OpKind {
             | Self::Expire
             | Self::SerialPut
             | Self::SerialSwap
-            | Self::SerialDelete => true,
+            | Self::SerialDelete
+            | Self::StringCommands
+            | Self::SetCommands
+            | Self::HashCommands
+            | Self::ExpiryCommands
+            | Self::Transaction
+            | Self::CrossSlot
+            | Self::SerialMixed => true,
         }
+    }
+
+    /// Whether it is a workload of commands, which has keys of its own.
+    pub(crate) fn is_command(self) -> bool {
+        self.fits_any_table()
+            || matches!(
+                self,
+                Self::SetCommands | Self::HashCommands | Self::Transaction | Self::CrossSlot
+            )
+    }
+
+    /// Whether it runs on tables of every policy.
+    pub(crate) fn fits_any_table(self) -> bool {
+        matches!(self, Self::StringCommands | Self::ExpiryCommands | Self::SerialMixed)
     }
 
     /// Whether it is about a key's register.
@@ -152,6 +187,10 @@ impl OpKind {
                 | Self::Expire
                 | Self::Elements
                 | Self::Count
+                | Self::SetCommands
+                | Self::HashCommands
+                | Self::Transaction
+                | Self::CrossSlot
         )
     }
 }

@@ -138,7 +138,7 @@ fn seen(values: &[ReadValue], context: Option<Context>) -> Seen {
     seen
 }
 
-fn failure(error: &RequestError) -> Failure {
+pub(super) fn failure(error: &RequestError) -> Failure {
     Failure { effect: error.effect(), code: error.code().name }
 }
 

@@ -26,7 +26,7 @@ use crate::sim::{Draw, Micros, NodeClock, Owner, Purpose, Streams};
 const MAX_ATTEMPTS: u32 = 4;
 
 /// How long after the deadline a client still listens.
-const PATIENCE: Micros = Micros::from_secs(5);
+pub(super) const PATIENCE: Micros = Micros::from_secs(5);
 
 /// Operations and writes that one operation of an open loop may be made of: a batch has a hundred
 /// keys at most, a scan as many pages as keys.
@@ -184,6 +184,13 @@ impl Client {
 
     async fn operate(&mut self) {
         let Some(kind) = weighed(&self.workload.mix, &mut self.draw) else { return };
+        if kind.is_command() {
+            let me = (Owner::Client(self.number), self.node, self.dc);
+            if self.all.command(me, (kind, &self.workload), &mut self.draw).await.is_none() {
+                self.move_within();
+            }
+            return;
+        }
         let levels = match kind.writes() {
             _ if kind.is_serial() => &self.workload.serial,
             true => &self.workload.writes,
@@ -226,17 +233,8 @@ impl Client {
                 let keys = self.keys(table);
                 self.attempt_all(Doing::GetMany(keys), level).await;
             }
-            OpKind::Add
-            | OpKind::Insert
-            | OpKind::Remove
-            | OpKind::Clear
-            | OpKind::Expire
-            | OpKind::Elements
-            | OpKind::Count
-            | OpKind::SerialGet
-            | OpKind::SerialPut
-            | OpKind::SerialSwap
-            | OpKind::SerialDelete => {}
+            // Typed and serial operations were handled above.
+            _ => {}
         }
     }
 

@@ -32,8 +32,10 @@ impl Clients {
                 });
             }
         }
+        let has_objects = self.read_objects(ANSWERS_WITHIN);
         // Of some keys two things are asked, one after the other.
-        (!keys.is_empty()).then(|| self.agenda.now() + ANSWERS_WITHIN + ANSWERS_WITHIN)
+        (has_objects || !keys.is_empty())
+            .then(|| self.agenda.now() + ANSWERS_WITHIN + ANSWERS_WITHIN)
     }
 
     /// What a node shows of a key; `None` where it does not say.

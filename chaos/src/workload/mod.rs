@@ -8,6 +8,7 @@
 
 mod answer;
 mod client;
+mod commands;
 mod last;
 mod typed;
 mod words;
@@ -24,6 +25,7 @@ use crate::sim::{Agenda, Micros, Owner, Purpose, Spawner, Streams};
 use crate::world::{Cluster, Record};
 
 use client::Client;
+pub(crate) use commands::Objects;
 
 /// Where nodes that run can be called.
 #[derive(Default)]
@@ -67,6 +69,7 @@ pub(crate) struct Clients {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) agenda: Arc<Agenda>,
     pub(crate) doors: Arc<Doors>,
+    pub(crate) objects: Arc<Mutex<Objects>>,
     pub(crate) record: Arc<Record>,
     pub(crate) spawner: Spawner,
 }

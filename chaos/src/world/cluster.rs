@@ -155,12 +155,14 @@ impl Cluster {
 
     /// The tables that have an answer to operations of this kind.
     pub(crate) fn tables_for(&self, kind: OpKind) -> Vec<TableId> {
-        let is_typed = |id: TableId| {
-            let table = self.setting.tables.get(&id);
-            table.is_some_and(|table| table.policy == ConflictPolicy::Typed)
+        let fits = |table: &TableSetting| {
+            // The model of commands has no merge function and no default TTL.
+            let is_modelled = !kind.is_command() || !table.merges && table.ttl_ms.is_none();
+            let is_typed = table.policy == ConflictPolicy::Typed;
+            is_modelled && (kind.fits_any_table() || is_typed == kind.is_typed())
         };
         let ids = self.tables.iter().map(|table| table.id);
-        ids.filter(|id| is_typed(*id) == kind.is_typed()).collect()
+        ids.filter(|id| self.setting.tables.get(id).is_some_and(fits)).collect()
     }
 
     pub(crate) fn hint_limits(&self) -> HintLimits {

@@ -42,7 +42,7 @@ use crate::sim::{
     LinkTiming, Livelock, Micros, Network, NodeClock, Order, Owner, Purpose, Queue, Spawner,
     Streams, Tap, Told, Trace, Way,
 };
-use crate::workload::{Clients, Doors};
+use crate::workload::{Clients, Doors, Objects};
 
 pub(crate) use cluster::Cluster;
 use cluster::Cpu;
@@ -103,6 +103,7 @@ pub struct World {
     record: Arc<Record>,
     machines: BTreeMap<NodeId, Machine>,
     doors: Arc<Doors>,
+    objects: Arc<Mutex<Objects>>,
     births: Arc<Mutex<Vec<Birth>>>,
     /// Clean stops that are through, and whether they went well.
     stops: Arc<Mutex<Vec<(Owner, bool)>>>,
@@ -176,6 +177,7 @@ impl World {
             record,
             machines: machines(&cluster, streams),
             doors,
+            objects: Arc::default(),
             births: Arc::default(),
             stops: Arc::default(),
             faults: faults::Active::new(ways),
@@ -199,6 +201,7 @@ impl World {
             cluster: Arc::clone(&self.cluster),
             agenda: Arc::clone(&self.agenda),
             doors: Arc::clone(&self.doors),
+            objects: Arc::clone(&self.objects),
             record: Arc::clone(&self.record),
             spawner: self.executor.spawner(),
         }

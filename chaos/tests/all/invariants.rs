@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::thread;
 
 use meridian_chaos::run::{Case, Verdict};
-use meridian_chaos::scenario::named;
+use meridian_chaos::scenario::{InvariantName, named};
 use meridian_chaos::sim::{Order, Trace};
 use meridian_chaos::simulate::simulate;
 
 /// Every invariant has something to say of one of these: a calm history, two in which synced writes
-/// meet power cuts, one with sessions, one with atomic batches, one in which nodes forget, two of typed keys, and one
-/// of registers.
+/// meet power cuts, one with sessions, one with atomic batches, one in which nodes forget, two of typed keys, one
+/// of registers, and one of each scenario of commands.
 #[test]
 fn histories_are_judged_by_every_invariant() {
     let mut times = BTreeMap::<_, u64>::new();
@@ -25,6 +25,13 @@ fn histories_are_judged_by_every_invariant() {
         ("typed", 3),
         ("typed", 6),
         ("serial", 1),
+        ("commands-crash", 1),
+        ("commands-expiry", 1),
+        ("commands-failover", 1),
+        ("commands-mixed", 1),
+        ("commands-quorum", 1),
+        ("commands-serial", 1),
+        ("commands-topology", 1),
     ];
     let judged = |(name, seed)| {
         let scenario = Arc::new(named(name).expect("shipped"));
@@ -42,5 +49,8 @@ fn histories_are_judged_by_every_invariant() {
             *times.entry(invariant).or_default() += checked.times;
         }
     }
-    assert!(times.len() >= 22 && times.values().all(|times| *times > 0), "{times:?}");
+    assert!(
+        times.len() == InvariantName::EVERY.len() && times.values().all(|times| *times > 0),
+        "{times:?}"
+    );
 }

@@ -1,0 +1,67 @@
+//! A command or transaction is all or nothing, whatever its client was told.
+//!
+//! A read of one hash slot in the writer's datacenter never sees part of it. After the cluster has
+//! converged no read does, even across slots. Excuses: none.
+
+use super::events::{Event, Events, Part};
+use super::{Anomaly, Report, TableFacts};
+use crate::history::{Call, Command, DataType};
+use crate::sim::Micros;
+
+pub(super) fn check<'a>(
+    calls: &[&'a Call],
+    table: &TableFacts,
+    report: &mut Report,
+) -> Result<(), Anomaly<'a>> {
+    let events = Events::new(calls, table);
+    let is_snapshot = |call: &Call| call.is_final || !Command::cross_slots(&call.commands);
+    for &call in calls.iter().filter(|call| call.only_reads() && is_snapshot(call)) {
+        let reads = events.all.iter().filter(|event| event.call.id == call.id);
+        let reads: Vec<_> = reads.filter_map(|event| Some((event, event.read()?))).collect();
+        let writers = calls.iter().filter(|it| it.commands.len() > 1);
+        for &writer in writers.filter(|it| call.is_final || it.dc == call.dc) {
+            let (mut shown, mut missing) = (Vec::new(), Vec::new());
+            for (write, part) in events.writes().filter(|(it, _)| it.call.id == writer.id) {
+                match reads.iter().find(|(reader, _)| reader.command.key == part.key) {
+                    Some((reader, parts)) if !parts.contains(&part) => {
+                        missing.push((*reader, write, part));
+                    }
+                    // A member's value does not identify its write.
+                    Some(_) if write.command.data != DataType::Set => shown.push(part),
+                    Some(_) | None => {}
+                }
+            }
+            report.checked += u64::from(!shown.is_empty());
+            let is_torn = |shown: &Part| {
+                missing.iter().any(|missing| !may_be_gone_alone(&events, *missing, *shown))
+            };
+            if shown.iter().any(is_torn) {
+                let property = "a command or transaction is all or nothing";
+                return Err(Anomaly { property, call, cause: Some(writer) });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether some call may have removed the missing write and left the one that is shown.
+fn may_be_gone_alone<'a>(
+    events: &Events<'a, '_>,
+    (reader, write, missing): (&Event<'a>, &Event<'a>, Part),
+    shown: Part,
+) -> bool {
+    let removes = |event: &Event<'a>, part| {
+        (event.deletes(part) || events.overwrites(event, part)) && events.may_replace(event, write)
+    };
+    let spares_shown = |call: &Call| {
+        // Each slot orders the calls that cross slots for itself.
+        Command::cross_slots(&call.commands) && call.id != write.call.id
+            || !events.all.iter().any(|it| it.call.id == call.id && removes(it, shown))
+    };
+    let removed = |event: &Event<'a>| {
+        removes(event, missing)
+            && reader.may_follow(event, Micros::ZERO)
+            && spares_shown(event.call)
+    };
+    events.all.iter().any(removed) || events.may_have_expired(write, reader)
+}

@@ -1,0 +1,220 @@
+//! What each command must have seen and may have seen, derived from times, levels and replies.
+
+use meridian_types::ConflictPolicy;
+
+use super::TableFacts;
+use crate::history::{Call, Command, DataType, Object, Op, Reply};
+use crate::sim::Micros;
+
+const NEVER: Micros = Micros(u64::MAX);
+
+/// An assignment or an increment, identified by its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Part {
+    pub(super) key: u8,
+    pub(super) element: u8,
+    pub(super) value: i64,
+    pub(super) is_increment: bool,
+}
+
+impl Part {
+    /// The writes that an element's value consists of; see [`Op::value`].
+    pub(super) fn all_of(key: u8, (element, value): (u8, i64)) -> impl Iterator<Item = Self> {
+        let part = move |value, is_increment| Self { key, element, value, is_increment };
+        let assigned = value >> Object::MAX_CALLS << Object::MAX_CALLS;
+        let increments =
+            (0..Object::MAX_CALLS).map(Op::increment).filter(move |by| value & by != 0);
+        let assigned = (assigned != 0 || value == 0).then(|| part(assigned, false));
+        assigned.into_iter().chain(increments.map(move |by| part(by, true)))
+    }
+}
+
+/// One command of a call.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Event<'a> {
+    pub(super) call: &'a Call,
+    index: usize,
+    pub(super) command: Command,
+    /// `None` if the outcome is unknown.
+    pub(super) reply: Option<&'a Reply>,
+}
+
+impl Event<'_> {
+    /// What the command wrote, or may have written.
+    pub(super) fn written(&self) -> Option<Part> {
+        let (element, value, is_increment) = match self.command.op {
+            Op::AssignIfAbsent(_) if self.reply == Some(&Reply::Existed(true)) => return None,
+            Op::Assign(element, value) => (element, value, false),
+            Op::AssignUntil(value, _) | Op::AssignIfAbsent(value) | Op::Swap(value) => {
+                (0, value, false)
+            }
+            Op::Add(element, by) => (element, by, true),
+            Op::Read | Op::Remove(_) | Op::Pop | Op::Delete | Op::Expire(_) => return None,
+        };
+        Some(Part { key: self.command.key, element, value, is_increment })
+    }
+
+    /// The writes that a read returned.
+    pub(super) fn read(&self) -> Option<Vec<Part>> {
+        let (Op::Read, Some(Reply::Elements(all))) = (self.command.op, self.reply) else {
+            return None;
+        };
+        Some(all.iter().flat_map(|it| Part::all_of(self.command.key, *it)).collect())
+    }
+
+    /// Whether the command deletes this write, if it sees it.
+    pub(super) fn deletes(&self, part: Part) -> bool {
+        self.command.key == part.key
+            && match (self.command.op, self.reply) {
+                (Op::Delete, _) | (Op::Pop, None) => true,
+                (Op::Remove(element), _) => element == part.element,
+                (Op::Pop, Some(Reply::Elements(all))) => all.iter().any(|it| it.0 == part.element),
+                _ => false,
+            }
+    }
+
+    /// The deadline that the command gave to existing values of a key.
+    fn expiry_of(&self, key: u8) -> Option<Micros> {
+        let Op::Expire(at) = self.command.op else { return None };
+        (self.command.key == key && self.reply != Some(&Reply::Existed(false))).then_some(at)
+    }
+
+    /// Whether the command may have run after another, by clocks that differ by `skew`.
+    pub(super) fn may_follow(&self, other: &Self, skew: Micros) -> bool {
+        if self.call.id == other.call.id {
+            return self.index > other.index;
+        }
+        self.reply.is_none() || self.call.ended + skew >= other.call.began
+    }
+}
+
+/// The commands of one object.
+pub(super) struct Events<'a, 'b> {
+    pub(super) all: Vec<Event<'a>>,
+    table: &'b TableFacts,
+    /// Plain reads and what they returned. A quorum read repairs a quorum before it answers.
+    witnesses: Vec<(Event<'a>, Vec<Part>)>,
+}
+
+impl<'a, 'b> Events<'a, 'b> {
+    pub(super) fn new(calls: &[&'a Call], table: &'b TableFacts) -> Self {
+        let mut all = Vec::new();
+        for &call in calls {
+            for (index, &command) in call.commands.iter().enumerate() {
+                let reply = call.result.as_ref().ok().and_then(|replies| replies.get(index));
+                all.push(Event { call, index, command, reply });
+            }
+        }
+        // A member's value does not identify its write.
+        let reads = all.iter().filter(|it| it.command.data != DataType::Set);
+        let reads = reads.filter(|it| it.call.commands.len() == 1);
+        let witnesses = reads.filter_map(|it| Some((*it, it.read()?))).collect();
+        Self { all, table, witnesses }
+    }
+
+    /// The commands that wrote, or may have written.
+    pub(super) fn writes(&self) -> impl Iterator<Item = (&Event<'a>, Part)> {
+        self.all.iter().filter_map(|event| Some((event, event.written()?)))
+    }
+
+    /// Whether a read at the level of `later` would have seen the effect of `earlier`.
+    pub(super) fn must_see(&self, later: &Event<'_>, earlier: &Event<'_>) -> bool {
+        let call = later.call;
+        if call.id == earlier.call.id {
+            return later.index > earlier.index;
+        }
+        let precedes = |it: &Event<'_>| {
+            it.reply.is_some()
+                && it.call.ended < call.began
+                && self.table.is_durable(it.call)
+                && (call.is_final || self.table.overlaps(it.call, call.level, call.dc))
+        };
+        let was_read =
+            |part| self.witnesses.iter().any(|(by, all)| all.contains(&part) && precedes(by));
+        precedes(earlier) || earlier.written().is_some_and(was_read)
+    }
+
+    /// Whether the command assigns to the element of this write, and so replaces it if it sees it.
+    pub(super) fn overwrites(&self, event: &Event<'_>, part: Part) -> bool {
+        let replaces = self.table.policy != ConflictPolicy::Siblings || event.call.is_serial();
+        let is_same = |it: Part| (it.key, it.element) == (part.key, part.element);
+        replaces && event.written().is_some_and(|it| !it.is_increment && is_same(it))
+    }
+
+    /// Whether `event` may have removed or hidden `write`, if it applies to its element.
+    pub(super) fn may_replace(&self, event: &Event<'_>, write: &Event<'_>) -> bool {
+        // Timestamps decide between writes that have not seen each other, and on an lww table
+        // between all writes.
+        let is_concurrent = !matches!(event.command.op, Op::Delete | Op::Remove(_) | Op::Pop)
+            && !self.must_see(write, event);
+        let by_timestamp = is_concurrent || self.is_by_timestamp(write);
+        event.may_follow(write, if by_timestamp { self.table.skew } else { Micros::ZERO })
+    }
+
+    /// Whether the acknowledged `event` has removed `write`, if it applies to its element.
+    pub(super) fn must_replace(&self, event: &Event<'_>, write: &Event<'_>) -> bool {
+        let is_newer = || !write.may_follow(event, self.table.skew);
+        event.reply.is_some()
+            && self.must_see(event, write)
+            && (!self.is_by_timestamp(event) || is_newer())
+    }
+
+    /// Whether the command takes its timestamp from a clock without reading the key.
+    fn is_by_timestamp(&self, event: &Event<'_>) -> bool {
+        self.table.policy == ConflictPolicy::Lww
+            && !event.call.is_serial()
+            && !matches!(event.command.op, Op::AssignIfAbsent(_))
+    }
+
+    /// Whether a deadline of `write` may have passed when `reader` ran.
+    pub(super) fn may_have_expired(&self, write: &Event<'a>, reader: &Event<'_>) -> bool {
+        let skew = self.table.skew;
+        // A new element of a collection gets the deadline that the key already has.
+        let inherits =
+            |at: Micros| write.command.data != DataType::String && write.call.began <= at + skew;
+        self.deadlines(write, reader, inherits).any(|(setter, at)| {
+            let in_time = |renewal: &Event<'_>| renewal.call.ended + skew < at;
+            at <= reader.call.ended + skew && !self.renewals(write, setter, reader).any(in_time)
+        })
+    }
+
+    /// Whether all deadlines that `write` may have had passed before `reader` began.
+    pub(super) fn must_have_expired(&self, write: &Event<'a>, reader: &Event<'_>) -> bool {
+        let inherits = |_| write.command.data != DataType::String;
+        self.deadlines(write, reader, inherits).all(|(setter, at)| {
+            at != NEVER && at + self.table.skew < reader.call.began
+                || self.renewals(write, setter, reader).next().is_some()
+        })
+    }
+
+    /// The deadlines that `write` may have had, each with the command that set it.
+    fn deadlines<'c>(
+        &'c self,
+        write: &'c Event<'a>,
+        reader: &'c Event<'_>,
+        inherits: impl Fn(Micros) -> bool + 'c,
+    ) -> impl Iterator<Item = (&'c Event<'a>, Micros)> {
+        let own = if let Op::AssignUntil(_, at) = write.command.op { at } else { NEVER };
+        let others = self.all.iter().filter_map(move |event| {
+            let at = event.expiry_of(write.command.key)?;
+            let applies = self.may_replace(event, write) || inherits(at);
+            (applies && reader.may_follow(event, Micros::ZERO)).then_some((event, at))
+        });
+        std::iter::once((write, own)).chain(others)
+    }
+
+    /// The commands, visible to `reader`, that replaced the deadline which `setter` gave `write`.
+    fn renewals<'c>(
+        &'c self,
+        write: &'c Event<'_>,
+        setter: &'c Event<'_>,
+        reader: &'c Event<'_>,
+    ) -> impl Iterator<Item = &'c Event<'a>> {
+        self.all.iter().filter(move |event| {
+            event.expiry_of(write.command.key).is_some()
+                && self.must_see(reader, event)
+                && self.must_see(event, write)
+                && self.must_see(event, setter)
+        })
+    }
+}

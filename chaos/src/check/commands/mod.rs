@@ -1,0 +1,156 @@
+//! The contracts of commands, judged by what clients were told and by nothing else.
+//!
+//! Each [`Contract`] is a function of one object's [`Call`]s, so it can also judge a history that was
+//! recorded from real processes.
+
+mod atomicity;
+mod events;
+mod model;
+mod order;
+#[cfg(test)]
+mod tests;
+mod visibility;
+
+use std::collections::BTreeMap;
+
+use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId};
+
+use super::{Invariant, Report, Violation};
+use crate::history::{Call, Final, Need, Object, Observation, Oracle, Setting, What, overlap};
+use crate::sim::Micros;
+
+/// A guarantee about the commands on one object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Contract {
+    /// A command sees every write, delete and expiry that a read at its level would have seen.
+    Visibility,
+    /// The commands of one datacenter at `LOCAL_QUORUM` are linearizable.
+    Order,
+    /// No reader sees part of a command or transaction.
+    Atomicity,
+}
+
+impl Contract {
+    /// The name of its invariant.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Visibility => "visibility",
+            Self::Order => "order",
+            Self::Atomicity => "atomicity",
+        }
+    }
+
+    /// Checks all calls on one object, and adds what was checked to `report`.
+    ///
+    /// # Errors
+    /// The contract was violated. The error lists the calls that show it.
+    pub fn check(
+        self,
+        calls: &[Call],
+        table: &TableFacts,
+        report: &mut Report,
+    ) -> Result<(), Violation> {
+        let mut calls: Vec<_> = calls.iter().filter(|call| call.may_have_run()).collect();
+        calls.sort_by_key(|call| (call.began, call.id));
+        let result = match self {
+            Self::Visibility => visibility::check(&calls, table, report),
+            Self::Order => order::check(&calls, table, report),
+            Self::Atomicity => atomicity::check(&calls, table, report),
+        };
+        result.map_err(|Anomaly { property, call, cause }| {
+            let Object { table, number } = call.object;
+            let mut what = format!("object c{number} of table {table}");
+            for other in calls.iter().filter(|other| other.began <= call.ended) {
+                let is_proof = other.id == call.id || cause.is_some_and(|it| it.id == other.id);
+                what.push_str(&format!("\n{} {other}", if is_proof { '>' } else { ' ' }));
+            }
+            let (invariant, writes) = (self.name(), Vec::new());
+            Violation { invariant, property, key: None, writes, at: call.ended, what }
+        })
+    }
+}
+
+/// What the checks need to know about an object's table and cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TableFacts {
+    /// How concurrent writes merge.
+    pub policy: ConflictPolicy,
+    /// The replication factor of each datacenter.
+    pub replicas: BTreeMap<DcId, usize>,
+    /// The largest difference between any two clocks, the clients' included.
+    pub skew: Micros,
+}
+
+impl TableFacts {
+    /// See the fields.
+    #[must_use]
+    pub fn new(policy: ConflictPolicy, replicas: BTreeMap<DcId, usize>, skew: Micros) -> Self {
+        Self { policy, replicas, skew }
+    }
+
+    fn of(setting: &Setting, object: Object) -> Option<Self> {
+        let key = *setting.keys.keys().find(|key| key.table == object.table)?;
+        // Timestamps and deadlines are rounded to milliseconds.
+        let skew = Micros::from_millis(setting.skew_ms + 2);
+        Some(Self::new(setting.policy(key), setting.replicas_by_dc(key), skew))
+    }
+
+    /// Whether a call always reaches a replica that a request at `level` in `dc` reaches too.
+    fn overlaps(&self, call: &Call, level: ConsistencyLevel, dc: DcId) -> bool {
+        let need = |level, dc| Need::of(level, dc, &self.replicas);
+        overlap(&need(call.level, call.dc), &need(level, dc), &self.replicas)
+    }
+
+    /// Whether a call reaches a majority, so that the loss of a minority cannot undo it.
+    fn is_durable(&self, call: &Call) -> bool {
+        let quorums = [ConsistencyLevel::LocalQuorum, ConsistencyLevel::Quorum];
+        quorums.into_iter().any(|level| self.overlaps(call, level, call.dc))
+    }
+}
+
+/// A reply that breaks a contract.
+#[derive(Clone, Copy, Debug)]
+struct Anomaly<'a> {
+    property: &'static str,
+    call: &'a Call,
+    /// The call that it contradicts, if there is a single one.
+    cause: Option<&'a Call>,
+}
+
+/// Checks one contract for all objects of a simulated run.
+#[derive(Debug)]
+pub(super) struct Commands {
+    contract: Contract,
+    calls: BTreeMap<Object, Vec<Call>>,
+}
+
+impl Commands {
+    pub(super) fn new(contract: Contract) -> Self {
+        Self { contract, calls: BTreeMap::new() }
+    }
+}
+
+impl Invariant for Commands {
+    fn name(&self) -> &'static str {
+        self.contract.name()
+    }
+
+    fn observe(&mut self, observation: &Observation) {
+        if let What::Called(call) = &observation.what {
+            self.calls.entry(call.object).or_default().push(call.clone());
+        }
+    }
+
+    fn finish(&mut self, oracle: &Oracle, _: &Final) -> Result<Report, Violation> {
+        let mut report = Report::default();
+        for (object, calls) in &self.calls {
+            if let Some(table) = TableFacts::of(oracle.setting(), *object) {
+                self.contract.check(calls, &table, &mut report)?;
+            }
+        }
+        Ok(report)
+    }
+}

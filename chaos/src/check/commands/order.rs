@@ -1,0 +1,152 @@
+//! The acknowledged commands of one datacenter on one hash slot are linearizable.
+//!
+//! So no increment returns a number twice, one `SET NX` wins, a member is popped once, and a
+//! transaction is one step. Calls with an unknown outcome take effect at any later time, or never.
+//! The search is Wing and Gong's, with Lowe's cache of visited configurations.
+//!
+//! It applies to objects whose writes all reach a local majority in one datacenter and are
+//! evaluated by a leading replica. Excused: objects with too many unknown outcomes to search.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_types::{ConflictPolicy, ConsistencyLevel};
+
+use super::model::State;
+use super::{Anomaly, Report, TableFacts};
+use crate::history::{Call, Command, Op, Reply};
+
+/// Configurations of one object that are visited, at most. Most objects need under a hundred.
+const MAX_VISITS: usize = 50_000;
+
+pub(super) fn check<'a>(
+    calls: &[&'a Call],
+    table: &TableFacts,
+    report: &mut Report,
+) -> Result<(), Anomaly<'a>> {
+    let Some(home) = calls.iter().find(|call| !call.only_reads()).map(|call| call.dc) else {
+        return Ok(());
+    };
+    let is_local = |call: &Call| {
+        call.dc == home
+            && !call.is_serial()
+            && !Command::cross_slots(&call.commands)
+            && table.overlaps(call, ConsistencyLevel::LocalQuorum, home)
+    };
+    let is_ordered = |command: &Command| match command.op {
+        Op::AssignUntil(..) | Op::Expire(_) => false,
+        // A plain put bypasses the leading replica.
+        Op::Assign(..) => table.policy == ConflictPolicy::Typed,
+        _ => true,
+    };
+    let mut search = Search { policy: table.policy, acknowledged: Vec::new(), unknown: Vec::new() };
+    for &call in calls {
+        let takes_part = call.is_final || is_local(call) && call.commands.iter().all(is_ordered);
+        match (&call.result, takes_part, call.only_reads()) {
+            (_, false, false) => return Ok(()),
+            (Ok(replies), true, _) => search.acknowledged.push((call, replies)),
+            (Err(_), true, false) => search.unknown.push(call),
+            (_, _, true) => {}
+        }
+    }
+    report.checked += search.acknowledged.len() as u64;
+    search.run(report)
+}
+
+struct Search<'a> {
+    policy: ConflictPolicy,
+    /// In the order in which they began.
+    acknowledged: Vec<(&'a Call, &'a [Reply])>,
+    unknown: Vec<&'a Call>,
+}
+
+/// The calls that have been put in order, and their result.
+#[derive(Clone, Default)]
+struct Configuration {
+    acknowledged: BTreeSet<usize>,
+    unknown: BTreeSet<usize>,
+    state: State,
+}
+
+enum Task {
+    Visit(Configuration),
+    /// No acknowledged call leads on from here, so try one with an unknown outcome.
+    TryUnknown(Configuration),
+}
+
+impl<'a> Search<'a> {
+    fn run(&self, report: &mut Report) -> Result<(), Anomaly<'a>> {
+        let mut visited: BTreeMap<_, Vec<BTreeSet<usize>>> = BTreeMap::new();
+        let mut tasks = vec![Task::Visit(Configuration::default())];
+        let (mut visits, mut stuck) = (0, None::<&Call>);
+        while let Some(task) = tasks.pop() {
+            let (Task::Visit(at) | Task::TryUnknown(at)) = &task;
+            let Some(due) = self.due(at) else { return Ok(()) };
+            let at = match task {
+                Task::Visit(at) => at,
+                Task::TryUnknown(at) => {
+                    tasks.extend(self.after_unknown(&at, due).into_iter().map(Task::Visit));
+                    continue;
+                }
+            };
+            // A configuration that has used fewer unknown calls can do all that this one can.
+            let used = visited.entry((at.acknowledged.clone(), at.state.clone())).or_default();
+            if used.iter().any(|used| used.is_subset(&at.unknown)) {
+                continue;
+            }
+            used.push(at.unknown.clone());
+            visits += 1;
+            if visits > MAX_VISITS {
+                report.excuse("too many outcomes are unknown");
+                return Ok(());
+            }
+            stuck = stuck.filter(|stuck| stuck.ended >= due.ended).or(Some(due));
+            let mut next = self.after_acknowledged(&at, due);
+            // No order is better than one in which a read comes as early as it can.
+            if let Some(read) = next.iter().position(|(call, _)| call.only_reads()) {
+                tasks.push(Task::Visit(next.swap_remove(read).1));
+                continue;
+            }
+            tasks.push(Task::TryUnknown(at));
+            tasks.extend(next.into_iter().rev().map(|(_, next)| Task::Visit(next)));
+        }
+        let property = "the commands of one datacenter have one order";
+        stuck.map_or(Ok(()), |call| Err(Anomaly { property, call, cause: None }))
+    }
+
+    fn remaining<'b>(
+        &'b self,
+        at: &'b Configuration,
+    ) -> impl Iterator<Item = (usize, &'b (&'a Call, &'a [Reply]))> {
+        self.acknowledged.iter().enumerate().filter(|(index, _)| !at.acknowledged.contains(index))
+    }
+
+    /// The remaining call that ended first. The next call in the order began before that.
+    fn due(&self, at: &Configuration) -> Option<&'a Call> {
+        self.remaining(at).map(|(_, (call, _))| *call).min_by_key(|call| call.ended)
+    }
+
+    fn after_acknowledged(&self, at: &Configuration, due: &Call) -> Vec<(&'a Call, Configuration)> {
+        let ready = self.remaining(at).take_while(|(_, (call, _))| call.began <= due.ended);
+        let run = |(index, (call, replies)): (usize, &(&'a Call, &[Reply]))| {
+            let state = at.state.after(call, replies, self.policy)?;
+            let mut next = Configuration { state, ..at.clone() };
+            next.acknowledged.insert(index);
+            Some((*call, next))
+        };
+        ready.filter_map(run).collect()
+    }
+
+    fn after_unknown(&self, at: &Configuration, due: &Call) -> Vec<Configuration> {
+        let mut all = Vec::new();
+        for (index, call) in self.unknown.iter().enumerate() {
+            if call.began <= due.ended && !at.unknown.contains(&index) {
+                for state in at.state.after_late(call) {
+                    let mut next = Configuration { state, ..at.clone() };
+                    next.unknown.insert(index);
+                    all.push(next);
+                }
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,291 @@
+use meridian_service::Effect;
+use meridian_types::{ConsistencyLevel as L, NodeId, TableId};
+
+use super::*;
+use crate::history::{Command, DataType, Failure, Op, OpId, Reply};
+
+use Contract::{Atomicity, Order, Visibility};
+use Reply::{Done, Existed, Sum};
+
+const A: i64 = Op::value(0);
+const B: i64 = Op::value(1);
+const EU: DcId = DcId(1);
+const US: DcId = DcId(2);
+
+const DELETED: &str = "a deleted value stays deleted";
+const OVERWRITTEN: &str = "an overwritten value stays overwritten";
+const EXPIRED: &str = "an expired value stays expired";
+const LOST: &str = "a write is visible until it is replaced, deleted or expired";
+const UNWRITTEN: &str = "a reply shows only what was written, once";
+const UNORDERED: &str = "the commands of one datacenter have one order";
+const TORN: &str = "a command or transaction is all or nothing";
+
+/// A history in which call `n` lasts from second `n` to half a second later.
+#[derive(Clone)]
+struct History {
+    policy: ConflictPolicy,
+    data: DataType,
+    /// The datacenter and level of the following calls; `ONE` marks a final read.
+    place: (DcId, L),
+    calls: Vec<Call>,
+}
+
+fn typed(data: DataType) -> History {
+    History { policy: ConflictPolicy::Typed, data, place: (EU, L::LocalQuorum), calls: Vec::new() }
+}
+
+fn strings() -> [History; 3] {
+    [ConflictPolicy::Typed, ConflictPolicy::Siblings, ConflictPolicy::Lww]
+        .map(|policy| History { policy, ..typed(DataType::String) })
+}
+
+fn elements(all: &[(u8, i64)]) -> Reply {
+    Reply::Elements(all.to_vec())
+}
+
+fn failed(effect: Effect) -> Result<Vec<Reply>, Failure> {
+    Err(Failure { effect, code: "timeout" })
+}
+
+fn second(second: u64) -> Micros {
+    Micros::from_secs(second)
+}
+
+impl History {
+    fn at(&self, dc: DcId, level: L) -> Self {
+        Self { place: (dc, level), ..self.clone() }
+    }
+
+    fn converged(&self) -> Self {
+        self.at(US, L::One)
+    }
+
+    fn call(&self, ops: &[(u8, Op)], result: Result<Vec<Reply>, Failure>) -> Self {
+        let (mut next, number, (dc, level)) = (self.clone(), self.calls.len() as u64, self.place);
+        next.calls.push(Call {
+            id: OpId(number),
+            object: Object { table: TableId(1), number: 0 },
+            node: NodeId(1),
+            dc,
+            level,
+            is_final: level == L::One,
+            began: second(number),
+            ended: second(number) + Micros::from_millis(500),
+            commands: ops.iter().map(|&(key, op)| Command { key, data: self.data, op }).collect(),
+            result,
+        });
+        next
+    }
+
+    fn then(&self, op: Op, reply: Reply) -> Self {
+        self.call(&[(0, op)], Ok(vec![reply]))
+    }
+
+    fn unknown(&self, op: Op) -> Self {
+        self.call(&[(0, op)], failed(Effect::Unknown))
+    }
+
+    fn gets(&self, values: &[i64]) -> Self {
+        self.then(Op::Read, Reply::Elements(values.iter().map(|value| (0, *value)).collect()))
+    }
+
+    /// Makes the last two calls concurrent.
+    fn overlapping(&self) -> Self {
+        let mut next = self.clone();
+        let [.., one, other] = next.calls.as_mut_slice() else { panic!("too few calls") };
+        (one.ended, other.began) = (other.ended, one.began);
+        next
+    }
+
+    fn check(&self, contract: Contract) -> Result<Report, Violation> {
+        let replicas = BTreeMap::from([(EU, 3), (US, 3)]);
+        let table = TableFacts::new(self.policy, replicas, Micros::from_millis(100));
+        let mut report = Report::default();
+        contract.check(&self.calls, &table, &mut report).map(|()| report)
+    }
+
+    #[track_caller]
+    fn passes(&self) {
+        let reports = [Visibility, Order, Atomicity].map(|contract| self.check(contract).unwrap());
+        assert!(reports.iter().any(|report| report.checked > 0));
+        assert!(reports.iter().all(|report| report.excused.is_empty()));
+    }
+
+    #[track_caller]
+    fn fails(&self, contract: Contract, property: &str) {
+        assert_eq!(self.check(contract).unwrap_err().property, property);
+    }
+}
+
+#[test]
+fn a_delete_removes_what_a_read_at_its_level_would_see() {
+    for history in strings() {
+        for (dc, level) in [(EU, L::LocalQuorum), (US, L::Quorum)] {
+            let put = history.at(EU, level).then(Op::Assign(0, A), Done).at(dc, level);
+            put.then(Op::Delete, Existed(false)).fails(Visibility, LOST);
+            let deleted = put.then(Op::Delete, Done);
+            deleted.gets(&[]).passes();
+            deleted.gets(&[A]).fails(Visibility, DELETED);
+            deleted.converged().gets(&[A]).fails(Visibility, DELETED);
+            deleted.overlapping().gets(&[A]).passes();
+        }
+        let remote = history.then(Op::Assign(0, A), Done).at(US, L::LocalQuorum);
+        remote.then(Op::Delete, Existed(false)).converged().gets(&[A]).passes();
+    }
+}
+
+#[test]
+fn a_command_sees_an_unknown_write_once_a_read_has() {
+    let unknown = typed(DataType::String).at(EU, L::Quorum).unknown(Op::Assign(0, A));
+    unknown.then(Op::Delete, Existed(false)).gets(&[A]).passes();
+    unknown.gets(&[A]).then(Op::Delete, Existed(false)).fails(Visibility, LOST);
+}
+
+#[test]
+fn a_refused_write_is_never_seen() {
+    let refused =
+        typed(DataType::String).call(&[(0, Op::Assign(0, A))], failed(Effect::NotApplied));
+    refused.gets(&[]).passes();
+    refused.gets(&[A]).fails(Visibility, UNWRITTEN);
+}
+
+#[test]
+fn an_increment_never_returns_a_number_twice() {
+    let first = typed(DataType::String).then(Op::Add(0, 1), Sum(1));
+    first.then(Op::Add(0, 2), Sum(3)).overlapping().passes();
+    let both_from_zero = first.then(Op::Add(0, 2), Sum(2)).overlapping();
+    both_from_zero.fails(Order, UNORDERED);
+    let remote = first.at(US, L::LocalQuorum).then(Op::Add(0, 2), Sum(2)).converged();
+    remote.gets(&[3]).passes();
+    remote.gets(&[2]).fails(Visibility, LOST);
+    remote.gets(&[4]).fails(Visibility, UNWRITTEN);
+}
+
+#[test]
+fn a_reset_removes_the_increments_that_it_saw() {
+    let reset = typed(DataType::String).then(Op::Add(0, 1), Sum(1)).then(Op::Assign(0, A), Done);
+    reset.gets(&[A]).passes();
+    reset.gets(&[A + 1]).fails(Visibility, OVERWRITTEN);
+    reset.gets(&[A + 1]).fails(Order, UNORDERED);
+}
+
+#[test]
+fn one_conditional_write_wins() {
+    for history in strings() {
+        let first = history.then(Op::AssignIfAbsent(A), Existed(false));
+        let second = |existed| first.then(Op::AssignIfAbsent(B), Existed(existed)).overlapping();
+        second(true).gets(&[A]).passes();
+        second(true).gets(&[B]).fails(Order, UNORDERED);
+        second(false).fails(Order, UNORDERED);
+    }
+}
+
+#[test]
+fn a_member_is_popped_once() {
+    let popped = typed(DataType::Set)
+        .then(Op::Assign(1, 0), Existed(false))
+        .then(Op::Pop, elements(&[(1, 0)]));
+    popped.then(Op::Pop, elements(&[])).overlapping().passes();
+    popped.then(Op::Pop, elements(&[(1, 0)])).overlapping().fails(Order, UNORDERED);
+    popped.at(US, L::LocalQuorum).then(Op::Pop, elements(&[(1, 0)])).passes();
+}
+
+#[test]
+fn an_unknown_command_merges_once_at_any_later_time() {
+    let added = typed(DataType::String).unknown(Op::Add(0, 1)).then(Op::Add(0, 2), Sum(2));
+    added.gets(&[2]).gets(&[3]).passes();
+    added.gets(&[3]).gets(&[2]).fails(Order, UNORDERED);
+
+    // The deposed leader deleted the assignment, and never saw the increment.
+    let set = typed(DataType::String).then(Op::Assign(0, A), Done);
+    let deleted = set.unknown(Op::Delete).then(Op::Add(0, 2), Sum(A + 2));
+    for value in [&[A + 2][..], &[2], &[]] {
+        deleted.gets(value).passes();
+    }
+    deleted.gets(&[A]).fails(Order, UNORDERED);
+    deleted.gets(&[2]).gets(&[]).fails(Order, UNORDERED);
+
+    let [_, siblings, _] = strings();
+    let won = siblings.unknown(Op::AssignIfAbsent(A)).then(Op::AssignIfAbsent(B), Existed(false));
+    won.gets(&[A, B]).passes();
+    won.gets(&[A]).fails(Order, UNORDERED);
+}
+
+#[test]
+fn a_reader_never_sees_half_a_command() {
+    let hset = |value| [(0, Op::Assign(0, value)), (0, Op::Assign(1, value))];
+    let old = typed(DataType::Hash).call(&hset(A), Ok(vec![Existed(false); 2]));
+    let crashed = old.call(&hset(B), failed(Effect::Unknown));
+    for history in [crashed.clone(), crashed.converged()] {
+        let reads = |a, b| history.then(Op::Read, elements(&[(0, a), (1, b)]));
+        reads(A, A).passes();
+        reads(B, B).passes();
+        reads(B, A).fails(Atomicity, TORN);
+        reads(B, A).fails(Order, UNORDERED);
+    }
+    crashed.then(Op::Remove(1), Existed(true)).then(Op::Read, elements(&[(0, B)])).passes();
+}
+
+#[test]
+fn a_batch_across_slots_ends_up_whole_or_absent() {
+    let writes = [0, 1, 2].map(|key| (key, Op::Assign(0, A)));
+    let batch = typed(DataType::String).call(&writes, failed(Effect::Unknown));
+    let reads = |history: &History, present: &[bool]| {
+        let ops: Vec<_> = (0..).zip(present).map(|(key, _)| (key, Op::Read)).collect();
+        let reply = |present: &bool| elements(if *present { &[(0, A)] } else { &[] });
+        history.call(&ops, Ok(present.iter().map(reply).collect()))
+    };
+    reads(&batch.converged(), &[true; 3]).passes();
+    reads(&batch.converged(), &[false; 3]).passes();
+    reads(&batch.converged(), &[true, true, false]).fails(Atomicity, TORN);
+    reads(&batch, &[true, true, false]).passes();
+    reads(&batch, &[true, false]).fails(Atomicity, TORN);
+}
+
+#[test]
+fn a_ttl_belongs_to_the_write_that_set_it() {
+    for history in strings() {
+        let old = history.then(Op::AssignUntil(A, second(2)), Done);
+        let both = old.at(US, L::LocalQuorum).then(Op::Assign(0, B), Done).gets(&[B]).converged();
+        both.gets(&[B]).passes();
+        both.gets(&[]).fails(Visibility, LOST);
+        both.gets(&[A]).fails(Visibility, EXPIRED);
+    }
+}
+
+#[test]
+fn expire_changes_only_the_lifetime() {
+    for history in strings() {
+        let set = history.then(Op::AssignUntil(A, second(2)), Done);
+        let renewed = set.then(Op::Expire(second(4)), Existed(true));
+        renewed.gets(&[]).fails(Visibility, LOST);
+        renewed.gets(&[A]).gets(&[A]).gets(&[A]).gets(&[]).passes();
+        renewed.gets(&[A]).gets(&[A]).gets(&[A]).gets(&[A]).fails(Visibility, EXPIRED);
+
+        let deleted = history.then(Op::Assign(0, A), Done).then(Op::Delete, Done);
+        let raced = deleted.then(Op::Expire(second(9)), Existed(true)).overlapping();
+        raced.gets(&[]).passes();
+        raced.gets(&[A]).fails(Visibility, DELETED);
+    }
+}
+
+#[test]
+fn serial_and_other_levels_see_each_other() {
+    for history in strings() {
+        let serial = history.at(EU, L::Serial).then(Op::Assign(0, A), Done).at(US, L::Quorum);
+        serial.gets(&[A]).passes();
+        serial.gets(&[]).fails(Visibility, LOST);
+        serial.then(Op::Delete, Done).at(EU, L::Serial).gets(&[A]).fails(Visibility, DELETED);
+        let plain = history.then(Op::Assign(0, A), Done).at(EU, L::LocalSerial);
+        plain.then(Op::AssignIfAbsent(B), Existed(false)).fails(Visibility, LOST);
+    }
+}
+
+#[test]
+fn a_violation_marks_the_calls_that_prove_it() {
+    let history = typed(DataType::String).then(Op::Add(0, 4), Sum(4)).then(Op::Assign(0, B), Done);
+    let what = history.gets(&[B + 4]).check(Visibility).unwrap_err().what;
+    let marked: Vec<_> = what.lines().filter(|line| line.starts_with('>')).collect();
+    let [reset, read] = marked[..] else { panic!("{what}") };
+    assert!(reset.ends_with("SET k0 v1 -> ok") && read.ends_with("GET k0 -> [e0=v1+i2]"), "{what}");
+}

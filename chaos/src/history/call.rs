@@ -1,0 +1,262 @@
+//! Commands and their replies, as clients saw them.
+//!
+//! Nothing here comes from inside a node, so a client of real processes can record the same history.
+
+use std::fmt;
+
+use meridian_service::Effect;
+use meridian_types::{ConsistencyLevel, DcId, NodeId, TableId};
+
+use super::{Failure, OpId};
+use crate::sim::Micros;
+
+/// A few keys that no other object's calls use. Each object's history is checked separately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Object {
+    /// The table of its keys.
+    pub table: TableId,
+    /// Unique in a run.
+    pub number: u32,
+}
+
+impl Object {
+    /// The number of calls for which [`Op::value`] and [`Op::increment`] have distinct results.
+    pub const MAX_CALLS: u32 = 40;
+
+    /// The name of a key. Keys 0 and 1 share a hash slot, as do 2 and 3, and so on.
+    #[must_use]
+    pub fn key_name(self, key: u8) -> String {
+        format!("{{c{}.{}}}{key}", self.number, key / 2)
+    }
+}
+
+/// A completed request: one command, or several that must be applied atomically.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Call {
+    /// Unique in a run. Calls are never retried.
+    pub id: OpId,
+    /// The object whose keys it uses.
+    pub object: Object,
+    /// The coordinator.
+    pub node: NodeId,
+    /// The coordinator's datacenter.
+    pub dc: DcId,
+    /// The consistency level.
+    pub level: ConsistencyLevel,
+    /// Whether this is a read after the cluster converged, which sees everything at any level.
+    pub is_final: bool,
+    /// When the client sent it.
+    pub began: Micros,
+    /// When the client got the result or gave up.
+    pub ended: Micros,
+    /// The commands, in order.
+    pub commands: Vec<Command>,
+    /// One reply per command. A lost reply is a failure with an unknown effect.
+    pub result: Result<Vec<Reply>, Failure>,
+}
+
+impl Call {
+    /// Whether the call may have had an effect.
+    #[must_use]
+    pub fn may_have_run(&self) -> bool {
+        self.result.as_ref().err().is_none_or(|failure| failure.effect == Effect::Unknown)
+    }
+
+    /// Whether all its commands are reads.
+    #[must_use]
+    pub fn only_reads(&self) -> bool {
+        Command::only_read(&self.commands)
+    }
+
+    /// Whether it runs at SERIAL or LOCAL_SERIAL.
+    #[must_use]
+    pub fn is_serial(&self) -> bool {
+        matches!(self.level, ConsistencyLevel::Serial | ConsistencyLevel::LocalSerial)
+    }
+
+    /// The kind of request, for statistics.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self.commands.as_slice() {
+            all if Command::cross_slots(all) => "cross-slot batch",
+            [first, rest @ ..] if rest.iter().all(|it| it.key == first.key) => first.name(),
+            _ => "transaction",
+        }
+    }
+}
+
+/// An operation on one key of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Command {
+    /// The key; see [`Object::key_name`].
+    pub key: u8,
+    /// The key's data type, which is the same in all calls.
+    pub data: DataType,
+    /// The operation.
+    pub op: Op,
+}
+
+impl Command {
+    pub(crate) fn only_read(commands: &[Self]) -> bool {
+        commands.iter().all(|command| command.op == Op::Read)
+    }
+
+    pub(crate) fn cross_slots(commands: &[Self]) -> bool {
+        commands.windows(2).any(|pair| pair[0].key / 2 != pair[1].key / 2)
+    }
+
+    /// The name of the corresponding Redis command.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match (self.op, self.data) {
+            (Op::Read, DataType::String) => "GET",
+            (Op::Read, DataType::Set) => "SMEMBERS",
+            (Op::Read, DataType::Hash) => "HGETALL",
+            (Op::Assign(..), DataType::String) => "SET",
+            (Op::Assign(..), DataType::Set) => "SADD",
+            (Op::Assign(..), DataType::Hash) => "HSET",
+            (Op::AssignUntil(..), _) => "SET PXAT",
+            (Op::AssignIfAbsent(_), _) => "SETNX",
+            (Op::Swap(_), _) => "GETSET",
+            (Op::Add(..), DataType::Hash) => "HINCRBY",
+            (Op::Add(..), _) => "INCRBY",
+            (Op::Remove(_), DataType::Hash) => "HDEL",
+            (Op::Remove(_), _) => "SREM",
+            (Op::Pop, _) => "SPOP",
+            (Op::Delete, _) => "DEL",
+            (Op::Expire(_), _) => "PEXPIREAT",
+        }
+    }
+}
+
+/// A key is a map from elements to numbers. A string has only element 0; a set has only value 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum DataType {
+    /// A string that holds a number, or a key of a table that is not typed.
+    String,
+    /// A set.
+    Set,
+    /// A hash whose fields hold numbers.
+    Hash,
+}
+
+/// An operation. Its values must come from [`Self::value`] and [`Self::increment`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Op {
+    /// Returns the whole key.
+    Read,
+    /// Gives an element a value.
+    Assign(u8, i64),
+    /// Gives a string a value and a deadline.
+    AssignUntil(i64, Micros),
+    /// Gives a string a value unless it has one.
+    AssignIfAbsent(i64),
+    /// Gives a string a value and returns the old one.
+    Swap(i64),
+    /// Adds to an element and returns the sum.
+    Add(u8, i64),
+    /// Removes an element.
+    Remove(u8),
+    /// Removes any one element and returns it.
+    Pop,
+    /// Deletes the key.
+    Delete,
+    /// Gives the key a deadline.
+    Expire(Micros),
+}
+
+impl Op {
+    /// The value that an object's `nth` call assigns. It has no bit in common with any increment,
+    /// so a number identifies the assignment and all increments that it consists of.
+    #[must_use]
+    pub const fn value(nth: u32) -> i64 {
+        (nth as i64 + 1) << Object::MAX_CALLS
+    }
+
+    /// The amount that an object's `nth` call adds.
+    #[must_use]
+    pub const fn increment(nth: u32) -> i64 {
+        1 << nth
+    }
+}
+
+/// The reply to a command.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Reply {
+    /// Success, with no information about the key.
+    Done,
+    /// Whether the command's element or key existed before it.
+    Existed(bool),
+    /// Elements and their values, sorted. A string with siblings has element 0 several times.
+    Elements(Vec<(u8, i64)>),
+    /// The result of an addition.
+    Sum(i64),
+}
+
+/// Prints a number as its parts: `v3+i5` is the value of call 3 plus the increment of call 5.
+struct Parts(i64);
+
+impl fmt::Display for Parts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0 <= 0 {
+            return write!(f, "{}", self.0);
+        }
+        let value = self.0 >> Object::MAX_CALLS;
+        let value = (value > 0).then(|| format!("v{}", value - 1));
+        let increments = (0..Object::MAX_CALLS).filter(|nth| self.0 & Op::increment(*nth) != 0);
+        let parts: Vec<_> = value.into_iter().chain(increments.map(|n| format!("i{n}"))).collect();
+        f.write_str(&parts.join("+"))
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} k{}", self.name(), self.key)?;
+        match (self.op, self.data) {
+            (Op::Assign(element, _), DataType::Set) | (Op::Remove(element), _) => {
+                write!(f, " e{element}")
+            }
+            (Op::Assign(element, value) | Op::Add(element, value), DataType::Hash) => {
+                write!(f, " e{element} {}", Parts(value))
+            }
+            (Op::Assign(_, n) | Op::Add(_, n) | Op::AssignIfAbsent(n) | Op::Swap(n), _) => {
+                write!(f, " {}", Parts(n))
+            }
+            (Op::AssignUntil(value, at), _) => write!(f, " {} {at}", Parts(value)),
+            (Op::Expire(at), _) => write!(f, " {at}"),
+            (Op::Read | Op::Pop | Op::Delete, _) => Ok(()),
+        }
+    }
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done => f.write_str("ok"),
+            Self::Existed(existed) => f.write_str(if *existed { "existed" } else { "was absent" }),
+            Self::Sum(sum) => Parts(*sum).fmt(f),
+            Self::Elements(all) => {
+                let all = all.iter().map(|(element, n)| format!("e{element}={}", Parts(*n)));
+                write!(f, "[{}]", all.collect::<Vec<_>>().join(" "))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { began, ended, node, level, .. } = self;
+        let commands: Vec<_> = self.commands.iter().map(ToString::to_string).collect();
+        let result = match &self.result {
+            Ok(replies) => replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+            Err(failure) if self.may_have_run() => format!("unknown ({})", failure.code),
+            Err(failure) => format!("not applied ({})", failure.code),
+        };
+        let commands = commands.join("; ");
+        write!(f, "{began} .. {ended} node {node} {level}: {commands} -> {result}")
+    }
+}

@@ -1,0 +1,102 @@
+//! The commands of each workload.
+
+use meridian_types::ConflictPolicy;
+
+use crate::history::{Command, DataType, Op};
+use crate::scenario::OpKind;
+use crate::sim::{Draw, Micros};
+
+/// Members of a set, and fields of a hash that expires. Few, so that clients conflict.
+const ELEMENTS: [u8; 3] = [0, 1, 2];
+
+/// What is already decided about a call.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Choice {
+    pub(super) policy: ConflictPolicy,
+    pub(super) reads: bool,
+    /// Whether only one datacenter uses the object.
+    pub(super) is_local: bool,
+    pub(super) is_serial: bool,
+    /// The number of earlier calls on the object.
+    pub(super) nth: u32,
+    /// The deadline, should the call set one.
+    pub(super) deadline: Micros,
+}
+
+impl Choice {
+    pub(super) fn draw(self, kind: OpKind, draw: &mut Draw) -> Vec<Command> {
+        let (value, by) = (Op::value(self.nth), Op::increment(self.nth));
+        let element = draw.pick(&ELEMENTS).copied().unwrap_or_default();
+        let is_typed = self.policy == ConflictPolicy::Typed;
+        let on_hash = is_typed && draw.below(2) == 0;
+        let mut any =
+            |ops: &[Op]| draw.pick(ops).copied().filter(|_| !self.reads).unwrap_or(Op::Read);
+        let on = |key, data, op| Command { key, data, op };
+        let string = |op| vec![on(0, DataType::String, op)];
+        let (set, set_nx) = (Op::Assign(0, value), Op::AssignIfAbsent(value));
+        match kind {
+            OpKind::SetCommands => {
+                let add = Op::Assign(element, 0);
+                let op =
+                    any(&[add, add, add, add, Op::Remove(element), Op::Pop, Op::Pop, Op::Delete]);
+                vec![on(0, DataType::Set, op)]
+            }
+            OpKind::HashCommands => {
+                let add = Op::Add(2, by);
+                let first =
+                    any(&[set, set, set, add, add, Op::Remove(0), Op::Remove(2), Op::Delete]);
+                // Fields 0 and 1 are always written together.
+                let second = match first {
+                    Op::Assign(..) => Some(Op::Assign(1, value)),
+                    Op::Remove(0) => Some(Op::Remove(1)),
+                    _ => None,
+                };
+                [first].into_iter().chain(second).map(|op| on(0, DataType::Hash, op)).collect()
+            }
+            OpKind::Transaction => {
+                let op = any(&[set, set, Op::Add(0, by), Op::Add(0, by), Op::Delete]);
+                let mut all = vec![on(0, DataType::String, op), on(1, DataType::Hash, op)];
+                if op == set {
+                    all.insert(0, on(1, DataType::Hash, Op::Read));
+                    all.push(on(0, DataType::String, Op::Read));
+                }
+                all
+            }
+            OpKind::CrossSlot => {
+                let (keys, op): (&[u8], _) =
+                    if self.reads { (&[0, 1], Op::Read) } else { (&[0, 1, 2, 4], set) };
+                keys.iter().map(|key| on(*key, DataType::String, op)).collect()
+            }
+            OpKind::ExpiryCommands if on_hash => {
+                let (set, expire) = (Op::Assign(element, value), Op::Expire(self.deadline));
+                vec![on(1, DataType::Hash, any(&[set, set, set, expire, expire, Op::Delete]))]
+            }
+            OpKind::ExpiryCommands => {
+                let (set_ex, expire) =
+                    (Op::AssignUntil(value, self.deadline), Op::Expire(self.deadline));
+                string(any(&[set, set, set_ex, set_ex, expire, expire, Op::Delete]))
+            }
+            OpKind::SerialMixed if self.is_serial => {
+                string(any(&[set, set_nx, set_nx, Op::Delete]))
+            }
+            OpKind::SerialMixed => string(any(&[set, set, Op::Delete])),
+            _ if is_typed => {
+                let add = Op::Add(0, by);
+                string(any(&[
+                    add,
+                    add,
+                    add,
+                    add,
+                    set,
+                    Op::Swap(value),
+                    set_nx,
+                    set_nx,
+                    Op::Delete,
+                    Op::Delete,
+                ]))
+            }
+            _ if self.is_local => string(any(&[set_nx, set_nx, Op::Delete])),
+            _ => string(any(&[set, set_nx, Op::Delete])),
+        }
+    }
+}
