@@ -6,11 +6,12 @@
 //! the times of requests and of acknowledgements, not from what writes say that they replace. An addition
 //! that several replicas acknowledge is one, whether or not they wrote anything.
 //!
-//! What is neither is not judged: it may be there or not. Keys that end are `ends`' business.
+//! (c) Whatever its leading replica had, a removal removes every addition that a read at its level would have
+//! seen; see [`elements`]. Keys with a TTL are checked by `ends`.
 
 use meridian_crdt::Dot;
 
-use super::{Invariant, Report, Violation};
+use super::{Invariant, Report, Violation, elements};
 use crate::history::{Final, Key, KeyRow, Mint, Need, Oracle, Sure, Write, WriteKind, WriteName};
 use crate::sim::Micros;
 
@@ -51,6 +52,7 @@ impl Invariant for Members {
                 });
             }
         }
+        elements::check(NAME, (oracle, end), |key| !key.may_end())?;
         Ok(report)
     }
 }

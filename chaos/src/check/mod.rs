@@ -16,6 +16,7 @@ mod convergence;
 mod counters;
 mod counts;
 mod deletes;
+mod elements;
 mod ends;
 mod hints;
 mod judge;

@@ -14,13 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_crdt::{Actor, Dot};
 
 use super::{Invariant, Report, Violation};
-use crate::history::{Final, Key, Mint, Observation, Oracle, Shown, Sure, What, Write, WriteKind};
+use crate::history::{Final, Key, Mint, Observation, Oracle, Shown, What, Write, WriteKind};
 use crate::sim::Micros;
 
 const NAME: &str = "numbers";
-
-/// What has not come by itself after this time may have been brought by a pull or a repair.
-const BROUGHT_AFTER: Micros = Micros::from_millis(200);
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -126,92 +123,40 @@ impl Left {
     }
 }
 
-/// The writes to a row, in an order in which each comes after what it has seen.
-struct Row<'a> {
-    oracle: &'a Oracle,
-    mints: Vec<&'a Mint>,
-    /// The writes that deleted the whole key.
-    clears: Vec<&'a Mint>,
-}
-
-impl<'a> Row<'a> {
-    fn of(oracle: &'a Oracle, key: Key) -> Self {
-        let mut mints: Vec<_> = oracle.mints_of(key).collect();
-        mints.sort_by_key(|mint| (mint.stamp, mint.dot));
-        let clears = oracle.mints_of(key.head()).filter(|mint| !mint.cleared.is_empty()).collect();
-        Self { oracle, mints, clears }
-    }
-
-    /// What those of some writes left that no other one of them replaces. What was cleared is out of sight for who
-    /// knows of the clear.
-    fn join_of(
-        &self,
-        seen: impl Fn(&Mint) -> bool,
-        clears_seen: impl Fn(&Mint) -> bool,
-        left: &BTreeMap<Dot, Left>,
-    ) -> Left {
-        let seen: Vec<_> = self.mints.iter().filter(|mint| seen(mint)).collect();
-        let clears: Vec<_> = self.clears.iter().filter(|clear| clears_seen(clear)).collect();
-        let mut joined = Left::default();
-        for mint in &seen {
-            let is_replaced = seen.iter().any(|by| self.oracle.covers(by, mint.dot) == Sure::Yes);
-            if !is_replaced && !clears.iter().any(|clear| clear.cleared.contains(mint.dot)) {
-                left.get(&mint.dot).into_iter().for_each(|left| joined.join(left));
-            }
+/// What each write to a row left; `None` if the context of one was never on the wire.
+fn all_left(oracle: &Oracle, key: Key) -> Option<BTreeMap<Dot, Left>> {
+    let mut mints: Vec<_> = oracle.mints_of(key).collect();
+    mints.sort_by_key(|mint| (mint.stamp, mint.dot));
+    let mut left: BTreeMap<Dot, Left> = BTreeMap::new();
+    for mint in mints {
+        let (context, write) = (mint.context.as_ref()?, oracle.write(mint.write?)?);
+        let mut own = Left::default();
+        left.iter().filter(|(dot, _)| context.contains(**dot)).for_each(|(_, seen)| own.join(seen));
+        match write.kind {
+            WriteKind::Add(_) => drop(own.held.insert(mint.dot)),
+            _ => own.deleted.clone_from(&own.held),
         }
-        joined
+        left.insert(mint.dot, own);
     }
-
-    /// What each write left; `None` where it was not seen what one of them had seen.
-    fn all_left(&self) -> Option<BTreeMap<Dot, Left>> {
-        let mut left = BTreeMap::new();
-        for mint in &self.mints {
-            let (context, write) = (mint.context.as_ref()?, self.oracle.write(mint.write?)?);
-            let seen = |other: &Mint| other.dot != mint.dot && context.contains(other.dot);
-            let is_addition = matches!(write.kind, WriteKind::Add(_));
-            // Who deletes a number also says how much he has seen of what was cleared before.
-            let asked = write.invoked();
-            let has_seen = |clear: &Mint| is_addition && self.had(mint, clear, asked) == Sure::Yes;
-            let matters = |clear: &&&Mint| {
-                self.mints.iter().any(|other| seen(other) && clear.cleared.contains(other.dot))
-            };
-            let is_unsure = |clear: &&Mint| self.had(mint, clear, asked) == Sure::Maybe;
-            if is_addition && self.clears.iter().filter(matters).any(is_unsure) {
-                return None;
-            }
-            let mut own = self.join_of(seen, has_seen, &left);
-            match is_addition {
-                true => drop(own.held.insert(mint.dot)),
-                false => own.deleted.clone_from(&own.held),
-            }
-            left.insert(mint.dot, own);
-        }
-        Some(left)
-    }
-
-    /// Whether the replica that did a write knew of a clear. It may have heard of it between doing the write and
-    /// sending it, which can take long where much is to be sent; and a pull or a repair brings it before anybody says
-    /// so.
-    fn had(&self, mint: &Mint, clear: &Mint, asked: Micros) -> Sure {
-        let told = clear.told_by(mint.dot.actor.node, None);
-        let context = mint.context.as_ref();
-        match told.filter(|at| Some(*at) <= mint.on_wire) {
-            _ if context.is_some_and(|context| context.contains(clear.dot)) => Sure::Yes,
-            Some(_) if clear.cleared.contains(mint.dot) => Sure::No,
-            Some(told) if told < asked => Sure::Yes,
-            Some(_) => Sure::Maybe,
-            None if clear.on_wire.is_none() || clear.cleared.contains(mint.dot) => Sure::No,
-            None if clear.on_wire.map(|at| at + BROUGHT_AFTER) < mint.on_wire => Sure::Maybe,
-            None => Sure::No,
-        }
-    }
+    Some(left)
 }
 
 /// What the number may be; `None` where nobody can say.
 fn sums(oracle: &Oracle, key: Key) -> Option<BTreeSet<i64>> {
-    let row = Row::of(oracle, key);
-    let is_alive = |mint: &Mint| oracle.is_alive(mint.key, mint.dot);
-    let shown = row.join_of(is_alive, is_alive, &row.all_left()?);
+    let (left, mut shown) = (all_left(oracle, key)?, Left::default());
+    left.iter().filter(|(dot, _)| oracle.is_alive(key, **dot)).for_each(|(_, it)| shown.join(it));
+    let (kept, lost): (Vec<_>, Vec<_>) =
+        oracle.mints_of(key.head()).partition(|clear| oracle.is_alive(key, clear.dot));
+    for (dot, left) in &left {
+        if kept.iter().any(|clear| clear.cleared.contains(*dot)) {
+            shown.deleted.extend(&left.held);
+        }
+    }
+    // A later increment may or may not have preserved the effect of a clear that was lost.
+    let is_open = |dot: &Dot| lost.iter().any(|clear| clear.cleared.contains(*dot));
+    if shown.held.difference(&shown.deleted).any(is_open) {
+        return None;
+    }
     let by = |dot: &Dot| match oracle.write(oracle.mint(key, *dot)?.write?)?.kind {
         WriteKind::Add(by) => Some(by),
         _ => None,

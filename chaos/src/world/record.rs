@@ -52,11 +52,10 @@ enum Named {
 }
 
 /// A write on its way to a replica.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Copied {
-    /// Unless no client uses the row: that of a field that holds a set has one before it.
-    key: Option<Key>,
-    dot: Dot,
+    /// Its deltas, without those of rows that the checks do not know.
+    rows: Vec<(Key, Dot)>,
     hinted: bool,
 }
 
@@ -165,16 +164,21 @@ impl Inner {
         }
     }
 
-    fn saw_write(&mut self, at: Micros, call: u64, write: &WriteDelta) {
+    /// Notes a delta, or a group that ends with it.
+    fn saw_write(&mut self, at: Micros, call: u64, earlier: &[(Bytes, Delta)], write: &WriteDelta) {
         let WriteDelta { row, delta, write_id, reply_to, hinted, .. } = write;
-        let key = Key::parse(row.table, &row.key);
-        if let Some(key) = key {
+        let mut rows = Vec::new();
+        for (name, delta) in
+            earlier.iter().map(|(name, delta)| (name, delta)).chain([(&row.key, delta)])
+        {
+            let Some(key) = Key::parse(row.table, name) else { continue };
+            rows.push((key, delta.entry.dot));
             let name = name_of(*write_id, delta.entry.value.as_deref());
             let name = if key.row == KeyRow::Only { name } else { name.map(WriteName::whole) };
             let context = Some(delta.context.clone());
             self.mint(at, (row.keyspace, row.vnode), key, name, &delta.entry, context);
         }
-        let copied = Copied { key, dot: delta.entry.dot, hinted: *hinted };
+        let copied = Copied { rows, hinted: *hinted };
         if self.pending.insert((*reply_to, call), copied).is_none() {
             self.oldest.push_back((*reply_to, call));
         }
@@ -201,14 +205,17 @@ impl Inner {
                 batch.writes.into_iter().for_each(|write| self.saw_kept(write));
             }
             PeerBody::Request(ReplicaRequest::Write(write)) => {
-                self.saw_write(at, message.call, &write);
+                self.saw_write(at, message.call, &[], &write);
+            }
+            PeerBody::Request(ReplicaRequest::WriteGroup(group)) => {
+                self.saw_write(at, message.call, &group.earlier, &group.last);
             }
             PeerBody::Reply(ReplicaReply::Written(Written { known, .. })) => {
                 let (holder, target) = (stream.to, stream.from);
-                let copied = self.pending.get(&(holder, message.call)).copied();
-                let Some(Copied { key, dot, hinted }) = copied else { return };
+                let copied = self.pending.get(&(holder, message.call)).cloned();
+                let Some(Copied { rows, hinted }) = copied else { return };
                 let mut tell = |what| self.told.push(Observation { at, what });
-                if let Some(key) = key {
+                for (key, dot) in rows {
                     tell(What::ReplicaAcked { node: target, key, dot });
                 }
                 if hinted {

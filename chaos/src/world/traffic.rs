@@ -84,6 +84,8 @@ fn purpose(body: &PeerBody) -> &'static str {
     match body {
         PeerBody::Request(ReplicaRequest::Write(write)) if write.hinted => "hint",
         PeerBody::Request(ReplicaRequest::Write(_)) => "write",
+        PeerBody::Request(ReplicaRequest::WriteGroup(group)) if group.last.hinted => "hint",
+        PeerBody::Request(ReplicaRequest::WriteGroup(_)) => "write",
         PeerBody::Request(ReplicaRequest::Read { .. }) => "read",
         PeerBody::Request(ReplicaRequest::Holds(_)) => "holds",
         PeerBody::Request(_) => "other request",

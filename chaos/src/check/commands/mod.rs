@@ -91,7 +91,7 @@ impl TableFacts {
         Self { policy, replicas, skew }
     }
 
-    fn of(setting: &Setting, object: Object) -> Option<Self> {
+    pub(super) fn of(setting: &Setting, object: Object) -> Option<Self> {
         let key = *setting.keys.keys().find(|key| key.table == object.table)?;
         // Timestamps and deadlines are rounded to milliseconds.
         let skew = Micros::from_millis(setting.skew_ms + 2);

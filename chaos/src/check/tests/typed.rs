@@ -5,7 +5,7 @@ use meridian_crdt::Dot;
 use meridian_types::Millis;
 
 use super::*;
-use crate::history::testing::{MERGED, TYPED, context};
+use crate::history::testing::{MERGED, TYPED};
 use crate::history::{KeyRow, Shown};
 
 const fn row(number: u32, row: KeyRow) -> Key {
@@ -68,12 +68,11 @@ fn what_was_added_counts_once() {
 }
 
 #[test]
-fn a_number_in_a_map_is_as_its_last_writers_saw_it() {
+fn a_delete_resets_exactly_the_increments_that_it_saw() {
     const FIELD: Key = row(2, KeyRow::Element(2));
     let all = [dot(1, 1), dot(2, 1), dot(1, 2)];
-    // Who deletes the field says how much of it he has seen, who deletes the map does not.
-    for (deletes, left) in [(FIELD.head(), "7"), (FIELD, "2")] {
-        for (knows, left) in [(&all[..1], left), (&all[..2], "2")] {
+    for deletes in [FIELD.head(), FIELD] {
+        for knows in [&all[..1], &all[..2]] {
             let mut history = History::of(FIELD);
             history.wrote(1, WriteKind::Add(5), all[0], &[]);
             history.key = deletes;
@@ -82,7 +81,7 @@ fn a_number_in_a_map_is_as_its_last_writers_saw_it() {
             history.wrote(3, WriteKind::Add(2), all[2], knows);
             for number in ["7", "2"] {
                 let is = shows("numbers", &history, &all, &[(FIELD, number)]);
-                assert_eq!(is.is_ok(), number == left, "{number} after {deletes}, {knows:?}");
+                assert_eq!(is.is_ok(), number == "2", "{number} after {deletes}, {knows:?}");
             }
         }
     }
@@ -93,41 +92,40 @@ fn a_key_is_gone_after_its_end_and_begins_anew() {
     const FIRST: Key = row(10, KeyRow::Element(0));
     const SECOND: Key = row(10, KeyRow::Element(1));
     let known = [dot(1, 1), dot(2, 1), dot(2, 2)];
-    let is = |history: &History, known: &[Dot], rows: &[Key]| {
+    let is = |history: &History, rows: &[Key]| {
         let rows: Vec<_> = rows.iter().map(|row| (*row, "")).collect();
-        shows("ends", history, known, &rows).map(|report| report.checked)
+        shows("ends", history, &known, &rows).map(|report| report.checked)
     };
-    let begun = |ends: u64| {
+    let expiring = |deadline: u64| {
         let mut history = History::of(FIRST);
         history.wrote(1, PUT, known[0], &[]);
         history.key = FIRST.head();
-        history.wrote(2, WriteKind::End(Millis(ends)), known[1], &[]);
+        history.wrote(2, WriteKind::End(Millis(deadline)), known[1], &[]);
         history
     };
-    let mut history = begun(992);
-    assert_eq!(is(&history, &known[..2], &[]), Ok(3));
-    assert_eq!(is(&history, &known[..2], &[FIRST]), Err("an expired key is absent"));
+    let lost = Err("a write is visible until it is replaced, deleted or expired");
+    assert_eq!(is(&expiring(2_000), &[FIRST]), Ok(3));
+    assert_eq!(is(&expiring(2_000), &[]), lost);
+    let mut history = expiring(900);
+    assert_eq!(is(&history, &[]), Ok(3));
+    assert_eq!(is(&history, &[FIRST]), Err("an expired value stays expired"));
+    // Let more than the clock skew pass.
+    (0..5).for_each(|_| history.tell(What::Healed));
     history.key = SECOND;
     history.wrote(3, PUT, known[2], &[]);
-    assert_eq!(is(&history, &known, &[SECOND]), Ok(3));
-    let wrong = Err("a write after a key's expiry is visible");
-    assert_eq!(is(&history, &known, &[]), wrong);
+    assert_eq!(is(&history, &[SECOND]), Ok(3));
+    assert_eq!(is(&history, &[]), lost);
+}
 
-    // Node 3 takes it for over, and clears what is younger.
-    let mut history = begun(900);
-    history.key = SECOND;
-    history.wrote(3, PUT, known[2], &[]);
-    let key = FIRST.head();
-    let (dot, stamp, cleared) = (dot(3, 1), Hlc(4), context(&known));
-    let context = Some(cleared.clone());
-    history.tell(What::Minted { write: None, key, dot, stamp, context, cleared });
-    assert_eq!(is(&history, &[&known[..], &[dot]].concat(), &[]), wrong);
-
-    // An end that had passed when it was set deletes what its replica had, and no more.
-    let mut history = begun(0);
-    history.key = SECOND;
-    history.wrote(3, PUT, known[2], &[]);
-    assert!(is(&history, &known, &[SECOND]).is_ok());
+#[test]
+fn a_stale_leader_does_not_excuse_a_removal() {
+    let mut history = History::of(MEMBER);
+    history.wrote(1, PUT, dot(1, 1), &[]);
+    let attempt = history.write(2, L::Quorum, DELETE, None);
+    let nothing = WriteAnswer::Done { applied: false, stamp: Hlc::ZERO, context: None };
+    history.tell(What::Returned { attempt, answer: Answer::Written(vec![nothing]) });
+    let shown = shows("members", &history, &[dot(1, 1)], &[(MEMBER, "")]);
+    assert_eq!(shown, Err("a deleted value stays deleted"));
 }
 
 #[test]

@@ -26,6 +26,8 @@ pub struct Oracle {
     setting: Arc<Setting>,
     writes: BTreeMap<WriteName, Write>,
     by_attempt: BTreeMap<Attempt, Vec<WriteName>>,
+    /// Attempts that succeeded and found nothing to do.
+    unchanged: BTreeSet<Attempt>,
     mints: Vec<Mint>,
     /// Where in `mints` each dot is. A dot that names two writes is there once.
     minted: BTreeMap<VnodeDot, usize>,
@@ -48,6 +50,7 @@ impl Oracle {
             setting,
             writes: BTreeMap::new(),
             by_attempt: BTreeMap::new(),
+            unchanged: BTreeSet::new(),
             mints: Vec::new(),
             minted: BTreeMap::new(),
             mints_of: BTreeMap::new(),
@@ -119,6 +122,11 @@ impl Oracle {
     #[must_use]
     pub fn write(&self, name: WriteName) -> Option<&Write> {
         self.writes.get(&name)
+    }
+
+    /// Whether an attempt succeeded and found nothing to do.
+    pub(crate) fn changed_nothing(&self, attempt: Attempt) -> bool {
+        self.unchanged.contains(&attempt)
     }
 
     /// The writes of a key.
@@ -299,7 +307,10 @@ impl Oracle {
                     Some(WriteAnswer::Done { applied: true, stamp, .. }) => {
                         Told::Done { stamp: *stamp }
                     }
-                    Some(WriteAnswer::Done { applied: false, .. }) => Told::NotApplied,
+                    Some(WriteAnswer::Done { applied: false, .. }) => {
+                        self.unchanged.insert(attempt);
+                        Told::NotApplied
+                    }
                     Some(WriteAnswer::Failed(failure)) => told_of(failure.effect),
                     None => Told::Unknown,
                 },
@@ -312,7 +323,12 @@ impl Oracle {
         }
     }
 
-    fn minted(&mut self, mint: Mint) {
+    fn minted(&mut self, mut mint: Mint) {
+        // All deltas of a typed command carry its write id, also those that only prepare the key.
+        let is_auxiliary = |write: &Write| {
+            mint.key.row != KeyRow::Only && write.key != mint.key && !write.is_delete()
+        };
+        mint.write = mint.write.filter(|name| !self.writes.get(name).is_some_and(is_auxiliary));
         let Some(place) = self.place(mint.key, mint.dot) else { return };
         if let Some(write) = mint.write.and_then(|name| self.writes.get_mut(&name)) {
             write.dots.insert(mint.dot);
