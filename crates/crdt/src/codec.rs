@@ -7,6 +7,7 @@ use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use meridian_types::{Hlc, Millis};
 
 use crate::dotset::{DOTS, DOTS_WITH_CLOSINGS};
+use crate::write_contexts::{self, ROW_WITH_WRITE_CONTEXTS};
 use crate::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// Where the version of a row's bytes is in its first byte: that of the dots of its context.
@@ -107,11 +108,14 @@ impl Row {
     /// below 2^21, counters below 2^42 and expiry in this century; 42 at the ends of the types.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        parts_to_bytes(self.entries(), self.context())
+        let mut out = buffer_for(self.entries(), self.context());
+        self.encode(&mut out);
+        out
     }
 
     /// Appends the row's canonical bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.write_contexts.encode(self.entries(), out);
         encode_parts(self.entries(), self.context(), out);
     }
 
@@ -120,6 +124,14 @@ impl Row {
     /// # Errors
     /// Bytes that no row encodes to.
     pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
+        if bytes.first() == Some(&ROW_WITH_WRITE_CONTEXTS) {
+            return write_contexts::decode(bytes, |at| Self::from_plain_bytes(&bytes.slice(at..)));
+        }
+        Self::from_plain_bytes(bytes)
+    }
+
+    /// Reads a row without write contexts.
+    fn from_plain_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let header = reader.u8("row header")?;
         check_version("row", header & VERSION_BITS)?;
@@ -139,12 +151,10 @@ impl Row {
     }
 }
 
-fn parts_to_bytes(entries: &[Entry], context: &Context) -> Vec<u8> {
+fn buffer_for(entries: &[Entry], context: &Context) -> Vec<u8> {
     let values: usize =
         entries.iter().map(|entry| 40 + entry.value.as_ref().map_or(0, Bytes::len)).sum();
-    let mut out = Vec::with_capacity(8 + values + context.seen.encoded_len_hint());
-    encode_parts(entries, context, &mut out);
-    out
+    Vec::with_capacity(8 + values + context.seen.encoded_len_hint())
 }
 
 fn encode_parts(entries: &[Entry], context: &Context, out: &mut Vec<u8>) {
@@ -250,7 +260,10 @@ impl Delta {
     /// The delta's canonical bytes: those of the row that it is.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        parts_to_bytes(std::slice::from_ref(&self.entry), &self.context)
+        let entries = std::slice::from_ref(&self.entry);
+        let mut out = buffer_for(entries, &self.context);
+        encode_parts(entries, &self.context, &mut out);
+        out
     }
 
     /// Reads a delta back. The value is a view into `bytes`.
@@ -258,7 +271,7 @@ impl Delta {
     /// # Errors
     /// Bytes that no delta encodes to.
     pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let (mut entries, context) = Row::from_bytes(bytes)?.into_parts();
+        let (mut entries, context) = Row::from_plain_bytes(bytes)?.into_parts();
         match (entries.pop(), entries.is_empty()) {
             (Some(entry), true) => Ok(Self { entry, context }),
             _ => Err(DecodeError::Invalid { at: 0, what: "number of entries of a delta" }),

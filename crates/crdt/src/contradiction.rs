@@ -41,8 +41,11 @@ impl Row {
         entry: &Entry,
         holder: &impl Covers,
     ) -> bool {
-        let can_win = |own: &Entry| {
-            policy != ConflictPolicy::Lww || (own.stamp, own.dot) > (entry.stamp, entry.dot)
+        let can_win = |own: &Entry| match policy {
+            ConflictPolicy::Lww => (own.stamp, own.dot) > (entry.stamp, entry.dot),
+            ConflictPolicy::Siblings | ConflictPolicy::Typed => {
+                !self.was_written_without(own.dot, entry.dot)
+            }
         };
         self.context().contains(entry.dot)
             || self

@@ -70,6 +70,7 @@ mod row;
 mod session;
 mod token;
 pub mod typed;
+mod write_contexts;
 
 pub use clock::VnodeClock;
 pub use closing::Closing;

@@ -11,6 +11,7 @@ use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::renewal::Renewals;
+use crate::write_contexts::WriteContexts;
 use crate::{Context, Dot, VnodeClock};
 
 /// One dotted value of a row.
@@ -110,6 +111,7 @@ pub struct Row {
     // INVARIANT: sorted by dot, no dot twice.
     entries: SmallVec<[Entry; 1]>,
     context: Context,
+    pub(crate) write_contexts: WriteContexts,
 }
 
 /// A row and the clock that it was read under: both of one storage sequence number, because a row
@@ -129,12 +131,12 @@ impl Row {
         let mut entries: SmallVec<[Entry; 1]> = entries.into_iter().collect();
         entries.sort_by_key(|entry| entry.dot);
         entries.dedup_by_key(|entry| entry.dot);
-        Self { entries, context }
+        Self { entries, context, write_contexts: WriteContexts::default() }
     }
 
     /// A row that has one entry, which is the steady state.
     pub(crate) fn of_one(entry: Entry, context: Context) -> Self {
-        Self { entries: smallvec![entry], context }
+        Self { entries: smallvec![entry], context, write_contexts: WriteContexts::default() }
     }
 
     /// The entries and the context.
@@ -231,6 +233,7 @@ impl Row {
     fn join_siblings(&mut self, mine: &impl Covers, other: &Self, theirs: &impl Covers) {
         self.drop_covered(other, theirs);
         self.add_uncovered(mine, &other.entries, Entry::clone);
+        self.write_contexts.join(&other.write_contexts, &self.entries);
     }
 
     /// Drops the entries whose effect the other side saw and does not have any more.
@@ -375,6 +378,7 @@ impl Row {
                     true => self.add_uncovered(&Context::default(), other.entries, identity),
                     false => self.add_uncovered(&mine, other.entries, identity),
                 }
+                self.write_contexts.join(&other.write_contexts, &self.entries);
                 self.context = mine;
                 self.context.union_with(&other.context);
             }

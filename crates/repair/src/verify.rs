@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::{Context, Entry, Row, RowVersion, VnodeClock};
+use meridian_crdt::{Context, Dot, Entry, Row, RowVersion, VnodeClock};
 use meridian_types::{Millis, NodeId};
 
 /// What a replica has of a row.
@@ -62,13 +62,39 @@ pub struct PutBack {
 /// asked, of so many replicas in all.
 #[must_use]
 pub fn put_back(held: &[Held], replicas: usize, cut: Millis) -> Vec<PutBack> {
-    let wanted = wanted(held, replicas, cut);
-    held.iter().filter_map(|(node, version)| missing(*node, version, held, &wanted, cut)).collect()
+    restore(held, &wanted(held, |_| replicas, cut), cut)
 }
 
-/// The live entries that at least half of the replicas have. Of two that have the same dot the one
+/// As [`put_back`], where `node` may have copied its lack of some dots from another replica. It has
+/// no vote on those entries, unless it has a write that their holders lack.
+#[must_use]
+pub fn put_back_with_abstention(
+    held: &[Held],
+    replicas: usize,
+    cut: Millis,
+    (node, is_copied): (NodeId, impl Fn(Dot) -> bool),
+) -> Vec<PutBack> {
+    let own = held.iter().find(|(other, _)| *other == node).map(|(_, version)| version);
+    let abstains = |entry: &Entry, own: &RowVersion| {
+        let has_all_of_own = |(_, holder): &Held| {
+            let has = |dot| holder.row.entry(dot).is_some();
+            has(entry.dot) && own.row.entries().iter().all(|other| has(other.dot))
+        };
+        own.has_dropped(entry.dot) && is_copied(entry.dot) && held.iter().any(has_all_of_own)
+    };
+    let voters = |entry: &Entry| {
+        replicas.saturating_sub(usize::from(own.is_some_and(|own| abstains(entry, own))))
+    };
+    restore(held, &wanted(held, voters, cut), cut)
+}
+
+fn restore(held: &[Held], wanted: &[Entry], cut: Millis) -> Vec<PutBack> {
+    held.iter().filter_map(|(node, version)| missing(*node, version, held, wanted, cut)).collect()
+}
+
+/// The live entries that at least half of the voters have. Of two that have the same dot the one
 /// that more have; neither, where these are as many.
-fn wanted(held: &[Held], replicas: usize, cut: Millis) -> Vec<Entry> {
+fn wanted(held: &[Held], voters: impl Fn(&Entry) -> usize, cut: Millis) -> Vec<Entry> {
     let holders = |entry: &Entry| {
         held.iter().filter(|(_, it)| it.row.entry(entry.dot) == Some(entry)).count()
     };
@@ -77,7 +103,7 @@ fn wanted(held: &[Held], replicas: usize, cut: Millis) -> Vec<Entry> {
         let rivals = held.iter().filter_map(|(_, version)| version.row.entry(entry.dot));
         let mut rivals = rivals.filter(|other| *other != entry);
         let count = holders(entry);
-        let is_most = 2 * count >= replicas && rivals.all(|other| holders(other) < count);
+        let is_most = 2 * count >= voters(entry) && rivals.all(|other| holders(other) < count);
         if is_most && !wanted.contains(entry) {
             wanted.push(entry.clone());
         }
@@ -166,6 +192,21 @@ mod tests {
         assert_eq!(backs(&all, 3), []);
         let one_is_away = held(1, &[&[&a], &[]]);
         assert_eq!(backs(&one_is_away, 3), [], "it may be the third that knows of a deletion");
+    }
+
+    #[test]
+    fn a_replica_that_copied_a_gap_has_no_vote_on_it() {
+        let (old, new) = (entry(1, "old"), entry(2, "new"));
+        let restored = |all: &[Held], is_copied: bool| {
+            let backs = put_back_with_abstention(all, 3, CUT, (NodeId(3), |_| is_copied));
+            let back = |back: PutBack| (back.node.0, back.whole.entries().to_vec());
+            backs.into_iter().map(back).collect::<Vec<_>>()
+        };
+        let copied = held(1, &[&[&old], &[], &[]]);
+        assert_eq!(restored(&copied, true), [(2, vec![old.clone()]), (3, vec![old.clone()])]);
+        assert_eq!(restored(&copied, false), []);
+        let reverted = held(2, &[&[&old], &[&new], &[&new]]);
+        assert_eq!(restored(&reverted, true), [(1, vec![new])], "it has the overwrite");
     }
 
     #[test]

@@ -69,8 +69,12 @@ fn lackers<'a>(versions: &'a Versions, entry: &Entry) -> impl Iterator<Item = &'
 /// shows that their row is an old one.
 fn vote(entry: &Entry, versions: &Versions, cut: Millis) -> Dispute {
     let holders = || versions.iter().filter(|(_, version)| version.row.entry(entry.dot).is_some());
-    let is_outdated = lackers(versions, entry).flat_map(|it| it.row.entries()).any(|later| {
-        later.stamp > entry.stamp && holders().all(|(_, it)| it.row.entry(later.dot).is_none())
+    let is_outdated = lackers(versions, entry).any(|lacker| {
+        lacker.row.entries().iter().any(|later| {
+            later.stamp > entry.stamp
+                && !lacker.row.was_written_without(later.dot, entry.dot)
+                && holders().all(|(_, it)| it.row.entry(later.dot).is_none())
+        })
     });
     let wins = holders().count() >= lackers(versions, entry).count() + usize::from(is_outdated);
     let is_proven = holders().any(|(_, holder)| {

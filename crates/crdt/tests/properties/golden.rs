@@ -86,6 +86,21 @@ fn rows() {
 }
 
 #[test]
+fn rows_with_write_contexts() {
+    let mut row = Row::default();
+    let seen: Context = [dot(1)].into_iter().collect();
+    for (counter, context) in [(2, Context::default()), (3, seen)] {
+        let delta = Delta { entry: entry(counter, Some("v")), context };
+        row.apply_keeping_context(meridian_crdt::ConflictPolicy::Siblings, delta);
+    }
+    let plain = Row::new(row.entries().to_vec(), row.context().clone()).to_bytes();
+    row_is(&row, &["03", "02", "00", "00", "01", "0f", "0101", ACTOR, "010000", &hex(&plain)]);
+    for prefix in [&[3, 0][..], &[3, 1, 2, 0], &[3, 2, 1, 0, 0, 0], &[3, 1, 0, 2, 1, 0]] {
+        assert!(Row::from_bytes(&[prefix, &plain].concat().into()).is_err(), "{prefix:?}");
+    }
+}
+
+#[test]
 fn deltas() {
     let delta = Delta { entry: entry(2, Some("new")), context: [dot(1)].into_iter().collect() };
     let expected = ["31", "01", ACTOR, "01", "0000", ACTOR, "02", STAMP, "6e6577"];

@@ -71,6 +71,7 @@ impl UpgradeWatch {
     fn announce(&self) -> bool {
         let is_new = self.cluster.finish_upgrade();
         if is_new {
+            self.store.allow_current_formats();
             self.env
                 .control()
                 .tell(ControlEvent::Tell { fact: FINISHED_FACT, value: String::new() });

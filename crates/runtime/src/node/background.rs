@@ -35,6 +35,8 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.gc).run());
         tasks.spawn(host, Arc::clone(&self.verifier).run());
         tasks.spawn(host, Arc::clone(&self.verifier).look_again());
+        tasks.spawn(host, Arc::clone(&self.verifier).check_gaps());
+        tasks.spawn(host, Arc::clone(&self.verifier).check_pulled_vnodes());
         tasks.spawn(host, Arc::clone(&self.retirement).run());
         tasks.spawn(host, Arc::clone(&self.batches).replay());
     }

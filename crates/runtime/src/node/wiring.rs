@@ -30,8 +30,8 @@ use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
 };
 use crate::repair::{
-    ActorRetirement, AntiEntropy, CatchUp, RebuildState, Rebuilder, RepairServer, TombstoneGc,
-    Verifier,
+    ActorRetirement, AntiEntropy, CatchUp, Gaps, RebuildState, Rebuilder, RepairServer,
+    TombstoneGc, Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer};
 
@@ -124,12 +124,14 @@ impl Subsystems {
         let handoff = build!(Handoff: env health cluster rpc hints);
 
         let rebuild_state = build!(RebuildState: env store health cluster replica);
-        let anti_entropy = build!(AntiEntropy: env store health cluster rpc load rebuild_state);
+        let gaps = Arc::new(Gaps::default());
+        let anti_entropy =
+            build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps);
         let catch_up = build!(CatchUp: env store replica anti_entropy);
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
         let gc = build!(TombstoneGc: env store health cluster rpc);
         let retirement = build!(ActorRetirement: env store health cluster rpc);
-        let verifier = build!(Verifier: env store health cluster rpc load);
+        let verifier = build!(Verifier: env store health cluster rpc load gaps);
         let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc
             retirement verifier);
 

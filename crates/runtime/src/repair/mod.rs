@@ -1,13 +1,14 @@
 //! Background repair: anti-entropy, rebuild, verification, tombstone garbage collection and
 //! actor retirement.
 //!
-//! Owns the rebuild status, the replication lag, the resume points of interrupted pulls and the
-//! verification results.
+//! Owns the rebuild status, the replication lag, the resume points of interrupted pulls, their
+//! unchecked gaps and the verification results.
 //!
 //! Calls `env`, `cluster`, `net`, `load` and `replica`.
 
 mod anti_entropy;
 mod catch_up;
+mod gaps;
 mod in_order;
 mod rebuild;
 mod rebuild_state;
@@ -18,6 +19,7 @@ mod verification;
 
 pub(crate) use anti_entropy::AntiEntropy;
 pub(crate) use catch_up::CatchUp;
+pub(crate) use gaps::Gaps;
 pub(crate) use rebuild::Rebuilder;
 pub(crate) use rebuild_state::{Lacks, RebuildState};
 pub(crate) use retirement::ActorRetirement;

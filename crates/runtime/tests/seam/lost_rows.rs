@@ -1,9 +1,10 @@
 //! A row that one replica silently lost is still read, never spreads as a delete, and is restored.
 
+use meridian_coordinator::message::ReplicaRequest;
 use meridian_crdt::Row;
 use meridian_crdt::typed::{Kind, Operation, Part, Subkey};
 use meridian_service::{Change, CreateTable, KeyOutcome, KeyPart, ReadKey, Scan, Shows, Step};
-use meridian_types::ConsistencyLevel::{All, Quorum};
+use meridian_types::ConsistencyLevel::{All, One, Quorum};
 use meridian_types::{ConflictPolicy, RowName};
 
 use super::*;
@@ -33,6 +34,14 @@ impl Rows {
         let Request::Put(mut put) = put(key, "value", All) else { unreachable!() };
         (put.table, put.item.expiry) = (name(), expiry);
         self.ask(1, Request::Put(put));
+    }
+
+    /// Writes a value through node 1. Returns the context of the write.
+    fn write(&self, key: &str, value: &str, level: ConsistencyLevel, seen: Option<Bytes>) -> Bytes {
+        let Request::Put(mut put) = put(key, value, level) else { unreachable!() };
+        (put.table, put.item.context, put.with_context) = (name(), seen, true);
+        let Outcome::Put(done) = self.ask(1, Request::Put(put)) else { panic!("not a put") };
+        done.context.unwrap_or_default()
     }
 
     /// The number of values that a quorum read returns.
@@ -157,4 +166,79 @@ fn a_value_that_only_a_minority_holds_is_neither_shown_nor_destroyed() {
     rows.0.world.pass(5_000);
     assert_eq!(rows.stored(b"a"), [0, 0, 1]);
     assert_eq!(rows.0.nodes[&NodeId(3)].verified().left, 1);
+}
+
+/// Only pulls can deliver a write from now on.
+fn drop_replica_writes(rows: &Rows) {
+    *rows.0.world.lost.lock() =
+        Some(|body| matches!(body, PeerBody::Request(ReplicaRequest::Write { .. })));
+}
+
+#[test]
+fn a_write_to_the_damaged_replica_does_not_replace_the_lost_value() {
+    for reads_first in [false, true] {
+        let rows = Rows::new(ConflictPolicy::Siblings);
+        let early = rows.write("stale", "early", All, None);
+        for key in ["blind", "stale", "series"] {
+            rows.put(key, Expiry::Never);
+            rows.lose(1, key.as_bytes());
+        }
+        drop_replica_writes(&rows);
+        rows.write("blind", "new", One, None);
+        rows.write("stale", "new", One, Some(early));
+        let first = rows.write("series", "first", One, None);
+        rows.write("series", "new", One, Some(first));
+        if reads_first {
+            // The read may time out, since the holders are behind, but it must not repair them.
+            let (key, consistency) = ("blind".into(), Quorum);
+            let get = Get { table: name(), key, consistency, with_context: true };
+            if let Ok(Outcome::Got(got)) = rows.0.world.run(rows.0.call(1, Request::Get(get))) {
+                assert_eq!(got.values.len(), 2);
+            }
+        }
+        rows.0.world.pass(60_000);
+        for key in ["blind", "stale", "series"] {
+            assert_eq!(rows.stored(key.as_bytes()), [2; 3], "{key}");
+            assert_eq!(rows.get(1, key), 2, "{key}");
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_copied_the_loss_does_not_outvote_the_intact_one() {
+    for policy in [ConflictPolicy::Siblings, ConflictPolicy::Lww] {
+        let mut rows = Rows::new(policy);
+        rows.0.stop(NodeId(3));
+        rows.write("a", "value", Quorum, None);
+        rows.0.stop(NodeId(2));
+        rows.lose(1, b"a");
+        drop_replica_writes(&rows);
+        rows.0.start(NodeId(3), 1);
+        rows.0.world.pass(60_000);
+        assert_eq!(rows.stored(b"a"), [0, 0]);
+        rows.0.start(NodeId(2), 1);
+        rows.0.world.pass(10_000);
+        assert_eq!(rows.get(3, "a"), 1, "{policy:?}");
+        assert_eq!(rows.stored(b"a"), [1; 3], "{policy:?}");
+    }
+}
+
+#[test]
+fn a_rebuilt_replica_does_not_outvote_the_intact_one() {
+    for policy in [ConflictPolicy::Siblings, ConflictPolicy::Lww] {
+        let mut rows = Rows::new(policy);
+        // Whichever peer the rebuild pulls from first, it is the damaged one for one of the keys.
+        for (node, key) in [(1, "a"), (2, "b")] {
+            rows.put(key, Expiry::Never);
+            rows.lose(node, key.as_bytes());
+        }
+        rows.0.stop(NodeId(3));
+        rows.0.disks.insert(NodeId(3), Default::default());
+        rows.0.start(NodeId(3), 1);
+        rows.0.world.pass(60_000);
+        for key in ["a", "b"] {
+            assert_eq!(rows.get(3, key), 1, "{policy:?} {key}");
+            assert_eq!(rows.stored(key.as_bytes()), [1; 3], "{policy:?} {key}");
+        }
+    }
 }

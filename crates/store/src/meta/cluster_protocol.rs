@@ -1,13 +1,26 @@
 //! The newest internode protocol that every member of the cluster is known to support.
 
+use std::sync::atomic::Ordering;
+
 use crate::error::StoreError;
-use crate::store::Store;
+use crate::store::{Inner, Store};
 
 fn key(protocol: u32) -> String {
     format!("cluster/protocol/{protocol}")
 }
 
+impl Inner {
+    pub(crate) fn all_upgraded(&self) -> bool {
+        self.all_upgraded.load(Ordering::Relaxed)
+    }
+}
+
 impl Store {
+    /// Lets the store write row formats that the previous release cannot decode, until it closes.
+    pub fn allow_current_formats(&self) {
+        self.inner.all_upgraded.store(true, Ordering::Relaxed);
+    }
+
     /// Records durably that every member supports this protocol version.
     ///
     /// # Errors

@@ -269,7 +269,11 @@ impl Inner {
                     Some(row) => row,
                     None => place.table.row_now(&place.key)?,
                 };
-                row.apply(place.table.policy(), delta.clone());
+                // On typed tables this would add a context to every new member of a collection.
+                match place.table.is_typed() || !self.all_upgraded() {
+                    true => row.apply(place.table.policy(), delta.clone()),
+                    false => row.apply_keeping_context(place.table.policy(), delta.clone()),
+                }
                 row.strip(clock);
                 vnode.forgetting.note(&row);
                 has_context = Some(!row.context().is_empty());
@@ -322,7 +326,11 @@ impl Inner {
 
     /// Stores a delta without looking at its row.
     fn store_blind(&self, batch: &mut WriteBatch, place: &Place, vnode: &Vnode, delta: &Delta) {
-        let operand = if delta.context.is_empty() {
+        let operand = if place.table.policy() != ConflictPolicy::Lww && self.all_upgraded() {
+            let mut row = Row::default();
+            row.apply_keeping_context(place.table.policy(), delta.clone());
+            row.to_bytes()
+        } else if delta.context.is_empty() {
             delta.to_bytes()
         } else {
             // Of an LWW table: what its writer had seen decides nothing.

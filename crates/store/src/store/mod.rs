@@ -87,6 +87,8 @@ pub(crate) struct Inner {
     pub(crate) closed: AtomicBool,
     /// Whether the next start begins another life, however tidily this one ends.
     pub(crate) life_ends: AtomicBool,
+    /// Whether every member of the cluster can decode the current formats.
+    pub(crate) all_upgraded: AtomicBool,
     /// The first damage that was noted for the next start.
     pub(crate) damage: Mutex<Option<String>>,
     pub(crate) workers: Mutex<Option<Workers>>,

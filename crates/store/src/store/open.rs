@@ -234,6 +234,7 @@ impl Start<'_> {
             catalog_change: Mutex::new(()),
             closed: AtomicBool::new(false),
             life_ends: AtomicBool::new(false),
+            all_upgraded: AtomicBool::new(false),
             damage: Mutex::new(None),
             workers: Mutex::new(None),
             driver: Mutex::new(None),

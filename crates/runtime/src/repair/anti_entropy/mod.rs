@@ -15,6 +15,7 @@ use meridian_node::{AntiEntropyAction, AntiEntropyEvent, NodeEvent};
 use meridian_store::Store;
 use meridian_types::{KeyspaceId, NodeId};
 
+use super::Gaps;
 use super::rebuild_state::RebuildState;
 use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
@@ -35,12 +36,14 @@ pub(crate) struct AntiEntropy {
     rpc: Arc<Rpc>,
     load: Arc<Load>,
     rebuild_state: Arc<RebuildState>,
+    gaps: Arc<Gaps>,
     digests: DigestCache,
     lags: Lags,
     resume_points: ResumePoints,
 }
 
 impl AntiEntropy {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
@@ -49,6 +52,7 @@ impl AntiEntropy {
         rpc: Arc<Rpc>,
         load: Arc<Load>,
         rebuild_state: Arc<RebuildState>,
+        gaps: Arc<Gaps>,
     ) -> Self {
         Self {
             digests: DigestCache::default(),
@@ -61,6 +65,7 @@ impl AntiEntropy {
             rpc,
             load,
             rebuild_state,
+            gaps,
         }
     }
 

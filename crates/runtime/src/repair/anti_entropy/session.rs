@@ -130,6 +130,12 @@ impl Session {
                     .map(|()| PullEvent::Joined),
                 PullAction::JoinClock { clock, standing, own_entries } => {
                     let (peer, round) = (self.peer, self.round);
+                    if own_entries {
+                        anti_entropy.gaps.note_whole((keyspace, vnode), &clock);
+                    } else {
+                        let own = anti_entropy.store.clock(keyspace, vnode);
+                        anti_entropy.gaps.note((keyspace, vnode), (peer, &clock), &own);
+                    }
                     let ended = EndedPull { peer, at: standing, full: own_entries, round };
                     anti_entropy
                         .rebuild_state

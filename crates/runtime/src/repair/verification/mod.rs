@@ -3,6 +3,7 @@
 //!
 //! One replica leads each vnode, so each row is read once per round on every replica.
 
+mod gaps;
 mod part;
 mod results;
 mod rows;
@@ -19,6 +20,7 @@ use meridian_repair::message::PullPosition;
 use meridian_store::Store;
 use meridian_types::NodeId;
 
+use super::Gaps;
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
 use crate::load::Load;
@@ -37,6 +39,7 @@ pub(crate) struct Verifier {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     load: Arc<Load>,
+    gaps: Arc<Gaps>,
     results: VerificationResults,
 }
 
@@ -48,8 +51,10 @@ impl Verifier {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         load: Arc<Load>,
+        gaps: Arc<Gaps>,
     ) -> Self {
-        Self { results: VerificationResults::default(), env, store, health, cluster, rpc, load }
+        let results = VerificationResults::default();
+        Self { env, store, health, cluster, rpc, load, gaps, results }
     }
 
     pub(crate) fn results(&self) -> &VerificationResults {

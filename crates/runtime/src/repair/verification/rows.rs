@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use meridian_crdt::RowVersion;
 use meridian_repair::message::{PulledRow, RepairReply, RepairRequest};
-use meridian_repair::verify::{Held, PutBack, Verdict, judge, put_back};
+use meridian_repair::verify::{Held, PutBack, Verdict, judge, put_back_with_abstention};
 use meridian_types::{KeyspaceId, Millis, NodeId, TableId, VnodeId};
 
 use super::Verifier;
@@ -156,7 +156,9 @@ impl Verifier {
     ) -> bool {
         let (keyspace, vnode) = suspects.place;
         let (table, key) = name;
-        for back in put_back(held, suspects.replicas, suspects.cut) {
+        let is_copied = |dot| self.gaps.contains(suspects.place, dot);
+        let abstention = (self.env.id(), is_copied);
+        for back in put_back_with_abstention(held, suspects.replicas, suspects.cut, abstention) {
             let PutBack { node, whole: row, clock } = back;
             let row = PulledRow { table: *table, key: key.clone(), row };
             let clock = meridian_crdt::VnodeClock::clone(&clock);

@@ -6,7 +6,7 @@ use meridian_types::RowKey;
 
 use super::Verifier;
 use super::part::{CUT_AHEAD_MS, Compared, Part};
-use super::rows::Suspects;
+use super::rows::{Differing, Suspects};
 
 /// The pause between two batches. It limits the work that a frequently read row can cause.
 const PAUSE_MS: u64 = 1_000;
@@ -23,9 +23,9 @@ impl Verifier {
         }
     }
 
-    /// Verifies rows of one vnode.
-    async fn verify_rows(self: &Arc<Self>, rows: &[RowKey]) {
-        let Some(&RowKey { keyspace, vnode, .. }) = rows.first() else { return };
+    /// Verifies rows of one vnode. Returns whether all of them are consistent afterwards.
+    pub(super) async fn verify_rows(self: &Arc<Self>, rows: &[RowKey]) -> bool {
+        let Some(&RowKey { keyspace, vnode, .. }) = rows.first() else { return true };
         let asked = self.replicas_from_here(keyspace, vnode);
         let suspects = Suspects {
             place: (keyspace, vnode),
@@ -35,10 +35,18 @@ impl Verifier {
             cut: self.env.wall().plus(CUT_AHEAD_MS),
             mend: true,
         };
-        let (mut differing, _) = self.examine(&suspects).await;
-        let part = Part { keyspace, vnode, table: None, after: None, mend: true };
-        // A row that cannot be restored is logged once, not after every read.
-        differing.retain(|row| row.mended || !self.results.is_reported(&part, row));
-        self.note_compared(&part, &Compared { differing, ..Compared::default() });
+        let (differing, open) = self.examine(&suspects).await;
+        let is_consistent = open == 0 && differing.iter().all(|row| row.mended);
+        self.note_differing(
+            &Part { keyspace, vnode, table: None, after: None, mend: true },
+            differing,
+        );
+        is_consistent
+    }
+
+    /// Reports rows. One that cannot be restored is logged once, not after every check.
+    pub(super) fn note_differing(&self, part: &Part, mut differing: Vec<Differing>) {
+        differing.retain(|row| row.mended || !self.results.is_reported(part, row));
+        self.note_compared(part, &Compared { differing, ..Compared::default() });
     }
 }

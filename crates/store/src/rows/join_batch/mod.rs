@@ -43,6 +43,8 @@ pub(crate) struct Joining<'a> {
     room: usize,
     /// The full pull that brings the rows, if one does.
     by: Option<u64>,
+    /// The hash slot of the row that was joined last.
+    slot: Option<u16>,
 }
 
 /// A row that waits to be stored.
@@ -87,6 +89,7 @@ impl<'a> Joining<'a> {
             rows: Vec::new(),
             room: 0,
             by,
+            slot: None,
         };
         joining.look()?;
         Ok(joining)
@@ -103,10 +106,13 @@ impl<'a> Joining<'a> {
         Ok(())
     }
 
-    /// Stores the rows, and lets others come who wait for the vnode.
-    fn make_room(&mut self) -> Result<(), StoreError> {
+    /// Stores the rows, and lets waiting threads take the vnode unless the next row is of the same
+    /// slot: a reader must not see a part of the rows that one command wrote.
+    fn make_room(&mut self, next_slot: u16) -> Result<(), StoreError> {
         self.store()?;
-        MutexGuard::bump(&mut self.vnode);
+        if self.slot != Some(next_slot) {
+            MutexGuard::bump(&mut self.vnode);
+        }
         self.look()
     }
 
@@ -142,8 +148,9 @@ impl<'a> Joining<'a> {
         join: impl FnOnce(ConflictPolicy, &mut Row, &mut VnodeClock),
     ) -> Result<Joined, StoreError> {
         if self.room == 0 || self.batch.bytes() >= JOINED_BYTES || self.has(&place) {
-            self.make_room()?;
+            self.make_room(place.token.slot())?;
         }
+        self.slot = Some(place.token.slot());
         self.room -= 1;
         let Self { inner, vnode, clock, batch, by, .. } = self;
         let before = place.table.row_now(&place.key)?;

@@ -1,0 +1,182 @@
+//! The contexts of writes that replaced nothing.
+//!
+//! A stripped row does not say what its entries replaced, so a replica that lost a row and then took
+//! a concurrent write looks as if that write had overwritten the row. Such a write finds nothing to
+//! replace. The row keeps its context, which shows peers that the write does not explain the gap.
+//!
+//! These contexts are only evidence ([`Row::may_have_replaced`]): an entry without one may have
+//! replaced anything, and they count in neither equality nor digests.
+
+use meridian_types::ConflictPolicy;
+use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
+
+use crate::{Context, Delta, Dot, Entry, Row};
+
+/// The first byte of a row that has write contexts.
+pub(crate) const ROW_WITH_WRITE_CONTEXTS: u8 = 3;
+
+/// The contexts that some entries of a row were written with, in dot order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WriteContexts(Vec<(Dot, Context)>);
+
+impl PartialEq for WriteContexts {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for WriteContexts {}
+
+impl WriteContexts {
+    fn get(&self, dot: Dot) -> Option<&Context> {
+        self.0.binary_search_by_key(&dot, |(dot, _)| *dot).ok().map(|at| &self.0[at].1)
+    }
+
+    fn insert(&mut self, dot: Dot, context: &Context) {
+        if let Err(at) = self.0.binary_search_by_key(&dot, |(dot, _)| *dot) {
+            self.0.insert(at, (dot, context.clone()));
+        }
+    }
+
+    /// Adds the contexts of `other` and drops those of writes that are not among `entries`.
+    pub(crate) fn join(&mut self, other: &Self, entries: &[Entry]) {
+        other.0.iter().for_each(|(dot, context)| self.insert(*dot, context));
+        self.0.retain(|(dot, _)| position(entries, *dot).is_some());
+    }
+
+    /// Appends the prefix of a row with these entries; nothing if none of them has a context.
+    pub(crate) fn encode(&self, entries: &[Entry], out: &mut Vec<u8>) {
+        let listed = || self.0.iter().filter_map(|(dot, it)| Some((position(entries, *dot)?, it)));
+        let count = listed().count();
+        if count == 0 {
+            return;
+        }
+        out.push(ROW_WITH_WRITE_CONTEXTS);
+        put_u64(out, count as u64);
+        for (at, context) in listed() {
+            put_u64(out, at as u64);
+            put_bytes(out, &if context.is_empty() { Vec::new() } else { context.to_bytes() });
+        }
+    }
+}
+
+fn position(entries: &[Entry], dot: Dot) -> Option<usize> {
+    entries.binary_search_by_key(&dot, |entry| entry.dot).ok()
+}
+
+/// Decodes a row that starts with [`ROW_WITH_WRITE_CONTEXTS`]. `plain` decodes the bytes from a
+/// position on as a row without them.
+pub(crate) fn decode(
+    bytes: &[u8],
+    plain: impl FnOnce(usize) -> Result<Row, DecodeError>,
+) -> Result<Row, DecodeError> {
+    const WHAT: &str = "write contexts of a row";
+    let mut reader = Reader::new(bytes);
+    reader.u8(WHAT)?;
+    let mut listed: Vec<(u64, Context)> = Vec::new();
+    for _ in 0..reader.count(2, WHAT)? {
+        let (at, encoded) = (reader.u64(WHAT)?, reader.bytes(WHAT)?);
+        let context =
+            if encoded.is_empty() { Context::default() } else { Context::from_bytes(encoded)? };
+        let is_ascending = listed.last().is_none_or(|(last, _)| *last < at);
+        if !is_ascending || context.is_empty() != encoded.is_empty() {
+            return Err(reader.invalid(WHAT));
+        }
+        listed.push((at, context));
+    }
+    if listed.is_empty() {
+        return Err(reader.invalid(WHAT));
+    }
+    let mut row = plain(reader.position())?;
+    for (at, context) in listed {
+        let entry = usize::try_from(at).ok().and_then(|at| row.entries().get(at));
+        let dot = entry.ok_or_else(|| reader.invalid(WHAT))?.dot;
+        row.write_contexts.0.push((dot, context));
+    }
+    Ok(row)
+}
+
+impl Row {
+    /// As [`Self::apply`], and keeps the delta's context if its writer cannot have read this row:
+    /// the delta replaces nothing, or only continues a series of such writes.
+    pub fn apply_keeping_context(&mut self, policy: ConflictPolicy, delta: Delta) {
+        if policy == ConflictPolicy::Lww || !self.is_unread_by(&delta.context) {
+            return self.apply(policy, delta);
+        }
+        let dot = delta.entry.dot;
+        self.write_contexts.insert(dot, &delta.context);
+        self.apply(policy, delta);
+    }
+
+    fn is_unread_by(&self, context: &Context) -> bool {
+        let mut series = Context::default();
+        for replaced in self.entries().iter().filter(|entry| context.contains(entry.dot)) {
+            let Some(before) = self.write_contexts.get(replaced.dot) else { return false };
+            series.union_with(before);
+            series.insert(replaced.dot);
+        }
+        series.is_empty() || context.dots().is_subset(series.dots())
+    }
+
+    /// Whether the entry `write` of this row is known to have been written without seeing `other`.
+    #[must_use]
+    pub fn was_written_without(&self, write: Dot, other: Dot) -> bool {
+        self.write_contexts.get(write).is_some_and(|context| !context.contains(other))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use meridian_types::{Hlc, Incarnation, NodeId};
+
+    use super::*;
+    use crate::{Actor, VnodeClock};
+
+    const POLICY: ConflictPolicy = ConflictPolicy::Siblings;
+
+    fn dot(counter: u64) -> Dot {
+        Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(7) }, counter)
+    }
+
+    fn delta(counter: u64, seen: &[u64]) -> Delta {
+        let value = Some(Bytes::from_static(b"v"));
+        let entry = Entry { dot: dot(counter), stamp: Hlc(counter), expires: None, value };
+        Delta { entry, context: seen.iter().copied().map(dot).collect() }
+    }
+
+    /// The stored row after these deltas, on a replica that has received nine writes.
+    fn stored(deltas: &[Delta]) -> Row {
+        let (mut row, mut clock) = (Row::default(), VnodeClock::default());
+        (1..=9).for_each(|counter| _ = clock.insert(dot(counter)));
+        deltas.iter().for_each(|delta| row.apply_keeping_context(POLICY, delta.clone()));
+        row.strip(&clock);
+        Row::from_bytes(&row.to_bytes().into()).unwrap()
+    }
+
+    #[test]
+    fn only_a_write_that_saw_a_lost_entry_explains_its_absence() {
+        let lost = delta(2, &[]).entry;
+        let holder: Context = [dot(1), dot(2)].into_iter().collect();
+        for (deltas, explains) in [
+            (vec![delta(3, &[])], false),
+            (vec![delta(3, &[1])], false),
+            (vec![delta(3, &[]), delta(4, &[1]), delta(5, &[1, 4])], false),
+            (vec![delta(3, &[1, 2])], true),
+            (vec![delta(3, &[]), delta(4, &[1, 2, 3])], true),
+            (vec![delta(2, &[]), delta(3, &[2])], true),
+        ] {
+            let row = stored(&deltas);
+            assert_eq!(row.may_have_replaced(POLICY, &lost, &holder), explains, "{deltas:?}");
+            let mut copy = Row::default();
+            copy.join(POLICY, &Context::default(), &row, &Context::default());
+            assert_eq!(copy.to_bytes(), row.to_bytes(), "a join passes the contexts on");
+        }
+    }
+
+    #[test]
+    fn an_overwrite_after_a_read_leaves_a_plain_row() {
+        let plain = Row::new([delta(3, &[]).entry], Context::default());
+        assert_eq!(stored(&[delta(2, &[]), delta(3, &[1, 2])]).to_bytes(), plain.to_bytes());
+    }
+}
