@@ -125,7 +125,7 @@ impl Table {
         self.client.put(put).await
     }
 
-    /// Deletes the values that the key's leading replica currently has.
+    /// Deletes the values that a read at this handle's level would return.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -280,7 +280,7 @@ pub struct Delete {
     /// The key.
     pub key: Bytes,
     /// The causal context from a read of this key. Without it, the delete removes the values that
-    /// the leading replica currently has, and concurrent writes survive.
+    /// a read at its level would return, and concurrent writes survive.
     pub context: Option<Bytes>,
     /// An idempotency key. Reuse it in retries.
     pub write_id: Option<WriteId>,

@@ -222,10 +222,13 @@ impl BatchMachine {
         let writes = self.plan.writes.iter().zip(&self.naming).filter_map(|(write, naming)| {
             let delta = match naming {
                 Naming::Reserved { dot, context, .. } => {
-                    let over = if write.over_what_is_here { context } else { &write.context };
+                    let mut over = write.context.clone();
+                    if write.over_what_is_here {
+                        over.union_with(context);
+                    }
                     let (value, expires) = (write.value.clone(), write.expires);
                     let entry = Entry { dot: *dot, stamp, expires, value };
-                    Delta { entry, context: over.clone() }
+                    Delta { entry, context: over }
                 }
                 Naming::Named(delta) => delta.clone(),
                 Naming::Asked(_) => return None,

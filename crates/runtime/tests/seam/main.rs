@@ -27,6 +27,7 @@ mod serial_owners;
 mod sessions;
 mod shards;
 mod sibling_caps;
+mod stale_replica;
 mod stalled;
 mod world;
 

@@ -124,6 +124,8 @@ impl MultiKey {
         if let Some(session) = session {
             self.follow_session(&budget, &tables, &mut planned, level, session).await?;
         }
+        let left = budget.left(self.env.now());
+        self.writes.cover_deletes(&left, &tables, &mut planned, level).await?;
         self.sibling_caps.cap_batch(&budget.left(self.env.now()), &tables, &mut planned).await?;
         let context = &budget.left(self.env.now());
         let stamp = self.store.tick(self.env.wall()).map_err(|error| RequestError::Storage {

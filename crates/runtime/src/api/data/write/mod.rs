@@ -1,5 +1,6 @@
 //! Writes of single keys: puts, deletes, changes of expiry.
 
+mod delete;
 mod session;
 mod touch;
 
@@ -8,10 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::{Route, route};
 use meridian_service::{
-    CallContext, Condition, Delete, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome,
-    Request, RequestError,
+    CallContext, Condition, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, Request,
+    RequestError,
 };
-use meridian_store::Store;
+use meridian_store::{Store, WriteContext};
 use meridian_types::{ConsistencyLevel, NodeId, TableName, WriteId};
 
 use super::another_replica_may_lead;
@@ -106,41 +107,6 @@ impl Writes {
         }
     }
 
-    pub(crate) async fn delete(
-        self: &Arc<Self>,
-        context: &CallContext,
-        delete: Delete,
-        forwarded: Forwarded,
-        session: MaybeSession<'_>,
-    ) -> Result<Outcome, RequestError> {
-        if let Some(scope) = scope_of(delete.consistency) {
-            return Box::pin(self.serial.serial_delete(context, delete, scope))
-                .await
-                .map(Outcome::Put);
-        }
-        let Delete { table, key, context: seen, write_id, consistency, report_existed } = delete;
-        let report_first = report_existed && !self.cluster.table(&table)?.is_typed();
-        let existed = if report_first {
-            let before = self.value_before(context, &table, &key, consistency, session).await?;
-            if before.values.is_empty() {
-                // Deleting a missing key is not worth a tombstone on every replica.
-                let nothing = PutOutcome { applied: true, existed: Some(false), ..<_>::default() };
-                return Ok(Outcome::Put(nothing));
-            }
-            Some(true)
-        } else {
-            None
-        };
-        let item = PutItem { key, value: None, expiry: Expiry::Never, context: seen, write_id };
-        let put = Put { table, item, condition: None, consistency, with_context: false };
-        match self.put(context, put, forwarded, session).await? {
-            // On a typed table the change itself reports whether the key existed.
-            Outcome::Put(done) if report_existed && !report_first => Ok(Outcome::Put(done)),
-            Outcome::Put(done) => Ok(Outcome::Put(PutOutcome { existed, ..done })),
-            other => Ok(other),
-        }
-    }
-
     /// Forwards a put to `first`, and then to the other local replicas if it declines.
     async fn forward_put(
         &self,
@@ -218,6 +184,12 @@ impl Writes {
             return Ok(PutOutcome { applied: false, existed, ..PutOutcome::default() });
         }
         let mut resolved = self.resolver.resolve(table, item, before.as_ref())?;
+        if resolved.write.context == WriteContext::WhatIsHere {
+            let budget = Budget::new(&context, self.env.now());
+            let seen = self.context_of_delete(&context, table, &resolved.key, consistency);
+            resolved.write.context = Box::pin(seen).await?;
+            context = budget.left(self.env.now());
+        }
         if self.sibling_caps.needs_cap_check(table, &resolved.key, resolved.write.value.as_ref()) {
             Box::pin(self.sibling_caps.cap_put(table, &mut resolved)).await?;
         }
