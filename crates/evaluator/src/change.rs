@@ -147,6 +147,7 @@ impl<S: Snapshot> Changing<'_, '_, S> {
     pub(crate) fn delete(&mut self) -> Result<(), Stop> {
         let Some(kind) = self.kind.take() else { return Ok(()) };
         let has_more = kind != Kind::Value || self.overlay.has_rows_beside_value(self.key)?;
+        self.overlay.reset_counters(self.key, None, kind)?;
         Operation::deleting(kind, has_more)
             .try_for_each(|operation| self.overlay.write(self.key, None, &operation))
     }

@@ -40,7 +40,7 @@ impl<S: Snapshot> Changing<'_, '_, S> {
             return Ok(StepOutcome { existed: true, ..self.change_element(step, &Only::Always)? });
         }
         let needs_head = wanted != Kind::Value && !removes(&step.operation);
-        if needs_head && !self.overlay.field_has_head(self.key, field)? {
+        if needs_head && self.overlay.field_needs_head(self.key, field)? {
             self.drop_old_expiry()?;
             // This head row clears nothing: another replica's members may precede its head row.
             self.overlay.write(self.key, Some(field), &Operation::Expire(None))?;
@@ -50,6 +50,7 @@ impl<S: Snapshot> Changing<'_, '_, S> {
 
     fn delete_field(&mut self, field: &Bytes, kind: Kind) -> Result<(), Stop> {
         let has_head = self.overlay.field_has_head(self.key, field)?;
+        self.overlay.reset_counters(self.key, Some(field), kind)?;
         Operation::deleting(kind, has_head)
             .try_for_each(|operation| self.overlay.write(self.key, Some(field), &operation))
     }

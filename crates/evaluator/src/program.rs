@@ -1,7 +1,7 @@
 //! Runs programs and their requests.
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Operation};
+use meridian_crdt::typed::{Element, Format, Kind, Operation};
 use meridian_service::{
     BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, Interpreter, KeyOutcome, KeyPart,
     Outcome, Program, PutOutcome, ReadKey, ReadValue, Request, RequestError, Results, Shows, Slot,
@@ -29,13 +29,22 @@ pub struct Settings<'a> {
     pub limits: Limits,
     /// Whether writes are refused.
     pub read_only: bool,
+    /// The stored formats that every node can read.
+    pub format: Format,
 }
 
 impl<'a> Settings<'a> {
     /// Read-write access with default limits and no default TTL.
     #[must_use]
     pub const fn new(table: &'a TableName, now: Millis) -> Self {
-        Self { table, now, default_expiry: None, limits: Limits::DEFAULT, read_only: false }
+        Self {
+            table,
+            now,
+            default_expiry: None,
+            limits: Limits::DEFAULT,
+            read_only: false,
+            format: Format::Current,
+        }
     }
 }
 

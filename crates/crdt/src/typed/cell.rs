@@ -105,8 +105,8 @@ impl Cell {
     }
 
     /// What a reader sees of siblings under a mask.
-    pub(super) fn under(
-        entries: &[Entry],
+    pub(super) fn under<'a>(
+        entries: impl IntoIterator<Item = &'a Entry>,
         is_cleared: impl Fn(Dot) -> bool,
     ) -> Result<Self, DecodeError> {
         Ok(Self::merge(entries, is_cleared)?.0)
@@ -253,7 +253,9 @@ impl Cell {
 
     /// Replaces the value with another one or with nothing, in the current format.
     pub(super) fn replace(&mut self, bytes: Option<Bytes>, own: Writer, is_score: bool) {
-        if let Some(text) = self.text.clone() {
+        // The commands of a transaction share one dot per row, and nobody sees their earlier states.
+        self.counts.retract(own.1);
+        if let Some(text) = self.text.clone().filter(|text| text.by.1 != own.1) {
             self.note_replaced(&text, is_score);
         }
         match bytes {

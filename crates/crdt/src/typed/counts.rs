@@ -189,9 +189,21 @@ impl Counts {
             at
         });
         let run = &mut self.runs[at];
+        if let Some(step) = run.steps.last_mut().filter(|step| step.counter == dot.counter) {
+            step.amount = step.amount.plus(&amount);
+            return;
+        }
         let counter = dot.counter.max(run.last().counter.saturating_add(1));
         run.steps.push(Step { counter, amount });
         run.thin_out();
+    }
+
+    /// Takes back the increments of a write that no other replica has seen.
+    pub(super) fn retract(&mut self, dot: Dot) {
+        self.runs.retain(|run| run.opened != dot);
+        for run in self.runs.iter_mut().filter(|run| run.last() == dot) {
+            run.steps.pop();
+        }
     }
 
     /// Resets the increments whose dots were observed, and the earlier ones of the same runs.

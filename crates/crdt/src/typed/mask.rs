@@ -85,16 +85,16 @@ impl Mask {
         if self.is_empty() || !subkey.is_cell() || !row.entries().iter().any(cell::is_current) {
             return Ok(left);
         }
-        let values = left.entries().iter().filter(|entry| entry.value.is_some());
-        let Some(last) = values.max_by_key(|entry| (entry.stamp, entry.dot)) else {
-            return Ok(left);
-        };
-        let cell = Cell::under(row.entries(), |dot| self.hides(dot))?;
-        if cell == Cell::of(left.entries())? {
-            return Ok(left);
-        }
-        let value = Some(cell.to_bytes((last.stamp, last.dot)));
-        Ok(Row::new([Entry { value, ..last.clone() }], row.context().clone()))
+        let hidden = || row.entries().iter().filter(|entry| self.hides(entry.dot));
+        let shown = left.entries().iter().map(|entry| {
+            if entry.value.is_none() {
+                return Ok(entry.clone());
+            }
+            // A hidden sibling may record how much of a run the clear saw.
+            let cell = Cell::under(hidden().chain([entry]), |dot| self.hides(dot))?;
+            Ok(Entry { value: Some(cell.to_bytes((entry.stamp, entry.dot))), ..entry.clone() })
+        });
+        Ok(Row::new(shown.collect::<Result<Vec<_>, DecodeError>>()?, row.context().clone()))
     }
 
     /// Decides what may be removed from the rows of the key.

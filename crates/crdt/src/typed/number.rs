@@ -26,7 +26,7 @@ pub enum Format {
     Current,
 }
 
-/// Whether a clear of the row's key should be followed by [`reset_cleared`] for this row.
+/// Whether a clear of the row's key should come with [`reset_cleared`] for this row.
 ///
 /// A clear names only dots, and a counter lists only its recent increments by dot. The reset records
 /// the exact totals, however many concurrent increments follow.
@@ -37,7 +37,7 @@ pub fn needs_reset(subkey: &Subkey, row: &Row) -> Result<bool, Refused> {
     Ok(subkey.is_cell() && Cell::of(row.entries())?.counting_dots().next().is_some())
 }
 
-/// The delta that deletes the counter in a row which was just cleared, in [`Format::Current`].
+/// The delta that deletes the counter in a row which is being cleared, in [`Format::Current`].
 ///
 /// # Errors
 /// A value that the row cannot have.

@@ -5,7 +5,7 @@ use meridian_types::{Hlc, Millis, Mutation, broken};
 
 use super::number::CellWrite;
 use super::sketch::Place;
-use crate::typed::{Format, Head, Kind, Mask, Part, Refused, Registers, Subkey};
+use crate::typed::{Format, Head, Kind, Mask, Part, Refused, Registers, Subkey, is_tombstone};
 use crate::{Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// A change of one row of a key, or of a field of a map.
@@ -177,7 +177,7 @@ impl Operation {
         let mask = seen.masks.last().copied().unwrap_or(&nothing);
         let head = match self {
             // Whatever a field holds but a value has a head row before it: see [`Subkey`].
-            Self::Expire(None) if seen.masks.len() > 1 && seen.entries().next().is_none() => {
+            Self::Expire(None) if seen.masks.len() > 1 && seen.entries().all(is_tombstone) => {
                 Head { cleared: mask.dots().clone(), expires: None }
             }
             Self::Expire(None) if Head::of(seen.entries())?.expires.is_none() => return Ok(None),

@@ -2,6 +2,7 @@
 //!
 //! Each row is read from the snapshot at most once.
 
+mod reset;
 mod scan;
 mod write;
 
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Element, Head, Kind, Mask, Part, Subkey};
+use meridian_crdt::typed::{Element, Head, Kind, Mask, Part, Subkey, is_tombstone};
 use meridian_types::{Hlc, Millis};
 
 pub(crate) use self::scan::Range;
@@ -151,7 +152,8 @@ impl<K> KeyState<K> {
         if self.has_expired(now) || row.entries().is_empty() {
             return Ok(None);
         }
-        let row = if mask.is_empty() { Cow::Borrowed(row) } else { Cow::Owned(mask.left_of(row)) };
+        let row =
+            if mask.is_empty() { Cow::Borrowed(row) } else { Cow::Owned(mask.shown(subkey, row)?) };
         let stamp = row.entries().iter().map(|entry| entry.stamp).max().unwrap_or(Hlc::ZERO);
         Ok(Element::of(subkey, &row)?.map(|element| Visible { element, stamp }))
     }
@@ -272,6 +274,15 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         let state = &self.keys[key];
         let mut entries = state.cached(&encoded).current().entries().iter();
         Ok(!state.has_expired(self.settings.now) && entries.any(|it| !state.mask.hides(it.dot)))
+    }
+
+    /// Whether a field needs a new head row before it takes anything but a value. A retired head
+    /// does not count, because another replica may already have collected it.
+    pub(crate) fn field_needs_head(&mut self, key: KeyId, field: &Bytes) -> Result<bool, Stop> {
+        let encoded = self.load(key, &Subkey::head(Some(field.clone())))?;
+        let is_retired =
+            self.keys[key].cached(&encoded).current().entries().iter().all(is_tombstone);
+        Ok(is_retired || !self.field_has_head(key, field)?)
     }
 
     /// The stored and the current element of each row of one kind that the program has written.

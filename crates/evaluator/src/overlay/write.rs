@@ -1,7 +1,7 @@
 //! Pending writes: building a delta, adding it to the group, and rolling a request back.
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Mask, Operation, Part, Seen, Subkey};
+use meridian_crdt::typed::{Element, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use meridian_crdt::{Delta, Dot, DotSet, Row, VnodeClock};
 use meridian_types::{Hlc, Limits, RowName};
 
@@ -53,6 +53,11 @@ struct Undo {
 }
 
 impl Group {
+    /// An upper estimate of the encoded size.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Brings [`Self::clock`] up to date.
     fn advance_clock(&mut self, stored: &VnodeClock) {
         if self.deltas.is_empty() {
@@ -85,8 +90,19 @@ impl<S: Snapshot> Overlay<'_, S> {
         operation: &Operation,
         spared: &DotSet,
     ) -> Result<(), Stop> {
-        let subkey = operation.subkey(field.cloned());
-        let encoded = self.load_with_head(key, &subkey)?;
+        let (subkey, format) = (operation.subkey(field.cloned()), self.settings.format);
+        self.write_with(key, &subkey, spared, |seen| operation.delta_as(seen, format))
+    }
+
+    /// Adds the delta that `build` makes for a row, if there is one.
+    pub(super) fn write_with(
+        &mut self,
+        key: KeyId,
+        subkey: &Subkey,
+        spared: &DotSet,
+        build: impl FnOnce(&Seen<'_>) -> Result<Option<Delta>, Refused>,
+    ) -> Result<(), Stop> {
+        let (field, encoded) = (subkey.field.as_ref(), self.load_with_head(key, subkey)?);
         let state = &self.keys[key];
         // A row that is written again keeps its delta and dot, unless a head row was written in
         // between: that head row may name the dot.
@@ -104,16 +120,16 @@ impl<S: Snapshot> Overlay<'_, S> {
             None => &[&state.mask],
         };
         let seen = Seen { row: state.cached(&encoded).current(), masks, clock, dot, stamp, spared };
-        let Some(mut delta) = operation.delta(&seen)? else { return Ok(()) };
+        let Some(mut delta) = build(&seen)? else { return Ok(()) };
         if let Some(at) = reused {
             delta.context.clone_from(&self.group.deltas[at].delta.context);
         }
         // The delta replaces every entry of the row.
         let row = Row::new([delta.entry.clone()], delta.context.stripped(clock));
         let is_tracked = state.memo.count.is_some() || state.memo.index.is_some();
-        let before = if is_tracked { self.element(key, &subkey)? } else { None };
+        let before = if is_tracked { self.element(key, subkey)? } else { None };
         self.push(key, encoded, (delta, row), reused)?;
-        self.update_memo(key, &subkey, is_tracked.then_some(before))
+        self.update_memo(key, subkey, is_tracked.then_some(before))
     }
 
     fn next_dot(&self) -> Result<Dot, Stop> {

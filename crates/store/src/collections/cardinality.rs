@@ -90,7 +90,7 @@ impl Store {
             let (stored, row) = found?;
             inner.counters.counted_rows.add();
             cleared.go_to(table, &stored, &snapshot)?;
-            let row = cleared.left_of(row);
+            let row = cleared.shown(table, &stored, row)?;
             table.tally(&stored, |subkey| tally.add(subkey, &row))?;
         }
         let mut vnode = table.vnodes.lock(place.vnode);
@@ -301,8 +301,8 @@ impl Inner {
         let stored = Bytes::copy_from_slice(&place.key);
         cleared.go_to(table, &stored, &self.db.snapshot())?;
         // If the group emptied the caches, the new mask also hides all of `before`.
-        let before = cleared.left_of(proven(before.clone(), vnode.clock()));
-        let after = cleared.left_of(row.proven_after(vnode.clock()));
+        let before = cleared.shown(table, &stored, proven(before.clone(), vnode.clock()))?;
+        let after = cleared.shown(table, &stored, row.proven_after(vnode.clock()))?;
         table.tally(&stored, |subkey| known.take(subkey, &before))?;
         table.tally(&stored, |subkey| known.add(subkey, &after))?;
         self.put_known(vnode, known);
@@ -319,7 +319,7 @@ impl Inner {
         let stored = Bytes::copy_from_slice(&place.key);
         let mut cleared = Cleared::new(|_| true);
         cleared.go_to(&place.table, &stored, &self.db.snapshot())?;
-        Ok(cleared.left_of(proven(place.table.row_now(&stored)?, vnode.clock())))
+        cleared.shown(&place.table, &stored, proven(place.table.row_now(&stored)?, vnode.clock()))
     }
 }
 

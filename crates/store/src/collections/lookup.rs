@@ -189,7 +189,8 @@ impl Inner {
             };
             let stored =
                 table.stored_key(place.token.high(), &RowName::join(key, &subkey.to_bytes()));
-            let row = mask.left_of(&proven(table.row_at(&stored, snapshot)?, clock));
+            let row = proven(table.row_at(&stored, snapshot)?, clock);
+            let row = mask.shown(subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
             let element = Element::of(subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
             look.elements.push(element);
         }
@@ -237,7 +238,9 @@ impl Inner {
             let value = Part::Row(Kind::Value, Bytes::new());
             let (subkey, stored) =
                 (Subkey { field: Some(field.clone()), part: value.clone() }, stored(value));
-            let row = hiding.mask().left_of(&proven(table.row_at(&stored, snapshot)?, clock));
+            let row = proven(table.row_at(&stored, snapshot)?, clock);
+            let row =
+                hiding.mask().shown(&subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
             let shown = Element::of(&subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
             return Ok((Some(Field { kind: shown.map(|_| Kind::Value), has_head }), hides));
         }

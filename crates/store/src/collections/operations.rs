@@ -4,6 +4,7 @@
 //! nobody, whenever it comes, and is removed by whoever forgets ([`crate::gc::tombstones`]). The head row keeps
 //! saying it, so a replica needs no mask of its own beside it.
 
+use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -284,6 +285,26 @@ impl<K: Fn(Dot) -> bool> Cleared<K> {
             true => self.heads.iter().fold(row, |row, (_, mask, _)| mask.left_of(&row)),
             false => row,
         }
+    }
+
+    /// Everything that is hidden of the row.
+    pub(crate) fn mask(&self) -> Cow<'_, Mask> {
+        if let [(_, mask, _)] = &self.heads[..] {
+            return Cow::Borrowed(mask);
+        }
+        let mut hidden = DotSet::default();
+        self.heads.iter().for_each(|(_, mask, _)| hidden.union_with(mask.dots()));
+        Cow::Owned(hidden.into())
+    }
+
+    /// The row as a reader sees it; see [`Mask::shown`].
+    pub(crate) fn shown(&self, table: &Table, stored: &[u8], row: Row) -> Result<Row, StoreError> {
+        let mask = self.mask();
+        if mask.is_empty() {
+            return Ok(row);
+        }
+        let subkey = table.subkey(stored)?.unwrap_or(Subkey::head(None));
+        mask.shown(&subkey, &row).map_err(|cause| table.corrupt(stored, None, cause.to_string()))
     }
 
     /// Whether more may have been cleared of the row than everybody knows.

@@ -212,7 +212,12 @@ impl<'a> Walk<'a> {
         let row = proven(self.table.decode(stored, Some(value))?, self.clock);
         let corrupt = |cause: DecodeError| self.table.corrupt(stored, None, cause.to_string());
         if !self.hidden.hides(stored, &row).map_err(corrupt)? {
-            return Ok(Some(self.hidden.hiding.mask().left_of(&row)));
+            let mask = self.hidden.hiding.mask();
+            if mask.is_empty() {
+                return Ok(Some(row));
+            }
+            let subkey = self.table.subkey(stored)?.unwrap_or(Subkey::head(None));
+            return mask.shown(&subkey, &row).map(Some).map_err(corrupt);
         }
         if let Some(next) = self.hidden.next((self.store, self.table), Some(self.clock), stored) {
             let range =

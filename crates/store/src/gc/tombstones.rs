@@ -237,6 +237,10 @@ impl Inner {
                 cleared.go_to(table, &key, &snapshot)?;
                 let is_cleared = row.entries().iter().any(|entry| cleared.hides(entry));
                 let is_dead = |row: &Row, entry: &Entry| {
+                    // Whether a typed value may go depends on its head row and its siblings.
+                    if table.is_typed() && entry.value.is_some() {
+                        return cleared.removes(entry);
+                    }
                     judged.is_dead(table.policy(), row, entry) || cleared.removes(entry)
                 };
                 // What somebody does not know yet is looked at again.

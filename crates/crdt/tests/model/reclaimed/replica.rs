@@ -88,7 +88,7 @@ impl Replica {
         self.write(place, stamp, |seen| operation.delta_as(seen, Format::Current).unwrap())
     }
 
-    /// Resets the counter after a clear.
+    /// Resets the counter before a clear.
     pub(super) fn reset(&mut self, stamp: Hlc) -> Option<(usize, Delta)> {
         let subkey = self.subkey(NUMBER);
         needs_reset(&subkey, &self.rows[NUMBER]).unwrap().then_some(())?;

@@ -81,12 +81,12 @@ impl World<'_> {
         let (stamp, count) = (self.stamp, self.replicas.len());
         match op {
             Op::Run(at, command) => {
-                let written = self.replicas[at].run(command, stamp);
-                self.note(at, Some(command), written);
                 if command == Command::Clear && self.history.resets {
                     let written = self.replicas[at].reset(stamp);
                     self.note(at, Some(Command::DeleteField), written);
                 }
+                let written = self.replicas[at].run(command, stamp);
+                self.note(at, Some(command), written);
             }
             Op::Deliver(pick) if self.history.resets && !self.network.is_empty() => {
                 let (to, place, delta) = &self.network[pick % self.network.len()];

@@ -8,6 +8,7 @@ mod snapshot;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, VnodeClock};
 use meridian_evaluator::{Evaluation, Preparation, Settings, Snapshot, Stop, Write};
 use meridian_service::{
@@ -183,6 +184,9 @@ impl Evaluator {
     fn settings<'a>(&self, table: &TableRef, name: &'a TableName, now: Millis) -> Settings<'a> {
         let mut settings = Settings::new(name, now);
         settings.limits = self.env.options().limits;
+        if !self.replica.cluster.all_upgraded() {
+            settings.format = Format::Release;
+        }
         settings.default_expiry = table.def.options.default_end(now);
         settings
     }

@@ -69,7 +69,7 @@ impl Shown {
 
     pub(super) fn take(&mut self, subkey: &Subkey, row: &Row) -> Result<(), DecodeError> {
         self.hiding.go_to(subkey, row)?;
-        let row = self.hiding.mask().left_of(row);
+        let row = self.hiding.mask().shown(subkey, row)?;
         let Some(element) = Element::of(subkey, &row)? else { return Ok(()) };
         if !self.reading.shows(subkey) {
             return Ok(());
