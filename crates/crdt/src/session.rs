@@ -176,6 +176,21 @@ impl Session {
         }
     }
 
+    /// Notes a set of dots that each of `quorums` is certain to find.
+    pub fn note_all(
+        &mut self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        dots: &Context,
+        quorums: Quorums,
+    ) {
+        let mut actors = dots.dots().actors().filter(|(_, counters)| !counters.is_empty());
+        let Some((actor, counters)) = actors.next() else { return };
+        self.note_in_quorums(keyspace, vnode, [Dot::new(actor, counters.highest())], None, quorums);
+        // The vnode is now the most recent one.
+        self.vnodes[0].dots.seen.union_with(&dots.dots().counted());
+    }
+
     /// Call before adding dots that only `quorums` are certain to find.
     fn restrict_to(&mut self, quorums: Quorums) {
         self.quorums = if self.is_empty() { quorums } else { self.quorums.intersection(quorums) };

@@ -7,5 +7,7 @@
 pub(crate) mod admin;
 pub(crate) mod data;
 mod router;
+mod transact;
 
 pub(crate) use router::Router;
+pub(crate) use transact::TransactApi;

@@ -20,7 +20,7 @@ use crate::load::{Budget, Forwarded, Load};
 
 /// The first backoff after a request meets unknown owners, in milliseconds: a few local round
 /// trips. It doubles.
-const OWNERS_PAUSE_MS: u64 = 5;
+pub(super) const OWNERS_PAUSE_MS: u64 = 5;
 
 /// Admits a request and passes it to the component that serves it.
 pub(crate) struct Router {
@@ -250,13 +250,18 @@ fn may_be_named(request: &Request) -> bool {
 }
 
 fn check_session(tokens: &[Bytes], request: &Request) -> Result<(), RequestError> {
-    let refused = |why: String| RequestError::InvalidArgument { what: "session", why };
-    if tokens.len() > InSession::MAX_TOKENS {
-        let most = InSession::MAX_TOKENS;
-        return Err(refused(format!("{} tokens; at most {most} are allowed", tokens.len())));
-    }
+    check_tokens(tokens)?;
     if request.may_be_in_session() {
         return Ok(());
     }
-    Err(refused("only key reads, writes and scans can be part of a session".to_owned()))
+    let why = "only key reads, writes and scans can be part of a session".to_owned();
+    Err(RequestError::InvalidArgument { what: "session", why })
+}
+
+pub(super) fn check_tokens(tokens: &[Bytes]) -> Result<(), RequestError> {
+    if tokens.len() <= InSession::MAX_TOKENS {
+        return Ok(());
+    }
+    let why = format!("{} tokens; at most {} are allowed", tokens.len(), InSession::MAX_TOKENS);
+    Err(RequestError::InvalidArgument { what: "session", why })
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::{
     Context, Demand, Dot, Quorums, Session, SessionLimits, SessionToken, SessionTokenError,
-    TokenKey,
+    TokenKey, VnodeClock,
 };
 use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Mutation, VnodeId, broken};
 use parking_lot::Mutex;
@@ -144,6 +144,19 @@ impl OpenSession {
     ) {
         let mut seen = self.seen.lock();
         seen.note_in_quorums(keyspace, vnode, dots, known, Quorums::after(level, self.dc));
+        self.bound(&mut seen);
+    }
+
+    /// Notes that the session read at `level` from a replica with this clock.
+    pub(crate) fn note_clock(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        clock: &VnodeClock,
+        level: ConsistencyLevel,
+    ) {
+        let mut seen = self.seen.lock();
+        seen.note_all(keyspace, vnode, &clock.to_context(), Quorums::after(level, self.dc));
         self.bound(&mut seen);
     }
 

@@ -12,8 +12,8 @@ use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
 use meridian_types::{Millis, NodeId, TableId};
 use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMessage};
 
-use crate::api::Router;
 use crate::api::admin::Operations;
+use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, Follower, PendingWrites};
 use crate::env::{ControlEvent, Env, Host, Spawner};
@@ -107,6 +107,7 @@ pub(crate) struct PeerHandler {
     catalog_server: Arc<CatalogServer>,
     operations: Arc<Operations>,
     router: Arc<Router>,
+    transact: Arc<TransactApi>,
 }
 
 impl PeerHandler {
@@ -129,6 +130,7 @@ impl PeerHandler {
         catalog_server: Arc<CatalogServer>,
         operations: Arc<Operations>,
         router: Arc<Router>,
+        transact: Arc<TransactApi>,
     ) -> Self {
         Self {
             env,
@@ -148,6 +150,7 @@ impl PeerHandler {
             catalog_server,
             operations,
             router,
+            transact,
         }
     }
 
@@ -228,9 +231,11 @@ impl PeerHandler {
             ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write),
             ReplicaRequest::WriteGroup(group) => self.follower.serve_group(caller, *group),
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
-            ReplicaRequest::Transact(_) => {
-                let refusal = Refusal::Malformed("this node runs no transactions".to_owned());
-                self.rpc.answer(caller, ReplicaReply::Refused(refusal));
+            ReplicaRequest::Transact(forwarded) => {
+                self.serve_forwarded(caller, move |this, context| async move {
+                    let result = this.transact.serve_forwarded(context, *forwarded).await;
+                    this.rpc.answer(caller, ReplicaReply::Transacted(Box::new(result)));
+                });
             }
             ReplicaRequest::Read { row, kind, class, epoch, seen: None } => {
                 self.replica_server.serve_read(caller, &row, (kind, class, epoch), false);

@@ -4,23 +4,36 @@ use std::sync::Arc;
 
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, Publication, Request,
-    RequestError, Service, Serving, Shard,
+    RequestError, Service, Serving, Shard, Transacting, Transaction,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName};
 
 use super::Node;
 use crate::load::Forwarded;
 
+impl Node {
+    /// Refuses client requests while the node is stopping, and caps their timeout.
+    fn accept(&self, context: CallContext) -> Result<CallContext, RequestError> {
+        if self.subsystems.env.is_stopping() {
+            return Err(RequestError::Stopping);
+        }
+        let timeout = context.timeout.min(self.subsystems.env.options().max_timeout);
+        Ok(CallContext { timeout, ..context })
+    }
+}
+
 impl Service for Node {
     fn call(&self, context: CallContext, request: Request) -> Serving<'_> {
         Box::pin(async move {
-            if self.subsystems.env.is_stopping() {
-                return Err(RequestError::Stopping);
-            }
-            let timeout = context.timeout.min(self.subsystems.env.options().max_timeout);
-            let context = CallContext { timeout, ..context };
+            let context = self.accept(context)?;
             self.subsystems.router.admit_and_serve(context, request, Forwarded::No).await
         })
+    }
+
+    fn transact(&self, context: CallContext, transaction: Transaction) -> Transacting<'_> {
+        Box::pin(
+            async move { self.subsystems.transact.serve(self.accept(context)?, transaction).await },
+        )
     }
 
     fn admin(&self, context: CallContext, call: AdminCall) -> AdminServing<'_> {

@@ -6,14 +6,15 @@ use meridian_store::{Batches, HintLog, Opened, Registers, Store};
 
 use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
-use crate::api::Router;
 use crate::api::admin::{
     Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance, Operations,
     RepairAdmin, Schema, Status,
 };
 use crate::api::data::{
-    MultiKey, Reads, Resolver, RowReader, Scans, SerialOps, SiblingCaps, TypedWrites, Writes,
+    Executor, MultiKey, Reads, Resolver, RowReader, Scans, SerialOps, SiblingCaps, Transactions,
+    TypedWrites, Writes,
 };
+use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, IntentCalls, Intents, Leadership, LedVnodes, Merger,
@@ -84,6 +85,8 @@ pub(super) struct Subsystems {
     pub(super) hot_spots: Arc<HotSpots>,
     pub(super) operations: Arc<Operations>,
     pub(super) router: Arc<Router>,
+    pub(super) executor: Arc<Executor>,
+    pub(super) transact: Arc<TransactApi>,
     pub(super) peer_handler: Arc<PeerHandler>,
     pub(super) control_plane: Arc<ControlPlane>,
 }
@@ -177,8 +180,9 @@ impl Subsystems {
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);
         let reads = build!(Reads: env store cluster rpc replica read_coordinator resolver row_reader
             serial);
-        let typed_writes = build!(TypedWrites: env store cluster rpc load replica write_coordinator
-            resolver row_reader reads evaluator);
+        let executor = build!(Executor: env rpc load replica evaluator leadership);
+        let transactions = build!(Transactions: env store cluster rpc leadership resolver executor);
+        let typed_writes = build!(TypedWrites: env resolver transactions);
         let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
             row_reader serial sibling_caps reads typed_writes);
         let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
@@ -204,10 +208,11 @@ impl Subsystems {
         let operations = build!(Operations: env cluster rpc; handlers);
         let router = build!(Router: env cluster load resolver reads typed_writes writes scans
             multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
+        let transact = build!(TransactApi: env cluster load resolver transactions);
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub load replica_server
             repair_server catalog_sync acceptor pending batches follower migration
-            catalog_server operations router);
+            catalog_server operations router transact);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
             handoff rebuild_state anti_entropy rebuilder reconfiguration led_vnodes migration);
 
@@ -245,6 +250,8 @@ impl Subsystems {
             hot_spots,
             operations,
             router,
+            executor,
+            transact,
             peer_handler,
             control_plane,
         })

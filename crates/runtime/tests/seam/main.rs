@@ -11,6 +11,7 @@ mod fields;
 mod kept;
 mod late;
 mod layouts;
+mod leadership;
 mod long_sessions;
 mod lost_rows;
 mod many;

@@ -42,7 +42,10 @@ fn leads(cluster: &Cluster, node: u32, key: &str) -> bool {
     let sent = std::mem::take(&mut *cluster.world.sent.lock());
     let is_handed_on = |bytes: Bytes| {
         let body = PeerMessage::decode(bytes).unwrap().body;
-        matches!(body, PeerBody::Request(ReplicaRequest::Coordinate(_)))
+        matches!(
+            body,
+            PeerBody::Request(ReplicaRequest::Coordinate(_) | ReplicaRequest::Transact(_))
+        )
     };
     !sent.into_iter().any(|(_, _, bytes)| is_handed_on(bytes))
 }

@@ -1,7 +1,6 @@
 //! The data API: validates client reads and writes and turns them into operations on rows.
 //!
-//! Owns the key that seals contexts and session tokens, the sibling caps and the locks of typed
-//! keys.
+//! Owns the key that seals contexts and session tokens, and the sibling caps.
 //!
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `paxos` and `coordinate`.
 
@@ -13,6 +12,7 @@ mod rows;
 mod scan;
 mod serial;
 mod sibling_caps;
+mod transact;
 mod typed;
 mod write;
 
@@ -25,6 +25,7 @@ pub(crate) use rows::RowReader;
 pub(crate) use scan::Scans;
 pub(crate) use serial::SerialOps;
 pub(crate) use sibling_caps::SiblingCaps;
+pub(crate) use transact::{Executor, Transactions};
 pub(crate) use typed::TypedWrites;
 pub(crate) use write::Writes;
 

@@ -147,7 +147,7 @@ impl Leadership {
             let round =
                 self.try_prepare(budget, table, &mut turn, read_at, leads.then_some(valid_ms));
             if !Box::pin(round).await? {
-                self.env.pause(RETRY_PAUSE_MS + self.env.random() % (3 * RETRY_PAUSE_MS)).await;
+                self.back_off().await;
             } else if turn.lease.is_none_or(|(_, until)| self.env.now() < until) {
                 return Ok(turn);
             } else {
@@ -156,6 +156,11 @@ impl Leadership {
                 valid_ms = 2 * self.env.now().since(started);
             }
         }
+    }
+
+    /// Pauses briefly before another attempt to lead.
+    pub(crate) async fn back_off(&self) {
+        self.env.pause(RETRY_PAUSE_MS + self.env.random() % (3 * RETRY_PAUSE_MS)).await;
     }
 
     /// Runs `evaluate` while no other transaction or group changes the vnode. `group_of` returns
@@ -188,12 +193,12 @@ impl Leadership {
         &self,
         budget: &Budget,
         turn: Turn,
-        group: Group,
+        group: &Group,
         commit: Commit,
     ) -> Result<(), RequestError> {
         let (level, call) = (turn.plan.level, budget.left(self.env.now()));
         let mut result =
-            self.write_coordinator.replicate_group(&call, turn.plan, &group, Some(commit)).await;
+            self.write_coordinator.replicate_group(&call, turn.plan, group, Some(commit)).await;
         let mut pause = RETRY_PAUSE_MS;
         while matches!(result, Err(RequestError::OwnersChanged { .. }))
             && millis(budget.left(self.env.now()).timeout) > pause
@@ -201,7 +206,7 @@ impl Leadership {
             self.env.pause(pause).await;
             pause *= 2;
             let call = budget.left(self.env.now());
-            result = Box::pin(self.write_coordinator.put_group(&call, &group, level)).await;
+            result = Box::pin(self.write_coordinator.put_group(&call, group, level)).await;
         }
         result.map_err(|error| match error {
             RequestError::OwnersChanged { .. } => unknown(level, &error),

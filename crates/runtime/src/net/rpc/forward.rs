@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
-use meridian_service::{CallContext, Effect, Outcome, Request, RequestError};
+use meridian_service::{CallContext, Effect, Outcome, Request, RequestError, TransactionOutcome};
 use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, NodeId};
 use meridian_wire::replica::PeerBody;
@@ -14,6 +15,9 @@ use crate::env::millis;
 
 /// The maximum number of forwarded requests that this node serves at once.
 pub(crate) const MAX_FORWARDED: usize = 4_096;
+
+/// A peer is not taken for stalled because a request with a very short timeout was late.
+const MIN_SILENCE_MS: u64 = 200;
 
 impl Rpc {
     /// The client error for a reply of the wrong kind.
@@ -30,12 +34,52 @@ impl Rpc {
         level: ConsistencyLevel,
         request: Request,
     ) -> Result<Outcome, RequestError> {
+        match self
+            .forward_request(context, node, level, ReplicaRequest::Coordinate(request))
+            .await?
+        {
+            ReplicaReply::Coordinated(result) => *result,
+            _ => Err(self.unexpected_reply(node)),
+        }
+    }
+
+    /// Forwards a transaction to the replica that runs it.
+    pub(crate) async fn forward_transaction(
+        self: &Arc<Self>,
+        context: &CallContext,
+        node: NodeId,
+        request: ForwardedTransaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let level = request.transaction.consistency;
+        let request = ReplicaRequest::Transact(Box::new(request));
+        let ReplicaReply::Transacted(result) =
+            self.forward_request(context, node, level, request).await?
+        else {
+            return Err(self.unexpected_reply(node));
+        };
+        if let (Err(RequestError::Stopping), Some(peer)) =
+            (&*result, self.cluster.peers().get(node))
+        {
+            peer.set_stopping(true);
+        }
+        *result
+    }
+
+    async fn forward_request(
+        self: &Arc<Self>,
+        context: &CallContext,
+        node: NodeId,
+        level: ConsistencyLevel,
+        request: ReplicaRequest,
+    ) -> Result<ReplicaReply, RequestError> {
         self.check_room()?;
-        let body = PeerBody::Request(ReplicaRequest::Coordinate(request));
+        let body = PeerBody::Request(request);
         let timeout = millis(context.timeout);
         let answer = self.ask(node, Class::Foreground, Some(context.id), body, timeout).await;
         match answer {
-            Ok(PeerBody::Reply(ReplicaReply::Coordinated(result))) => *result,
+            Ok(PeerBody::Reply(
+                reply @ (ReplicaReply::Coordinated(_) | ReplicaReply::Transacted(_)),
+            )) => Ok(reply),
             // The peer did nothing with this copy, but the deadline has passed and it may have
             // received the request twice.
             Ok(PeerBody::Reply(ReplicaReply::Refused(refusal @ Refusal::DeadlinePassed))) => {
@@ -61,6 +105,11 @@ impl Rpc {
                 Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
             }
             Err(why @ (RpcError::Down | RpcError::Late)) => {
+                // If the peer was silent, later requests prefer other replicas.
+                if let Some(peer) = self.cluster.peers().get(node).filter(|_| why == RpcError::Late)
+                {
+                    peer.silence.overdue(self.env.now(), timeout.max(MIN_SILENCE_MS));
+                }
                 let why = format!("forwarded to {}: {why}", self.cluster.name_of(node));
                 Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
             }
