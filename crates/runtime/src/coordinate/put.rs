@@ -15,7 +15,8 @@ use meridian_service::{CallContext, RequestError};
 use meridian_store::{Commit, LocalWrite, Minted, Store};
 use meridian_transport::Class;
 use meridian_types::{
-    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, broken,
+    ConflictPolicy, ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, RowName,
+    broken,
 };
 use meridian_wire::replica::PeerBody;
 
@@ -208,13 +209,20 @@ impl WriteCoordinator {
         commit: Option<Commit>,
     ) -> Result<(), RequestError> {
         let Some(((row, last), earlier)) = group.writes.split_last() else { return Ok(()) };
-        let (level, what) = (plan.level, PutWrite { row: row.clone(), write_id: group.write_id });
+        let (level, mut what) =
+            (plan.level, PutWrite { row: row.clone(), write_id: group.write_id });
         let (mut others, mut attachment) = (Vec::new(), None);
         if self.cluster.all_upgraded() {
             let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone()));
             attachment =
                 Some(Attachment { earlier: earlier.collect(), basis: group.basis.clone() });
         } else {
+            // In a retry, an old node takes the delta with the ID for that of the first step.
+            let is_typed = self
+                .store
+                .table(row.table)
+                .is_some_and(|it| it.options.policy == ConflictPolicy::Typed);
+            what.write_id.take_if(|_| is_typed && !(earlier.is_empty() && is_element(row, last)));
             for (row, delta) in earlier {
                 let what = PutWrite { row: row.clone(), write_id: None };
                 others.push(self.replicate(call, plan.clone(), what, Ok((delta.clone(), commit))));
@@ -379,7 +387,7 @@ impl WriteCoordinator {
                     PutAction::StoreHint { target, write } => {
                         let counts = put.run.counts_hints && !put.run.is_answered();
                         let earlier = put.group.as_ref().map(|group| group.earlier.clone());
-                        self.hints.store_group(target, write, earlier, call, counts);
+                        self.hints.store(target, write, earlier, call, counts);
                     }
                     PutAction::Reply(result) => {
                         let answer = self.put_answer(&put.run.machine, result);
@@ -402,6 +410,12 @@ impl WriteCoordinator {
         })?;
         Ok(Written { done, context: machine.written_context().unwrap_or_default() })
     }
+}
+
+/// Whether a delta of a typed table stores a value in a row other than the key's head row.
+fn is_element(row: &RowKey, delta: &Delta) -> bool {
+    delta.entry.value.is_some()
+        && RowName::split(&row.key).is_some_and(|(_, subkey)| !subkey.is_empty())
 }
 
 /// The replica writes of one put differ only in their forwarding lists, epochs and whether they stay

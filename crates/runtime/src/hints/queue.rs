@@ -92,20 +92,9 @@ impl Hints {
         }
     }
 
-    /// Queues a hint. The request `call` is notified when the hint is stored, and synced if it
-    /// counts towards the consistency level.
+    /// Queues a hint, with the earlier deltas of its transaction if there is one. The request `call`
+    /// is notified when the hint is stored, and synced if it counts towards the consistency level.
     pub(crate) fn store(
-        self: &Arc<Self>,
-        target: NodeId,
-        write: WriteDelta,
-        call: Call,
-        durable: bool,
-    ) {
-        self.store_group(target, write, None, call, durable);
-    }
-
-    /// As [`Self::store`], with the earlier deltas of the write's transaction.
-    pub(crate) fn store_group(
         self: &Arc<Self>,
         target: NodeId,
         write: WriteDelta,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_service::{
-    CallContext, Effect, InSession, Outcome, Program, Request, RequestError, Results,
-    SessionOutcome, Transaction, TransactionOutcome,
+    CallContext, Change, Effect, InSession, Outcome, Program, Put, PutItem, Request, RequestError,
+    Results, SessionOutcome, Transaction, TransactionOutcome,
 };
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
@@ -173,7 +173,7 @@ impl Transactions {
         Ok(outcome)
     }
 
-    /// A node with protocol 2 leads single changes, and knows no other transactions.
+    /// A node with protocol 2 leads single writes, and knows no other transactions.
     async fn forward_to_old_node(
         &self,
         call: &CallContext,
@@ -182,19 +182,24 @@ impl Transactions {
     ) -> Result<TransactionOutcome, RequestError> {
         let (level, write_id) = (transaction.consistency, transaction.write_id);
         let is_plain = transaction.watched.is_empty() && !transaction.with_versions;
-        let change = match transaction.program {
-            Program::Requests(requests) if is_plain => <[Request; 1]>::try_from(requests).ok(),
+        let single = match transaction.program {
+            Program::Requests(mut requests) if is_plain && requests.len() == 1 => requests.pop(),
             _ => None,
         };
-        let Some([Request::Change(mut change)]) = change else {
-            let name = self.cluster.name_of(node);
-            return Err(no_effect(
-                level,
-                &format_args!("{name} must be upgraded to run transactions"),
-            ));
+        let mut request = match single {
+            Some(Request::Change(change)) => Request::Change(Change { write_id, ..change }),
+            Some(Request::Put(put)) => {
+                Request::Put(Put { item: PutItem { write_id, ..put.item }, ..put })
+            }
+            Some(touch @ Request::Touch(_)) => touch,
+            _ => {
+                let name = self.cluster.name_of(node);
+                return Err(no_effect(
+                    level,
+                    &format!("{name} must be upgraded to run transactions"),
+                ));
+            }
         };
-        change.write_id = write_id;
-        let mut request = Request::Change(change);
         if let Some(tokens) = transaction.session {
             request = Request::InSession(InSession { tokens, request: Box::new(request) });
         }

@@ -1,12 +1,16 @@
-//! Runs a change of one key as a transaction.
+//! Runs a write to one key of a typed table as a transaction.
 
+use bytes::Bytes;
+use meridian_crdt::{ContextToken, TokenScope};
 use meridian_evaluator::check_change;
 use meridian_service::{
-    CallContext, Change, ChangeOutcome, Outcome, Program, Request, RequestError, Results,
-    Transaction,
+    CallContext, Change, ChangeOutcome, Effect, Outcome, Program, Put, PutOutcome, Request,
+    RequestError, Results, Touch, TouchOutcome, Transaction,
 };
+use meridian_types::{ConsistencyLevel, TableName, WriteId};
 
 use super::TypedWrites;
+use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
 use crate::load::Forwarded;
 
@@ -21,17 +25,81 @@ impl TypedWrites {
         let (level, write_id) = (change.consistency, change.write_id.take());
         self.resolver.typed_table(&change.table, level)?;
         change.kind = check_change(&change, &self.env.options().limits)?;
-        let (table, keys) = (change.table.clone(), vec![change.key.clone()]);
-        let program = Program::Requests(vec![Request::Change(change)]);
-        let mut transaction = Transaction::new(table, keys, program, level);
-        transaction.write_id = write_id;
-        let outcome = self.transactions.run(context, transaction, forwarded, session).await?;
-        if let Some(Results::Outcomes(mut outcomes)) = outcome.results
-            && let Some(Outcome::Changed(changed)) = outcomes.pop()
-        {
-            return Ok(changed);
+        let key = (change.table.clone(), change.key.clone());
+        let transaction = single(key, Request::Change(change), level, write_id);
+        match self.run(context, transaction, forwarded, session).await? {
+            Some(Outcome::Changed(changed)) => Ok(changed),
+            _ => Err(unexpected_reply()),
         }
-        let why = "the leading replica sent an unexpected reply".to_owned();
-        Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
     }
+
+    /// Writes or deletes a string. Its causal context is checked, but decides nothing.
+    pub(crate) async fn put_value(
+        &self,
+        context: &CallContext,
+        table: &TableRef,
+        mut put: Put,
+        forwarded: Forwarded,
+        session: MaybeSession<'_>,
+    ) -> Result<PutOutcome, RequestError> {
+        if let Some(token) = put.item.context.take() {
+            let scope = TokenScope { table: table.def.id, key: &put.item.key };
+            ContextToken::open(self.resolver.token_key(), scope, &token)?;
+        }
+        let with_context = std::mem::take(&mut put.with_context);
+        let next = with_context.then(|| self.resolver.nothing_seen(table, &put.item.key));
+        let (level, write_id) = (put.consistency, put.item.write_id.take());
+        let key = (put.table.clone(), put.item.key.clone());
+        let transaction = single(key, Request::Put(put), level, write_id);
+        match self.run(context, transaction, forwarded, session).await? {
+            Some(Outcome::Put(written)) => Ok(PutOutcome { context: next, ..written }),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    pub(crate) async fn touch_key(
+        &self,
+        context: &CallContext,
+        touch: Touch,
+        forwarded: Forwarded,
+        session: MaybeSession<'_>,
+    ) -> Result<TouchOutcome, RequestError> {
+        let (key, level) = ((touch.table.clone(), touch.key.clone()), touch.consistency);
+        let transaction = single(key, Request::Touch(touch), level, None);
+        match self.run(context, transaction, forwarded, session).await? {
+            Some(Outcome::Touched(touched)) => Ok(touched),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Runs a transaction of one request, and returns that request's outcome.
+    async fn run(
+        &self,
+        context: &CallContext,
+        transaction: Transaction,
+        forwarded: Forwarded,
+        session: MaybeSession<'_>,
+    ) -> Result<Option<Outcome>, RequestError> {
+        Ok(match self.transactions.run(context, transaction, forwarded, session).await?.results {
+            Some(Results::Outcomes(mut outcomes)) => outcomes.pop(),
+            _ => None,
+        })
+    }
+}
+
+fn single(
+    (table, key): (TableName, Bytes),
+    request: Request,
+    level: ConsistencyLevel,
+    write_id: Option<WriteId>,
+) -> Transaction {
+    let mut transaction =
+        Transaction::new(table, vec![key], Program::Requests(vec![request]), level);
+    transaction.write_id = write_id;
+    transaction
+}
+
+fn unexpected_reply() -> RequestError {
+    let why = "the leading replica sent an unexpected reply".to_owned();
+    RequestError::Storage { why, effect: Effect::Unknown }
 }

@@ -1,7 +1,6 @@
 //! Keys of typed tables: sets, maps, sorted sets, counters.
 //!
-//! A change runs as a transaction (`change`). The other modules read keys, and serve the requests
-//! for single values (`plain`).
+//! A write runs as a transaction (`change`). The other modules read keys.
 
 mod change;
 mod count;
