@@ -98,9 +98,13 @@ pub fn typed(bytes: &[u8]) {
     if let Ok(subkey) = Subkey::from_bytes(&shared) {
         assert_eq!(subkey.to_bytes(), bytes);
     }
-    if let Ok(head) = Head::from_bytes(&shared) {
+    // A head does not repeat its expiry section, which bit 6 of the header announces.
+    if let Ok(head) = Head::from_bytes(&shared)
+        && bytes[0] & 0x40 == 0
+    {
         assert_eq!(head.to_bytes(), bytes);
     }
+    crate::typed::fuzz_lifetime(bytes);
     if let Ok(registers) = Registers::from_bytes(bytes) {
         assert_eq!(registers.to_bytes(), bytes);
     }

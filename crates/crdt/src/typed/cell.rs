@@ -179,6 +179,11 @@ impl Cell {
         self.counting_dots().next().is_some()
     }
 
+    /// The write that assigned the value.
+    pub(super) fn writer(&self) -> Option<Writer> {
+        self.text.as_ref().filter(|text| text.bytes.is_some()).map(|text| text.by)
+    }
+
     pub(super) fn text(&self) -> Option<&Bytes> {
         self.text.as_ref()?.bytes.as_ref()
     }

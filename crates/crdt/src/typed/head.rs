@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_types::Millis;
-use meridian_types::varint::{DecodeError, Reader, put_u64};
+use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 
 use crate::codec::check_version;
 use crate::{DotSet, Entry};
@@ -12,13 +12,16 @@ use crate::{DotSet, Entry};
 pub struct Head {
     /// The dots that are gone, whenever they come. See [`crate::typed::Mask`].
     pub cleared: DotSet,
-    /// From when on nothing is shown. The next write then begins by clearing what is there.
+    /// A deadline in the release format, from which on the whole key shows nothing. Other deadlines
+    /// are read with [`crate::typed::Expiry`].
     pub expires: Option<Millis>,
 }
 
 const VERSION_BITS: u8 = 0x0f;
 const EXPIRES: u8 = 0x10;
 const CLEARED: u8 = 0x20;
+/// An expiry section follows the header.
+const LIFETIME: u8 = 0x40;
 const WHAT: &str = "head of a key";
 
 impl Head {
@@ -55,9 +58,17 @@ impl Head {
     /// The canonical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
+        self.to_bytes_with(None)
+    }
+
+    pub(super) fn to_bytes_with(&self, lifetime: Option<&[u8]>) -> Bytes {
         let flags = if self.expires.is_some() { EXPIRES } else { 0 }
             | if self.cleared.is_empty() { 0 } else { CLEARED };
         let mut out = vec![self.cleared.version() | flags];
+        if let Some(section) = lifetime {
+            out[0] |= LIFETIME;
+            put_bytes(&mut out, section);
+        }
         if let Some(at) = self.expires {
             put_u64(&mut out, at.0);
         }
@@ -76,8 +87,11 @@ impl Head {
         let header = reader.u8(WHAT)?;
         let version = header & VERSION_BITS;
         check_version(WHAT, version)?;
-        if header & !(VERSION_BITS | EXPIRES | CLEARED) != 0 {
+        if header & !(VERSION_BITS | EXPIRES | CLEARED | LIFETIME) != 0 {
             return Err(reader.invalid(WHAT));
+        }
+        if header & LIFETIME != 0 {
+            reader.bytes(WHAT)?;
         }
         let expires = match header & EXPIRES {
             0 => None,
@@ -93,4 +107,19 @@ impl Head {
         reader.finish()?;
         Ok(Self { cleared, expires })
     }
+}
+
+fn has_flag(entry: &Entry, flag: u8) -> bool {
+    entry.value.as_ref().and_then(|value| value.first()).is_some_and(|header| header & flag != 0)
+}
+
+/// Whether an entry of a head row has a deadline in the release format.
+pub(super) fn has_deadline(entry: &Entry) -> bool {
+    has_flag(entry, EXPIRES)
+}
+
+/// The expiry section of an entry of a head row.
+pub(super) fn lifetime_section(entry: &Entry) -> Result<Option<&[u8]>, DecodeError> {
+    let value = entry.value.as_ref().filter(|_| has_flag(entry, LIFETIME));
+    value.map(|value| Reader::new(&value[1..]).bytes(WHAT)).transpose()
 }

@@ -17,6 +17,7 @@ mod cell;
 mod counts;
 mod decimal;
 mod element;
+mod expiry;
 mod head;
 mod mask;
 mod number;
@@ -30,6 +31,9 @@ mod tally;
 
 pub use cell::{Cell, Refused};
 pub use element::{Element, Reading};
+#[cfg(any(test, fuzzing))]
+pub(crate) use expiry::fuzz_lifetime;
+pub use expiry::{Expired, Expiry};
 pub use head::Head;
 pub use mask::{Hiding, Mask, Purge};
 pub use number::{Format, TOMBSTONE_EXPIRY, needs_reset, reset_cleared};

@@ -5,8 +5,8 @@
 //! [`Horizon`] establishes. A live entry is never just dropped, because verification would take that
 //! for a loss; one replica first replaces it with a tombstone, in an ordinary write.
 
-use meridian_types::Hlc;
 use meridian_types::varint::DecodeError;
+use meridian_types::{Hlc, Millis};
 
 use super::cell;
 use crate::typed::{Cell, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
@@ -41,7 +41,8 @@ pub struct Rewrite(Replacement);
 enum Replacement {
     Tombstone,
     RetiredHead(DotSet),
-    Folded(Box<Cell>),
+    /// The cell, and the deadline that it was written under.
+    Folded(Box<Cell>, Option<Millis>),
 }
 
 impl Rewrite {
@@ -54,7 +55,7 @@ impl Rewrite {
                 let head = Head { cleared: cleared.clone(), expires: None };
                 (Some(head.to_bytes()), Some(TOMBSTONE_EXPIRY))
             }
-            Replacement::Folded(cell) => (Some(cell.to_bytes((stamp, dot))), None),
+            Replacement::Folded(cell, expires) => (Some(cell.to_bytes((stamp, dot))), *expires),
         };
         Delta { entry: Entry { dot, stamp, expires, value }, context: row.reader_context(clock) }
     }
@@ -135,7 +136,12 @@ impl Horizon {
         }
         // A plain tombstone may be deleting a string whose writer has not seen the increments.
         let is_safe = is_score || cell.decimal().is_some() || self.covers(row);
-        let folded = Rewrite(Replacement::Folded(Box::new(cell)));
+        // One entry cannot stand for siblings that expire at different times.
+        let mut deadlines =
+            row.entries().iter().filter(|it| !is_tombstone(it)).map(|it| it.expires);
+        let expires = deadlines.next().flatten();
+        let is_safe = is_safe && deadlines.all(|other| other == expires);
+        let folded = Rewrite(Replacement::Folded(Box::new(cell), expires));
         Ok(if is_safe { Reclaim::Rewrite(folded) } else { Reclaim::Wait })
     }
 

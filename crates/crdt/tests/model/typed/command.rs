@@ -18,14 +18,31 @@ pub(crate) const BEGIN_LIFE: &str = "BEGIN LIFE";
 /// Runs a command at a replica, as a door would: it looks at what is there first.
 pub(crate) fn run(replica: &mut Replica, command: &str, now: Millis) -> Result<Vec<Sent>, Refused> {
     let mut sent = Vec::new();
+    replica.now = now;
     if command == BEGIN_LIFE {
         return Ok(replica.begin_life()?.into_iter().collect());
     }
     let is_there = replica.kind(None, now).is_some();
-    if !is_there && replica.head(None).expires.is_some() {
-        sent.extend(replica.run(None, &Operation::Clear)?);
+    let (expiry, format) = (replica.expiry(now), replica.format());
+    let (field, mut operations) = operations(replica, command, now);
+    let adds = !matches!(
+        operations.first(),
+        None | Some(Operation::Expire(_) | Operation::Clear | Operation::Delete)
+    );
+    if adds && expiry.needs_preparing(format, is_there) {
+        sent.extend(replica.write_head(|seen| expiry.prepare(seen, format, is_there).unwrap()));
     }
-    let (field, operations) = operations(replica, command, now);
+    replica.writes_under = match replica.kind(None, now) {
+        None => None,
+        Some(Kind::Value) => replica.deadline(now),
+        Some(_) => replica.expiry(now).collection_deadline(),
+    };
+    if let [Operation::Set(_), Operation::Expire(at)] = operations[..]
+        && replica.is_upgraded
+    {
+        replica.writes_under = at;
+        operations.pop();
+    }
     for operation in operations {
         sent.extend(replica.run(field.clone(), &operation)?);
     }
@@ -50,11 +67,16 @@ fn operations(replica: &Replica, command: &str, now: Millis) -> (Option<Bytes>, 
     let words: Vec<&str> = command.split(' ').collect();
     let of_key = match words[..] {
         ["DEL"] => return delete(None),
-        ["EXPIRE", _] if replica.kind(None, now).is_none() => return (None, vec![]),
+        ["EXPIRE", _] | ["PERSIST"] if replica.kind(None, now).is_none() => return (None, vec![]),
         ["EXPIRE", at] => Operation::Expire(Some(Millis(number(at).unsigned_abs()))),
+        ["PERSIST"] if replica.deadline(now).is_none() => return (None, vec![]),
         ["PERSIST"] => Operation::Expire(None),
         ["SET", value] => {
             return (None, vec![Operation::Set(bytes(value)), Operation::Expire(None)]);
+        }
+        ["SET", value, "EX", at] => {
+            let at = Some(Millis(number(at).unsigned_abs()));
+            return (None, vec![Operation::Set(bytes(value)), Operation::Expire(at)]);
         }
         ["INCRBY", by] => Operation::Add(number(by)),
         ["INCRBYFLOAT", by] => Operation::AddFloat(by.parse().unwrap()),

@@ -61,9 +61,9 @@ fn together(before: &[String], one: &str, other: &str, broken: Option<Mutation>)
     pulled.pull(&there, usize::MAX);
     second.iter().for_each(|sent| here.apply(sent));
     first.iter().rev().for_each(|sent| there.apply(sent));
-    let shown = here.text(NOW);
-    assert_eq!(there.text(NOW), shown, "{one} and {other}, seen from the other side");
-    assert_eq!(pulled.text(NOW), shown, "{one} and {other}, after a pull");
+    let shown = here.timeline(NOW);
+    assert_eq!(there.timeline(NOW), shown, "{one} and {other}, seen from the other side");
+    assert_eq!(pulled.timeline(NOW), shown, "{one} and {other}, after a pull");
     shown
 }
 
@@ -99,7 +99,7 @@ fn the_page_says_what_every_two_operations_give() {
 fn a_field_holds_what_a_key_would() {
     let in_field = |command: &str| format!("{IN_FIELD}{command}");
     // A map has no place in a map, and a field ends with it.
-    let fits = |command: &&String| !command.starts_with('H') && !command.starts_with("EXPIRE");
+    let fits = |command: &&String| !command.starts_with('H') && !command.contains("EX");
     let mut cells = 0;
     for Table { before, columns, rows } in &tables() {
         if !before.iter().all(|it| fits(&it)) {

@@ -6,6 +6,7 @@ mod arithmetic;
 mod bytes;
 mod command;
 mod conflicts;
+mod expiry;
 mod laws;
 mod library;
 mod replica;

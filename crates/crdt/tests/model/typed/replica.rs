@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{
-    Element, Format, Head, Kind, Mask, Operation, Part, Reading, Refused, Seen, Subkey, Tally,
-    estimate,
+    Element, Expiry, Format, Head, Kind, Mask, Operation, Part, Reading, Refused, Seen, Subkey,
+    Tally, estimate,
 };
 use meridian_crdt::{ConflictPolicy, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_types::{Hlc, Millis};
@@ -37,6 +37,10 @@ pub(crate) struct Replica {
     pub(crate) broken: Option<Mutation>,
     /// Whether it writes the current format.
     pub(crate) is_upgraded: bool,
+    /// Its wall clock.
+    pub(crate) now: Millis,
+    /// The deadline of the next write.
+    pub(crate) writes_under: Option<Millis>,
 }
 
 impl Replica {
@@ -72,9 +76,47 @@ impl Replica {
 
     /// A row without what is hidden.
     pub(crate) fn left(&self, subkey: &Subkey) -> Row {
+        self.mask(subkey).shown(subkey, &self.row(subkey)).unwrap()
+    }
+
+    fn mask(&self, subkey: &Subkey) -> Mask {
         let mut hidden = DotSet::default();
         self.masks(subkey).iter().for_each(|mask| hidden.union_with(mask.dots()));
-        Mask::from(hidden).shown(subkey, &self.row(subkey)).unwrap()
+        Mask::from(hidden)
+    }
+
+    pub(crate) fn expiry(&self, now: Millis) -> Expiry {
+        Expiry::at(self.row(&Subkey::head(None)).entries(), now).unwrap()
+    }
+
+    /// The deadline that the key reports.
+    pub(crate) fn deadline(&self, now: Millis) -> Option<Millis> {
+        let (first, _) = self.shown(now).into_iter().next()?;
+        self.expiry(now).deadline(&self.mask(&first), &first, &self.row(&first)).unwrap()
+    }
+
+    pub(crate) const fn format(&self) -> Format {
+        if self.is_upgraded { Format::Current } else { Format::Release }
+    }
+
+    /// Mints and applies the delta that `write` makes of the key's head row.
+    pub(crate) fn write_head(
+        &mut self,
+        write: impl FnOnce(&Seen<'_>) -> Option<Delta>,
+    ) -> Option<Sent> {
+        let head = Subkey::head(None);
+        let seen = Seen {
+            row: &self.row(&head),
+            masks: &[&self.mask(&head)],
+            clock: &self.clock,
+            dot: Dot::new(life(self.node, 0), self.minted + 1),
+            stamp: self.stamp.next(),
+            spared: &DotSet::default(),
+        };
+        let sent = Sent { subkey: Bytes::new(), delta: write(&seen)? };
+        self.minted += 1;
+        self.apply(&sent);
+        Some(sent)
     }
 
     pub(crate) fn head(&self, field: Option<Bytes>) -> Head {
@@ -127,8 +169,15 @@ impl Replica {
             stamp: self.stamp.next(),
             spared,
         };
-        let format = if self.is_upgraded { Format::Current } else { Format::Release };
-        let Some(mut delta) = operation.delta_as(&seen, format)? else { return Ok(None) };
+        let (format, expiry) = (self.format(), self.expiry(self.now));
+        let delta = match (operation, &subkey.field) {
+            (Operation::Clear, None) => Some(expiry.clear(&seen)),
+            (Operation::Expire(at), None) => {
+                expiry.expire(&seen, format, *at, &self.row(&Operation::Delete.subkey(None)))?
+            }
+            _ => expiry.delta((operation, &subkey), &seen, format, self.writes_under)?,
+        };
+        let Some(mut delta) = delta else { return Ok(None) };
         match (self.broken, operation) {
             (Some(Mutation::ShareSlots), Operation::Add(_)) => {
                 let one = Dot::new(life(usize::MAX >> 33, 0), 1);
@@ -221,13 +270,14 @@ impl Replica {
     /// What a reader at `now` is shown, in the order of the rows.
     pub(crate) fn shown(&self, now: Millis) -> Vec<(Subkey, Element)> {
         let mut reading = Reading::default();
-        let mut shown = Vec::new();
+        let (mut shown, expiry) = (Vec::new(), self.expiry(now));
         for subkey in self.rows.keys().map(|subkey| Subkey::from_bytes(subkey).unwrap()) {
             let ended = |field| self.head(field).has_ended(now);
             if ended(None) || subkey.field.clone().is_some_and(|field| ended(Some(field))) {
                 continue;
             }
-            let element = Element::of(&subkey, &self.left(&subkey)).unwrap();
+            let row = expiry.shown(&self.mask(&subkey), &subkey, &self.row(&subkey)).unwrap();
+            let element = Element::of(&subkey, &row).unwrap();
             if let Some(element) = element.filter(|_| reading.shows(&subkey)) {
                 shown.push((subkey, element));
             }
@@ -278,10 +328,18 @@ impl Replica {
                 None => joined(texts),
             })
             .collect();
-        match (parts.is_empty(), self.head(None).expires) {
+        match (parts.is_empty(), self.deadline(now)) {
             (true, _) => "–".to_owned(),
             (false, None) => parts.join(", "),
             (false, Some(at)) => format!("{} until {}", parts.join(", "), at.0),
+        }
+    }
+
+    /// As [`Self::text`], followed by what each deadline leaves.
+    pub(crate) fn timeline(&self, now: Millis) -> String {
+        match self.deadline(now).filter(|at| self.kind(None, *at).is_some()) {
+            Some(at) => format!("{}, then {}", self.text(now), self.timeline(at)),
+            None => self.text(now),
         }
     }
 

@@ -1,0 +1,347 @@
+//! Decides which entries of a typed key have expired; `docs/internals/expiry.md` has the rules.
+//!
+//! A write carries the deadline that it knew in [`Entry::expires`]. `EXPIRE` and `PERSIST` record in
+//! the head row which dots they observed. Expiry acts like a `DEL` of exactly those writes, except
+//! that it is computed on every read, so a renewal that arrives late undoes it.
+
+mod lifetime;
+mod write;
+
+use std::borrow::Cow;
+
+use meridian_types::Millis;
+use meridian_types::varint::DecodeError;
+
+use self::lifetime::{Generation, Lifetime, Rule};
+use super::{Cell, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY, head};
+use crate::{Dot, DotSet, Entry, Row};
+
+/// The lifetimes of a key's entries at one time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Expiry {
+    now: Millis,
+    /// A deadline in the release format, which ends the whole key.
+    whole_key: Option<Millis>,
+    /// The rules whose deadline has not passed.
+    pending: Vec<Pending>,
+    generations: Vec<Generation>,
+    horizon: Millis,
+    expired: Expired,
+    /// Whether the head row has the current format.
+    is_current: bool,
+}
+
+/// The elements of a collection that have expired. It changes only when a deadline passes or the head
+/// row changes, so a cached count is valid as long as this is equal.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Expired {
+    dots: DotSet,
+    /// Whatever was written under a deadline up to this one.
+    up_to: Millis,
+}
+
+/// A rule whose deadline has not passed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Pending {
+    /// The head entry that holds it.
+    dot: Dot,
+    until: Option<Millis>,
+    observed: DotSet,
+    /// What had already expired for its writer. A dot set cannot leave out a part of a retired
+    /// incarnation, so this is not subtracted from `observed`.
+    excluded: DotSet,
+}
+
+impl Pending {
+    fn covers(&self, dot: Dot) -> bool {
+        self.observed.contains(dot) && !self.excluded.contains(dot)
+    }
+
+    /// The part of `expired` that this rule does not keep alive.
+    fn leaves(&self, expired: &DotSet) -> DotSet {
+        let mut observed = self.observed.clone();
+        for (node, last) in expired.closings() {
+            if !observed.lives_up_to(node, last).is_empty() {
+                observed.close(node, last);
+            }
+        }
+        let mut left = expired.difference(&observed);
+        // The intersection, whichever side has retired an incarnation.
+        for (one, other) in [(expired, &self.excluded), (&self.excluded, expired)] {
+            left.union_with(&one.difference(&one.difference(other)));
+        }
+        left
+    }
+}
+
+impl Expiry {
+    /// Evaluates the entries of a key's head row at `now`.
+    ///
+    /// # Errors
+    /// A value that no head encodes to.
+    pub fn at(head: &[Entry], now: Millis) -> Result<Self, DecodeError> {
+        Self::evaluate(head, now, Millis(u64::MAX))
+    }
+
+    /// As [`Self::at`], for the collector: only what had expired by `closed` counts as expired.
+    ///
+    /// # Errors
+    /// As [`Self::at`].
+    pub fn settled(head: &[Entry], closed: Millis) -> Result<Self, DecodeError> {
+        Self::evaluate(head, closed, closed)
+    }
+
+    fn evaluate(head: &[Entry], now: Millis, trusted: Millis) -> Result<Self, DecodeError> {
+        let mut all = Self { now, ..Self::default() };
+        if head.iter().any(head::has_deadline) {
+            all.whole_key = Head::of(head)?.expires;
+        }
+        let (mut lowest_floor, mut ended) = (Millis(u64::MAX), Millis(0));
+        for entry in head {
+            let Some(lifetime) = lifetime_of(entry)? else { continue };
+            let Lifetime { rule, generations, floor, horizon } = lifetime;
+            all.is_current = true;
+            all.horizon = all.horizon.max(horizon);
+            ended = ended.max(floor);
+            match rule {
+                Some(Rule { until: Some(at), dots }) if at <= now => {
+                    ended = ended.max(at);
+                    all.generations.push(Generation { ended: at, dots });
+                }
+                Some(Rule { until, dots: observed }) => {
+                    lowest_floor = lowest_floor.min(floor);
+                    let mut excluded = DotSet::default();
+                    generations.iter().for_each(|it| excluded.union_with(&it.dots));
+                    all.pending.push(Pending { dot: entry.dot, until, observed, excluded });
+                }
+                None => {}
+            }
+            all.generations.extend(generations);
+        }
+        // A pending rule also extends what was written under the deadlines that it replaced.
+        all.expired.up_to = now.min(match all.pending.is_empty() {
+            false => lowest_floor,
+            true if all.horizon <= now => ended.max(all.horizon),
+            true => ended,
+        });
+        for generation in &mut all.generations {
+            all.pending.iter().for_each(|rule| generation.dots = rule.leaves(&generation.dots));
+            if generation.ended <= trusted {
+                all.expired.dots.union_with(&generation.dots);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Whether a deadline in the release format has passed. The key then shows nothing.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.whole_key.is_some_and(|at| at <= self.now)
+    }
+
+    /// The elements that have expired.
+    #[must_use]
+    pub const fn expired(&self) -> &Expired {
+        &self.expired
+    }
+
+    /// A row as a reader sees it: [`Mask::shown`] without what has expired.
+    ///
+    /// # Errors
+    /// A value that the row cannot have.
+    pub fn shown(&self, mask: &Mask, subkey: &Subkey, row: &Row) -> Result<Row, DecodeError> {
+        self.mask_of(mask, subkey, row)?.shown(subkey, row)
+    }
+
+    /// The deadline that a key reports when this stored row is the first that it shows.
+    ///
+    /// # Errors
+    /// As [`Self::shown`].
+    pub fn deadline(
+        &self,
+        mask: &Mask,
+        subkey: &Subkey,
+        row: &Row,
+    ) -> Result<Option<Millis>, DecodeError> {
+        let is_bound = row.entries().iter().any(|entry| written_under(entry).is_some());
+        if self.whole_key.is_some() || self.pending.is_empty() && !is_bound {
+            return Ok(self.whole_key);
+        }
+        if !is_string(subkey) && !self.pending.is_empty() {
+            return Ok(self.collection_deadline());
+        }
+        let mask = self.mask_of(mask, subkey, row)?;
+        let mut live = row.entries().iter().filter(|it| has_value(it) && !mask.hides(it.dot));
+        if !is_string(subkey) {
+            // The element outlived a concurrent `DEL` or a concurrent, shorter `EXPIRE`.
+            let is_bound = live.any(|entry| written_under(entry).is_some());
+            return Ok((is_bound && self.horizon > self.now).then_some(self.horizon));
+        }
+        let winner = match row.entries() {
+            [_] => None,
+            several => Cell::under(several, |dot| mask.hides(dot))?.writer(),
+        };
+        let mut deadline = None;
+        for entry in live {
+            if winner.is_none() || Cell::of([entry])?.writer() == winner {
+                // Siblings without a deadline are increments that the next write brings under it.
+                deadline = deadline.max(self.string_deadline(entry)?);
+            }
+        }
+        Ok(deadline)
+    }
+
+    /// The deadline of the longest pending `EXPIRE`, which a collection reports as its own.
+    #[must_use]
+    pub fn collection_deadline(&self) -> Option<Millis> {
+        self.whole_key.or_else(|| longest(self.pending.iter().map(|rule| rule.until)).flatten())
+    }
+
+    /// The deadline of an entry of a string, unless its dot has expired.
+    fn string_deadline(&self, entry: &Entry) -> Result<Option<Millis>, DecodeError> {
+        let observers = self.pending.iter().filter(|rule| rule.covers(entry.dot));
+        if let Some(until) = longest(observers.map(|rule| rule.until)) {
+            return Ok(until);
+        }
+        // An increment repeats the versions that it builds on, and shares their renewals.
+        let mut deadline = written_under(entry).map(Some);
+        for rule in &self.pending {
+            let without = Cell::under(std::slice::from_ref(entry), |dot| rule.covers(dot))?;
+            if without != Cell::of([entry])? {
+                deadline = longest(deadline.into_iter().chain([rule.until]));
+            }
+        }
+        Ok(deadline.flatten())
+    }
+
+    fn has_expired(&self, subkey: &Subkey, entry: &Entry) -> Result<bool, DecodeError> {
+        if !is_string(subkey) {
+            return Ok(self.expired.covers(entry));
+        }
+        let has_passed = |at: Option<Millis>| at.is_some_and(|at| at <= self.now);
+        Ok(self.expired.dots.contains(entry.dot)
+            || has_passed(written_under(entry)) && has_passed(self.string_deadline(entry)?))
+    }
+
+    /// `mask`, extended by what has expired in this row.
+    fn mask_of<'m>(
+        &self,
+        mask: &'m Mask,
+        subkey: &Subkey,
+        row: &Row,
+    ) -> Result<Cow<'m, Mask>, DecodeError> {
+        self.expired.extend(mask, subkey, row, |entry| self.has_expired(subkey, entry))
+    }
+
+    /// Whether every value in a row is past the deadline that it was written under and stays expired.
+    /// Such a row is collected whole, because an expired assignment hides those that lost to it.
+    ///
+    /// # Errors
+    /// As [`Self::shown`].
+    pub fn is_collectable(
+        &self,
+        mask: &Mask,
+        subkey: &Subkey,
+        row: &Row,
+    ) -> Result<bool, DecodeError> {
+        let has_passed = |entry: &Entry| written_under(entry).is_some_and(|at| at <= self.now);
+        if subkey.part == Part::Head || !row.entries().iter().any(has_passed) {
+            return Ok(false);
+        }
+        let mask = self.mask_of(mask, subkey, row)?;
+        Ok(row.entries().iter().all(|entry| !has_value(entry) || mask.hides(entry.dot)))
+    }
+}
+
+impl Expired {
+    /// Whether nothing has expired.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.dots.is_empty() && self.up_to == Millis(0)
+    }
+
+    /// The expired writes that the head row names. Rows that hold only these can be skipped.
+    #[must_use]
+    pub const fn dots(&self) -> &DotSet {
+        &self.dots
+    }
+
+    /// As [`Expiry::shown`], for a row of a collection.
+    ///
+    /// # Errors
+    /// A value that the row cannot have.
+    pub fn shown(&self, mask: &Mask, subkey: &Subkey, row: &Row) -> Result<Row, DecodeError> {
+        self.extend(mask, subkey, row, |entry| Ok(self.covers(entry)))?.shown(subkey, row)
+    }
+
+    fn covers(&self, entry: &Entry) -> bool {
+        self.dots.contains(entry.dot) || written_under(entry).is_some_and(|at| at <= self.up_to)
+    }
+
+    fn extend<'m>(
+        &self,
+        mask: &'m Mask,
+        subkey: &Subkey,
+        row: &Row,
+        has_expired: impl Fn(&Entry) -> Result<bool, DecodeError>,
+    ) -> Result<Cow<'m, Mask>, DecodeError> {
+        if subkey.part == Part::Head {
+            return Ok(Cow::Borrowed(mask));
+        }
+        let values = || row.entries().iter().filter(|it| has_value(it) && !mask.hides(it.dot));
+        let is_contested = subkey.is_cell() && row.entries().len() > 1;
+        // A surviving increment can repeat expired writes whose entries it has replaced.
+        let mut gone = if subkey.is_cell() { self.dots.clone() } else { DotSet::default() };
+        let mut winner = None;
+        for entry in values() {
+            if has_expired(entry)? {
+                gone.insert(entry.dot);
+                if is_contested {
+                    winner = winner.max(Cell::of([entry])?.writer());
+                }
+            }
+        }
+        // An assignment that lost to an expired one does not return.
+        for entry in values().filter(|_| winner.is_some()) {
+            if let Some((_, dot)) = Cell::of([entry])?.writer().filter(|it| Some(*it) < winner) {
+                gone.insert(dot);
+            }
+        }
+        if gone.is_empty() {
+            return Ok(Cow::Borrowed(mask));
+        }
+        gone.union_with(mask.dots());
+        Ok(Cow::Owned(Mask::from(gone)))
+    }
+}
+
+fn lifetime_of(entry: &Entry) -> Result<Option<Lifetime>, DecodeError> {
+    head::lifetime_section(entry)?.map(Lifetime::from_bytes).transpose()
+}
+
+/// The key's deadline as the entry's writer knew it.
+fn written_under(entry: &Entry) -> Option<Millis> {
+    entry.expires.filter(|at| *at > TOMBSTONE_EXPIRY)
+}
+
+fn has_value(entry: &Entry) -> bool {
+    entry.value.is_some() && entry.expires != Some(TOMBSTONE_EXPIRY)
+}
+
+/// Whether this is the row of a key's string, whose TTL belongs to the write that set it.
+fn is_string(subkey: &Subkey) -> bool {
+    subkey.field.is_none() && matches!(subkey.part, Part::Row(Kind::Value, _))
+}
+
+/// The longest of some lifetimes, of which `None` never ends.
+fn longest(deadlines: impl Iterator<Item = Option<Millis>>) -> Option<Option<Millis>> {
+    deadlines.reduce(|one, other| one.zip(other).map(|(one, other)| one.max(other)))
+}
+
+/// Checks that a head's expiry section decodes to what encodes to it.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_lifetime(bytes: &[u8]) {
+    if let Ok(lifetime) = Lifetime::from_bytes(bytes) {
+        assert_eq!(lifetime.to_bytes(), bytes);
+    }
+}
