@@ -6,10 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
-use meridian_options::{Options, SyncPolicy};
+use meridian_options::{Loaded, Options, SyncPolicy};
 use meridian_runtime::{ForgettingSettings, Node, NodeOptions, OwnFunctions, VerificationSettings};
 use meridian_server::{
-    DoorLimits, Doors, DoorsOptions, Health, HealthSource, Password, RespTransactions,
+    DoorLimits, Doors, DoorsOptions, Health, HealthSource, Password, PipelineOrder,
+    RespTransactions,
 };
 use meridian_store::{HintLimits, HintMemory, StoreOptions};
 use meridian_telemetry::Metrics;
@@ -27,7 +28,8 @@ const RESP_DATABASES: usize = 16;
 ///
 /// # Errors
 /// What keeps the node from starting, or made it stop.
-pub(crate) async fn run(options: Options) -> Result<()> {
+pub(crate) async fn run(loaded: Loaded) -> Result<()> {
+    let (order, options) = (pipeline_order(&loaded), loaded.options);
     // Listening for signals comes first: a node that is told to stop while it opens must hear it.
     let mut terminate = signal(SignalKind::terminate()).context("cannot install signal handler")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install signal handler")?;
@@ -64,7 +66,9 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     }
     let node = Arc::new(node);
     let health = Arc::new(NodeHealth(Arc::clone(&node)));
-    let doors = Doors::open(node.clone(), metrics, health, doors_options(&options)).await?;
+    let doors =
+        Doors::open_with_order(node.clone(), metrics, health, doors_options(&options), order)
+            .await?;
     let addresses = doors.addresses();
     tracing::info!(
         resp = addresses.resp.map(tracing::field::display),
@@ -222,6 +226,10 @@ fn initial_catalog(options: &Options) -> Result<Catalog> {
         catalog.create_table(&name, typed, Version::default())?;
     }
     Ok(catalog)
+}
+
+fn pipeline_order(loaded: &Loaded) -> PipelineOrder {
+    if loaded.has_unordered_pipelines() { PipelineOrder::Unordered } else { PipelineOrder::Ordered }
 }
 
 fn doors_options(options: &Options) -> DoorsOptions {

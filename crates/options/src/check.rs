@@ -29,6 +29,15 @@ pub struct Loaded {
     pub effective: Vec<Effective>,
 }
 
+impl Loaded {
+    /// Whether `listen.resp_pipelines` is `unordered`.
+    #[must_use]
+    pub fn has_unordered_pipelines(&self) -> bool {
+        let key = self.effective.iter().find(|it| it.key == "listen.resp_pipelines");
+        key.is_some_and(|it| it.value.trim_matches('"').eq_ignore_ascii_case("unordered"))
+    }
+}
+
 impl Options {
     /// Reads, merges and validates all sources.
     ///

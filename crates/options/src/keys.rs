@@ -225,10 +225,18 @@ pub const KEYS: &[Key] = &[
         "listen.resp_transactions",
         Kind::Word(&["strict", "pipelined"]),
         Default::Text("strict"),
-        "Handling of a MULTI/EXEC block that cannot run as a single operation. `strict` rejects \
-         it. `pipelined` runs its commands one by one: other clients see partial results, and a \
-         crash loses the remaining commands. Use `pipelined` for applications that send MULTI \
-         only to save round trips.",
+        "Handling of a MULTI/EXEC block that cannot run atomically, such as one with a RENAME \
+         across slots. `strict` rejects it. `pipelined` runs its commands one by one: other \
+         clients see partial results, and a crash loses the remaining commands.",
+    ),
+    key(
+        "listen.resp_pipelines",
+        Kind::Word(&["ordered", "unordered"]),
+        Default::Text("ordered"),
+        "Order of the commands of one RESP connection. With `ordered`, a client that sees a write \
+         also sees the connection's earlier writes. `unordered` runs commands on different keys \
+         concurrently, which is faster for bulk loads but breaks patterns such as a write \
+         followed by an unlock.",
     ),
     key(
         "listen.password",

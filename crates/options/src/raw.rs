@@ -44,6 +44,7 @@ section!(Doors {
     rest: String,
     grpc: String,
     resp_transactions: String,
+    resp_pipelines: String,
     password: String,
     allow_open_listeners: bool,
 });

@@ -221,6 +221,7 @@ impl<'a> Validation<'a> {
         }
         let transactions =
             self.word("listen.resp_transactions", raw.resp_transactions.as_deref())?;
+        self.word("listen.resp_pipelines", raw.resp_pipelines.as_deref())?;
         let door = |key, given: Option<String>| -> Result<Option<SocketAddr>, OptionsError> {
             let Some(address) = self.switchable(key, given.as_deref())? else { return Ok(None) };
             if password.is_none() && !allow_open && !address.ip().is_loopback() {

@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::front::Front;
 use crate::listener::Hall;
-use crate::{DoorAddresses, DoorsOptions, HealthSource, grpc, resp, rest};
+use crate::{DoorAddresses, DoorsOptions, HealthSource, PipelineOrder, grpc, resp, rest};
 
 /// A door that could not be opened. None is open then.
 #[derive(Debug, thiserror::Error)]
@@ -93,7 +93,21 @@ impl Doors {
         health: Arc<dyn HealthSource>,
         options: DoorsOptions,
     ) -> Pin<Box<dyn Future<Output = Result<Self, DoorError>> + Send>> {
-        Box::pin(Self::open_all(service, metrics, health, options))
+        Self::open_with_order(service, metrics, health, options, PipelineOrder::default())
+    }
+
+    /// As [`Self::open`], with a choice of how RESP pipelines are ordered.
+    ///
+    /// # Errors
+    /// See [`DoorError`].
+    pub fn open_with_order(
+        service: Arc<dyn Service>,
+        metrics: Arc<Metrics>,
+        health: Arc<dyn HealthSource>,
+        options: DoorsOptions,
+        order: PipelineOrder,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, DoorError>> + Send>> {
+        Box::pin(Self::open_all(service, metrics, health, options, order))
     }
 
     async fn open_all(
@@ -101,10 +115,12 @@ impl Doors {
         metrics: Arc<Metrics>,
         health: Arc<dyn HealthSource>,
         options: DoorsOptions,
+        order: PipelineOrder,
     ) -> Result<Self, DoorError> {
         meridian_types::key::check_keyspace_name(&options.resp_keyspace)?;
         let options = Arc::new(options);
         let front = Front::new(service, metrics.requests().clone(), options.clone());
+        let door = resp::Resp::new(front.clone(), order);
         let resp = bind(&options, Door::Resp, options.resp).await?;
         let shard = bind(&options, Door::RespCluster, options.resp_cluster).await?;
         let rest = bind(&options, Door::Rest, options.rest).await?;
@@ -133,7 +149,6 @@ impl Doors {
             doors.addresses.rest = Some(bound);
             doors.halls.push(hall);
         }
-        let door = resp::Resp::new(front.clone());
         if let Some((listener, bound)) = resp {
             let hall = hall(Door::Resp);
             door.open(&hall, listener, false);

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_service::{
-    AdminCall, Audience, CallContext, Effect, InSession, KeyPart, Outcome, Publication, PutItem,
-    Request, RequestError, Service, SessionOutcome, Shard, Step,
+    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, Outcome, Program,
+    Publication, PutItem, Request, RequestError, Service, SessionOutcome, Shard, Step, Transaction,
+    TransactionOutcome,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
-use meridian_types::{ConsistencyLevel, KeyError, Millis, RequestId, TableName};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, KeyError, Millis, RequestId, TableName};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 use uuid::Uuid;
@@ -82,6 +83,21 @@ impl Front {
         self.service.shards(table)
     }
 
+    /// See [`Service::slot_of`].
+    pub(crate) fn slot_of(&self, key: &[u8]) -> Option<u16> {
+        self.service.slot_of(key)
+    }
+
+    /// See [`Service::policy_of`].
+    pub(crate) fn policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
+        self.service.policy_of(table)
+    }
+
+    /// See [`Service::set_interpreter`].
+    pub(crate) fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {
+        self.service.set_interpreter(interpreter);
+    }
+
     /// The requests that may outlive their connections.
     pub(crate) fn tasks(&self) -> &TaskTracker {
         &self.tasks
@@ -129,6 +145,56 @@ impl Front {
             Err(refused) => Err(refused),
         };
         let ended = result_label(&context, result.as_ref().err());
+        self.requests.observe(operation, level, started.elapsed(), ended);
+        result
+    }
+
+    /// Checks, runs and measures one transaction.
+    pub(crate) async fn transact(
+        &self,
+        context: CallContext,
+        transaction: Transaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let operation = if transaction.read_only { Operation::Get } else { Operation::Put };
+        let labels = (operation, Level::from_number(transaction.consistency as u8));
+        let run = async {
+            check_transaction(self.limits(), &transaction)?;
+            self.service.transact(context, transaction).await
+        };
+        self.measured(&context, labels, run).await
+    }
+
+    /// Checks, runs and measures transactions on several slots.
+    pub(crate) async fn transact_all(
+        &self,
+        context: CallContext,
+        parts: Vec<Transaction>,
+    ) -> Result<Vec<TransactionOutcome>, RequestError> {
+        let level =
+            parts.first().map_or(Level::NONE, |it| Level::from_number(it.consistency as u8));
+        let run = async {
+            check_count(self.limits().data.batch_keys, parts.len())?;
+            parts.iter().try_for_each(|part| check_transaction(self.limits(), part))?;
+            self.service.transact_all(context, parts).await
+        };
+        self.measured(&context, (Operation::Batch, level), run).await
+    }
+
+    async fn measured<T>(
+        &self,
+        context: &CallContext,
+        (operation, level): (Operation, Level),
+        run: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, RequestError> {
+        let started = Instant::now();
+        let span = tracing::debug_span!(
+            "request",
+            request_id = %context.id,
+            operation = operation.name(),
+            consistency = level.name(),
+        );
+        let result = run.instrument(span).await;
+        let ended = result_label(context, result.as_ref().err());
         self.requests.observe(operation, level, started.elapsed(), ended);
         result
     }
@@ -245,7 +311,7 @@ fn invalid(what: &'static str, why: String) -> RequestError {
 }
 
 /// Refuses what no table could hold, the same at every door, before anything is sent anywhere.
-fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError> {
+pub(crate) fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError> {
     let data = &limits.data;
     match request {
         Request::Get(get) | Request::Replicas(get) => data.check_key(&get.key)?,
@@ -318,6 +384,16 @@ fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError> {
     Ok(())
 }
 
+fn check_transaction(limits: &DoorLimits, transaction: &Transaction) -> Result<(), RequestError> {
+    check_count(limits.data.batch_keys, transaction.keys.len())?;
+    transaction.keys.iter().try_for_each(|key| limits.data.check_key(key))?;
+    match &transaction.program {
+        Program::Requests(requests) => requests.iter().try_for_each(|it| check(limits, it)),
+        // The interpreter checks each request that the commands make.
+        Program::Commands(_) => Ok(()),
+    }
+}
+
 fn check_cursor(cursor: Option<&Bytes>) -> Result<(), RequestError> {
     if cursor.is_some_and(|cursor| cursor.len() > MAX_CURSOR_BYTES) {
         return Err(invalid("cursor", format!("longer than {MAX_CURSOR_BYTES} bytes")));
@@ -332,7 +408,7 @@ fn check_shown(limit: u32) -> Result<(), RequestError> {
     Err(invalid("limit", format!("{limit} is out of range; use 1 to {MAX_SHOWN}")))
 }
 
-fn check_count(limit: usize, count: usize) -> Result<(), RequestError> {
+pub(crate) fn check_count(limit: usize, count: usize) -> Result<(), RequestError> {
     if count == 0 || count > limit {
         return Err(invalid("keys", format!("{count} in one request; 1 to {limit} are allowed")));
     }

@@ -36,5 +36,5 @@ mod token;
 
 pub use doors::{DoorError, Doors};
 pub use health::{Check, CheckStatus, Health, HealthSource};
-pub use options::{DoorAddresses, DoorLimits, DoorsOptions, RespTransactions};
+pub use options::{DoorAddresses, DoorLimits, DoorsOptions, PipelineOrder, RespTransactions};
 pub use password::Password;

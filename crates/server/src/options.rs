@@ -37,15 +37,25 @@ pub struct DoorsOptions {
     pub limits: DoorLimits,
 }
 
-/// Which commands may stand between `MULTI` and `EXEC`.
+/// What `EXEC` does with commands that cannot run atomically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RespTransactions {
-    /// Those that are one step together: all or none is done, and nobody sees them half done.
+    /// It refuses them.
     #[default]
     OneStep,
-    /// All. What is no single step is done as in a pipeline: others see what is done so far, and if the
-    /// node stops in between, the rest is missing.
+    /// It runs them one by one: other clients see partial results, and a crash loses the rest.
     Pipelined,
+}
+
+/// Which commands of one RESP connection may run at the same time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PipelineOrder {
+    /// Only consecutive reads. A client that sees a write also sees the connection's earlier ones.
+    #[default]
+    Ordered,
+    /// All commands on different keys. Their writes can become visible in any order.
+    Unordered,
 }
 
 impl Default for DoorsOptions {

@@ -95,23 +95,22 @@ fn commands_are_one_step_or_none(redis: &mut Connection) -> Result<()> {
     assert!(tell::<i64>(redis, "TTL visits")? > 900);
     let mut two = redis::pipe();
     two.atomic().incr("visits", 1).incr("others", 1);
-    let error = two.query::<(i64, i64)>(redis).expect_err("two keys").to_string();
-    assert!(error.contains("cannot run atomically"), "{error}");
-    assert_eq!(redis.get("visits")?, Some("2".to_owned()));
+    assert_eq!(two.query::<(i64, i64)>(redis)?, (3, 1));
     let mut session = redis::pipe();
     session.atomic().set("session", "Ada").expire("session", 60);
     assert_eq!(session.query::<(String, bool)>(redis)?, ("OK".into(), true));
     assert!(tell::<i64>(redis, "TTL session")? > 50);
-    for command in ["MULTI", "SET session Eve", "SET other 1"] {
+    for command in ["MULTI", "SET session Eve", "RENAME session other"] {
         tell::<String>(redis, command)?;
     }
-    let error = tell::<Vec<String>>(redis, "EXEC").expect_err("two keys").to_string();
-    assert!(error.contains("Transaction discarded") && error.contains("typed"), "{error}");
+    let error = tell::<Vec<String>>(redis, "EXEC").expect_err("two slots").to_string();
+    assert!(error.contains("Transaction discarded") && error.contains("hash tag"), "{error}");
     assert_eq!(redis.get("session")?, Some("Ada".to_owned()));
     // Plain values are written together in a table of their own.
     tell::<String>(redis, "SELECT app.values")?;
+    redis.set("c", 3)?;
     let mut values = redis::pipe();
-    values.atomic().set("a", 1).set("b", 2).del("c");
+    values.atomic().set("a", 1).set("b", 2).del(&["c", "none"]);
     assert_eq!(values.query::<(String, String, i64)>(redis)?, ("OK".into(), "OK".into(), 1));
     assert_eq!(tell::<Vec<i64>>(redis, "MGET a b")?, [1, 2]);
     Ok(())

@@ -50,7 +50,8 @@ pub(super) struct ServerArgs {
 }
 
 pub(super) fn run(args: &ServerArgs) -> Result<(), Failure> {
-    let Loaded { options, .. } = args.sources.load()?;
+    let loaded = args.sources.load()?;
+    let options = &loaded.options;
     crate::logging::start(&options.telemetry.level, options.telemetry.format)?;
     raise_limits();
     crate::resident::keep_program();
@@ -62,7 +63,7 @@ pub(super) fn run(args: &ServerArgs) -> Result<(), Failure> {
         builder.worker_threads(threads);
     }
     let runtime = builder.enable_all().thread_name("serve").build()?;
-    runtime.block_on(crate::server::run(options))?;
+    runtime.block_on(crate::server::run(loaded))?;
     Ok(())
 }
 

@@ -50,7 +50,7 @@ impl Service for Node {
     }
 
     fn policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
-        Some(self.subsystems.cluster.table(table).ok()?.def.options.policy)
+        Some(self.subsystems.cluster.catalog().table(table)?.def.options.policy)
     }
 
     fn time(&self) -> Option<Millis> {

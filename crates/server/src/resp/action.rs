@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_service::{Get, Publication, Put, Request, Scan, Touch};
+use meridian_service::{Get, Publication, Put, Request, Scan, Shows, Touch};
 use meridian_types::{ConsistencyLevel, TableName};
 
 use super::info::Info;
@@ -11,7 +11,8 @@ use super::keys::KeyWork;
 use super::listener::Listen;
 use super::reply::Reply;
 use super::shards::Shown;
-use super::transaction::Together;
+use super::slow::Said;
+use super::transaction::Exec;
 use super::watch::Watched;
 use super::written::Written;
 
@@ -33,9 +34,9 @@ pub(super) enum Action {
 pub(super) enum Work {
     /// One request.
     Ask(Request, Shape),
-    /// `SET ... GET`: reads the old value, then writes. The two are not one atomic step.
+    /// `SET ... GET`: reads the old value and writes the new one.
     Swap(Put),
-    /// Deletes keys, each on its own, and counts those that had a value.
+    /// Deletes keys and counts those that had a value.
     Delete {
         /// The table.
         table: TableName,
@@ -48,10 +49,12 @@ pub(super) enum Work {
     Key(KeyWork),
     /// Some key, whichever.
     RandomKey(Scan),
-    /// Looks at a key whose transaction follows.
-    Watch(Arc<Watched>),
-    /// The commands of a transaction.
-    Together(Together),
+    /// Notes the versions of keys for the next `EXEC`.
+    Watch(Vec<Arc<Watched>>),
+    /// The commands between `MULTI` and `EXEC`.
+    Exec(Box<Exec>),
+    /// Consecutive writes of a pipeline to these keys of one slot. They travel as one transaction.
+    Series(Vec<Said>, Vec<Bytes>),
     /// Changes an expiry if the present one allows it.
     TouchIf(Touch, TouchRule),
     /// A page of keys.
@@ -140,23 +143,27 @@ pub(super) struct Filter {
     pub(super) kind: Option<String>,
 }
 
+/// Whether a request writes keys.
+pub(super) fn is_write(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Put(_)
+            | Request::Delete(_)
+            | Request::Touch(_)
+            | Request::Change(_)
+            | Request::Batch(_)
+            | Request::AtomicBatch(_)
+    )
+}
+
 impl Work {
-    /// Whether it writes.
+    /// Whether it writes keys.
     pub(super) fn writes(&self) -> bool {
         match self {
-            Self::Ask(request, _) => {
-                matches!(
-                    request,
-                    Request::Put(_)
-                        | Request::Delete(_)
-                        | Request::Touch(_)
-                        | Request::Batch(_)
-                        | Request::AtomicBatch(_)
-                )
-            }
+            Self::Ask(request, _) => is_write(request),
             Self::Key(work) => work.writes(),
-            Self::Together(together) => together.writes(),
-            Self::Swap(_) | Self::Delete { .. } | Self::TouchIf(..) => true,
+            Self::Exec(exec) => exec.writes(),
+            Self::Swap(_) | Self::Delete { .. } | Self::TouchIf(..) | Self::Series(..) => true,
             Self::Scan(..)
             | Self::Keys(..)
             | Self::RandomKey(_)
@@ -169,29 +176,66 @@ impl Work {
         }
     }
 
+    /// Whether a pipeline orders it like a write.
+    pub(super) fn is_exclusive(&self) -> bool {
+        let is_ordered =
+            matches!(self, Self::Watch(_) | Self::Exec(_) | Self::Ask(Request::ChangeTable(_), _));
+        is_ordered || self.writes()
+    }
+
+    /// Whether it takes several requests that must be one atomic step.
+    pub(super) fn has_steps(&self) -> bool {
+        match self {
+            Self::Swap(_) | Self::TouchIf(..) => true,
+            Self::Key(work) => work.has_steps(),
+            _ => false,
+        }
+    }
+
+    /// Whether all of its keys are in the selected table.
+    pub(super) fn stays_in_table(&self) -> bool {
+        !matches!(self, Self::Key(KeyWork::Copy(copy)) if copy.into != copy.place.table)
+    }
+
+    /// Whether it can be part of a [`Self::Series`]: a write with a short reply, whose cost is
+    /// bounded by its arguments.
+    pub(super) fn fits_series(&self) -> bool {
+        match self {
+            Self::Ask(Request::Put(put), _) => !put.with_context,
+            Self::Ask(Request::Touch(_) | Request::Batch(_), _) | Self::Delete { .. } => true,
+            Self::Key(KeyWork::Change(change, _)) => change.shows != Shows::Before,
+            _ => false,
+        }
+    }
+
+    pub(super) fn keys(&self) -> Vec<Bytes> {
+        let mut keys = Vec::new();
+        self.each_key(|key| keys.push(key.clone()));
+        keys
+    }
+
     /// Whether it shows what the commands before it have done, whatever their keys. It is about no table.
     pub(super) fn follows_all(&self) -> bool {
         matches!(self, Self::ShowSession | Self::Wait(_) | Self::Publish(_))
     }
 
-    /// Shows every key that it reads or writes. A scan has none: it promises no order with the
-    /// commands around it.
-    pub(super) fn each_key(&self, mut see: impl FnMut(&[u8])) {
+    /// Shows every key that it reads or writes. A scan has none.
+    pub(super) fn each_key(&self, mut see: impl FnMut(&Bytes)) {
         match self {
             Self::Ask(request, _) => match request {
                 Request::Get(Get { key, .. }) | Request::Replicas(Get { key, .. }) => see(key),
                 Request::Put(put) => see(&put.item.key),
                 Request::Delete(delete) => see(&delete.key),
                 Request::Touch(touch) => see(&touch.key),
-                Request::MultiGet(get) => get.keys.iter().for_each(|key| see(key)),
+                Request::MultiGet(get) => get.keys.iter().for_each(see),
                 Request::Batch(batch) => batch.items.iter().for_each(|item| see(&item.key)),
                 _ => {}
             },
             Self::Key(work) => work.each_key(see),
-            Self::Together(together) => together.each_key(&mut see),
+            Self::Exec(exec) => exec.each_key(&mut see),
             Self::Swap(put) => see(&put.item.key),
-            Self::Watch(watched) => see(watched.key()),
-            Self::Delete { keys, .. } => keys.iter().for_each(|key| see(key)),
+            Self::Watch(watched) => watched.iter().for_each(|watched| see(&watched.key)),
+            Self::Delete { keys, .. } | Self::Series(_, keys) => keys.iter().for_each(see),
             Self::TouchIf(touch, _) => see(&touch.key),
             Self::Scan(..)
             | Self::Keys(..)

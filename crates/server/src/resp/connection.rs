@@ -25,15 +25,18 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::action::{Action, Work};
 use super::args::Args;
 use super::clients::Client;
-use super::command::{Desk, understand};
+use super::command::{Desk, understand, writes_keys};
 use super::execute::{Asked, Executor};
 use super::frame::{Frame, FrameError, FrameLimits, Parser};
+use super::keys::Place;
 use super::listener::{Listen, Listener};
 use super::pipeline::{Claim, Envelope, KEYS_BESIDE_OTHERS, Pipeline};
 use super::reply::Reply;
+use super::series::Series;
 use super::session::{Answers, Session};
 use super::slow::Said;
 use super::transaction::Transaction;
+use crate::PipelineOrder;
 use crate::listener::Hall;
 
 /// Bytes that a read has room for at least.
@@ -153,6 +156,8 @@ enum Next {
     Work(Order),
     /// Messages are told from answers by their place: all answers before them are written first.
     Listen(Envelope, Listen),
+    Reply(Envelope, Reply),
+    Quit(Envelope),
 }
 
 struct Connection<'a> {
@@ -194,7 +199,7 @@ impl<'a> Connection<'a> {
             session,
             transaction: None,
             listener: None,
-            pipeline: Pipeline::new(),
+            pipeline: Pipeline::new(executor.order),
             parser: Parser::default(),
             limits,
             input: BytesMut::new(),
@@ -307,12 +312,11 @@ impl<'a> Connection<'a> {
         }
         while self.output.len() < FLUSH_BYTES && !self.is_full() {
             if let Some(next) = self.waiting.take() {
-                self.begin(cx, next);
-                if self.waiting.is_some() {
+                if !self.begin(cx, next) {
                     return;
                 }
             } else if let Some(frame) = self.batch.frames.pop_front() {
-                self.handle(cx, &frame);
+                self.waiting = self.understand(&frame);
             } else if let Some(fault) = self.fault.take() {
                 self.broken = true;
                 let reply = Reply::Error(format!("ERR {fault}"));
@@ -363,7 +367,7 @@ impl<'a> Connection<'a> {
         !self.batch.frames.is_empty() || self.fault.is_some()
     }
 
-    fn handle(&mut self, cx: &mut Context<'_>, frame: &Frame) {
+    fn understand(&mut self, frame: &Frame) -> Option<Next> {
         let args = match frame {
             Frame::Array(count) => {
                 let from = self.batch.at;
@@ -372,7 +376,7 @@ impl<'a> Connection<'a> {
                 Args::Spans { block: &self.batch.block, spans }
             }
             Frame::Inline(words) => Args::Words(words),
-            Frame::Empty => return,
+            Frame::Empty => return None,
         };
         let before = self.session.answers;
         let action = understand(
@@ -397,22 +401,19 @@ impl<'a> Connection<'a> {
             }
         };
         let envelope = self.envelope(silent);
-        match action {
+        Some(match action {
             Ok(Action::Run(work)) => {
                 let said = args.said();
-                self.order(cx, envelope, work, said);
+                Next::Work(self.order(envelope, work, said))
             }
-            Ok(Action::Listen(listen)) => self.begin(cx, Next::Listen(envelope, listen)),
-            Ok(Action::Reply(reply)) => self.pipeline.answer(envelope, reply, &mut self.output),
-            Ok(Action::Quit) => {
-                self.pipeline.answer(envelope, Reply::OK, &mut self.output);
-                self.hang_up();
-            }
-            Err(error) => self.pipeline.answer(envelope, error.into(), &mut self.output),
-        }
+            Ok(Action::Listen(listen)) => Next::Listen(envelope, listen),
+            Ok(Action::Reply(reply)) => Next::Reply(envelope, reply),
+            Ok(Action::Quit) => Next::Quit(envelope),
+            Err(error) => Next::Reply(envelope, error.into()),
+        })
     }
 
-    fn order(&mut self, cx: &mut Context<'_>, envelope: Envelope, work: Work, said: Said) {
+    fn order(&mut self, envelope: Envelope, work: Work, said: Said) -> Order {
         self.next_id = self.next_id.wrapping_add(1);
         let id = RequestId(Uuid::from_u128(self.next_id));
         let context = self.executor.front.context(Some(id), None);
@@ -421,22 +422,74 @@ impl<'a> Connection<'a> {
         if work.writes() {
             self.session.written.note(&self.session.table, self.session.level);
         }
-        let said = (self.session.id, said);
-        let asked = Asked { context, database, session, work, said };
-        self.begin(cx, Next::Work(Order { envelope, asked }));
+        let asked = Asked {
+            context,
+            database,
+            session,
+            is_watching: !self.session.watched.is_empty(),
+            place: Place::of(&self.session.table, self.session.level),
+            protocol: envelope.protocol,
+            work,
+            said: (self.session.id, said),
+        };
+        Order { envelope, asked }
     }
 
-    /// Begins what need not wait.
-    fn begin(&mut self, cx: &mut Context<'_>, next: Next) {
+    /// Begins a command, or returns `false` and leaves it waiting for an earlier one.
+    fn begin(&mut self, cx: &mut Context<'_>, next: Next) -> bool {
         match next {
-            Next::Work(order) if !self.pipeline.must_wait(&order.asked.work) => {
-                self.start(cx, order)
+            Next::Work(mut order) if !self.pipeline.must_wait(&order.asked.work) => {
+                self.add_following_writes(&mut order);
+                self.start(cx, order);
             }
             Next::Listen(envelope, listen) if self.pipeline.is_idle() => {
                 self.listen(envelope, listen);
             }
-            next => self.waiting = Some(next),
+            Next::Reply(envelope, reply) => self.pipeline.answer(envelope, reply, &mut self.output),
+            Next::Quit(envelope) => {
+                self.pipeline.answer(envelope, Reply::OK, &mut self.output);
+                self.hang_up();
+            }
+            next => {
+                self.waiting = Some(next);
+                return false;
+            }
         }
+        true
+    }
+
+    /// Lets the next writes to the same slot share this write's round trip.
+    fn add_following_writes(&mut self, order: &mut Order) {
+        let (executor, asked) = (self.executor, &mut order.asked);
+        if executor.order != PipelineOrder::Ordered
+            || !asked.work.fits_series()
+            || !self.is_write_next()
+        {
+            return;
+        }
+        let Some(mut series) = Series::begin(&executor.front, asked) else { return };
+        while self.is_write_next()
+            && let Some(frame) = self.batch.frames.pop_front()
+        {
+            // A write cannot change the connection's table, level or session.
+            match self.understand(&frame) {
+                Some(Next::Work(next))
+                    if next.envelope == order.envelope && series.add(&next.asked) => {}
+                next => {
+                    self.waiting = next;
+                    break;
+                }
+            }
+        }
+        if let Some(work) = series.finish() {
+            asked.work = work;
+        }
+    }
+
+    fn is_write_next(&self) -> bool {
+        let Batch { block, spans, frames, at } = &self.batch;
+        let name = spans.get(*at).and_then(|span| block.get(span.clone()));
+        matches!(frames.front(), Some(Frame::Array(_))) && name.is_some_and(writes_keys)
     }
 
     fn listen(&mut self, envelope: Envelope, listen: Listen) {
@@ -461,7 +514,7 @@ impl<'a> Connection<'a> {
                 self.keys.push(xxh3_64(key));
             }
         });
-        let claim = Claim { keys: &self.keys, writes: asked.work.writes() };
+        let claim = Claim { keys: &self.keys, writes: asked.work.is_exclusive() };
         let executor = self.executor;
         let run = executor.run(asked);
         self.pipeline.start(cx, envelope, claim, run, &mut self.output);

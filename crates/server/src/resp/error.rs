@@ -111,9 +111,27 @@ pub(super) enum CommandError {
     /// The commands behind `MULTI` are no single step in this table, so none is done.
     #[error("EXECABORT Transaction discarded: {0}")]
     Discarded(String),
+    /// A `MULTI` block has a command that needs several slots in one step.
+    #[error(
+        "CROSSSLOT Transaction discarded: the keys of {0} must be in one hash slot and database; \
+         give them the same hash tag, as in {{user1}}:a and {{user1}}:b"
+    )]
+    CrossSlot(String),
     /// The service gave another kind of answer.
     #[error("ERR {} unknown: internal error: unexpected response type", codes::BUG.id)]
     OtherOutcome,
+}
+
+impl CommandError {
+    /// The error as the reason why a whole transaction was aborted.
+    pub(super) fn into_request(self) -> RequestError {
+        match self {
+            Self::Request(error) | Self::Partly { error, .. } => error,
+            Self::TooLarge => RequestError::AnswerFull { limit: MAX_COLLECTION_BYTES },
+            Self::Refused(why) => RequestError::InvalidArgument { what: "command", why },
+            other => RequestError::InvalidArgument { what: "command", why: other.to_string() },
+        }
+    }
 }
 
 fn too_large() -> String {

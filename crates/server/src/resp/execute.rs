@@ -1,4 +1,4 @@
-//! Asking the service, and turning its outcomes into Redis's replies.
+//! Runs the work of a connection's commands.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,32 +7,25 @@ use std::task::Poll;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use meridian_service::{
-    CallContext, ClusterView, CreateKeyspace, CreateTable, Delete, Effect, Expiry, Get, GetOutcome,
-    KeyPart, Mistyped, Outcome, Put, ReadValue, Request, RequestError, Scan, ScanOutcome, Touch,
+    CallContext, CreateKeyspace, CreateTable, Outcome, Request, RequestError, Scan, ScanOutcome,
 };
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableName, TableOptions};
-use xxhash_rust::xxh3::xxh3_64;
+use meridian_types::{ConflictPolicy, TableOptions};
 
-use super::action::{ExpiryShape, Filter, Shape, TouchRule, Work};
-use super::asking::{Asking, KeptSession};
+use super::action::{Filter, Work};
+use super::asking::{Asking, Caller, KeptSession};
 use super::channels::Channels;
 use super::clients::Clients;
 use super::error::CommandError;
 use super::glob;
 use super::info::Tally;
 use super::keys::{MAX_COLLECTION_BYTES, Place};
-use super::reply::Reply;
-use super::shards;
+use super::reply::{Protocol, Reply};
 use super::slow::{SLOWER_THAN, Said, SlowLog};
-use super::transaction::Together;
+use crate::PipelineOrder;
 use crate::front::Front;
-use crate::token::token;
 
-/// Deletes of one `DEL` that run at the same time.
-const DELETES_AT_ONCE: usize = 64;
 /// Bits of a position on the ring that a cursor leaves out: some clients take it for a floating-point
 /// number, which has 53.
 const LEFT_OUT: u32 = 11;
@@ -48,6 +41,7 @@ pub(super) struct Databases {
 /// Carries out work for the connections of the RESP door.
 pub(super) struct Executor {
     pub(super) front: Front,
+    pub(super) order: PipelineOrder,
     pub(super) databases: Databases,
     pub(super) clients: Clients,
     pub(super) channels: Arc<Channels>,
@@ -61,9 +55,22 @@ pub(super) struct Asked {
     /// The number of the database that it is about.
     pub(super) database: Option<u8>,
     pub(super) session: Option<Arc<KeptSession>>,
+    /// Whether the connection watches keys.
+    pub(super) is_watching: bool,
+    pub(super) place: Place,
+    pub(super) protocol: Protocol,
     pub(super) work: Work,
     /// The client's number, and its words.
     pub(super) said: (u64, Said),
+}
+
+/// What a command runs with, besides its work.
+#[derive(Clone, Copy)]
+pub(super) struct Setting<'a> {
+    pub(super) by: &'a Asking<'a>,
+    /// The connection's table and level.
+    pub(super) place: &'a Place,
+    pub(super) protocol: Protocol,
 }
 
 /// The position on the ring that a client's cursor stands for; `None` for the beginning.
@@ -74,32 +81,29 @@ pub(super) fn position_of(cursor: u64) -> Option<Bytes> {
 
 type Replied = Result<Reply, CommandError>;
 
-/// One read key: its value, if it has one.
-fn single(got: GetOutcome) -> Result<Option<ReadValue>, CommandError> {
-    let mut values = got.values;
-    match values.len() {
-        0 | 1 => Ok(values.pop()),
-        count => Err(RequestError::Siblings { count }.into()),
-    }
-}
-
 impl Executor {
     /// Carries out one command's work.
     pub(super) async fn run(&self, asked: Asked) -> Reply {
-        let Asked { context, database, session, work, said: (client, said) } = asked;
-        let by = &Asking { front: &self.front, context, session: session.as_deref() };
-        if let Some(number) = self.missing(database)
-            && let Err(error) = Box::pin(self.create(by, number)).await
-        {
-            return error.into();
-        }
-        let mut work = pin!(self.carry_out(by, database, work));
+        let Asked { context, database, session, is_watching, place, protocol, work, said } = asked;
+        let (front, session, (client, said)) = (&self.front, session.as_deref(), said);
+        let by = &Asking::Service(Caller { front, context, session, is_pinned: is_watching });
+        let setting = Setting { by, place: &place, protocol };
+        let commands = match &work {
+            Work::Series(commands, _) => commands.len(),
+            _ => 1,
+        };
+        let mut work = pin!(async {
+            if let Some(number) = self.missing(database) {
+                Box::pin(self.create(by, number)).await?;
+            }
+            self.carry_out(setting, work, &said).await
+        });
         // What need not wait is not slow, and pays for no clock.
         if let Poll::Ready(replied) = futures::poll!(work.as_mut()) {
-            return self.reply(database, replied);
+            return self.reply(database, commands, replied);
         }
         let began = Instant::now();
-        let reply = self.reply(database, work.await);
+        let reply = self.reply(database, commands, work.await);
         let took = began.elapsed();
         if took >= SLOWER_THAN {
             self.slow.note(&said, took, self.clients.who(client));
@@ -108,20 +112,32 @@ impl Executor {
     }
 
     /// Where somebody has dropped the table of a database the next command creates it anew.
-    fn reply(&self, database: Option<u8>, replied: Replied) -> Reply {
+    fn reply(&self, database: Option<u8>, commands: usize, replied: Replied) -> Reply {
         if let Some(number) = database
             && matches!(&replied, Err(CommandError::Request(RequestError::UnknownTable(_))))
         {
             self.databases.known.fetch_and(!(1 << number), Ordering::Relaxed);
         }
-        replied.unwrap_or_else(Reply::from)
+        match replied {
+            Err(error) if commands > 1 => Reply::Each(vec![error.into(); commands]),
+            replied => replied.unwrap_or_else(Reply::from),
+        }
     }
 
-    async fn carry_out(&self, by: &Asking<'_>, database: Option<u8>, work: Work) -> Replied {
+    async fn carry_out(&self, setting: Setting<'_>, work: Work, said: &Said) -> Replied {
+        let Setting { by, place, protocol } = setting;
+        if let Some(keys) = by.keys_for_transaction(place, &work) {
+            let (keys, command) = ((keys, work.writes()), std::slice::from_ref(said));
+            let mut replies = Box::pin(by.run_commands((place, protocol), keys, command)).await?;
+            return replies.pop().ok_or(CommandError::OtherOutcome);
+        }
         match work {
-            Work::Ask(request, shape) => shape.reply(by.call(request).await?),
+            Work::Series(commands, keys) => {
+                let run = by.run_commands((place, protocol), (keys, true), &commands);
+                Box::pin(run).await.map(Reply::Each)
+            }
             Work::ShowSession => {
-                Ok(by.session.map_or(Reply::Null, |session| Reply::Text(session.text())))
+                Ok(by.session().map_or(Reply::Null, |session| Reply::Text(session.text())))
             }
             Work::Wait(written) => Box::pin(by.replicas_with(written)).await,
             Work::Publish(said) => {
@@ -129,60 +145,31 @@ impl Executor {
                 Ok(Reply::count(self.channels.tell(&said)))
             }
             Work::Shards(table, shown) => Ok(shown.reply(&self.front.shards(&table))),
-            Work::Key(work) => Box::pin(work.run(by)).await,
-            Work::Together(together) => Box::pin(self.run_together(by, database, together)).await,
+            Work::Exec(exec) => Box::pin(exec.run(self, setting)).await,
             Work::Watch(watched) => Box::pin(by.watch(&watched)).await,
             Work::RandomKey(scan) => Box::pin(self.random_key(by, scan)).await,
-            Work::Swap(put) => Box::pin(self.swap(by, put)).await,
-            Work::Delete { table, keys, consistency } => {
-                Box::pin(self.delete(by, table, keys, consistency)).await
-            }
-            Work::TouchIf(touch, rule) => Box::pin(self.touch_if(by, touch, rule)).await,
             Work::Scan(scan, filter) => Box::pin(self.scan(by, scan, filter)).await,
             Work::Keys(scan, pattern) => Box::pin(self.keys(by, scan, &pattern)).await,
             Work::Info(info) => Ok(Box::pin(self.info(by, &info)).await),
+            work => by.perform(work).await,
         }
     }
 
-    /// A command by itself, also as part of a transaction.
+    /// Runs one command of a `MULTI` block by itself.
     pub(super) fn alone<'a>(
         &'a self,
-        by: &'a Asking<'a>,
-        database: Option<u8>,
+        setting: Setting<'a>,
         work: Work,
-    ) -> BoxFuture<'a, Replied> {
-        Box::pin(self.carry_out(by, database, work))
-    }
-
-    async fn run_together(
-        &self,
-        by: &Asking<'_>,
-        database: Option<u8>,
-        together: Together,
-    ) -> Replied {
-        match together {
-            Together::Alone(work) => {
-                let reply = self.alone(by, database, *work).await;
-                Ok(Reply::Array(vec![reply.unwrap_or_else(Reply::from)]))
-            }
-            Together::Change(change, parts) => by.change_together(change, parts).await,
-            Together::Batch(batch, answers, works) => {
-                self.write_together(by, database, (batch, answers, works)).await
-            }
-            Together::Guarded(watched, item) => by.write_guarded(&watched, item).await,
-            Together::Pipelined(works) => Ok(self.pipelined(by, database, works).await),
-            Together::Telling(together, told) => {
-                let reply = Box::pin(self.run_together(by, database, *together)).await?;
-                let Reply::Array(mut answers) = reply else { return Ok(reply) };
-                told.into_iter().for_each(|(at, reply)| answers.insert(at, reply));
-                Ok(Reply::Array(answers))
-            }
-        }
+        said: Said,
+    ) -> BoxFuture<'a, Reply> {
+        Box::pin(
+            async move { self.carry_out(setting, work, &said).await.unwrap_or_else(Reply::from) },
+        )
     }
 
     /// The first key behind some position on the ring: more likely one with much room before it.
     async fn random_key(&self, by: &Asking<'_>, mut scan: Scan) -> Replied {
-        let position = xxh3_64(by.context.id.to_string().as_bytes());
+        let position = by.seed();
         for from in [Some(Bytes::copy_from_slice(&position.to_be_bytes())), None] {
             scan.cursor = from;
             loop {
@@ -228,103 +215,6 @@ impl Executor {
         }
         self.databases.known.fetch_or(1 << number, Ordering::Relaxed);
         Ok(())
-    }
-
-    async fn read(&self, by: &Asking<'_>, get: Get) -> Result<Option<ReadValue>, CommandError> {
-        match by.call(Request::Get(get)).await? {
-            Outcome::Got(got) => single(got),
-            _ => Err(CommandError::OtherOutcome),
-        }
-    }
-
-    async fn swap(&self, by: &Asking<'_>, put: Put) -> Replied {
-        let get = Get {
-            table: put.table.clone(),
-            key: put.item.key.clone(),
-            consistency: put.consistency,
-            with_context: false,
-        };
-        let old = self.read(by, get).await?;
-        match by.call(Request::Put(put)).await? {
-            Outcome::Put(_) => Ok(value(old)),
-            _ => Err(CommandError::OtherOutcome),
-        }
-    }
-
-    async fn delete(
-        &self,
-        by: &Asking<'_>,
-        table: TableName,
-        mut keys: Vec<Bytes>,
-        consistency: ConsistencyLevel,
-    ) -> Replied {
-        let request = |key| {
-            Request::Delete(Delete {
-                table: table.clone(),
-                key,
-                context: None,
-                write_id: None,
-                consistency,
-                report_existed: true,
-            })
-        };
-        let existed = |outcome| match outcome {
-            Outcome::Put(put) => Ok(usize::from(put.existed == Some(true))),
-            _ => Err(CommandError::OtherOutcome),
-        };
-        if keys.len() == 1
-            && let Some(key) = keys.pop()
-        {
-            return existed(by.call(request(key)).await?).map(Reply::count);
-        }
-        self.check_keys(&keys)?;
-        // A key that is given twice is deleted once, so two deletes of it never race.
-        keys.sort_unstable();
-        keys.dedup();
-        let of = keys.len();
-        let calls = keys.into_iter().map(|key| by.call(request(key)));
-        let all = futures::stream::iter(calls).buffer_unordered(DELETES_AT_ONCE);
-        let results: Vec<_> = all.collect().await;
-        let mut counts = Vec::with_capacity(of);
-        for outcome in whole(results, true)? {
-            counts.push(existed(outcome)?);
-        }
-        Ok(Reply::count(counts.into_iter().sum()))
-    }
-
-    /// Refuses all keys of a command if one is not allowed, before the first is written.
-    fn check_keys(&self, keys: &[Bytes]) -> Result<(), RequestError> {
-        let limits = &self.front.limits().data;
-        if keys.len() > limits.batch_keys {
-            let why =
-                format!("{} in one request; 1 to {} are allowed", keys.len(), limits.batch_keys);
-            return Err(RequestError::InvalidArgument { what: "keys", why });
-        }
-        Ok(keys.iter().try_for_each(|key| limits.check_key(key))?)
-    }
-
-    async fn touch_if(&self, by: &Asking<'_>, touch: Touch, rule: TouchRule) -> Replied {
-        let place = Place { table: touch.table.clone(), field: None, level: touch.consistency };
-        let key = by.read_key(place.read(touch.key.clone(), KeyPart::Kind)).await?;
-        if key.kind.is_none() {
-            return Ok(Reply::Integer(0));
-        }
-        let Expiry::At(wanted) = touch.expiry else { return Err(CommandError::Syntax) };
-        let allowed = match (rule, key.expires) {
-            (TouchRule::None, old) => old.is_none(),
-            (TouchRule::Some, old) => old.is_some(),
-            (TouchRule::Later, old) => old.is_some_and(|old| wanted > old),
-            (TouchRule::Sooner, old) => old.is_none_or(|old| wanted < old),
-            (TouchRule::SomeAndSooner, old) => old.is_some_and(|old| wanted < old),
-        };
-        if !allowed {
-            return Ok(Reply::Integer(0));
-        }
-        if wanted <= self.front.now() {
-            let (table, keys) = (touch.table, vec![touch.key]);
-            return self.delete(by, table, keys, touch.consistency).await;
-        }
-        Shape::Existed.reply(by.call(Request::Touch(touch)).await?)
     }
 
     /// A page whose end is one position on the ring, as far as a cursor says it. Where several keys lie
@@ -396,112 +286,5 @@ impl Asking<'_> {
         };
         let keys = keys.into_iter().map(Reply::Bulk).collect();
         Ok(Reply::Array(vec![Reply::Text(next.to_string()), Reply::Array(keys)]))
-    }
-}
-
-/// All outcomes, or an error that says how many failed. Writes of which some succeeded have an
-/// unknown effect as a whole.
-fn whole<T>(results: Vec<Result<T, RequestError>>, write: bool) -> Result<Vec<T>, CommandError> {
-    let of = results.len();
-    let mut errors = Vec::new();
-    let mut good = Vec::with_capacity(of);
-    for result in results {
-        match result {
-            Ok(outcome) => good.push(outcome),
-            Err(error) => errors.push(error),
-        }
-    }
-    let failed = errors.len();
-    let unknown = errors.iter().any(|error| error.effect() == Effect::Unknown);
-    let effect = if unknown || write && failed < of { Effect::Unknown } else { Effect::NotApplied };
-    match errors.into_iter().next() {
-        None => Ok(good),
-        Some(error) => Err(CommandError::Partly { error, effect, failed, of }),
-    }
-}
-
-/// As Redis shows it of a cluster whose every node takes every key.
-fn cluster_info(view: &ClusterView) -> String {
-    let alive = view.nodes.iter().filter(|node| node.alive).count();
-    let state = if alive == view.nodes.len() { "ok" } else { "fail" };
-    format!(
-        "cluster_enabled:0\r\ncluster_state:{state}\r\ncluster_slots_assigned:16384\r\n\
-         cluster_known_nodes:{}\r\ncluster_size:{alive}\r\n",
-        view.nodes.len()
-    )
-}
-
-fn value(value: Option<ReadValue>) -> Reply {
-    value.map_or(Reply::Null, |value| Reply::Bulk(value.value))
-}
-
-fn context_text(context: Option<Bytes>) -> Reply {
-    context.map_or(Reply::Null, |context| Reply::Text(token(&context)))
-}
-
-fn flag(set: bool) -> Reply {
-    Reply::Integer(set.into())
-}
-
-impl Shape {
-    /// The reply to an outcome.
-    fn reply(self, outcome: Outcome) -> Replied {
-        match (self, outcome) {
-            (Self::Done, Outcome::Put(_) | Outcome::Created { .. }) => Ok(Reply::OK),
-            (Self::Siblings, Outcome::Got(got)) => {
-                let values = got.values.into_iter().map(|read| Reply::Bulk(read.value)).collect();
-                Ok(Reply::Array(vec![Reply::Array(values), context_text(got.context)]))
-            }
-            (Self::Context, Outcome::Put(put)) => {
-                Ok(if put.applied { context_text(put.context) } else { Reply::Null })
-            }
-            (Self::DoneIf, Outcome::Put(put)) => {
-                Ok(if put.applied { Reply::OK } else { Reply::Null })
-            }
-            (Self::Applied, Outcome::Put(put)) => Ok(flag(put.applied)),
-            (Self::Existed, Outcome::Touched(touched)) => Ok(flag(touched.existed)),
-            (Self::Changed, Outcome::Touched(touched)) => Ok(flag(touched.changed)),
-            (Self::Rows, Outcome::Table(view)) => {
-                Ok(Reply::Integer(i64::try_from(view.estimated_rows).unwrap_or(i64::MAX)))
-            }
-            (Self::Nodes, Outcome::Cluster(view)) => Ok(Reply::Verbatim(cluster_info(&view))),
-            (Self::NodeId, Outcome::Cluster(view)) => Ok(Reply::Text(shards::id(view.answered_by))),
-            (Self::AllDone, Outcome::Batch(batch)) => whole(batch.results, true).map(|_| Reply::OK),
-            (Self::Values, Outcome::MultiGot(results)) => {
-                let other_kind = RequestError::from(Mistyped::OtherKind);
-                let results = results.into_iter().map(|got| match got {
-                    // As in Redis: what is no string has no value here.
-                    Err(error) if error == other_kind => Ok(GetOutcome::default()),
-                    got => got,
-                });
-                let values =
-                    whole(results.collect(), false)?.into_iter().map(|got| single(got).map(value));
-                Ok(Reply::Array(values.collect::<Result<_, _>>()?))
-            }
-            (shape, Outcome::Got(got)) => shape.of_one(single(got)?),
-            _ => Err(CommandError::OtherOutcome),
-        }
-    }
-
-    fn of_one(self, got: Option<ReadValue>) -> Replied {
-        match self {
-            Self::Value => Ok(value(got)),
-            Self::Length => Ok(Reply::count(got.map_or(0, |value| value.value.len()))),
-            _ => Err(CommandError::OtherOutcome),
-        }
-    }
-}
-
-impl ExpiryShape {
-    pub(super) fn show(self, at: Millis, now: Millis) -> i64 {
-        let left = at.since(now);
-        let shown = match self {
-            // Redis rounds to the nearest second.
-            Self::Seconds => left.saturating_add(500) / 1_000,
-            Self::Millis => left,
-            Self::AtSeconds => at.0.saturating_add(500) / 1_000,
-            Self::AtMillis => at.0,
-        };
-        i64::try_from(shown).unwrap_or(i64::MAX)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! `frame` cuts the stream into commands without copying; a file of `command` turns one into an
 //! action and stops there; `execute` asks the service; `connection` keeps the answers in order.
+//! A command with several steps travels to the leading replica, where `interpreter` runs it.
 
 mod action;
 mod args;
@@ -14,12 +15,19 @@ mod error;
 mod execute;
 mod frame;
 mod glob;
+mod guard;
 mod info;
+mod interpreter;
 mod keys;
 mod listener;
+mod many;
+mod perform;
 mod pipeline;
+mod program;
 mod reply;
+mod series;
 mod session;
+mod shape;
 mod shards;
 mod slow;
 mod transaction;
@@ -30,6 +38,7 @@ use std::sync::Arc;
 
 use tokio::net::TcpListener;
 
+use crate::PipelineOrder;
 use crate::front::Front;
 use crate::listener::Hall;
 
@@ -40,11 +49,14 @@ const DOOR_FULL: &[u8] = b"-ERR max number of clients reached\r\n";
 pub(crate) struct Resp(Arc<execute::Executor>);
 
 impl Resp {
-    pub(crate) fn new(front: Front) -> Self {
+    /// Also installs the interpreter, which a node needs even if it has no RESP listener.
+    pub(crate) fn new(front: Front, order: PipelineOrder) -> Self {
+        front.set_interpreter(Arc::new(interpreter::RedisInterpreter::new(front.options.clone())));
         let channels = Arc::new(channels::Channels::default());
         front.attend(channels.clone());
         Self(Arc::new(execute::Executor {
             front,
+            order,
             channels,
             databases: execute::Databases::default(),
             clients: clients::Clients::default(),

@@ -2,8 +2,8 @@
 //!
 //! A command is polled once where it was read: on one node most are done then, and cost no task,
 //! no allocation and no wake-up. What has to wait moves into a set that is woken one by one.
-//! Commands on different keys run at the same time; one whose key is in use by an earlier command
-//! waits for it, so that a client reads what it wrote before on the same connection.
+//! By default a write runs alone, so that other clients see a connection's writes in their order;
+//! consecutive reads overlap. In the unordered mode only commands that share a key wait.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::Work;
 use super::reply::{Protocol, Reply};
+use crate::PipelineOrder;
 
 /// Keys up to which a command runs beside others. One with more waits until it is alone, so that
 /// what is compared for each command stays short.
@@ -26,7 +27,7 @@ pub(super) const KEYS_BESIDE_OTHERS: usize = 16;
 const SPARE_BOXES: usize = 32;
 
 /// How an answer is written, fixed when its command was read.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) protocol: Protocol,
     /// Whether the client asked not to be answered.
@@ -82,6 +83,7 @@ impl<'a> Future for Running<'a> {
 
 /// See the module.
 pub(super) struct Pipeline<'a> {
+    is_ordered: bool,
     slots: VecDeque<Slot>,
     /// The number of the first slot.
     first: u64,
@@ -93,8 +95,9 @@ pub(super) struct Pipeline<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(order: PipelineOrder) -> Self {
         Self {
+            is_ordered: order == PipelineOrder::Ordered,
             slots: VecDeque::new(),
             first: 0,
             running: FuturesUnordered::new(),
@@ -118,7 +121,10 @@ impl<'a> Pipeline<'a> {
         if self.running.is_empty() || work.follows_all() {
             return !self.running.is_empty();
         }
-        let (writes, mut keys, mut in_use) = (work.writes(), 0, self.alone.is_some());
+        let (writes, mut keys, mut in_use) = (work.is_exclusive(), 0, self.alone.is_some());
+        if self.is_ordered {
+            return in_use || writes;
+        }
         work.each_key(|key| {
             keys += 1;
             if !in_use && keys <= KEYS_BESIDE_OTHERS {
@@ -164,7 +170,7 @@ impl<'a> Pipeline<'a> {
         }
         let number = self.first + self.slots.len() as u64;
         let Claim { keys, writes } = claim;
-        if keys.len() > KEYS_BESIDE_OTHERS {
+        if self.is_ordered && writes || keys.len() > KEYS_BESIDE_OTHERS {
             self.alone = Some(number);
         }
         self.held.extend(keys.iter().map(|&key| Held { by: number, key, writes }));

@@ -118,7 +118,7 @@ proptest! {
         steps in prop::collection::vec(step(), 0..60)
     ) {
         let gate = Arc::new(Mutex::new(Gate::default()));
-        let (mut pipeline, mut waiting) = (Pipeline::new(), VecDeque::new());
+        let (mut pipeline, mut waiting) = (Pipeline::new(PipelineOrder::Unordered), VecDeque::new());
         let (mut out, mut keys) = (BytesMut::new(), Vec::new());
         let waker = noop_waker();
         let mut cx = Context::from_waker(&waker);
@@ -165,7 +165,8 @@ fn reads_of_one_key_run_at_the_same_time_and_a_write_waits() {
     let gate = Gate::shut(2);
     let waker = noop_waker();
     let mut cx = Context::from_waker(&waker);
-    let (mut pipeline, mut out, mut keys) = (Pipeline::new(), BytesMut::new(), Vec::new());
+    let (mut pipeline, mut out, mut keys) =
+        (Pipeline::new(PipelineOrder::Unordered), BytesMut::new(), Vec::new());
     let first = get(1);
     let writes = claim(&first, &mut keys);
     let run = gated(gate.clone(), 0, &first);
@@ -194,7 +195,8 @@ fn a_command_with_many_keys_runs_alone() {
     let gate = Gate::shut(2);
     let waker = noop_waker();
     let mut cx = Context::from_waker(&waker);
-    let (mut pipeline, mut out, mut keys) = (Pipeline::new(), BytesMut::new(), Vec::new());
+    let (mut pipeline, mut out, mut keys) =
+        (Pipeline::new(PipelineOrder::Unordered), BytesMut::new(), Vec::new());
     assert!(!pipeline.must_wait(&many()));
     let writes = claim(&many(), &mut keys);
     let run = gated(gate.clone(), 0, &many());
@@ -203,4 +205,21 @@ fn a_command_with_many_keys_runs_alone() {
     gate.lock().open(0);
     assert!(pipeline.poll_ended(&mut cx).is_ready());
     assert!(!pipeline.must_wait(&get(200)));
+}
+
+#[test]
+fn by_default_only_reads_overlap() {
+    let gate = Gate::shut(2);
+    let waker = noop_waker();
+    let mut cx = Context::from_waker(&waker);
+    let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
+    for (n, first) in [get(1), put(1)].into_iter().enumerate() {
+        let claim = Claim { keys: &[], writes: first.is_exclusive() };
+        pipeline.start(&mut cx, ENVELOPE, claim, gated(gate.clone(), n, &first), &mut out);
+        assert!(pipeline.must_wait(&put(2)));
+        assert_eq!(pipeline.must_wait(&get(2)), first.writes());
+        gate.lock().open(n);
+        assert!(pipeline.poll_ended(&mut cx).is_ready());
+        assert!(!pipeline.must_wait(&put(2)));
+    }
 }

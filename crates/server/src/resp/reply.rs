@@ -55,6 +55,10 @@ pub(super) enum Reply {
     Pairs(Vec<(Self, Self)>),
     /// What comes without being asked for, or says that such things will come (RESP2: an array).
     Push(Vec<Self>),
+    /// A reply that a transaction has encoded in the connection's dialect.
+    Encoded(Bytes),
+    /// The replies to several commands, one after the other.
+    Each(Vec<Self>),
     /// Nothing at all, not even an empty line.
     Silence,
 }
@@ -120,6 +124,8 @@ impl Reply {
                     value.encode(protocol, out);
                 }
             }
+            Self::Encoded(bytes) => out.put_slice(bytes),
+            Self::Each(replies) => replies.iter().for_each(|reply| reply.encode(protocol, out)),
             Self::Silence => {}
         }
     }

@@ -79,7 +79,13 @@ fn in_resp2(reply: &Reply) -> Frame2 {
         Reply::Map(pairs) => {
             Frame2::Array(pairs.iter().flat_map(|(k, v)| [in_resp2(k), in_resp2(v)]).collect())
         }
-        Reply::Double(_) | Reply::Pairs(_) | Reply::Push(_) | Reply::NullArray | Reply::Silence => {
+        Reply::Double(_)
+        | Reply::Pairs(_)
+        | Reply::Push(_)
+        | Reply::NullArray
+        | Reply::Silence
+        | Reply::Encoded(_)
+        | Reply::Each(_) => {
             unreachable!("is not generated")
         }
     }

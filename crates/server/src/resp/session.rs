@@ -6,7 +6,7 @@ use meridian_types::{ConsistencyLevel, TableName, TableNameError};
 
 use super::asking::KeptSession;
 use super::reply::Protocol;
-use super::watch::Watched;
+use super::watch::Watches;
 use super::written::Written;
 use crate::DoorsOptions;
 
@@ -49,8 +49,8 @@ pub(super) struct Session {
     pub(super) answers: Answers,
     /// The session that its reads and writes are part of.
     pub(super) kept: Option<Arc<KeptSession>>,
-    /// The key that the next transaction must find as it was.
-    pub(super) watched: Option<Arc<Watched>>,
+    /// The keys that the next transaction must find unchanged.
+    pub(super) watched: Watches,
     /// At which levels it has written.
     pub(super) written: Written,
 }
@@ -61,20 +61,26 @@ impl Session {
         in_cluster: bool,
         options: &DoorsOptions,
     ) -> Result<Self, TableNameError> {
-        Ok(Self {
-            id,
-            in_cluster,
+        let table = database(options, 0)?;
+        Ok(Self { id, in_cluster, database: Some(0), ..Self::of_table(table, options) })
+    }
+
+    /// The defaults, with a table selected.
+    pub(super) fn of_table(table: TableName, options: &DoorsOptions) -> Self {
+        Self {
+            id: 0,
+            in_cluster: false,
             name: String::new(),
-            table: database(options, 0)?,
-            database: Some(0),
+            table,
+            database: None,
             level: options.default_consistency,
             protocol: Protocol::Resp2,
             authenticated: options.password.is_none(),
             answers: Answers::On,
             kept: None,
-            watched: None,
+            watched: Watches::default(),
             written: Written::default(),
-        })
+        }
     }
 }
 

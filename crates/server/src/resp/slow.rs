@@ -29,8 +29,16 @@ pub(super) enum Said {
 }
 
 impl Said {
+    /// The approximate size of the command.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Piece(piece) => piece.len(),
+            Self::Words(words) => words.iter().map(Bytes::len).sum(),
+        }
+    }
+
     /// The name and the arguments.
-    fn words(&self) -> Vec<&[u8]> {
+    pub(super) fn words(&self) -> Vec<&[u8]> {
         let mut rest = match self {
             Self::Words(words) => return words.iter().map(|word| &**word).collect(),
             Self::Piece(piece) => &**piece,

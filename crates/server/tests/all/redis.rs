@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use meridian_server::{DoorLimits, DoorsOptions, Password, RespTransactions};
+use meridian_server::{DoorLimits, DoorsOptions, Password, PipelineOrder, RespTransactions};
 use meridian_service::{CallContext, Request, Service, Serving};
 use meridian_types::Limits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -248,9 +248,25 @@ fn slow() -> Arc<Slow> {
 }
 
 #[tokio::test]
-async fn a_slow_command_does_not_hold_back_the_next_ones_but_their_answers() {
+async fn a_write_waits_for_an_earlier_read_of_another_key() {
     let service = slow();
     let house = open(service.clone(), everywhere()).await;
+    let mut redis = Client::connect(house.at.resp.unwrap()).await;
+    let mut other = Client::connect(house.at.resp.unwrap()).await;
+    assert_eq!(redis.tell("SET lock 1").await, ok());
+    redis.send(&[vec![b"GET", b"slow"], vec![b"DEL", b"lock"]]).await;
+    service.arrived.notified().await;
+    assert_eq!(other.tell("GET lock").await, bulk("1"));
+    service.go.notify_one();
+    assert_eq!(redis.next().await, Some(Frame::Null));
+    assert_eq!(redis.next().await, Some(Frame::Integer(1)));
+}
+
+#[tokio::test]
+async fn in_unordered_mode_a_slow_command_holds_back_only_its_key_and_the_replies() {
+    let service = slow();
+    let order = PipelineOrder::Unordered;
+    let house = common::open_with_order(service.clone(), everywhere(), order).await;
     let mut redis = Client::connect(house.at.resp.unwrap()).await;
     let mut other = Client::connect(house.at.resp.unwrap()).await;
     assert_eq!(redis.tell("SET slow before").await, ok());

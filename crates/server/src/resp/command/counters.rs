@@ -68,7 +68,7 @@ pub(super) fn setrange(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let from = usize::try_from(integer(args, 2)?).ok().ok_or_else(refused)?;
     let part = args.bytes(3);
     // Checked before the value grows to there.
-    let end = from.saturating_add(part.len());
+    let end = if part.is_empty() { 0 } else { from.saturating_add(part.len()) };
     desk.options.limits.data.check_value(end).map_err(meridian_service::RequestError::from)?;
     edit(desk, args.bytes(1), None, Edit::Overwrite(from, part))
 }

@@ -85,6 +85,21 @@ pub(super) fn understand(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     transaction::queue(desk, command, args)
 }
 
+/// Understands a command inside a transaction, where only commands on keys are allowed.
+pub(super) fn understand_data(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
+    let command = table::find(args.get(0)).filter(|command| command.is_of_data());
+    let command = command.ok_or_else(|| unknown(args))?;
+    if !command.accepts(args.len()) {
+        return Err(CommandError::Arity(command.name.to_owned()));
+    }
+    (command.understand)(desk, args)
+}
+
+/// Whether the command with this name writes keys.
+pub(super) fn writes_keys(name: &[u8]) -> bool {
+    table::find(name).is_some_and(|it| it.is_of_data() && it.flags.contains(&"write"))
+}
+
 fn cut(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_QUOTED)]).into_owned()
 }

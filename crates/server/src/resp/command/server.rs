@@ -1,6 +1,5 @@
 //! Commands about the node.
 
-use bytes::Bytes;
 use meridian_service::{ChangeTable, Request, TableChange};
 
 use super::{COMMANDS, Command, Desk, Understood, integer, table, unknown_part};
@@ -156,7 +155,7 @@ fn keys_of(desk: &mut Desk<'_>, args: Args<'_>) -> Result<Vec<Reply>, CommandErr
     if command.has_keys()
         && let Action::Run(work) = (command.understand)(desk, args)?
     {
-        work.each_key(|key| keys.push(Reply::Bulk(Bytes::copy_from_slice(key))));
+        work.each_key(|key| keys.push(Reply::Bulk(key.clone())));
     }
     if keys.is_empty() {
         return Err(CommandError::Refused("The command has no key arguments".to_owned()));

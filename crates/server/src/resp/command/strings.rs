@@ -1,5 +1,7 @@
 //! `GET`, `SET` and their kin.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use meridian_service::{Batch, Condition, Expiry, Get, MultiGet, Put, PutItem, Request};
 use meridian_types::Millis;
@@ -173,10 +175,11 @@ pub(super) fn mset(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         return Err(CommandError::Arity("mset".to_owned()));
     }
     let pair = |n| item(args.bytes(n), args.bytes(n + 1), Expiry::TableDefault);
-    let batch = Batch {
-        table: desk.session.table.clone(),
-        items: (1..args.len()).step_by(2).map(pair).collect(),
-        consistency: desk.session.level,
-    };
+    // The writes of a batch have no order, so only the last value of a key is sent.
+    let mut seen = BTreeSet::new();
+    let lasts = (0..args.len() / 2).rev().map(|n| 2 * n + 1).filter(|n| seen.insert(args.get(*n)));
+    let mut items: Vec<_> = lasts.map(pair).collect();
+    items.reverse();
+    let batch = Batch { table: desk.session.table.clone(), items, consistency: desk.session.level };
     Ok(Action::Run(Work::Ask(Request::Batch(batch), Shape::AllDone)))
 }

@@ -36,6 +36,11 @@ impl Command {
         self.keys != NONE || self.counts_keys()
     }
 
+    /// Whether it reads or writes keys.
+    pub(super) fn is_of_data(&self) -> bool {
+        self.has_keys() && !matches!(self.group, "pubsub" | "transactions")
+    }
+
     /// Whether the number of its keys comes before them, behind the key that it may have beside them.
     pub(super) fn counts_keys(&self) -> bool {
         self.flags.contains(&MOVABLE)
@@ -137,7 +142,7 @@ pub(in crate::resp) static COMMANDS: [Command; 155] = [
     row("meridian.set", -3, WRITE, ONE, "string", "Replaces the values that were read.", contexts::set),
     row("mget", -2, READ, ALL, "string", "Returns many values.", strings::mget),
     row("move", 3, WRITE, ONE, "generic", "Moves a key to another database.", keys::move_to),
-    row("mset", -3, WRITE, PAIRS, "string", "Sets several values, not atomically.", strings::mset),
+    row("mset", -3, WRITE, PAIRS, "string", "Sets several values.", strings::mset),
     row("multi", 1, CONTROL, NONE, "transactions", "Begins a transaction.", transaction::multi),
     row("object", -2, READ, SECOND, "generic", "Returns the equivalent Redis encoding.", keys::object),
     row("persist", 2, WRITE, ONE, "generic", "Removes a key's expiry.", expire::persist),
@@ -199,10 +204,10 @@ pub(in crate::resp) static COMMANDS: [Command; 155] = [
     row("type", 2, READ, ONE, "generic", "Returns a key's data type.", keys::kind),
     row("unlink", -2, WRITE, ALL, "generic", "Deletes keys.", keys::del),
     row("unsubscribe", -1, CHANNEL, NONE, "pubsub", "Unsubscribes from channels.", channels::unsubscribe),
-    row("unwatch", 1, CONTROL, NONE, "transactions", "Stops watching the key.", transaction::unwatch),
+    row("unwatch", 1, CONTROL, NONE, "transactions", "Stops watching all keys.", transaction::unwatch),
     row("wait", 3, CONTROL, NONE, "generic", "Counts the replicas that have this connection's writes.", server::wait),
     row("waitaof", 4, CONTROL, NONE, "generic", "Not supported; see `storage.sync`.", server::wait_for_disks),
-    row("watch", -2, CONTROL, ALL, "transactions", "Aborts EXEC if the key changes.", transaction::watch),
+    row("watch", -2, CONTROL, ALL, "transactions", "Aborts EXEC if a key changes.", transaction::watch),
     row("zadd", -4, WRITE, ONE, "sorted-set", "Adds members or updates their scores.", sorted::zadd),
     row("zcard", 2, READ, ONE, "sorted-set", "Counts the members.", sorted::zcard),
     row("zcount", 4, READ, ONE, "sorted-set", "Counts the members between two scores.", sorted::zcount),

@@ -10,7 +10,7 @@ use crate::resp::action::{ExpiryShape, Shape, TouchRule, Work};
 use crate::resp::keys::{Bound, Changed, Copying, Found, KeyWork, Range, Span, Then, Whole};
 use crate::resp::reply::{Protocol, Reply};
 use crate::resp::session::Answers;
-use crate::{Password, RespTransactions, clock};
+use crate::{Password, clock};
 
 pub(super) struct Bench {
     session: Session,
@@ -52,13 +52,6 @@ impl Bench {
             transaction: &mut self.transaction,
         };
         understand(&mut desk, Args::Words(&words))
-    }
-
-    /// With `doors.resp_transactions = "pipelined"`.
-    pub(super) fn pipelined() -> Self {
-        let mut bench = Self::new(None);
-        bench.options.resp_transactions = RespTransactions::Pipelined;
-        bench
     }
 
     pub(super) fn work(&mut self, line: &str) -> Work {
@@ -184,6 +177,9 @@ fn many_keys_are_one_request() {
         panic!("no batch")
     };
     assert_eq!(batch.items[1].value.as_deref(), Some(&b"2"[..]));
+    let Work::Ask(Request::Batch(batch), _) = bench.work("MSET k first k last") else { panic!() };
+    let values: Vec<_> = batch.items.into_iter().filter_map(|item| item.value).collect();
+    assert_eq!(values, ["last"]);
     assert_eq!(bench.error("MSET a 1 b"), "ERR wrong number of arguments for 'mset' command");
     let Work::Delete { keys, .. } = bench.work("UNLINK a b") else { panic!("no delete") };
     assert_eq!(keys, ["a", "b"]);

@@ -217,9 +217,12 @@ pub(super) fn type_name(kind: Kind) -> &'static str {
 
 /// The bytes from one place to another, both included; negative places count from the end.
 fn slice(text: &Bytes, from: i64, to: i64) -> Bytes {
-    match super::range::places(from, to, text.len()) {
-        Some((from, to)) => text.slice(from..to),
-        None => Bytes::new(),
+    // Unlike in a range of ranks, an end before the beginning means the first byte.
+    let first = -i64::try_from(text.len()).unwrap_or(i64::MAX);
+    let is_backwards = from < 0 && to < 0 && from > to;
+    match super::range::places(from, to.max(first), text.len()) {
+        Some((from, to)) if !is_backwards => text.slice(from..to),
+        _ => Bytes::new(),
     }
 }
 
@@ -244,6 +247,7 @@ mod tests {
         assert_eq!(part(0, -1), text);
         assert_eq!(part(10, 100), "string");
         assert_eq!(part(5, 3), "");
+        assert_eq!((part(0, -100), part(-50, -100)), ("T".into(), "".into()));
     }
 
     #[test]

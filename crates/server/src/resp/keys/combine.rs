@@ -1,17 +1,16 @@
 //! Several sorted sets as one: `ZUNION`, `ZINTER`, `ZDIFF`, and what keeps or counts their results.
 //!
-//! Each is read on its own, so there is no one moment that all are of. A set is one whose scores are 1.
+//! A plain set counts as a sorted set whose scores are 1.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::KeyElement;
 
+use super::Place;
 use super::range::{Scored, order};
 use super::whole::{members, scores};
-use super::{KEYS_AT_ONCE, Place};
 use crate::resp::asking::Asking;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
@@ -61,20 +60,15 @@ pub(in crate::resp) struct Combine {
 
 impl Combine {
     pub(super) async fn run(self, by: &Asking<'_>) -> Result<Reply, CommandError> {
-        let place = &self.place;
-        let read = async |key: Bytes| by.whole(place, key, &[Kind::SortedSet, Kind::Set]).await;
-        let reads = futures::stream::iter(self.keys.iter().cloned().map(read));
-        let all: Vec<_> = reads.buffered(KEYS_AT_ONCE).try_collect().await?;
-        let result = self.result(all);
-        Ok(match self.gives {
-            Gives::Members(with_scores) => members(result, with_scores),
-            Gives::Count(most) => Reply::count(result.len().min(most)),
+        let (place, kinds) = (&self.place, &[Kind::SortedSet, Kind::Set][..]);
+        let result = async || by.wholes(place, &self.keys, kinds).await.map(|all| self.result(all));
+        match &self.gives {
+            Gives::Members(with_scores) => Ok(members(result().await?, *with_scores)),
+            Gives::Count(most) => Ok(Reply::count(result().await?.len().min(*most))),
             Gives::Kept(key) => {
-                let count = Reply::count(result.len());
-                by.replace(place, key, scores(result)).await?;
-                count
+                by.store(place, key, (&self.keys, kinds), &|all| scores(self.result(all))).await
             }
-        })
+        }
     }
 
     fn result(&self, all: Vec<Vec<KeyElement>>) -> Vec<Scored> {
@@ -109,7 +103,7 @@ impl Combine {
 
 /// Infinity beside its opposite, and times nothing, is nothing, as in Redis.
 fn number(score: f64) -> f64 {
-    if score.is_nan() { 0.0 } else { score }
+    if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
 fn weighed(set: Vec<KeyElement>, weight: f64) -> BTreeMap<Bytes, f64> {

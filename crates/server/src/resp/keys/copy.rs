@@ -1,18 +1,20 @@
-//! A key under another name or in another database: `COPY`, `MOVE`, `RENAME`.
+//! `COPY`, `MOVE`, `RENAME` and `SMOVE`.
 //!
-//! It is read, written, and then deleted where it was: no one step, because the two names belong to
-//! different replicas. Whoever reads meanwhile sees both.
+//! Within one slot these run inside a transaction. Across slots the source is read under a guard,
+//! and both keys are written through the batchlog only if the source is unchanged.
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Operation};
+use meridian_crdt::typed::{Kind, Operation};
 use meridian_service::{
-    Condition, Delete, Expiry, KeyElement, KeyPart, Outcome, Put, PutItem, Request, Step,
+    KeyOutcome, KeyPart, Mistyped, Program, Request, RequestError, Step, Transaction,
 };
 use meridian_types::TableName;
 
 use super::Place;
-use crate::resp::asking::Asking;
+use super::contents::restoring;
+use crate::resp::asking::{Asking, Support};
 use crate::resp::error::CommandError;
+use crate::resp::guard::Guard;
 use crate::resp::reply::Reply;
 
 /// Which of the commands it is.
@@ -42,86 +44,145 @@ pub(in crate::resp) struct Copied {
 impl Copied {
     pub(super) async fn run(self, by: &Asking<'_>) -> Result<Reply, CommandError> {
         let Self { place, from, into, to, what, only_new } = &self;
-        let there = by.read_key(place.read(from.clone(), KeyPart::Kind)).await?;
-        let Some(kind) = there.kind else {
-            return match what {
-                Copying::Copy | Copying::Move => Ok(Reply::Integer(0)),
-                Copying::Rename => Err(CommandError::Refused("no such key".to_owned())),
+        let (by, target) = (&by.pinned(), Place::of(into, place.level));
+        let mut attempts = 0;
+        let is_done = loop {
+            let guard = match what {
+                Copying::Copy => Guard::None,
+                Copying::Move | Copying::Rename => by.guard(place, from).await?,
             };
+            let source = by.contents(place, from).await?;
+            if source.kind.is_none() && *what == Copying::Rename {
+                return Err(CommandError::Refused("no such key".to_owned()));
+            }
+            if source.kind.is_none() || from == to && place.table == *into {
+                break false;
+            }
+            if *what == Copying::Copy {
+                break by.restore(&target, to, source, *only_new).await?;
+            }
+            match self.move_to(by, &target, source, guard).await? {
+                Some(is_done) => break is_done,
+                None => by.back_off(&mut attempts).await?,
+            }
         };
-        let is_other = from != to || place.table != *into;
-        let is_done = is_other && self.write(by, kind).await?;
-        if is_done && *what != Copying::Copy {
-            by.delete_key(place, from.clone()).await?;
-        }
         Ok(match (what, only_new) {
             (Copying::Rename, false) => Reply::OK,
             _ => Reply::Integer(is_done.into()),
         })
     }
 
-    /// Writes what there is under the new name; whether that was allowed.
-    async fn write(&self, by: &Asking<'_>, kind: Kind) -> Result<bool, CommandError> {
-        let Self { place, from, into, to, only_new, .. } = self;
-        let condition = only_new.then_some(Condition::Absent);
-        if kind == Kind::Value {
-            // Also on tables that know nothing else.
-            let value = place.read(from.clone(), KeyPart::Members(kind, Vec::new()));
-            let mut found = by.read_key(value).await?;
-            let Some(Element::Value(value)) = found.elements.pop().map(|it| it.element) else {
-                return Ok(false);
-            };
-            let expiry = found.expires.map_or(Expiry::Never, Expiry::At);
-            let (key, value) = (to.clone(), Some(value));
-            let item = PutItem { key, value, expiry, context: None, write_id: None };
-            let (table, consistency) = (into.clone(), place.level);
-            let put = Put { table, item, condition, consistency, with_context: false };
-            return match by.call(Request::Put(put)).await? {
-                Outcome::Put(done) => Ok(done.applied),
-                _ => Err(CommandError::OtherOutcome),
-            };
+    /// Returns whether the key was moved, or `None` if a concurrent write interfered.
+    async fn move_to(
+        &self,
+        by: &Asking<'_>,
+        target: &Place,
+        source: KeyOutcome,
+        guard: Guard,
+    ) -> Result<Option<bool>, CommandError> {
+        let Self { place, from, to, only_new, .. } = self;
+        if [place, target].iter().all(|place| by.support(place) == Support::Programs) {
+            let mut write = restoring(target, to, source.clone(), false);
+            if *only_new {
+                write.watched = by.guard(target, to).await?.watching(to);
+                if by.read_key(target.read(to.clone(), KeyPart::Kind)).await?.kind.is_some() {
+                    return Ok(Some(false));
+                }
+            }
+            let delete = guarded(place, from, &guard, place.delete(from.clone()));
+            match by.transact_all(vec![delete, write]).await {
+                Ok(parts) => {
+                    return Ok(parts.iter().all(|it| it.results.is_some()).then_some(true));
+                }
+                // The key is too large for the batchlog, or the tables are in two keyspaces.
+                Err(RequestError::InvalidArgument { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
-        let (elements, expires) = by.whole_until(place, from.clone(), &[kind]).await?;
-        let steps = elements.into_iter().map(|element| step(kind, element));
-        let mut steps = steps.collect::<Result<Vec<_>, _>>()?;
-        if expires.is_some() {
-            // After the first one, which makes the key.
-            steps.insert(steps.len().min(1), Step::new(Operation::Expire(expires)));
+        Box::pin(self.copy_then_delete(by, target, source, guard)).await
+    }
+
+    /// Copies first, so that a failure in between loses nothing. If the source has changed
+    /// meanwhile, the destination gets its previous contents back.
+    async fn copy_then_delete(
+        &self,
+        by: &Asking<'_>,
+        target: &Place,
+        source: KeyOutcome,
+        guard: Guard,
+    ) -> Result<Option<bool>, CommandError> {
+        let Self { place, from, to, only_new, .. } = self;
+        let may_undo = guard != Guard::None;
+        let (previous, copied) = match may_undo {
+            true => (by.contents(target, to).await?, source.clone()),
+            false => Default::default(),
+        };
+        if !by.restore(target, to, source, *only_new).await? {
+            return Ok(Some(false));
         }
-        let into = Place { table: into.clone(), ..place.clone() };
-        by.replace_if(&into, to.clone(), steps, condition).await
+        let delete = vec![place.delete(from.clone())];
+        if by.write_if_unchanged(place, (from, guard), delete).await?.is_some() {
+            return Ok(Some(true));
+        }
+        let guard = by.guard(target, to).await?;
+        if is_same(&by.contents(target, to).await?, &copied) {
+            by.restore_if_unchanged(target, (to, guard), previous).await?;
+        }
+        Ok(None)
     }
 }
 
-/// What makes an element that is like another one.
-fn step(kind: Kind, element: KeyElement) -> Result<Step, CommandError> {
-    Ok(Step::new(match (kind, element.element) {
-        (Kind::Map, Element::Value(value)) => {
-            return Ok(Step::of_field(element.field.unwrap_or_default(), Operation::Set(value)));
-        }
-        (Kind::Set, Element::Member(member)) => Operation::Insert(member),
-        (Kind::GSet, Element::Member(member)) => Operation::InsertForGood(member),
-        (_, Element::Scored(member, score)) => Operation::Score(member, score),
-        (_, Element::Registers(row, registers)) => Operation::Absorb(row, registers),
-        (_, Element::On) => Operation::Switch(true),
-        _ => {
-            let why = "the key's data type has no Redis equivalent and cannot be copied";
-            return Err(CommandError::Refused(why.to_owned()));
-        }
-    }))
+/// Whether two keys hold the same elements, whenever those were written.
+fn is_same(one: &KeyOutcome, other: &KeyOutcome) -> bool {
+    let [one, other] =
+        [one, other].map(|key| key.elements.iter().map(|it| (&it.field, &it.element)));
+    one.eq(other)
 }
 
-impl Asking<'_> {
-    async fn delete_key(&self, place: &Place, key: Bytes) -> Result<(), CommandError> {
-        let delete = Delete {
-            table: place.table.clone(),
-            key,
-            context: None,
-            write_id: None,
-            consistency: place.level,
-            report_existed: false,
-        };
-        self.call(Request::Delete(delete)).await?;
-        Ok(())
+/// A transaction of one write that depends on a guard.
+fn guarded(place: &Place, key: &Bytes, guard: &Guard, write: Request) -> Transaction {
+    let mut transaction = place.transaction(vec![key.clone()], Program::Requests(vec![write]));
+    transaction.watched = guard.watching(key);
+    transaction
+}
+
+/// `SMOVE`.
+pub(super) async fn move_member(
+    by: &Asking<'_>,
+    place: &Place,
+    [from, to]: [Bytes; 2],
+    member: Bytes,
+) -> Result<Reply, CommandError> {
+    let change = |key: &Bytes, operation| {
+        Request::Change(place.change(key.clone(), vec![Step::new(operation)]))
+    };
+    let (by, mut attempts) = (&by.pinned(), 0);
+    loop {
+        let guard = by.guard(place, &from).await?;
+        let part = KeyPart::Members(Kind::Set, vec![member.clone()]);
+        let source = by.read_key(place.read(from.clone(), part)).await?;
+        if source.kind.is_none() {
+            return Ok(Reply::Integer(0));
+        }
+        let target = by.read_key(place.read(to.clone(), KeyPart::Kind)).await?;
+        if target.kind.is_some_and(|kind| kind != Kind::Set) {
+            return Err(RequestError::from(Mistyped::OtherKind).into());
+        }
+        if source.elements.is_empty() || from == to {
+            return Ok(Reply::count(source.elements.len()));
+        }
+        let remove = change(&from, Operation::Remove(member.clone()));
+        let insert = change(&to, Operation::Insert(member.clone()));
+        if guard == Guard::None {
+            by.call(remove).await?;
+            by.call(insert).await?;
+            return Ok(Reply::Integer(1));
+        }
+        let parts =
+            vec![guarded(place, &from, &guard, remove), guarded(place, &to, &Guard::None, insert)];
+        if by.transact_all(parts).await?.iter().all(|part| part.results.is_some()) {
+            return Ok(Reply::Integer(1));
+        }
+        by.back_off(&mut attempts).await?;
     }
 }

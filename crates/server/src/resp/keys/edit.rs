@@ -1,13 +1,10 @@
-//! Commands that make a new value of the old one. The new one is written where the old one is still
-//! there, or the command begins again with what is there now; so nothing is lost within a datacenter.
+//! Commands that compute a new value from the old one. They always run inside a transaction.
 
 use bytes::{Bytes, BytesMut};
 use meridian_crdt::typed::{Element, Kind, Operation};
-use meridian_service::{Change, KeyPart, Mistyped, Only, RequestError, Shows, Step};
+use meridian_service::{Change, KeyPart, Mistyped, RequestError, Shows, Step};
 
-use super::answer::score_text;
-use super::whole::MAX_ATTEMPTS;
-use super::{Changed, Place};
+use super::Place;
 use crate::resp::asking::Asking;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
@@ -24,37 +21,6 @@ pub(in crate::resp) enum Edit {
 }
 
 impl Edit {
-    fn of(&self, old: Option<&Bytes>) -> Result<Bytes, CommandError> {
-        let old = old.map_or(&b""[..], Bytes::as_ref);
-        Ok(match self {
-            Self::Append(more) => [old, more].concat().into(),
-            Self::Overwrite(_, part) if part.is_empty() => Bytes::copy_from_slice(old),
-            Self::Overwrite(from, part) => {
-                let mut new = BytesMut::from(old);
-                let end = from.saturating_add(part.len());
-                new.resize(end.max(old.len()), 0);
-                new[*from..end].copy_from_slice(part);
-                new.freeze()
-            }
-            Self::Add(by) => {
-                let number = if old.is_empty() { Some(0.0) } else { float(old) };
-                let sum = number.ok_or(CommandError::NotAFloat)? + by;
-                if !sum.is_finite() {
-                    let why = "increment would produce NaN or Infinity".to_owned();
-                    return Err(CommandError::Refused(why));
-                }
-                score_text(sum).into()
-            }
-        })
-    }
-
-    fn reply(&self, new: Bytes) -> Reply {
-        match self {
-            Self::Append(_) | Self::Overwrite(..) => Reply::count(new.len()),
-            Self::Add(_) => Reply::Bulk(new),
-        }
-    }
-
     pub(super) async fn run(
         self,
         by: &Asking<'_>,
@@ -62,29 +28,52 @@ impl Edit {
         key: Bytes,
         field: Option<Bytes>,
     ) -> Result<Reply, CommandError> {
-        let (kind, names) = match &field {
-            Some(field) => (Kind::Map, vec![field.clone()]),
-            None => (Kind::Value, Vec::new()),
+        let read = place.read(key.clone(), KeyPart::Members(Kind::Value, Vec::new()));
+        let old = async || {
+            let found = by.read_key(read).await?.elements.pop();
+            Ok::<_, CommandError>(text(found.map(|it| it.element))?.unwrap_or_default())
         };
-        let read = place.read(key.clone(), KeyPart::Members(kind, names));
-        let mut old = text(by.read_key(read).await?.elements.pop().map(|it| it.element))?;
-        for _ in 0..MAX_ATTEMPTS {
-            let new = self.of(old.as_ref())?;
-            if old.is_none() && new.is_empty() {
-                return Ok(self.reply(new));
+        let new = match self {
+            Self::Add(amount) => return add(by, place, key, field, amount).await,
+            Self::Append(more) => [old().await?, more].concat().into(),
+            Self::Overwrite(_, part) if part.is_empty() => {
+                return Ok(Reply::count(old().await?.len()));
             }
-            by.front.limits().data.check_value(new.len()).map_err(RequestError::from)?;
-            let only = old.take().map_or(Only::Absent, Only::Value);
-            let step = Step { field: field.clone(), operation: Operation::Set(new.clone()), only };
-            let change = Change { shows: Shows::Before, ..place.change(key.clone(), vec![step]) };
-            let step = by.change(change).await?.steps.pop().unwrap_or_default();
-            if step.applied {
-                return Ok(self.reply(new));
-            }
-            old = text(step.element)?;
+            Self::Overwrite(from, part) => overwritten(&old().await?, from, &part),
+        };
+        let length = Reply::count(new.len());
+        by.change(place.change(key, vec![Step::new(Operation::Set(new))])).await?;
+        Ok(length)
+    }
+}
+
+fn overwritten(old: &[u8], from: usize, part: &[u8]) -> Bytes {
+    let (mut new, end) = (BytesMut::from(old), from.saturating_add(part.len()));
+    new.resize(end.max(old.len()), 0);
+    new[from..end].copy_from_slice(part);
+    new.freeze()
+}
+
+async fn add(
+    by: &Asking<'_>,
+    place: &Place,
+    key: Bytes,
+    field: Option<Bytes>,
+    amount: f64,
+) -> Result<Reply, CommandError> {
+    let step = Step { field, ..Step::new(Operation::AddFloat(amount)) };
+    match by.change(Change { shows: Shows::After, ..place.change(key, vec![step]) }).await {
+        Ok(mut done) => {
+            let sum = text(done.steps.pop().and_then(|step| step.element))?;
+            sum.map(Reply::Bulk).ok_or(CommandError::OtherOutcome)
         }
-        let (queue, limit) = ("attempts to change a value", MAX_ATTEMPTS);
-        Err(RequestError::Overloaded { queue, limit }.into())
+        Err(CommandError::Request(RequestError::Mistyped(Mistyped::NotANumber))) => {
+            Err(CommandError::NotAFloat)
+        }
+        Err(CommandError::Request(RequestError::Mistyped(Mistyped::Overflow))) => {
+            Err(CommandError::Refused("increment would produce NaN or Infinity".to_owned()))
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -100,26 +89,9 @@ fn text(element: Option<Element>) -> Result<Option<Bytes>, CommandError> {
 /// A number as Redis reads one.
 pub(in crate::resp) fn float(text: &[u8]) -> Option<f64> {
     let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    (!number.is_nan()).then_some(number)
-}
-
-/// Two changes, one after the other: a reader may see the member in neither set.
-pub(super) async fn move_member(
-    by: &Asking<'_>,
-    place: &Place,
-    [from, to]: [Bytes; 2],
-    member: Bytes,
-) -> Result<Reply, CommandError> {
-    let there = by.read_key(place.read(to.clone(), KeyPart::Kind)).await?;
-    if there.kind.is_some_and(|kind| kind != Kind::Set) {
-        return Err(RequestError::from(Mistyped::OtherKind).into());
-    }
-    let remove = Step::new(Operation::Remove(member.clone()));
-    let done = by.change(place.change(from, vec![remove])).await?;
-    if done.steps.iter().any(|step| step.existed) {
-        by.change(place.change(to, vec![Step::new(Operation::Insert(member))])).await?;
-    }
-    Changed::Removed.reply(done)
+    let overflows = number.is_infinite() && text.iter().any(u8::is_ascii_digit);
+    // Adding zero turns -0 into 0, which Redis treats as equal.
+    (!number.is_nan() && !overflows).then_some(number + 0.0)
 }
 
 #[cfg(test)]
@@ -127,15 +99,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_made_of_old_ones() {
-        let old = Bytes::from_static(b"10.5");
-        let make = |edit: Edit, old: Option<&Bytes>| edit.of(old).unwrap();
-        assert_eq!(make(Edit::Add(0.1), Some(&old)), "10.6");
-        assert_eq!(make(Edit::Add(-10.5), Some(&old)), "0");
-        assert_eq!(make(Edit::Append(Bytes::from("!")), Some(&old)), "10.5!");
-        assert_eq!(make(Edit::Overwrite(6, Bytes::from("x")), Some(&old)), "10.5\0\0x");
-        assert_eq!(make(Edit::Overwrite(1, Bytes::from("x")), Some(&old)), "1x.5");
-        let word = Bytes::from_static(b"word");
-        assert_eq!(Edit::Add(1.0).of(Some(&word)), Err(CommandError::NotAFloat));
+    fn a_value_grows_with_zeros() {
+        assert_eq!(overwritten(b"10.5", 6, b"x"), "10.5\0\0x");
+        assert_eq!(overwritten(b"10.5", 1, b"x"), "1x.5");
+    }
+
+    #[test]
+    fn floats_are_parsed_as_in_redis() {
+        assert_eq!(float(b"-inf"), Some(f64::NEG_INFINITY));
+        assert_eq!([float(b"1e999"), float(b"nan"), float(b"")], [None; 3]);
+        assert!(float(b"-0").is_some_and(f64::is_sign_positive));
     }
 }

@@ -1,11 +1,11 @@
 //! Commands on keys of typed tables: sets, maps, sorted sets, counters.
 //!
-//! Most are one request (`answer` turns its outcome into Redis's reply). Those that look at a whole
-//! collection read it in pages (`whole`), `SSCAN` and its kin a page of it (`pages`), and those that make a new value of the old one try again where
-//! somebody else was faster (`edit`).
+//! Most are one request, whose outcome `answer` turns into a reply. The others run inside a
+//! transaction if their keys share a slot; see [`KeyWork::has_steps`].
 
 mod answer;
 mod combine;
+mod contents;
 mod copy;
 mod describe;
 mod edit;
@@ -20,8 +20,8 @@ mod whole;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use meridian_service::{
-    Change, ChangeOutcome, End, KeyOutcome, KeyPart, Outcome, ReadKey, Request, RequestError,
-    Shows, Step,
+    Change, ChangeOutcome, Delete, End, KeyOutcome, KeyPart, Outcome, Pop, Program, ReadKey,
+    Request, Shows, Step, Transaction,
 };
 use meridian_types::{ConsistencyLevel, TableName};
 
@@ -88,6 +88,34 @@ pub(super) struct Place {
 }
 
 impl Place {
+    pub(super) fn of(table: &TableName, level: ConsistencyLevel) -> Self {
+        Self { table: table.clone(), field: None, level }
+    }
+
+    pub(super) fn transaction(&self, mut keys: Vec<Bytes>, program: Program) -> Transaction {
+        keys.sort_unstable();
+        keys.dedup();
+        Transaction::new(self.table.clone(), keys, program, self.level)
+    }
+
+    /// A transaction that does nothing but report or check the version of a key.
+    pub(super) fn probe(&self, key: Bytes) -> Transaction {
+        let mut probe = self.transaction(vec![key], Program::Requests(Vec::new()));
+        probe.read_only = true;
+        probe
+    }
+
+    pub(super) fn delete(&self, key: Bytes) -> Request {
+        Request::Delete(Delete {
+            table: self.table.clone(),
+            key,
+            context: None,
+            write_id: None,
+            consistency: self.level,
+            report_existed: true,
+        })
+    }
+
     pub(super) fn read(&self, key: Bytes, part: KeyPart) -> ReadKey {
         let (table, field) = (self.table.clone(), self.field.as_deref().cloned());
         ReadKey { table, key, field, part, consistency: self.level }
@@ -130,6 +158,26 @@ impl KeyWork {
         }
     }
 
+    /// Whether it takes several requests that must be one atomic step.
+    pub(super) fn has_steps(&self) -> bool {
+        match self {
+            // `EXISTS` and whole-collection reads start their own transactions where needed.
+            Self::Change(..) | Self::Read(..) | Self::Exists(..) => false,
+            Self::Whole(whole) => whole.keys.len() > 1 || whole.kept.is_some(),
+            Self::Estimate(_, keys) => keys.len() > 1,
+            Self::Pop(_, _, count, _) => count.is_some_and(|count| count > Pop::MAX_COUNT),
+            Self::Page(_)
+            | Self::PopFirst(..)
+            | Self::Combine(_)
+            | Self::Merge(..)
+            | Self::Copy(_)
+            | Self::Describe(..)
+            | Self::RemoveRange(..)
+            | Self::Edit(..)
+            | Self::Move(..) => true,
+        }
+    }
+
     /// The same on a field of the map under that key; `None` where that has no meaning.
     pub(super) fn of_field(mut self, field: Bytes) -> Option<Self> {
         match &mut self {
@@ -145,42 +193,42 @@ impl KeyWork {
         Some(self)
     }
 
-    pub(super) fn each_key(&self, mut see: impl FnMut(&[u8])) {
+    pub(super) fn each_key(&self, mut see: impl FnMut(&Bytes)) {
         match self {
             Self::Change(change, _) => see(&change.key),
             Self::Read(read, _) => see(&read.key),
             Self::Page(page) => see(&page.key),
             Self::Exists(_, keys) | Self::Whole(Whole { keys, kept: None, .. }) => {
-                keys.iter().for_each(|key| see(key));
+                keys.iter().for_each(see);
             }
             Self::Whole(Whole { keys, kept: Some(kept), .. }) => {
-                keys.iter().chain([&kept.key]).for_each(|key| see(key));
+                keys.iter().chain([&kept.key]).for_each(see);
             }
             Self::Pop(_, key, ..)
             | Self::RemoveRange(_, key, _)
             | Self::Describe(_, key, _)
             | Self::Edit(_, key, ..) => see(key),
             Self::PopFirst(_, keys, ..) | Self::Estimate(_, keys) => {
-                keys.iter().for_each(|key| see(key));
+                keys.iter().for_each(see);
             }
-            Self::Merge(_, key, keys) => keys.iter().chain([key]).for_each(|key| see(key)),
-            Self::Copy(copy) => [&copy.from, &copy.to].into_iter().for_each(|key| see(key)),
+            Self::Merge(_, key, keys) => keys.iter().chain([key]).for_each(see),
+            Self::Copy(copy) => [&copy.from, &copy.to].into_iter().for_each(see),
             Self::Combine(combine) => {
                 let kept = match &combine.gives {
                     Gives::Kept(key) => Some(key),
                     _ => None,
                 };
-                combine.keys.iter().chain(kept).for_each(|key| see(key));
+                combine.keys.iter().chain(kept).for_each(see);
             }
-            Self::Move(_, keys, _) => keys.iter().for_each(|key| see(key)),
+            Self::Move(_, keys, _) => keys.iter().for_each(see),
         }
     }
 
     pub(super) async fn run(self, by: &Asking<'_>) -> Result<Reply, CommandError> {
         match self {
             Self::Change(change, answer) => answer.reply(by.change(change).await?),
-            Self::Read(read, answer) => answer.reply(by.read_key(read).await?, by.front.now()),
-            Self::Exists(place, keys) => by.exists(&place, keys).await,
+            Self::Read(read, answer) => answer.reply(by.read_key(read).await?, by.now()),
+            Self::Exists(place, keys) => by.exists(&place, &keys).await,
             Self::Whole(whole) => whole.run(by).await,
             Self::Page(page) => page.run(by).await,
             Self::Pop(place, key, count, end) => pop::pop(by, &place, key, count, end).await,
@@ -196,7 +244,7 @@ impl KeyWork {
                 whole::remove_range(by, &place, key, &range).await
             }
             Self::Edit(place, key, field, edit) => edit.run(by, &place, key, field).await,
-            Self::Move(place, keys, member) => edit::move_member(by, &place, keys, member).await,
+            Self::Move(place, keys, member) => copy::move_member(by, &place, keys, member).await,
         }
     }
 }
@@ -229,22 +277,5 @@ impl Asking<'_> {
         };
         let all = futures::stream::iter(keys.into_iter().map(read)).buffered(KEYS_AT_ONCE);
         all.try_filter_map(async |key| Ok(key)).try_collect().await
-    }
-
-    async fn exists(&self, place: &Place, keys: Vec<Bytes>) -> Result<Reply, CommandError> {
-        let read = |key| self.call(Request::ReadKey(place.read(key, KeyPart::Kind)));
-        let all = futures::stream::iter(keys.into_iter().map(read)).buffer_unordered(KEYS_AT_ONCE);
-        let found: Vec<_> = all.collect().await;
-        let mut count = 0;
-        for key in found {
-            count += match key {
-                Ok(Outcome::Key(key)) => usize::from(key.kind.is_some()),
-                // Several values are there as well as one.
-                Err(RequestError::Siblings { .. }) => 1,
-                Ok(_) => return Err(CommandError::OtherOutcome),
-                Err(error) => return Err(error.into()),
-            };
-        }
-        Ok(Reply::count(count))
     }
 }

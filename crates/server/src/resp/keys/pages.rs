@@ -92,7 +92,7 @@ impl Page {
         start: Start,
     ) -> Result<(u64, Vec<KeyElement>), CommandError> {
         let Start { mut after, shown, mut reference } = start;
-        let (wanted, most) = (self.count.max(LEAST), by.front.limits().data.page_rows);
+        let (wanted, most) = (self.count.max(LEAST), by.limits().data.page_rows);
         let (mut elements, mut last, mut bytes) = (Vec::new(), Vec::new(), 0);
         loop {
             let limit = wanted.saturating_sub(elements.len()).max(LEAST).saturating_add(1);

@@ -4,7 +4,7 @@ use std::ops;
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Selection, Span as Among};
-use meridian_service::{KeyElement, KeyPart};
+use meridian_service::{KeyElement, KeyOutcome, KeyPart};
 
 use super::Place;
 use super::answer::name_of;
@@ -85,6 +85,40 @@ fn among(min: &Bound<f64>, max: &Bound<f64>) -> Among {
     Among::Scores(bound(min), bound(max))
 }
 
+impl Wanted {
+    /// Reads the members; `None` if one answer cannot hold them.
+    async fn read(
+        self,
+        by: &Asking<'_>,
+        place: &Place,
+        (key, kind): (&Bytes, Kind),
+    ) -> Result<Option<KeyOutcome>, CommandError> {
+        let Self { selection, turned, open } = self;
+        let (skip, most) = (selection.skip, selection.count);
+        let part = KeyPart::Selected(kind, selection);
+        let mut found = by.read_key(place.read(key.clone(), part)).await?;
+        if open && found.count.saturating_sub(skip) > most {
+            return Ok(None);
+        }
+        if turned {
+            found.elements.reverse();
+        }
+        Ok(Some(found))
+    }
+}
+
+/// The members of a sorted set in a range; `None` where that needs all of them.
+pub(super) async fn in_range(
+    by: &Asking<'_>,
+    place: &Place,
+    key: &Bytes,
+    range: &Range,
+) -> Result<Option<Vec<Scored>>, CommandError> {
+    let Some(wanted) = Wanted::of_range(range) else { return Ok(None) };
+    let found = wanted.read(by, place, (key, Kind::SortedSet)).await?;
+    Ok(found.map(|found| found.elements.into_iter().filter_map(scored).collect()))
+}
+
 /// Answers from the order of the members; `None` where that needs all of them.
 pub(super) async fn selected(
     by: &Asking<'_>,
@@ -93,18 +127,8 @@ pub(super) async fn selected(
     then: &Then,
     seed: u64,
 ) -> Result<Option<Reply>, CommandError> {
-    let Some(Wanted { selection, turned, open }) = Wanted::of_then(then, kind, seed) else {
-        return Ok(None);
-    };
-    let (skip, most) = (selection.skip, selection.count);
-    let part = KeyPart::Selected(kind, selection);
-    let mut found = by.read_key(place.read(key.clone(), part)).await?;
-    if open && found.count.saturating_sub(skip) > most {
-        return Ok(None);
-    }
-    if turned {
-        found.elements.reverse();
-    }
+    let Some(wanted) = Wanted::of_then(then, kind, seed) else { return Ok(None) };
+    let Some(mut found) = wanted.read(by, place, (key, kind)).await? else { return Ok(None) };
     Ok(Some(match then {
         Then::Range(_, with_scores) => {
             members(found.elements.into_iter().filter_map(scored).collect(), *with_scores)

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
 use meridian_crdt::typed::{Element, Kind, Operation, Registers, estimate};
 use meridian_service::{KeyPart, Mistyped, RequestError, Step};
 
-use super::{KEYS_AT_ONCE, Place};
+use super::Place;
 use crate::resp::asking::Asking;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
@@ -19,9 +18,7 @@ impl Asking<'_> {
         place: &Place,
         keys: Vec<Bytes>,
     ) -> Result<BTreeMap<u8, Box<Registers>>, CommandError> {
-        let read = async |key: Bytes| self.whole(place, key, &[Kind::HyperLogLog]).await;
-        let reads = futures::stream::iter(keys.into_iter().map(read));
-        let all: Vec<_> = reads.buffered(KEYS_AT_ONCE).try_collect().await?;
+        let all = self.wholes(place, &keys, &[Kind::HyperLogLog]).await?;
         let mut rows = BTreeMap::<u8, Box<Registers>>::new();
         for element in all.into_iter().flatten() {
             if let Element::Registers(row, registers) = element.element {
@@ -41,7 +38,7 @@ impl Asking<'_> {
         Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)))
     }
 
-    /// Adds what others have counted. What they count meanwhile may be missed.
+    /// Adds what others have counted.
     pub(super) async fn merge_sketches(
         &self,
         place: &Place,

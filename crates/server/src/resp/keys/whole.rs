@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use meridian_crdt::typed::{Element, Kind, Operation};
-use meridian_service::{Change, KeyElement, KeyPart, Mistyped, RequestError, Step, WriteCondition};
-use meridian_types::Millis;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use meridian_service::{KeyElement, Step};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::answer::{name_of, named, shown};
 use super::range::{Range, Scored, Span, order};
-use super::select::selected;
+use super::select::{in_range, selected};
 use super::{KEYS_AT_ONCE, Place};
 use crate::resp::asking::Asking;
 use crate::resp::error::CommandError;
@@ -19,8 +18,6 @@ use crate::resp::reply::Reply;
 
 /// Bytes of names and values of one collection that a command may look at: as much as one answer has.
 pub(in crate::resp) const MAX_COLLECTION_BYTES: usize = 32 << 20;
-/// How often a command tries again that somebody else was faster than.
-pub(super) const MAX_ATTEMPTS: usize = 100;
 
 /// Collections, and what is made of them.
 #[derive(Debug)]
@@ -67,26 +64,23 @@ pub(in crate::resp) enum Then {
 impl Whole {
     pub(super) async fn run(self, by: &Asking<'_>) -> Result<Reply, CommandError> {
         let Self { place, keys, kind, then, kept } = self;
-        let seed = xxh3_64(by.context.id.to_string().as_bytes());
-        if let ([key], None, None) = (&keys[..], &kept, &place.field)
+        if let Some(Kept { key }) = kept {
+            let steps = |all: Vec<Vec<KeyElement>>| match &then {
+                Then::Range(range, _) => scores(range.of(scored(all.into_iter().flatten()))),
+                then => {
+                    let insert = |member| Step::new(Operation::Insert(member));
+                    combined(then, all).into_iter().map(insert).collect()
+                }
+            };
+            return by.store(&place, &key, (&keys, &[kind]), &steps).await;
+        }
+        let seed = by.seed();
+        if let ([key], None) = (&keys[..], &place.field)
             && let Some(reply) = selected(by, &place, (key, kind), &then, seed).await?
         {
             return Ok(reply);
         }
-        let read = async |key: Bytes| by.whole(&place, key, &[kind]).await;
-        let reads = futures::stream::iter(keys.into_iter().map(read));
-        let all: Vec<_> = reads.buffered(KEYS_AT_ONCE).try_collect().await?;
-        let Some(Kept { key }) = kept else { return Ok(then.of(all, seed)) };
-        let steps = match then {
-            Then::Range(range, _) => scores(range.of(scored(all.into_iter().flatten()))),
-            then => {
-                let insert = |member| Step::new(Operation::Insert(member));
-                combined(&then, all).into_iter().map(insert).collect()
-            }
-        };
-        let count = Reply::count(steps.len());
-        by.replace(&place, key, steps).await?;
-        Ok(count)
+        Ok(then.of(by.wholes(&place, &keys, &[kind]).await?, seed))
     }
 }
 
@@ -97,71 +91,35 @@ pub(super) fn scores(members: Vec<Scored>) -> Vec<Step> {
 }
 
 impl Asking<'_> {
-    /// All elements of a key, if it is one of these.
-    pub(super) async fn whole(
+    /// The elements of each of these keys.
+    pub(super) async fn wholes(
         &self,
         place: &Place,
-        key: Bytes,
+        keys: &[Bytes],
         kinds: &[Kind],
-    ) -> Result<Vec<KeyElement>, CommandError> {
-        Ok(self.whole_until(place, key, kinds).await?.0)
+    ) -> Result<Vec<Vec<KeyElement>>, CommandError> {
+        let reads: Vec<_> = keys.iter().map(|key| self.whole(place, key.clone(), kinds)).collect();
+        futures::stream::iter(reads).buffered(KEYS_AT_ONCE).try_collect().await
     }
 
-    /// As [`Self::whole`], and when the key ends.
-    pub(super) async fn whole_until(
+    /// Replaces a key with what `steps` makes of the sources, and counts its new members.
+    pub(super) async fn store(
         &self,
         place: &Place,
-        key: Bytes,
-        kinds: &[Kind],
-    ) -> Result<(Vec<KeyElement>, Option<Millis>), CommandError> {
-        let (limit, mut after) = (self.front.limits().data.page_rows, None);
-        let (mut elements, mut bytes) = (Vec::new(), 0);
+        key: &Bytes,
+        (sources, kinds): (&[Bytes], &[Kind]),
+        steps: &(dyn Fn(Vec<Vec<KeyElement>>) -> Vec<Step> + Sync),
+    ) -> Result<Reply, CommandError> {
+        let mut attempts = 0;
         loop {
-            let page =
-                self.read_key(place.read(key.clone(), KeyPart::Page { after, limit })).await?;
-            if page.kind.is_some_and(|is| !kinds.contains(&is)) {
-                return Err(RequestError::from(Mistyped::OtherKind).into());
+            let (by, guard) = self.guard_if_read(place, key, sources).await?;
+            let steps = steps(by.wholes(place, sources, kinds).await?);
+            let count = Reply::count(steps.len());
+            if self.replace(place, (key, guard), steps).await? {
+                return Ok(count);
             }
-            bytes += page.elements.iter().map(KeyElement::bytes).sum::<usize>();
-            elements.extend(page.elements);
-            match page.next {
-                None => return Ok((elements, page.expires)),
-                Some(_) if bytes > MAX_COLLECTION_BYTES => return Err(CommandError::TooLarge),
-                next => after = next,
-            }
+            self.back_off(&mut attempts).await?;
         }
-    }
-
-    /// Writes a key anew, whatever it was.
-    pub(super) async fn replace(
-        &self,
-        place: &Place,
-        key: Bytes,
-        steps: Vec<Step>,
-    ) -> Result<(), CommandError> {
-        self.replace_if(place, key, steps, None).await.map(drop)
-    }
-
-    /// As [`Self::replace`], if a condition holds; whether it did. Many steps are several changes, the
-    /// first of which replaces what was there.
-    pub(super) async fn replace_if(
-        &self,
-        place: &Place,
-        key: Bytes,
-        steps: Vec<Step>,
-        condition: WriteCondition,
-    ) -> Result<bool, CommandError> {
-        let steps: Vec<_> = std::iter::once(Step::new(Operation::Clear)).chain(steps).collect();
-        let most = self.front.limits().data.batch_keys;
-        for (n, steps) in steps.chunks(most).enumerate() {
-            let condition = condition.filter(|_| n == 0);
-            let change = place.change(key.clone(), steps.to_vec());
-            let change = Change { replaces: n == 0, condition, ..change };
-            if !self.change(change).await?.applied {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 }
 
@@ -278,18 +236,21 @@ fn random(mut all: Vec<(Bytes, Reply)>, count: Option<i64>, with_values: bool, s
     Reply::Array(all.map(|(name, _)| name).collect())
 }
 
-/// Reads, then removes: what comes there in between stays.
+/// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`. They always run inside a transaction.
 pub(super) async fn remove_range(
     by: &Asking<'_>,
     place: &Place,
     key: Bytes,
     range: &Range,
 ) -> Result<Reply, CommandError> {
-    let there = range.of(scored(by.whole(place, key.clone(), &[Kind::SortedSet]).await?));
+    let there = match in_range(by, place, &key, range).await? {
+        Some(members) => members,
+        None => range.of(scored(by.whole(place, key.clone(), &[Kind::SortedSet]).await?)),
+    };
     let steps: Vec<_> =
         there.into_iter().map(|(member, _)| Step::new(Operation::Unscore(member))).collect();
     let mut removed = 0;
-    for steps in steps.chunks(by.front.limits().data.batch_keys) {
+    for steps in steps.chunks(by.limits().data.batch_keys) {
         let done = by.change(place.change(key.clone(), steps.to_vec())).await?;
         removed += done.steps.iter().filter(|step| step.existed).count();
     }

@@ -7,7 +7,7 @@ pub(crate) mod resp;
 
 use std::sync::Arc;
 
-use meridian_server::{DoorAddresses, Doors, DoorsOptions, Health, HealthSource};
+use meridian_server::{DoorAddresses, Doors, DoorsOptions, Health, HealthSource, PipelineOrder};
 use meridian_service::Service;
 use meridian_telemetry::Metrics;
 use parking_lot::Mutex;
@@ -35,8 +35,17 @@ pub(crate) fn everywhere() -> DoorsOptions {
 }
 
 pub(crate) async fn open(service: Arc<dyn Service>, options: DoorsOptions) -> House {
+    open_with_order(service, options, PipelineOrder::default()).await
+}
+
+pub(crate) async fn open_with_order(
+    service: Arc<dyn Service>,
+    options: DoorsOptions,
+    order: PipelineOrder,
+) -> House {
     let metrics = Arc::new(Metrics::new());
     let mood = Arc::new(Mood(Mutex::new(Health::ok())));
-    let doors = Doors::open(service, metrics.clone(), mood.clone(), options).await.unwrap();
+    let doors = Doors::open_with_order(service, metrics.clone(), mood.clone(), options, order);
+    let doors = doors.await.unwrap();
     House { at: doors.addresses(), doors, metrics, mood }
 }
