@@ -1,0 +1,98 @@
+//! A RESP2 and RESP3 client that keeps every reply as it was sent.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use meridian_tests::{Cluster, PATIENCE};
+
+/// A reply.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Value {
+    /// A status, null or double, with its type byte.
+    Line(String),
+    Error(String),
+    Integer(i64),
+    Bulk(String),
+    /// An array, set or flattened map, with its type byte.
+    List(char, Vec<Self>),
+}
+
+impl Value {
+    pub(crate) fn text(&self) -> Option<&str> {
+        if let Self::Bulk(text) = self { Some(text) } else { None }
+    }
+
+    /// A number that was stored as a string; 0 if it is missing.
+    pub(crate) fn number(&self) -> i64 {
+        assert!(self.is_null() || self.text().is_some(), "{self:?}");
+        self.text().map_or(0, |text| text.parse().unwrap())
+    }
+
+    pub(crate) fn items(&self) -> &[Self] {
+        let Self::List(_, items) = self else { panic!("no list: {self:?}") };
+        items
+    }
+
+    pub(crate) fn is_ok(&self) -> bool {
+        matches!(self, Self::Line(line) if line == "+OK")
+    }
+
+    pub(crate) fn is_null(&self) -> bool {
+        matches!(self, Self::Line(line) if ["$-1", "*-1", "_"].contains(&line.as_str()))
+    }
+}
+
+pub(crate) struct Client(BufReader<TcpStream>);
+
+impl Client {
+    pub(crate) fn connect(address: &str) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_nodelay(true).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self(BufReader::new(stream))
+    }
+
+    /// One client for each node.
+    pub(crate) fn of_each(cluster: &Cluster) -> Vec<Self> {
+        cluster.nodes().unwrap().iter().map(|node| Self::connect(&node.resp)).collect()
+    }
+
+    /// Sends commands, separated by `;`, as one pipeline. Words are separated by spaces.
+    pub(crate) fn pipeline(&mut self, commands: &str) -> Vec<Value> {
+        let mut request = String::new();
+        for command in commands.split(';') {
+            request.push_str(&format!("*{}\r\n", command.split(' ').count()));
+            for word in command.split(' ') {
+                request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
+            }
+        }
+        self.0.get_mut().write_all(request.as_bytes()).unwrap();
+        commands.split(';').map(|_| self.read()).collect()
+    }
+
+    /// The last reply to a pipeline.
+    pub(crate) fn tell(&mut self, commands: &str) -> Value {
+        self.pipeline(commands).pop().unwrap()
+    }
+
+    fn read(&mut self) -> Value {
+        let mut line = String::new();
+        assert_ne!(self.0.read_line(&mut line).unwrap(), 0, "the server closed the connection");
+        let line = line.trim_end();
+        let (kind, rest) = (char::from(line.as_bytes()[0]), &line[1..]);
+        match (kind, rest.parse::<usize>()) {
+            ('-', _) => Value::Error(rest.to_owned()),
+            (':', _) => Value::Integer(rest.parse().unwrap()),
+            ('$', Ok(length)) => {
+                let mut bytes = vec![0; length + 2];
+                self.0.read_exact(&mut bytes).unwrap();
+                Value::Bulk(String::from_utf8_lossy(&bytes[..length]).into_owned())
+            }
+            ('*' | '~' | '%', Ok(count)) => {
+                let count = if kind == '%' { 2 * count } else { count };
+                Value::List(kind, (0..count).map(|_| self.read()).collect())
+            }
+            _ => Value::Line(line.to_owned()),
+        }
+    }
+}

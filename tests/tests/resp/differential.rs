@@ -1,0 +1,226 @@
+//! Sends the same seeded commands to Meridian and to `redis-server`, and compares every reply.
+//! `MERIDIAN_SEEDS=n` runs more seeds.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Result, bail};
+use meridian_tests::{Cluster, eventually};
+
+use crate::client::{Client, Value};
+use crate::workload::{ALONE, KEYS, SKETCHES, TEMPLATES, TTL_UNIT, Workload};
+
+/// Pipelines per seed.
+const STEPS: usize = 600;
+/// A run ends after this many differences.
+const MAX_DIFFERENCES: usize = 12;
+
+/// A `redis-server` that stops when it is dropped.
+struct Reference {
+    process: Child,
+    address: String,
+    _folder: tempfile::TempDir,
+}
+
+impl Reference {
+    /// `None` if the program is not installed.
+    async fn start() -> Result<Option<Self>> {
+        // Another process may take the port before the server binds it.
+        for _ in 0..5 {
+            let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+            let folder = tempfile::tempdir()?;
+            let spawned = Command::new("redis-server")
+                .args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()])
+                .current_dir(folder.path())
+                .stdout(Stdio::null())
+                .spawn();
+            let process = match spawned {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+                spawned => spawned?,
+            };
+            let mut server = Self { process, address: address.to_string(), _folder: folder };
+            eventually("redis-server listens or has exited", || {
+                let is_over = !matches!(server.process.try_wait(), Ok(None));
+                std::future::ready(is_over || TcpStream::connect(address).is_ok())
+            })
+            .await?;
+            if server.process.try_wait()?.is_none() {
+                return Ok(Some(server));
+            }
+        }
+        bail!("redis-server does not start")
+    }
+}
+
+impl Drop for Reference {
+    fn drop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+}
+
+/// Removes what the servers may do differently: error texts, the order of unordered replies, the
+/// spelling of scores and the time that has passed.
+fn normalized(command: &str, reply: Value, start: i64) -> Value {
+    let name = command.split(' ').next().unwrap();
+    let units = |seconds: i64| Value::Integer((seconds + TTL_UNIT / 2) / TTL_UNIT);
+    match (name, reply) {
+        (_, Value::Error(text)) => Value::Error(text.split(' ').next().unwrap().to_owned()),
+        ("TTL", Value::Integer(n @ 0..)) => units(n),
+        ("PTTL", Value::Integer(n @ 0..)) => units(n / 1_000),
+        ("EXPIRETIME", Value::Integer(n @ 0..)) => units(n - start),
+        ("PEXPIRETIME", Value::Integer(n @ 0..)) => units(n / 1_000 - start),
+        ("SSCAN" | "HSCAN" | "ZSCAN", Value::List(kind, mut parts)) => {
+            let page = parts.pop().unwrap();
+            let page = if name == "ZSCAN" { scores(page) } else { page };
+            parts.push(sorted(page, if name == "SSCAN" { 1 } else { 2 }));
+            Value::List(kind, parts)
+        }
+        ("HGETALL", reply) => sorted(reply, 2),
+        (
+            "SMEMBERS" | "SUNION" | "SINTER" | "SDIFF" | "SPOP" | "SRANDMEMBER" | "HKEYS" | "HVALS"
+            | "HRANDFIELD" | "ZRANDMEMBER" | "KEYS",
+            reply,
+        ) => sorted(reply, 1),
+        (_, reply) if name.starts_with('Z') => scores(reply),
+        (_, reply) => reply,
+    }
+}
+
+fn sorted(reply: Value, width: usize) -> Value {
+    let Value::List(kind, items) = reply else { return reply };
+    let mut groups: Vec<_> = items.chunks(width).collect();
+    groups.sort();
+    Value::List(kind, groups.concat())
+}
+
+fn scores(reply: Value) -> Value {
+    let spelled = |text: &str| text.parse::<f64>().ok().map(|score| (score + 0.0).to_string());
+    match reply {
+        Value::List(kind, items) => Value::List(kind, items.into_iter().map(scores).collect()),
+        Value::Bulk(text) => Value::Bulk(spelled(&text).unwrap_or(text)),
+        Value::Line(line) => match line.strip_prefix(',').and_then(spelled) {
+            Some(score) => Value::Line(format!(",{score}")),
+            None => Value::Line(line),
+        },
+        other => other,
+    }
+}
+
+/// Each command of a pipeline with its normalized reply. Queued commands appear a second time.
+fn replies(client: &mut Client, pipeline: &str, start: i64) -> Vec<(String, Value)> {
+    let (mut all, mut queued) = (Vec::new(), Vec::new());
+    for (command, reply) in pipeline.split(';').zip(client.pipeline(pipeline)) {
+        match reply {
+            Value::List(_, items) if command == "EXEC" => {
+                assert_eq!(items.len(), queued.len(), "{pipeline}: {items:?}");
+                all.extend(queued.drain(..).zip(items));
+                continue;
+            }
+            Value::Line(ref line) if line == "+QUEUED" => queued.push(command),
+            _ => {}
+        }
+        all.push((command, reply));
+    }
+    all.into_iter().map(|(it, reply)| (it.to_owned(), normalized(it, reply, start))).collect()
+}
+
+/// Commands that show everything about the keys that a pipeline names.
+fn inspection(redis: &mut Client, pipeline: &str) -> String {
+    let mut commands = vec!["PING".to_owned()];
+    for key in KEYS.iter().filter(|key| pipeline.split([' ', ';']).any(|word| word == **key)) {
+        let read = match redis.tell(&format!("TYPE {key}")) {
+            Value::Line(kind) if kind == "+set" => format!("SMEMBERS {key};SCARD {key}"),
+            Value::Line(kind) if kind == "+hash" => format!("HGETALL {key};HLEN {key}"),
+            Value::Line(kind) if kind == "+zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+            _ => format!("GET {key}"),
+        };
+        commands.push(format!("{read};TTL {key}"));
+    }
+    commands.join(";")
+}
+
+fn difference(ours: &mut Client, redis: &mut Client, pipeline: &str, start: i64) -> Option<String> {
+    let (got, wanted) = (replies(ours, pipeline, start), replies(redis, pipeline, start));
+    let (got, wanted) = got.into_iter().zip(wanted).find(|(got, wanted)| got != wanted)?;
+    Some(format!("`{}` gave {:?} instead of {:?}", got.0, got.1, wanted.1))
+}
+
+/// Runs one seed. Consecutive pipelines go to different nodes.
+fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Vec<String> {
+    let (mut nodes, mut redis) = (Client::of_each(cluster), Client::connect(&reference.address));
+    for client in nodes.iter_mut().chain([&mut redis]) {
+        client.tell(if seed.is_multiple_of(2) { "HELLO 2" } else { "HELLO 3" });
+    }
+    let start = redis.tell("TIME").items()[0].number();
+    let delete = format!("DEL {} {} {{t}}lex", KEYS.join(" "), SKETCHES.join(" "));
+    // Meridian has no empty HyperLogLogs, which PFMERGE could otherwise create.
+    let sketches = SKETCHES.map(|key| format!("PFADD {key} a")).join(";");
+    let reset = format!("SELECT 1;{delete};SELECT 0;{delete};{sketches}");
+    let (mut workload, mut found, mut history) = (Workload::new(seed, start), vec![], vec![]);
+    for step in 0..STEPS {
+        let count = nodes.len();
+        let ours = &mut nodes[step % count];
+        if history.is_empty() {
+            ours.tell(&reset);
+            redis.tell(&reset);
+        }
+        let pipeline = workload.next();
+        let differs = difference(ours, &mut redis, &pipeline, start).or_else(|| {
+            let inspection = inspection(&mut redis, &pipeline);
+            difference(ours, &mut redis, &inspection, start)
+        });
+        history.push(pipeline);
+        if let Some(differs) = differs {
+            let recent = history[history.len().saturating_sub(4)..].join("\n    ");
+            found
+                .push(format!("seed {seed}, step {step}: {differs}, in the last of\n    {recent}"));
+            history.clear();
+        }
+    }
+    found
+}
+
+async fn compare(shape: &'static str, first_seed: u64) -> Result<()> {
+    let Some(reference) = Reference::start().await? else {
+        // Unlike `eprintln!`, this is not captured by the test harness.
+        writeln!(std::io::stderr(), "skipped on {shape}: redis-server is not installed")?;
+        return Ok(());
+    };
+    let cluster = Cluster::start(shape).await?;
+    let seeds = std::env::var_os("MERIDIAN_SEEDS").and_then(|it| it.to_str()?.parse().ok());
+    let seeds = first_seed..first_seed + seeds.unwrap_or(4);
+    let found = seeds.flat_map(|seed| differences(&cluster, &reference, seed));
+    let found: Vec<_> = found.take(MAX_DIFFERENCES).collect();
+    assert!(found.is_empty(), "{}", found.join("\n"));
+    the_workload_has_every_data_command(&mut Client::of_each(&cluster)[0]);
+    Ok(())
+}
+
+fn the_workload_has_every_data_command(client: &mut Client) {
+    let templates = TEMPLATES.into_iter().flatten().chain(&ALONE);
+    let mut covered: BTreeSet<_> =
+        templates.flat_map(|it| it.split(' ').next().unwrap().split('|')).collect();
+    // Their replies are specific to a server.
+    covered.extend(["OBJECT", "RANDOMKEY", "SCAN", "WAIT", "WAITAOF"]);
+    for group in ["string", "set", "hash", "sortedset", "hyperloglog", "generic"] {
+        let names = client.tell(&format!("COMMAND LIST FILTERBY ACLCAT {group}"));
+        assert!(!names.items().is_empty(), "{group}");
+        for name in names.items().iter().map(|name| name.text().unwrap().to_uppercase()) {
+            let is_extension = name.starts_with("MERIDIAN.");
+            assert!(is_extension || covered.contains(name.as_str()), "no template has {name}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_node_answers_as_redis_does() -> Result<()> {
+    compare("one-node", 0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_answer_as_redis_does() -> Result<()> {
+    compare("three-node", 1_000).await
+}

@@ -1,0 +1,9 @@
+//! Redis commands against real processes: a comparison with `redis-server`, and races between
+//! clients. This is a separate program so that other clusters do not slow down the races.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod client;
+mod differential;
+mod races;
+mod workload;

@@ -1,0 +1,293 @@
+//! Clients of different nodes race each other. Every outcome must be one that Redis could give.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::scope;
+
+use anyhow::Result;
+use meridian_tests::Cluster;
+
+use crate::client::Value::Integer;
+use crate::client::{Client, Value};
+
+const ROUNDS: usize = 60;
+
+/// Two pipelines that start at the same moment. `@` stands for a key that is new in each round.
+struct Race {
+    before: &'static str,
+    rivals: [&'static str; 2],
+    after: &'static str,
+    /// Judges the last replies to the two rivals and to `after`.
+    holds: fn(&Value, &Value, &Value) -> bool,
+}
+
+const STRING_RACES: [Race; 6] = [
+    Race {
+        before: "PING",
+        rivals: ["SET @ a NX GET", "SET @ b NX GET"],
+        after: "GET @",
+        holds: |a, b, end| a.is_null() && b == end || b.is_null() && a == end,
+    },
+    Race {
+        before: "SET @ 1",
+        rivals: ["SET @ 2 GET", "SET @ 4 GET"],
+        after: "GET @",
+        holds: |a, b, end| a.number() + b.number() + end.number() == 7,
+    },
+    Race {
+        before: "SET @ v",
+        rivals: ["EXPIRE @ 1000 NX", "EXPIRE @ 2000 NX"],
+        after: "PING",
+        holds: |a, b, _| one_wins(a, b),
+    },
+    Race {
+        before: "MSET @ first @ last",
+        rivals: ["PING", "PING"],
+        after: "GET @",
+        holds: |_, _, end| end.text() == Some("last"),
+    },
+    Race {
+        before: "SET @ v",
+        rivals: ["RENAME @ @a", "RENAME @ @b"],
+        after: "EXISTS @ @a @b",
+        holds: |a, b, end| a.is_ok() != b.is_ok() && *end == Integer(1),
+    },
+    Race {
+        before: "SET @ old",
+        rivals: ["RENAME @ @a", "SET @ new"],
+        after: "MGET @ @a",
+        holds: |_, _, end| end.items().iter().any(|value| value.text() == Some("new")),
+    },
+];
+
+const TYPED_RACES: [Race; 8] = [
+    Race {
+        before: "ZADD @ 1 w",
+        rivals: ["ZREMRANGEBYSCORE @ 0 10", "ZADD @ 100 w"],
+        after: "ZSCORE @ w",
+        holds: |_, _, end| end.number() == 100,
+    },
+    Race {
+        before: "SADD @ a",
+        rivals: ["RENAME @ @x", "SADD @ b"],
+        after: "SUNION @ @x",
+        holds: |_, _, end| end.items().len() == 2,
+    },
+    Race {
+        before: "SET @a 1;SET @b 2",
+        rivals: ["RENAMENX @a @", "RENAMENX @b @"],
+        after: "MGET @ @a @b",
+        holds: |a, b, end| {
+            one_wins(a, b) && end.items().iter().map(Value::number).sum::<i64>() == 3
+        },
+    },
+    Race {
+        before: "SADD @ m other",
+        rivals: ["SMOVE @ @a m", "SMOVE @ @b m"],
+        after: "EXISTS @a @b",
+        holds: |a, b, end| one_wins(a, b) && *end == Integer(1),
+    },
+    Race {
+        before: "SADD @ a;SADD @x b",
+        rivals: ["SUNIONSTORE @ @ @x", "SADD @ c"],
+        after: "SCARD @",
+        holds: |_, _, end| *end == Integer(3),
+    },
+    Race {
+        before: "SET @ 1",
+        rivals: ["MOVE @ 1", "INCR @"],
+        after: "SELECT 1;GET @",
+        holds: |_, counted, moved| (*counted == Integer(2)) == (moved.number() == 2),
+    },
+    Race {
+        before: "PING",
+        rivals: ["APPEND @ a", "APPEND @ b"],
+        after: "STRLEN @",
+        holds: |a, b, end| a != b && *end == Integer(2),
+    },
+    Race {
+        before: "PING",
+        rivals: ["MULTI;INCR @a;INCR @b;EXEC", "MULTI;INCR @b;INCR @a;EXEC"],
+        after: "MGET @a @b",
+        holds: |_, _, end| end.items().iter().all(|value| value.number() == 2),
+    },
+];
+
+fn one_wins(a: &Value, b: &Value) -> bool {
+    [(a, b), (b, a)].contains(&(&Integer(1), &Integer(0)))
+}
+
+impl Race {
+    /// Describes the first wrong outcome. Odd rounds put all keys into one slot.
+    fn run(&self, clients: &mut [Client], table: &str, number: usize) -> Option<String> {
+        (0..ROUNDS).find_map(|round| {
+            let key = format!("race:{number}:{round}");
+            let key = if round % 2 == 1 { format!("{{{key}}}") } else { key };
+            let on_key = |commands: &str| format!("SELECT {table};{}", commands.replace('@', &key));
+            clients[0].tell(&on_key(self.before));
+            let barrier = Barrier::new(2);
+            let [a, b] = both(clients, |client, n| {
+                barrier.wait();
+                client.tell(&on_key(self.rivals[n]))
+            });
+            let end = clients[2].tell(&on_key(self.after));
+            let holds = (self.holds)(&a, &b, &end);
+            (!holds)
+                .then(|| format!("{:?} on {key} in {table}: {a:?}, {b:?}, {end:?}", self.rivals))
+        })
+    }
+}
+
+/// Runs a function on two clients of different nodes at the same time.
+fn both<T: Send>(clients: &mut [Client], run: impl Fn(&mut Client, usize) -> T + Sync) -> [T; 2] {
+    let [first, second, ..] = clients else { panic!("too few clients") };
+    let run = &run;
+    scope(|scope| {
+        let threads = [scope.spawn(move || run(first, 0)), scope.spawn(move || run(second, 1))];
+        threads.map(|thread| thread.join().unwrap())
+    })
+}
+
+/// Runs `write` for each number while another client repeats `read`.
+fn while_writing(
+    clients: &mut [Client],
+    (count, write): (usize, impl Fn(usize) -> String + Sync),
+    read: impl Fn(&mut Client) + Sync,
+) {
+    let is_done = AtomicBool::new(false);
+    both(clients, |client, n| {
+        if n == 0 {
+            let replies = catch_unwind(AssertUnwindSafe(|| {
+                (1..=count).map(|n| client.tell(&write(n))).collect::<Vec<_>>()
+            }));
+            is_done.store(true, Ordering::Relaxed);
+            let error = replies.unwrap().into_iter().find(|it| matches!(it, Value::Error(_)));
+            assert_eq!(error, None);
+        }
+        while !is_done.load(Ordering::Relaxed) {
+            read(client);
+        }
+    });
+}
+
+fn all_equal(values: &[Value]) -> bool {
+    values.windows(2).all(|pair| pair[0] == pair[1])
+}
+
+fn readers_see_whole_commands(clients: &mut [Client]) {
+    let write = |n| format!("HSET torn a {n} b {n} c {n};MSET {{m}}a {n} {{m}}b {n} {{m}}c {n}");
+    while_writing(clients, (300, write), |client| {
+        for values in client.pipeline("HVALS torn;HMGET torn a b c;MGET {m}a {m}b {m}c") {
+            assert!(all_equal(values.items()), "{values:?}");
+        }
+    });
+}
+
+fn readers_see_whole_commands_across_pages(clients: &mut [Client]) {
+    // A page has 10,000 elements.
+    for part in 0..3 {
+        let fields: Vec<_> = (0..3_500).map(|n| format!("f{part}:{n} 0")).collect();
+        assert_eq!(clients[0].tell(&format!("HSET pages {}", fields.join(" "))), Integer(3_500));
+    }
+    clients[0].tell("HSET pages a 0 z 0");
+    while_writing(clients, (150, |n| format!("HSET pages a {n} z {n}")), |client| {
+        let reply = client.tell("HVALS pages");
+        let values = reply.items();
+        assert_eq!((values.len(), &values[0]), (10_502, &values[10_501]));
+    });
+}
+
+fn readers_see_whole_transactions(clients: &mut [Client]) {
+    let write = |n| format!("MULTI;SET {{w}}a {n};DEL {{w}}b;HINCRBY {{w}}b f {n};EXEC");
+    while_writing(clients, (200, write), |client| {
+        let values = client.tell("MULTI;GET {w}a;HGET {w}b f;EXEC");
+        assert!(all_equal(values.items()), "{values:?}");
+    });
+}
+
+fn a_later_write_implies_the_earlier_ones(clients: &mut [Client]) {
+    // The earlier write is the slower one, because it first reads a large set.
+    let members: Vec<_> = (0..1_000).map(|n| n.to_string()).collect();
+    clients[0].tell(&format!("SADD large {};SADD small 1", members.join(" ")));
+    let write = |n| format!("SINTERSTORE earlier:{n} large small;SET later {n}");
+    while_writing(clients, (60, write), |client| {
+        let later = client.tell("GET later").number();
+        let earlier = client.tell(&format!("EXISTS earlier:{later}"));
+        assert!(later == 0 || earlier == Integer(1), "write {later} overtook the one before it");
+    });
+}
+
+fn a_pipelined_unlock_follows_the_write(clients: &mut [Client]) {
+    both(clients, |client, _| {
+        for _ in 0..150 {
+            while !client.tell("SET lock 1 NX").is_ok() {}
+            let next = client.tell("GET locked").number() + 1;
+            assert_eq!(client.tell(&format!("SET locked {next} GET;DEL lock")), Integer(1));
+        }
+    });
+    assert_eq!(clients[2].tell("GET locked").number(), 300);
+}
+
+fn watch_loses_no_update(clients: &mut [Client]) {
+    for [a, b] in [["{v}a", "{v}b"], ["account:a", "account:b"]] {
+        both(clients, |client, _| {
+            let mut done = 0;
+            while done < 40 {
+                let seen = client.pipeline(&format!("WATCH {a} {b};GET {a};GET {b}"));
+                assert!(seen[0].is_ok(), "{seen:?}");
+                let (from, to) = (seen[1].number() - 1, seen[2].number() + 1);
+                let reply = client.tell(&format!("MULTI;SET {a} {from};SET {b} {to};EXEC"));
+                done += usize::from(!reply.is_null() && reply.items().len() == 2);
+            }
+        });
+        let end = clients[2].tell(&format!("MGET {a} {b}"));
+        assert_eq!(end.items().iter().map(Value::number).collect::<Vec<_>>(), [-80, 80]);
+    }
+}
+
+fn a_refused_command_changes_nothing(clients: &mut [Client]) {
+    let member = "m".repeat(100_000);
+    let replies = clients[0].pipeline(&format!("SADD refused a {member} b;EXISTS refused"));
+    assert!(matches!(replies[..], [Value::Error(_), Integer(0)]), "{replies:?}");
+    let replies = clients[0].pipeline("MULTI;SET x 1;RENAME x y;EXEC;EXISTS x y");
+    assert!(matches!(&replies[3], Value::Error(it) if it.starts_with("CROSSSLOT")), "{replies:?}");
+    assert_eq!(replies[4], Integer(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn racing_commands_are_atomic() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    cluster.meridian(&["table", "create", "redis.plain", "--policy", "lww"])?;
+    let mut clients = Client::of_each(&cluster);
+    let typed = STRING_RACES.iter().chain(&TYPED_RACES).map(|race| (race, "0"));
+    let races = typed.chain(STRING_RACES.iter().map(|race| (race, "redis.plain"))).enumerate();
+    let wrong: Vec<_> =
+        races.filter_map(|(n, (race, table))| race.run(&mut clients, table, n)).collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
+    macro_rules! named {
+        ($($case:ident),*) => { [$((stringify!($case), $case as fn(&mut [Client]))),*] };
+    }
+    let cluster = Cluster::start("three-node").await?;
+    let cases = named![
+        readers_see_whole_commands,
+        readers_see_whole_commands_across_pages,
+        readers_see_whole_transactions,
+        a_later_write_implies_the_earlier_ones,
+        a_pipelined_unlock_follows_the_write,
+        watch_loses_no_update,
+        a_refused_command_changes_nothing
+    ];
+    // The cases share a cluster, and one failure must not hide the others.
+    let fails = |case: fn(&mut [Client])| {
+        catch_unwind(AssertUnwindSafe(|| case(&mut Client::of_each(&cluster)))).is_err()
+    };
+    let failed: Vec<_> = cases.into_iter().filter(|it| fails(it.1)).map(|it| it.0).collect();
+    assert!(failed.is_empty(), "{failed:?}");
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! Seeded random commands on a few keys, so that types, members and TTLs collide often.
+
+use meridian_base::random::SplitMix64;
+
+/// The first three share a slot, and the others have one each.
+pub(crate) const KEYS: [&str; 6] = ["{t}a", "{t}b", "{t}c", "x", "y", "z"];
+/// HyperLogLogs are strings in Redis but not in Meridian, so they have their own keys.
+pub(crate) const SKETCHES: [&str; 3] = ["{t}h", "{t}i", "h"];
+/// TTLs are multiples of this many seconds, so that the duration of a run does not matter.
+pub(crate) const TTL_UNIT: i64 = 100_000;
+
+/// Command templates by data type. `$name` is replaced by [`Workload::fill`], and `a|b` by one of
+/// its alternatives, in which `+` separates words and `_` stands for no word. Random selections ask
+/// for more members than a key can have, which makes their replies comparable.
+pub(crate) const TEMPLATES: [&[&str]; 6] = [
+    &[
+        "SET $key $value _|_|NX|XX _|GET _|_|KEEPTTL|EX+$seconds|PX+$millis|EXAT+$at|PXAT+1|EX+0",
+        "GET|STRLEN|GETDEL|INCR|DECR $key",
+        "SETNX|GETSET|APPEND $key $value",
+        "SETEX $key $seconds $value",
+        "PSETEX $key $millis $value",
+        "GETEX $key _|PERSIST|EX+$seconds|PXAT+$atmillis|EXAT+1",
+        "GETRANGE|SUBSTR $key $index $index",
+        "SETRANGE $key 0|1|5|-1 $value",
+        "INCRBY|DECRBY $key $integer",
+        "INCRBYFLOAT $key $float",
+        "MSET $anykey $value _|$anykey+$value _|$anykey+$value",
+        "MGET $anykey $anykey _|$anykey",
+    ],
+    &[
+        "SADD $key $member _|$member _|$member",
+        "SADD|SREM|SMISMEMBER $key $member _|$member",
+        "SISMEMBER $key $member",
+        "SCARD|SMEMBERS $key",
+        "SPOP|SRANDMEMBER $key 0|100|2000",
+        "SMOVE $key $other $member",
+        "SUNION|SINTER|SDIFF $key _|$other _|$other",
+        "SUNIONSTORE|SINTERSTORE|SDIFFSTORE $key $other _|$other",
+        "SINTERCARD 2 $key $other _|LIMIT+1",
+        "SSCAN $key 0 _|MATCH+a*",
+    ],
+    &[
+        "HSET|HMSET $key $member $value _|$member+$value",
+        "HSETNX $key $member $value",
+        "HGET|HEXISTS|HSTRLEN $key $member",
+        "HMGET|HDEL $key $member _|$member",
+        "HGETALL|HKEYS|HVALS|HLEN $key",
+        "HINCRBY $key $member $integer",
+        "HINCRBYFLOAT $key $member $float",
+        "HRANDFIELD $key 0|100",
+        "HSCAN $key 0",
+    ],
+    &[
+        "ZADD $key $score $member $score $member",
+        "ZADD $key _|NX|XX _|_|GT|LT _|CH $score $member _|$score+$member",
+        "ZADD $key _|NX|XX _|GT|LT INCR $score $member",
+        "ZINCRBY $key $score $member",
+        "ZREM|ZMSCORE $key $member _|$member",
+        "ZSCORE|ZRANK|ZREVRANK $key $member",
+        "ZCARD $key",
+        "ZCOUNT|ZREMRANGEBYSCORE $key $bound $bound",
+        "ZRANGE|ZREVRANGE $key $index $index _|WITHSCORES",
+        "ZRANGE $key $bound $bound BYSCORE _|REV _|LIMIT+$index+$index _|WITHSCORES",
+        "ZRANGEBYSCORE|ZREVRANGEBYSCORE $key $bound $bound _|WITHSCORES _|LIMIT+$index+$index",
+        "ZREMRANGEBYRANK $key $index $index",
+        "ZPOPMIN|ZPOPMAX $key _|0|2",
+        "ZMPOP 2 $key $other MIN|MAX _|COUNT+2",
+        "ZRANDMEMBER $key 0|100",
+        "ZUNION|ZINTER 2 $key $other _|WEIGHTS+2+-1 _|AGGREGATE+MIN|AGGREGATE+MAX _|WITHSCORES",
+        "ZDIFF 2 $key $other _|WITHSCORES",
+        "ZUNIONSTORE|ZINTERSTORE $key 2 $other $other _|WEIGHTS+0.5+0",
+        "ZDIFFSTORE $key 2 $other $other",
+        "ZINTERCARD 2 $key $other _|LIMIT+1",
+        "ZRANGESTORE $key $other $index+$index|$bound+$bound+BYSCORE",
+        "ZSCAN $key 0",
+    ],
+    &[
+        "DEL|UNLINK|EXISTS|TOUCH $anykey _|$anykey _|$anykey",
+        "TYPE|TTL|PTTL|EXPIRETIME|PEXPIRETIME|PERSIST $key",
+        "EXPIRE $key $seconds|$seconds|-1 _|NX|XX",
+        "PEXPIRE $key $millis",
+        "EXPIREAT $key $at|$at|1 _|NX|XX|GT|LT|XX+LT",
+        "PEXPIREAT $key $atmillis _|GT|LT",
+        "RENAME|RENAMENX $key $other",
+        "COPY $key $other _|REPLACE",
+    ],
+    &[
+        // Lexicographic ranges are defined only where all scores are equal.
+        "ZADD {t}lex 0 $member 0 $member",
+        "ZLEXCOUNT|ZREMRANGEBYLEX {t}lex $lex $lex",
+        "ZRANGEBYLEX|ZREVRANGEBYLEX {t}lex $lex $lex _|LIMIT+1+2",
+        "PFADD {t}h|{t}i|h $member _|$member",
+        "PFCOUNT {t}h|{t}i _|{t}h",
+    ],
+];
+
+/// Templates that cannot be part of a `MULTI` block with other commands.
+pub(crate) const ALONE: [&str; 5] = [
+    "MOVE $key 1",
+    "COPY $key $other DB 1 _|REPLACE",
+    "PFMERGE {t}h|h {t}i|h",
+    "PFCOUNT h _|{t}i",
+    "KEYS *|{t}?",
+];
+
+pub(crate) struct Workload {
+    random: SplitMix64,
+    /// The Unix time in seconds from which absolute expiries count.
+    start: i64,
+    /// The keys of the next command's `$key` and `$other`.
+    keys: &'static [&'static str],
+    /// The data type that is currently favoured.
+    theme: usize,
+}
+
+impl Workload {
+    pub(crate) fn new(seed: u64, start: i64) -> Self {
+        Self { random: SplitMix64::new(seed), start, keys: &KEYS, theme: 0 }
+    }
+
+    pub(crate) fn pick<T: Copy>(&mut self, from: &[T]) -> T {
+        from[self.random.index(from.len())]
+    }
+
+    /// A pipeline, with its commands separated by `;`.
+    pub(crate) fn next(&mut self) -> String {
+        self.keys = &KEYS;
+        if self.random.below(40) == 0 {
+            self.theme = self.random.index(4);
+            return format!("DEL {}", KEYS[self.random.index(3)..].join(" "));
+        }
+        match self.random.below(20) {
+            0 => {
+                let template = self.pick(&ALONE);
+                self.expand(template)
+            }
+            1 | 2 => self.commands().join(";"),
+            3..=6 => self.block(),
+            _ => self.command(),
+        }
+    }
+
+    fn commands(&mut self) -> Vec<String> {
+        (0..2 + self.random.below(5)).map(|_| self.command()).collect()
+    }
+
+    fn block(&mut self) -> String {
+        let before = match self.random.below(6) {
+            0 => self.expand("WATCH $anykey _|$anykey") + ";",
+            1 => self.expand("WATCH x {t}a;SET x|{t}a|y $value") + ";",
+            _ => String::new(),
+        };
+        let is_one_slot = self.random.below(2) == 0;
+        let mut commands = vec!["MULTI".to_owned()];
+        for _ in 0..self.random.below(7) {
+            // Each command stays within a slot, unless it can be split by key.
+            let slot = if is_one_slot { 0 } else { self.random.index(KEYS.len()) };
+            self.keys = if slot < 3 { &KEYS[..3] } else { &KEYS[slot..=slot] };
+            commands.push(match self.random.below(40) {
+                0 => self.expand("PING|GET|NOSUCH|UNWATCH|MULTI"),
+                _ => self.command(),
+            });
+        }
+        let end = if self.random.below(20) == 0 { "DISCARD" } else { "EXEC" };
+        format!("{before}{};{end}", commands.join(";"))
+    }
+
+    fn command(&mut self) -> String {
+        let group = match self.random.below(10) {
+            0..=5 => self.theme,
+            6 | 7 => 4,
+            _ => self.random.index(TEMPLATES.len()),
+        };
+        let template = self.pick(TEMPLATES[group]);
+        self.expand(template)
+    }
+
+    fn expand(&mut self, template: &str) -> String {
+        let mut words = Vec::new();
+        for choices in template.split(' ') {
+            let choice = self.pick(&choices.split('|').collect::<Vec<_>>());
+            words.extend(choice.split('+').filter(|word| *word != "_").map(|word| self.fill(word)));
+        }
+        words.join(" ")
+    }
+
+    fn fill(&mut self, word: &str) -> String {
+        let ttl = self.pick(&[2, 4, 6]) * TTL_UNIT;
+        // Never equal to a relative expiry, whose exact time differs between the servers.
+        let at = self.start + ttl + TTL_UNIT;
+        let choices: &[&str] = match word {
+            "$seconds" => return ttl.to_string(),
+            "$millis" => return (ttl * 1_000).to_string(),
+            "$at" => return at.to_string(),
+            "$atmillis" => return (at * 1_000).to_string(),
+            "$key" | "$other" => self.keys,
+            "$anykey" => &KEYS,
+            "$member" => &["a", "b", "c", "ab", "7", ""],
+            "$value" => &["0", "7", "-3", "2.5", "word", "", "07"],
+            "$integer" => &["1", "-2", "40", "0", "9223372036854775807", "x"],
+            "$float" => &["0.5", "-1.5", "2", "1e2", "inf", "x"],
+            "$score" => &["0", "1", "2", "-1.5", "0.25", "1000", "3", "inf", "-inf", "nan"],
+            "$bound" => &["-inf", "+inf", "0", "(0", "1", "(2", "3", "1000", "x"],
+            "$lex" => &["-", "+", "[a", "(a", "[b", "(c", "[", "b"],
+            "$index" => &["0", "0", "1", "2", "-1", "-1", "-2", "10", "-10"],
+            word => &[word],
+        };
+        self.pick(choices).to_owned()
+    }
+}
