@@ -113,7 +113,7 @@ pub enum OpKind {
     ExpiryCommands,
     /// On a typed table: transactions on a string and a hash in one slot.
     Transaction,
-    /// On a typed table: atomic batches on keys of three slots, and reads of one slot.
+    /// On a typed table: atomic batches and transactions on three slots, and reads of one slot.
     CrossSlot,
     /// Reads, puts and deletes of the same keys at the levels of `serial` and at the others.
     SerialMixed,

@@ -63,8 +63,9 @@ impl Choice {
                 all
             }
             OpKind::CrossSlot => {
-                let (keys, op): (&[u8], _) =
-                    if self.reads { (&[0, 1], Op::Read) } else { (&[0, 1, 2, 4], set) };
+                // Only the first call assigns, because an assignment would hide a missing part.
+                let op = any(&[if self.nth == 0 { set } else { Op::Add(0, by) }]);
+                let keys: &[u8] = if self.reads { &[0, 1] } else { &[0, 1, 2, 4] };
                 keys.iter().map(|key| on(*key, DataType::String, op)).collect()
             }
             OpKind::ExpiryCommands if on_hash => {

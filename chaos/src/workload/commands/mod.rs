@@ -92,8 +92,8 @@ impl Clients {
         let number = draw.below(u64::from(workload.keys));
         let lane = Lane { table, kind, home: is_local.then_some(dc), number };
         let (owner, running) = self.doors.of(node)?;
-        // A later batch on the same keys would hide a missing part.
-        let (object, nth) = self.objects.lock().next(lane, kind == OpKind::CrossSlot && !reads);
+        let fresh = kind == OpKind::CrossSlot && !reads && draw.below(3) == 0;
+        let (object, nth) = self.objects.lock().next(lane, fresh);
         let commands =
             Choice { policy, reads, is_local, is_serial, nth, deadline }.draw(kind, draw);
         let mut call = self.begin(object, (node, dc), level, commands);

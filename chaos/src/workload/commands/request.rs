@@ -30,7 +30,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Runs commands atomically: as one request, a transaction, or an atomic batch across slots.
+    /// Runs commands atomically: as one request, a transaction, or an atomic batch.
     pub(super) async fn run(
         &self,
         service: &dyn Service,
@@ -41,8 +41,8 @@ impl Target {
             it.data != DataType::String && matches!(it.op, Op::Assign(..) | Op::Remove(_))
         };
         let groups = commands.chunk_by(|a, b| a.key == b.key && is_step(a) && is_step(b));
-        let requests = groups.clone().map(|group| self.request(group)).collect();
-        let outcomes = self.send(service, commands, requests).await.map_err(|it| failure(&it))?;
+        let all: Vec<_> = groups.clone().collect();
+        let outcomes = self.send(service, &all).await.map_err(|error| failure(&error))?;
         let commands = groups.enumerate().flat_map(|(request, group)| {
             group.iter().enumerate().map(move |(step, command)| (request, step, command))
         });
@@ -53,38 +53,50 @@ impl Target {
         Ok(commands.map(reply).collect())
     }
 
+    /// Returns one outcome for each group of commands.
     async fn send(
         &self,
         service: &dyn Service,
-        commands: &[Command],
-        mut requests: Vec<Request>,
+        groups: &[&[Command]],
     ) -> Result<Vec<Outcome>, RequestError> {
         let Self { context, consistency, .. } = *self;
-        if requests.len() == 1 {
-            return Ok(vec![service.call(context, requests.remove(0)).await?]);
+        if let [group] = groups {
+            return Ok(vec![service.call(context, self.request(group)).await?]);
         }
-        if Command::cross_slots(commands) {
-            let writes = requests.into_iter().filter_map(|request| match request {
-                Request::Put(Put { table, item, .. }) => Some(TableWrite { table, item }),
-                _ => None,
-            });
-            let batch = AtomicBatch { writes: writes.collect(), consistency };
-            let Outcome::Batch(batch) = service.call(context, Request::AtomicBatch(batch)).await?
-            else {
+        let slots = groups.chunk_by(|a, b| a[0].key / 2 == b[0].key / 2);
+        let mut parts: Vec<_> = slots.map(|slot| self.transaction(slot)).collect();
+        let as_put = |group: &&[Command]| match self.request(group) {
+            Request::Put(Put { table, item, condition: None, .. }) => {
+                Some(TableWrite { table, item })
+            }
+            _ => None,
+        };
+        let outcomes = if parts.len() == 1 {
+            vec![service.transact(context, parts.remove(0)).await?]
+        } else if let Some(writes) = groups.iter().map(as_put).collect() {
+            let batch = Request::AtomicBatch(AtomicBatch { writes, consistency });
+            let Outcome::Batch(batch) = service.call(context, batch).await? else {
                 return Ok(Vec::new());
             };
             return batch.results.into_iter().map(|result| result.map(Outcome::Put)).collect();
-        }
-        let mut keys: Vec<_> = commands.iter().map(|command| self.key(command)).collect();
+        } else {
+            service.transact_all(context, parts).await?
+        };
+        let outcomes = outcomes.into_iter().flat_map(|outcome| match outcome.results {
+            Some(Results::Outcomes(outcomes)) => outcomes,
+            _ => Vec::new(),
+        });
+        Ok(outcomes.collect())
+    }
+
+    fn transaction(&self, groups: &[&[Command]]) -> Transaction {
+        let mut keys: Vec<_> = groups.iter().map(|group| self.key(&group[0])).collect();
         keys.sort();
         keys.dedup();
-        let program = Program::Requests(requests);
-        let mut transaction = Transaction::new(self.table.clone(), keys, program, consistency);
-        transaction.read_only = Command::only_read(commands);
-        match service.transact(context, transaction).await?.results {
-            Some(Results::Outcomes(outcomes)) => Ok(outcomes),
-            _ => Ok(Vec::new()),
-        }
+        let program = Program::Requests(groups.iter().map(|group| self.request(group)).collect());
+        let mut transaction = Transaction::new(self.table.clone(), keys, program, self.consistency);
+        transaction.read_only = groups.iter().all(|group| Command::only_read(group));
+        transaction
     }
 
     fn key(&self, command: &Command) -> Bytes {
