@@ -92,7 +92,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         selection: &Selection,
     ) -> Result<(), Stop> {
         let state = &self.keys[key];
-        if state.memo.index == Some(kind) || state.has_expired(self.settings.now) {
+        if state.memo.index == Some(kind) || state.expiry.has_ended() {
             return Ok(());
         }
         let mut changes = Vec::new();

@@ -26,6 +26,10 @@ pub(crate) struct Changing<'c, 'a, S: Snapshot> {
     /// The key's type. A collection keeps it, and its expiry, until the change is over, even if a
     /// step removes its last element.
     pub(crate) kind: Option<Kind>,
+    /// Whether the last step has already applied the TTL of the next one.
+    pub(crate) has_changed_ttl: bool,
+    /// The step after the current one.
+    next: Option<&'c Step>,
     shows: Shows,
 }
 
@@ -46,7 +50,8 @@ impl<S: Snapshot> Overlay<'_, S> {
             return Ok(ChangeOutcome { kind, ..ChangeOutcome::default() });
         }
         let shows = if pop.is_some() { Shows::Before } else { plan.shows };
-        let mut changing = Changing { overlay: self, key, kind, shows };
+        let mut changing =
+            Changing { overlay: self, key, kind, has_changed_ttl: false, next: None, shows };
         if kind.is_some() && plan.kind.is_some_and(|wanted| kind != Some(wanted)) {
             if !plan.replaces {
                 return Err(Mistyped::OtherKind.into());
@@ -55,7 +60,13 @@ impl<S: Snapshot> Overlay<'_, S> {
         }
         let steps = match pop {
             Some((kind, selection)) => changing.pop(kind, &selection)?,
-            None => plan.steps.iter().map(|step| changing.step(step)).collect::<Result<_, _>>()?,
+            None => {
+                let steps = plan.steps.iter().enumerate().map(|(at, step)| {
+                    changing.next = plan.steps.get(at + 1);
+                    changing.step(step)
+                });
+                steps.collect::<Result<_, _>>()?
+            }
         };
         Ok(ChangeOutcome { applied: true, kind, steps, stamp: self.request_stamp() })
     }
@@ -122,10 +133,10 @@ impl<S: Snapshot> Changing<'_, '_, S> {
             let element = before.filter(|_| self.shows != Shows::Nothing);
             return Ok(StepOutcome { applied, existed, changed: false, element });
         }
-        if !removes {
-            self.drop_old_expiry()?;
+        match removes {
+            true => self.overlay.write(self.key, field.as_ref(), operation)?,
+            false => self.add(step, self.next)?,
         }
-        self.overlay.write(self.key, field.as_ref(), operation)?;
         let after = self.overlay.element(self.key, &subkey)?;
         if after.is_some() {
             self.kind = subkey.kind();

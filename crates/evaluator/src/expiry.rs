@@ -1,37 +1,56 @@
-//! Steps that set a key's expiry, and the first write after it.
+//! Steps that set a key's expiry, and the deadline that other writes inherit.
 
-use meridian_crdt::typed::Operation;
-use meridian_service::{Only, StepOutcome};
+use meridian_crdt::typed::{Kind, Operation};
+use meridian_service::{Only, Step, StepOutcome};
 use meridian_types::{Millis, Mutation, broken};
 
 use crate::change::Changing;
 use crate::{Snapshot, Stop};
 
 impl<S: Snapshot> Changing<'_, '_, S> {
-    /// Keeps a new key from inheriting the expiry of an expired or emptied predecessor.
+    /// Brings the head row into the state that a write which adds something needs.
     pub(crate) fn drop_old_expiry(&mut self) -> Result<(), Stop> {
-        let state = &self.overlay.keys[self.key];
-        if broken(Mutation::SkipNewLife) || self.kind.is_some() || state.expires.is_none() {
-            return Ok(());
+        self.overlay.prepare_head(self.key, self.kind.is_some())
+    }
+
+    /// Applies an operation that adds something. The write inherits the key's deadline, unless it
+    /// assigns a string and the `next` step sets the TTL: both are then one write.
+    pub(crate) fn add(&mut self, step: &Step, next: Option<&Step>) -> Result<(), Stop> {
+        self.drop_old_expiry()?;
+        let mut deadline = match self.kind {
+            Some(kind) => self.overlay.deadline(self.key, kind)?,
+            // The new key inherits the deadline of its expired predecessor.
+            None if broken(Mutation::SkipNewLife) => {
+                let expired = self.overlay.keys[self.key].expiry.expired();
+                (!expired.is_empty()).then_some(Millis(2))
+            }
+            None => None,
+        };
+        if let (Operation::Set(_), None) = (&step.operation, &step.field)
+            && let Some(Step { operation: Operation::Expire(at), only: Only::Always, .. }) = next
+            && at.is_none_or(|at| at > self.overlay.settings.now)
+            && self.overlay.stores_own_ttl(self.key)
+        {
+            self.has_changed_ttl = std::mem::replace(&mut deadline, *at) != *at;
         }
-        if !state.has_expired(self.overlay.settings.now) {
-            return self.overlay.write(self.key, None, &Operation::Expire(None));
-        }
-        let spared = self.overlay.snapshot.written_after_expiry(&state.located, state.head_row());
-        let spared = spared.map_err(Stop::Aborted)?;
-        self.overlay.write_sparing(self.key, None, &Operation::Clear, &spared)
+        self.overlay.write_until(self.key, step.field.as_ref(), &step.operation, deadline)
     }
 
     /// Sets or removes the expiry. A deadline that has passed deletes the key.
     pub(crate) fn expire(&mut self, at: Option<Millis>, only: &Only) -> Result<StepOutcome, Stop> {
-        let (existed, before) = (self.kind.is_some(), self.overlay.keys[self.key].expires);
+        let before = self.kind.map(|kind| self.overlay.reported_deadline(self.key, kind));
+        let (existed, before) = (self.kind.is_some(), before.transpose()?.flatten());
         let applied = existed && holds(only, before, at);
+        // Even an unchanged deadline must be written for a collection: a concurrent write may have
+        // arrived that the earlier `EXPIRE` had not observed.
         let changed = applied && at != before;
+        let repeats = applied && at.is_some() && self.kind != Some(Kind::Value);
         if changed && at.is_some_and(|at| at <= self.overlay.settings.now) {
             self.delete()?;
-        } else if changed {
+        } else if changed || repeats {
             self.overlay.write(self.key, None, &Operation::Expire(at))?;
         }
+        let changed = changed | std::mem::take(&mut self.has_changed_ttl);
         Ok(StepOutcome { applied, existed, changed, element: None })
     }
 }

@@ -27,7 +27,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         key: KeyId,
         likely: Option<&Subkey>,
     ) -> Result<Option<Kind>, Stop> {
-        if self.keys[key].has_expired(self.settings.now) {
+        if self.keys[key].expiry.has_ended() {
             return Ok(None);
         }
         if let Some(kind) = self.keys[key].memo.kind {

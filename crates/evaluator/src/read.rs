@@ -22,7 +22,7 @@ struct Elements {
 }
 
 impl Elements {
-    fn push(&mut self, field: Option<Bytes>, Visible { element, stamp }: Visible) {
+    fn push(&mut self, field: Option<Bytes>, Visible { element, stamp, .. }: Visible) {
         let element = KeyElement { field, element, stamp };
         self.bytes += element.bytes();
         self.list.push(element);
@@ -37,7 +37,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         field: Option<&Bytes>,
         part: &KeyPart,
     ) -> Result<KeyOutcome, Stop> {
-        if self.keys[key].has_expired(self.settings.now) {
+        if self.keys[key].expiry.has_ended() {
             return Ok(KeyOutcome::default());
         }
         let mut outcome = match part {
@@ -47,8 +47,14 @@ impl<S: Snapshot> Overlay<'_, S> {
             KeyPart::Selected(kind, selection) => self.selected(key, *kind, selection)?,
             KeyPart::Page { after, limit } => self.page(key, field, after.as_ref(), *limit)?,
         };
-        if outcome.kind.is_some() {
-            outcome.expires = self.keys[key].expires;
+        if let Some(kind) = outcome.kind {
+            outcome.expires = match (field, part) {
+                (Some(_), _) => self.deadline(key, Kind::Map)?,
+                (None, KeyPart::Kind | KeyPart::Page { .. }) => {
+                    self.reported_deadline(key, kind)?
+                }
+                (None, _) => self.deadline(key, kind)?,
+            };
         } else if field.is_some() && self.kind(key, None)?.is_some_and(|kind| kind != Kind::Map) {
             return Err(Mistyped::OtherKind.into());
         }

@@ -128,7 +128,7 @@ pub enum Mutation {
     SkipFaults,
     /// An addition to a set is written also where the member is there.
     SkipKnownMember,
-    /// What is written after the end of a key's life begins a new one.
+    /// A write to an expired key does not inherit the deadline that has passed.
     SkipNewLife,
     /// What replicas store is compared, and what one has lost unseen is given back.
     SkipVerification,

@@ -2,6 +2,7 @@
 //!
 //! Each row is read from the snapshot at most once.
 
+mod expiry;
 mod reset;
 mod scan;
 mod write;
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Element, Head, Kind, Mask, Part, Subkey, is_tombstone};
+use meridian_crdt::typed::{Element, Expiry, Head, Kind, Mask, Part, Subkey, is_tombstone};
 use meridian_types::{Hlc, Millis};
 
 pub(crate) use self::scan::Range;
@@ -29,6 +30,8 @@ pub(crate) struct KeyId(usize);
 pub(crate) struct Visible {
     pub(crate) element: Element,
     pub(crate) stamp: Hlc,
+    /// The deadline that the key reports if this is its first row.
+    pub(crate) expires: Option<Millis>,
 }
 
 pub(crate) struct Overlay<'a, S: Snapshot> {
@@ -68,9 +71,9 @@ pub(crate) struct KeyState<K> {
     rows: BTreeMap<Bytes, Box<CachedRow>>,
     /// What the head row hides.
     pub(crate) mask: Mask,
-    /// The deadline in the head row, which may have passed.
-    pub(crate) expires: Option<Millis>,
-    /// Whether the program has changed the mask, so that the snapshot's caches do not apply.
+    /// What has expired, and when the rest does.
+    pub(crate) expiry: Expiry,
+    /// Whether the program has changed what is hidden, so that the snapshot's caches do not apply.
     pub(crate) is_cleared: bool,
     /// Whether the program has written to a field that may hold more than a value.
     pub(crate) has_nested_writes: bool,
@@ -132,30 +135,23 @@ impl<K> KeyState<K> {
         self.head.current()
     }
 
-    /// Whether the key has expired, so that none of its rows is visible.
-    pub(crate) fn has_expired(&self, now: Millis) -> bool {
-        self.expires.is_some_and(|at| at <= now)
-    }
-
     /// The number of rows that the program has read or written.
     pub(crate) fn cached_rows(&self) -> usize {
         self.rows.len()
     }
 
     /// What a client sees of a row under `mask`. Every read of an element goes through here.
-    fn show(
-        &self,
-        (mask, now): (&Mask, Millis),
-        subkey: &Subkey,
-        row: &Row,
-    ) -> Result<Option<Visible>, Stop> {
-        if self.has_expired(now) || row.entries().is_empty() {
+    fn show(&self, mask: &Mask, subkey: &Subkey, row: &Row) -> Result<Option<Visible>, Stop> {
+        if self.expiry.has_ended() || row.entries().is_empty() {
             return Ok(None);
         }
-        let row =
-            if mask.is_empty() { Cow::Borrowed(row) } else { Cow::Owned(mask.shown(subkey, row)?) };
-        let stamp = row.entries().iter().map(|entry| entry.stamp).max().unwrap_or(Hlc::ZERO);
-        Ok(Element::of(subkey, &row)?.map(|element| Visible { element, stamp }))
+        let shown = match mask.is_empty() && !self.expiry.may_hide(row) {
+            true => Cow::Borrowed(row),
+            false => Cow::Owned(self.expiry.shown(mask, subkey, row)?),
+        };
+        let Some(element) = Element::of(subkey, &shown)? else { return Ok(None) };
+        let stamp = shown.entries().iter().map(|entry| entry.stamp).max().unwrap_or(Hlc::ZERO);
+        Ok(Some(Visible { element, stamp, expires: self.expiry.deadline(mask, subkey, row)? }))
     }
 
     /// What a field's own head row hides. That row must be loaded.
@@ -177,10 +173,13 @@ impl<K> KeyState<K> {
 
     /// Decodes the head row after it was read, written or rolled back.
     fn decode_head(&mut self) -> Result<(), Stop> {
-        let head = Head::of(self.head.current().entries())?;
+        let (now, stored) = (self.expiry.now(), self.head.stored.entries());
+        let current = self.head.current().entries();
+        let (cleared, expiry) = (Head::of(current)?.cleared, Expiry::at(current, now)?);
         self.is_cleared = self.head.pending.is_some()
-            && Head::of(self.head.stored.entries())?.cleared != head.cleared;
-        (self.mask, self.expires) = (Mask::from(head.cleared), head.expires);
+            && (Head::of(stored)?.cleared != cleared
+                || Expiry::at(stored, now)?.expired() != expiry.expired());
+        (self.mask, self.expiry) = (Mask::from(cleared), expiry);
         Ok(())
     }
 
@@ -221,7 +220,7 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
             head: CachedRow { stored, pending: None },
             rows: BTreeMap::new(),
             mask: Mask::default(),
-            expires: None,
+            expiry: Expiry::without_head(self.settings.now),
             is_cleared: false,
             has_nested_writes: false,
             barrier: 0,
@@ -260,7 +259,7 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         let encoded = self.load_with_head(key, subkey)?;
         let state = &self.keys[key];
         let mask = state.mask_of(subkey.field.as_ref())?;
-        state.show((&mask, self.settings.now), subkey, state.cached(&encoded).current())
+        state.show(&mask, subkey, state.cached(&encoded).current())
     }
 
     pub(crate) fn element(&mut self, key: KeyId, subkey: &Subkey) -> Result<Option<Element>, Stop> {
@@ -273,15 +272,17 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         let encoded = self.load(key, &Subkey::head(Some(field.clone())))?;
         let state = &self.keys[key];
         let mut entries = state.cached(&encoded).current().entries().iter();
-        Ok(!state.has_expired(self.settings.now) && entries.any(|it| !state.mask.hides(it.dot)))
+        Ok(!state.expiry.has_ended() && entries.any(|it| !state.mask.hides(it.dot)))
     }
 
-    /// Whether a field needs a new head row before it takes anything but a value. A retired head
-    /// does not count, because another replica may already have collected it.
+    /// Whether a field needs a new head row before it takes anything but a value. A retired or
+    /// expired head does not count, because it is about to be collected.
     pub(crate) fn field_needs_head(&mut self, key: KeyId, field: &Bytes) -> Result<bool, Stop> {
         let encoded = self.load(key, &Subkey::head(Some(field.clone())))?;
-        let is_retired =
-            self.keys[key].cached(&encoded).current().entries().iter().all(is_tombstone);
+        let state = &self.keys[key];
+        let mut entries = state.cached(&encoded).current().entries().iter();
+        let expired = state.expiry.expired().dots();
+        let is_retired = entries.all(|entry| is_tombstone(entry) || expired.contains(entry.dot));
         Ok(is_retired || !self.field_has_head(key, field)?)
     }
 
@@ -300,7 +301,7 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
             };
             let subkey = Subkey::from_bytes(encoded)?;
             let mask = state.mask_of(subkey.field.as_ref())?;
-            let show = |row| state.show((&mask, self.settings.now), &subkey, row);
+            let show = |row| state.show(&mask, &subkey, row);
             let both = [show(&cached.stored)?, show(&pending.row)?];
             changes.push(both.map(|visible| visible.map(|it| it.element)));
         }

@@ -36,7 +36,9 @@ impl<S: Snapshot> Overlay<'_, S> {
                 break;
             }
             let subkey = Subkey::from_bytes(&encoded)?;
-            self.write_with(key, &subkey, &DotSet::default(), |seen| reset_cleared(&subkey, seen))?;
+            self.write_with(key, &subkey, &DotSet::default(), |seen, _| {
+                reset_cleared(&subkey, seen)
+            })?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Hiding, Kind, Part, Subkey};
+use meridian_crdt::typed::{Hiding, Kind, Subkey};
 
 use super::{KeyId, Overlay, Visible, encode, single_row};
 use crate::{Snapshot, Stop};
@@ -53,11 +53,12 @@ impl<S: Snapshot> Overlay<'_, S> {
         mut visit: impl FnMut(Scanned) -> ControlFlow<T>,
     ) -> Result<Option<T>, Stop> {
         let mut hiding = self.hiding_at_start(key, range)?;
-        let (state, now) = (&self.keys[key], self.settings.now);
+        let state = &self.keys[key];
         let head = Subkey::head(range.field.clone()).to_bytes();
-        let mask = state.mask_of(range.field.as_ref())?.into_owned();
+        let mut skipped = state.mask_of(range.field.as_ref())?.dots().clone();
+        skipped.union_with(state.expiry.expired().dots());
         let (start, end) = (range.start.as_ref().map(|start| &start[..]), range.end.as_deref());
-        let mut stored = self.snapshot.scan(&state.located, (&head, mask), (start, end));
+        let mut stored = self.snapshot.scan(&state.located, (&head, skipped.into()), (start, end));
         let first = if start == Bound::Unbounded { Bound::Excluded(&head[..]) } else { start };
         let mut cached = (state.rows.range::<[u8], _>((first, Bound::Unbounded)))
             .take_while(|(at, _)| at.starts_with(&head) && end.is_none_or(|end| at[..] < *end))
@@ -70,13 +71,13 @@ impl<S: Snapshot> Overlay<'_, S> {
                 is_exhausted = next_stored.is_none();
             }
             let is_next = |at: &Bytes| next_stored.as_ref().is_none_or(|(next, _)| at <= next);
-            let (encoded, mut row, is_raw) = match cached.next_if(|(at, _)| is_next(at)) {
+            let (encoded, row) = match cached.next_if(|(at, _)| is_next(at)) {
                 Some((at, row)) => {
                     next_stored.take_if(|(next, _)| next == at);
-                    (at.clone(), row.current().clone(), true)
+                    (at.clone(), row.current().clone())
                 }
                 None => match next_stored.take() {
-                    Some((at, row)) => (at, row, false),
+                    Some(next) => next,
                     None => break None,
                 },
             };
@@ -85,12 +86,8 @@ impl<S: Snapshot> Overlay<'_, S> {
             }
             examined += 1;
             let subkey = Subkey::from_bytes(&encoded)?;
-            if subkey.part == Part::Head && !is_raw {
-                // A field's head row still masks rows when its own entries are masked.
-                row = self.snapshot.row(&state.located, &encoded).map_err(Stop::Aborted)?;
-            }
             hiding.go_to(&subkey, &row)?;
-            let visible = state.show((hiding.mask(), now), &subkey, &row)?;
+            let visible = state.show(hiding.mask(), &subkey, &row)?;
             if let ControlFlow::Break(result) = visit(Scanned { encoded, subkey, visible }) {
                 break Some(result);
             }

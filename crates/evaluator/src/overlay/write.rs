@@ -1,7 +1,7 @@
 //! Pending writes: building a delta, adding it to the group, and rolling a request back.
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
+use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use meridian_crdt::{Delta, Dot, DotSet, Row, VnodeClock};
 use meridian_types::{Hlc, Limits, RowName};
 
@@ -79,19 +79,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         field: Option<&Bytes>,
         operation: &Operation,
     ) -> Result<(), Stop> {
-        self.write_sparing(key, field, operation, &DotSet::default())
-    }
-
-    /// As [`Self::write`]. A clear leaves the `spared` dots visible.
-    pub(crate) fn write_sparing(
-        &mut self,
-        key: KeyId,
-        field: Option<&Bytes>,
-        operation: &Operation,
-        spared: &DotSet,
-    ) -> Result<(), Stop> {
-        let (subkey, format) = (operation.subkey(field.cloned()), self.settings.format);
-        self.write_with(key, &subkey, spared, |seen| operation.delta_as(seen, format))
+        self.write_until(key, field, operation, None)
     }
 
     /// Adds the delta that `build` makes for a row, if there is one.
@@ -100,7 +88,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         key: KeyId,
         subkey: &Subkey,
         spared: &DotSet,
-        build: impl FnOnce(&Seen<'_>) -> Result<Option<Delta>, Refused>,
+        build: impl FnOnce(&Seen<'_>, &Expiry) -> Result<Option<Delta>, Refused>,
     ) -> Result<(), Stop> {
         let (field, encoded) = (subkey.field.as_ref(), self.load_with_head(key, subkey)?);
         let state = &self.keys[key];
@@ -120,12 +108,17 @@ impl<S: Snapshot> Overlay<'_, S> {
             None => &[&state.mask],
         };
         let seen = Seen { row: state.cached(&encoded).current(), masks, clock, dot, stamp, spared };
-        let Some(mut delta) = build(&seen)? else { return Ok(()) };
+        let Some(mut delta) = build(&seen, &state.expiry)? else { return Ok(()) };
+        // The delta replaces every entry of the row, except expired ones that an increment leaves.
+        let others = || seen.row.entries().iter().filter(|entry| entry.dot != dot);
         if let Some(at) = reused {
-            delta.context.clone_from(&self.group.deltas[at].delta.context);
+            let mut context = self.group.deltas[at].delta.context.clone();
+            let replaced = others().filter(|entry| delta.context.contains(entry.dot));
+            replaced.for_each(|entry| context.insert(entry.dot));
+            delta.context = context;
         }
-        // The delta replaces every entry of the row.
-        let row = Row::new([delta.entry.clone()], delta.context.stripped(clock));
+        let left = others().filter(|entry| !delta.context.contains(entry.dot));
+        let row = Row::new(left.chain([&delta.entry]).cloned(), delta.context.stripped(clock));
         let is_tracked = state.memo.count.is_some() || state.memo.index.is_some();
         let before = if is_tracked { self.element(key, subkey)? } else { None };
         self.push(key, encoded, (delta, row), reused)?;
@@ -188,8 +181,9 @@ impl<S: Snapshot> Overlay<'_, S> {
         }
         let Some(kind) = subkey.kind() else {
             let mask = std::mem::take(&mut state.mask);
+            let expired = state.expiry.expired().clone();
             state.decode_head()?;
-            if mask != state.mask {
+            if mask != state.mask || expired != *state.expiry.expired() {
                 state.memo = Memo::default();
             }
             return Ok(());

@@ -93,7 +93,7 @@ impl Replica {
         assert!(self.preparations.get() < 10, "a preparation must help");
         match selection {
             Some(selection) => self.store.arrange(&self.table, key, *kind, selection).unwrap(),
-            None => self.store.cache_count(&self.table, key, *kind).unwrap(),
+            None => self.store.cache_count(&self.table, key, *kind, self.now.get()).unwrap(),
         }
     }
 

@@ -47,7 +47,7 @@ impl Store {
     pub fn count(&self, table: &TableDef, key: &[u8], now: Millis) -> Result<Counted, StoreError> {
         let (look, clock) = self.look_under(table, key, &[], now)?;
         let (elements, clock) = match look.kind {
-            Some(kind) => self.tally(table, key, kind, false)?,
+            Some(kind) => self.tally(table, (key, kind), false, now)?,
             None => (Tally::default(), clock),
         };
         let Look { kind, expires, .. } = look;
@@ -59,28 +59,35 @@ impl Store {
     ///
     /// # Errors
     /// A row cannot be read.
-    pub fn cache_count(&self, table: &TableDef, key: &[u8], kind: Kind) -> Result<(), StoreError> {
-        self.tally(table, key, kind, true).map(drop)
+    pub fn cache_count(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        kind: Kind,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        self.tally(table, (key, kind), true, now).map(drop)
     }
 
     fn tally(
         &self,
         table: &TableDef,
-        key: &[u8],
-        kind: Kind,
+        (key, kind): (&[u8], Kind),
         always_cache: bool,
+        now: Millis,
     ) -> Result<(Tally, Arc<VnodeClock>), StoreError> {
         let inner = &*self.inner;
         let place = inner.locate(&self.row_key(table, RowName::join(key, b"")))?;
         let (table, head) = (&*place.table, Bytes::copy_from_slice(&place.key));
         let tallied = (table.def.id, of_kind(&head, kind));
-        let (clock, snapshot, count) = {
+        let (clock, snapshot, count, expired) = {
             let mut vnode = table.vnodes.lock(place.vnode);
+            let expired = inner.expire_caches((table, &mut vnode), &head, now)?;
             if let Some(known) = vnode.tallies.known(&tallied) {
                 return Ok((known, vnode.clock().clone()));
             }
             let count = vnode.tallies.begin(tallied.clone());
-            (vnode.clock().clone(), inner.db.snapshot(), count)
+            (vnode.clock().clone(), inner.db.snapshot(), count, expired)
         };
         let mask = table.mask(&head, table.row_at(&head, &snapshot)?.entries())?;
         let range = (Bound::Included(tallied.1.clone()), end_of_kind(&head, kind));
@@ -90,7 +97,7 @@ impl Store {
             let (stored, row) = found?;
             inner.counters.counted_rows.add();
             cleared.go_to(table, &stored, &snapshot)?;
-            let row = cleared.shown(table, &stored, row)?;
+            let row = table.cached_view((&cleared, &expired), &stored, row)?;
             table.tally(&stored, |subkey| tally.add(subkey, &row))?;
         }
         let mut vnode = table.vnodes.lock(place.vnode);
@@ -167,7 +174,7 @@ impl Inner {
         }
     }
 
-    fn take_known(&self, vnode: &mut Vnode, key: TalliedKey) -> Option<Known> {
+    pub(super) fn take_known(&self, vnode: &mut Vnode, key: TalliedKey) -> Option<Known> {
         let order = if vnode.has_orders { self.orders.take(&key) } else { None };
         let tally = vnode.tallies.take(&key);
         (tally.is_some() || order.is_some()).then_some(Known { key, tally, order })
@@ -301,8 +308,9 @@ impl Inner {
         let stored = Bytes::copy_from_slice(&place.key);
         cleared.go_to(table, &stored, &self.db.snapshot())?;
         // If the group emptied the caches, the new mask also hides all of `before`.
-        let before = cleared.shown(table, &stored, proven(before.clone(), vnode.clock()))?;
-        let after = cleared.shown(table, &stored, row.proven_after(vnode.clock()))?;
+        let view = (&*cleared, &vnode.expired_in_caches(table.def.id, head));
+        let before = table.cached_view(view, &stored, proven(before.clone(), vnode.clock()))?;
+        let after = table.cached_view(view, &stored, row.proven_after(vnode.clock()))?;
         table.tally(&stored, |subkey| known.take(subkey, &before))?;
         table.tally(&stored, |subkey| known.add(subkey, &after))?;
         self.put_known(vnode, known);
@@ -319,7 +327,10 @@ impl Inner {
         let stored = Bytes::copy_from_slice(&place.key);
         let mut cleared = Cleared::new(|_| true);
         cleared.go_to(&place.table, &stored, &self.db.snapshot())?;
-        cleared.shown(&place.table, &stored, proven(place.table.row_now(&stored)?, vnode.clock()))
+        let suffix = place.table.subkey(&stored)?.map_or(0, |subkey| subkey.to_bytes().len());
+        let expired = vnode.expired_in_caches(place.table.def.id, &stored[..stored.len() - suffix]);
+        let row = proven(place.table.row_now(&stored)?, vnode.clock());
+        place.table.cached_view((&cleared, &expired), &stored, row)
     }
 }
 

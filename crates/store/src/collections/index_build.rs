@@ -31,20 +31,21 @@ impl Store {
         let place = inner.locate(&self.row_key(table, RowName::join(key, b"")))?;
         let (table, head) = (&*place.table, Bytes::copy_from_slice(&place.key));
         let ordered = (table.def.id, of_kind(&head, kind));
-        let (of, clock, snapshot, begun) = {
+        let (of, clock, snapshot, begun, expired) = {
             let mut vnode = table.vnodes.lock(place.vnode);
             vnode.has_orders = true;
             let Some(begun) = inner.orders.begin(&ordered, vnode.id(), selection) else {
                 return Ok(());
             };
-            (vnode.id(), vnode.clock().clone(), inner.db.snapshot(), begun)
+            let expired = vnode.expired_in_caches(table.def.id, &head);
+            (vnode.id(), vnode.clock().clone(), inner.db.snapshot(), begun, expired)
         };
         let mask = table.mask(&head, table.row_at(&head, &snapshot)?.entries())?;
         let range = (Bound::Included(ordered.1.clone()), end_of_kind(&head, kind));
         let behind = head.len();
         let walk = Walk::new((inner, table), (&*clock, &snapshot), (head, mask), range);
         let mut found = Found::new(of, selection);
-        for row in walk {
+        for row in walk.shown(|mask, subkey, row| expired.shown(mask, subkey, row)) {
             let (stored, row) = row?;
             let corrupt = |cause: DecodeError| table.corrupt(&stored, None, cause.to_string());
             let subkey = Subkey::from_bytes(&stored.slice(behind..)).map_err(corrupt)?;
@@ -71,7 +72,8 @@ impl Store {
         let inner = &*self.inner;
         let place = inner.locate(&self.row_key(table, RowName::join(key, b"")))?;
         let (told, moment) = {
-            let vnode = place.table.vnodes.lock(place.vnode);
+            let mut vnode = place.table.vnodes.lock(place.vnode);
+            inner.expire_caches((&place.table, &mut vnode), &place.key, now)?;
             let named = match &selection.span {
                 Span::Member(name) => {
                     let subkey = Subkey { field: None, part: Part::Row(kind, name.clone()) };

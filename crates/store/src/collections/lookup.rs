@@ -5,8 +5,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Head, Hiding, Kind, Mask, Part, Selection, Subkey};
-use meridian_crdt::{DecodeError, VnodeClock};
+use meridian_crdt::typed::{Element, Expiry, Head, Hiding, Kind, Mask, Part, Selection, Subkey};
+use meridian_crdt::{DecodeError, Row, VnodeClock};
 use meridian_lsm::Snapshot;
 use meridian_types::{Millis, RowName, TableDef, WriteId};
 
@@ -34,6 +34,22 @@ pub struct Look {
     pub elements: Vec<Option<Element>>,
     /// Their fields, but for those that never held more than a value.
     pub fields: BTreeMap<Bytes, Field>,
+}
+
+impl Look {
+    /// The element of a stored row. A string also determines the key's deadline.
+    fn show(
+        &mut self,
+        (mask, expiry): (&Mask, &Expiry),
+        subkey: &Subkey,
+        row: &Row,
+    ) -> Result<Option<Element>, DecodeError> {
+        let element = Element::of(subkey, &expiry.shown(mask, subkey, row)?)?;
+        if element.is_some() && subkey.kind() == Some(Kind::Value) {
+            self.expires = expiry.deadline(mask, subkey, row)?;
+        }
+        Ok(element)
+    }
 }
 
 /// What is hidden of a field's rows.
@@ -82,7 +98,13 @@ impl Store {
         now: Millis,
     ) -> Result<(Look, Arc<VnodeClock>), StoreError> {
         let place = self.inner.locate(&self.row_key(table, RowName::join(key, b"")))?;
-        let moment = self.inner.moment(&place, &place.table.vnodes.lock(place.vnode));
+        let moment = {
+            let mut vnode = place.table.vnodes.lock(place.vnode);
+            if vnode.has_orders {
+                self.inner.expire_caches((&place.table, &mut vnode), &place.key, now)?;
+            }
+            self.inner.moment(&place, &vnode)
+        };
         let look = self.inner.look_at(&place, &moment, key, subkeys, now)?;
         Ok((look, moment.clock))
     }
@@ -102,7 +124,8 @@ impl Store {
         let inner = &*self.inner;
         let place = inner.locate(&self.row_key(table, RowName::join(key, b"")))?;
         let (chosen, moment) = {
-            let vnode = place.table.vnodes.lock(place.vnode);
+            let mut vnode = place.table.vnodes.lock(place.vnode);
+            inner.expire_caches((&place.table, &mut vnode), &place.key, now)?;
             let chosen = inner.orders.choose(&(table.id, of_kind(&place.key, kind)), selection);
             (chosen, inner.moment(&place, &vnode))
         };
@@ -160,9 +183,10 @@ impl Inner {
             |stored: &[u8], cause: DecodeError| table.corrupt(stored, None, cause.to_string());
         let head = proven(table.row_at(&place.key, snapshot)?, clock);
         let has_head = !head.entries().is_empty();
+        let expiry = Expiry::at(head.entries(), now).map_err(|cause| corrupt(&place.key, cause))?;
         let head = Head::of(head.entries()).map_err(|cause| corrupt(&place.key, cause))?;
         let mut look = Look {
-            expires: head.expires,
+            expires: expiry.collection_deadline(),
             has_ended: head.has_ended(now),
             has_more: has_head,
             ..Look::default()
@@ -180,7 +204,7 @@ impl Inner {
                     let is_value = matches!(subkey.part, Part::Row(Kind::Value, _));
                     if !fields.get(field).is_some_and(|it| is_value || it.is_known) {
                         let (found, hides) =
-                            self.look_at_field(place, moment, &mask, (field, is_value))?;
+                            self.look_at_field(place, moment, (&mask, &expiry), (field, is_value))?;
                         look.fields.extend(found.map(|found| (field.clone(), found)));
                         fields.insert(field, hides);
                     }
@@ -190,14 +214,14 @@ impl Inner {
             let stored =
                 table.stored_key(place.token.high(), &RowName::join(key, &subkey.to_bytes()));
             let row = proven(table.row_at(&stored, snapshot)?, clock);
-            let row = mask.shown(subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
-            let element = Element::of(subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
+            let element = look.show((mask, &expiry), subkey, &row);
+            let element = element.map_err(|cause| corrupt(&stored, cause))?;
             look.elements.push(element);
         }
         let there = known.iter().filter(|(_, is_there)| *is_there).map(|(kind, _)| *kind);
         let shown = shown_kind(subkeys, &look.elements).into_iter().chain(there).min();
         if shown != Some(Kind::Value) {
-            self.look_before(place, moment, mask, shown, &mut look)?;
+            self.look_before(place, moment, (mask, &expiry), shown, &mut look)?;
         }
         if let Some(shown) = shown {
             look.kind.get_or_insert(shown);
@@ -212,7 +236,7 @@ impl Inner {
         &self,
         place: &Place,
         Moment { clock, snapshot, .. }: &Moment,
-        mask: &Mask,
+        (mask, expiry): (&Mask, &Expiry),
         (field, is_value): (&Bytes, bool),
     ) -> Result<(Option<Field>, Hides), StoreError> {
         let table = &place.table;
@@ -239,8 +263,9 @@ impl Inner {
             let (subkey, stored) =
                 (Subkey { field: Some(field.clone()), part: value.clone() }, stored(value));
             let row = proven(table.row_at(&stored, snapshot)?, clock);
-            let row =
-                hiding.mask().shown(&subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
+            let row = expiry
+                .shown(hiding.mask(), &subkey, &row)
+                .map_err(|cause| corrupt(&stored, cause))?;
             let shown = Element::of(&subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
             return Ok((Some(Field { kind: shown.map(|_| Kind::Value), has_head }), hides));
         }
@@ -248,7 +273,8 @@ impl Inner {
         let end = end_behind(&head_key);
         let range = (Bound::Excluded(head_key), end);
         let mut kind = None;
-        for found in Walk::new((self, &**table), (&**clock, snapshot), walk, range) {
+        let walk = Walk::new((self, &**table), (&**clock, snapshot), walk, range);
+        for found in walk.shown(|mask, subkey, row| expiry.shown(mask, subkey, row)) {
             let (stored, row) = found?;
             let Some(subkey) = table.subkey(&stored)? else { continue };
             let shown = Element::of(&subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
@@ -266,7 +292,7 @@ impl Inner {
         &self,
         place: &Place,
         Moment { clock, snapshot, known }: &Moment,
-        mask: Mask,
+        (mask, expiry): (Mask, &Expiry),
         shown: Option<Kind>,
         look: &mut Look,
     ) -> Result<(), StoreError> {
@@ -281,7 +307,7 @@ impl Inner {
         let parts = vacant.map(|(kind, _)| (of_kind(&head, *kind), end_of_kind(&head, *kind)));
         for (until, from) in parts.chain([(end, Bytes::new())]) {
             let range = (std::mem::replace(&mut start, Bound::Included(from)), until);
-            let hidden = (head.clone(), mask.clone());
+            let (hidden, mut hiding) = ((head.clone(), mask.clone()), Hiding::by(mask.clone()));
             for found in Walk::new((self, &**table), (&**clock, snapshot), hidden, range) {
                 look.has_more = true;
                 if look.kind.is_some() {
@@ -290,7 +316,9 @@ impl Inner {
                 let (stored, row) = found?;
                 let subkey = Subkey::from_bytes(&stored.slice(place.key.len()..));
                 let subkey = subkey.map_err(|cause| corrupt(&stored, cause))?;
-                if Element::of(&subkey, &row).map_err(|cause| corrupt(&stored, cause))?.is_some() {
+                hiding.go_to(&subkey, &row).map_err(|cause| corrupt(&stored, cause))?;
+                let element = look.show((hiding.mask(), expiry), &subkey, &row);
+                if element.map_err(|cause| corrupt(&stored, cause))?.is_some() {
                     (look.kind, look.has_more) = (subkey.kind(), has_head);
                 }
             }

@@ -11,6 +11,7 @@
 //! - `persisted_counts`: the cardinality cache across a clean shutdown.
 
 pub(crate) mod cardinality;
+mod expired;
 mod generation;
 mod index_build;
 pub(crate) mod lookup;

@@ -29,8 +29,11 @@ impl Inner {
         let mut out = left_by(self.life.life);
         for vnodes in self.view().keyspaces.values() {
             for id in vnodes.find(None, usize::MAX, |vnode| !vnode.tallies.is_empty()) {
-                for (key, tally) in vnodes.lock(id).tallies.all() {
-                    if out.len() < COUNTS_BYTES {
+                let vnode = vnodes.lock(id);
+                for (key, tally) in vnode.tallies.all() {
+                    // The next start would not know which expired elements a count leaves out.
+                    let head = &key.1[..key.1.len().saturating_sub(1)];
+                    if out.len() < COUNTS_BYTES && vnode.expired_in_caches(key.0, head).is_empty() {
                         put_count(&mut out, (vnodes.keyspace, id), key, tally);
                     }
                 }

@@ -184,7 +184,7 @@ impl Passing {
     }
 }
 
-/// Walks along the rows of a key that a clear has left, without what it took of them.
+/// Iterates over the rows of a key that a clear has not hidden entirely, as they are stored.
 pub(crate) struct Walk<'a> {
     store: &'a Inner,
     table: &'a Table,
@@ -208,16 +208,26 @@ impl<'a> Walk<'a> {
         Self { store, table, clock, snapshot, hidden: Hidden::by(head, mask), end, scan }
     }
 
+    /// Yields what `show` makes of each row under its masks.
+    pub(crate) fn shown(
+        mut self,
+        show: impl Fn(&Mask, &Subkey, &Row) -> Result<Row, DecodeError>,
+    ) -> impl Iterator<Item = Result<(Bytes, Row), StoreError>> {
+        std::iter::from_fn(move || {
+            Some(self.next()?.and_then(|(stored, row)| {
+                let subkey = self.table.subkey(&stored)?.unwrap_or(Subkey::head(None));
+                let shown = show(self.hidden.hiding.mask(), &subkey, &row);
+                let row = shown.map_err(|it| self.table.corrupt(&stored, None, it.to_string()))?;
+                Ok((stored, row))
+            }))
+        })
+    }
+
     fn left_of(&mut self, stored: &Bytes, value: Bytes) -> Result<Option<Row>, StoreError> {
         let row = proven(self.table.decode(stored, Some(value))?, self.clock);
         let corrupt = |cause: DecodeError| self.table.corrupt(stored, None, cause.to_string());
         if !self.hidden.hides(stored, &row).map_err(corrupt)? {
-            let mask = self.hidden.hiding.mask();
-            if mask.is_empty() {
-                return Ok(Some(row));
-            }
-            let subkey = self.table.subkey(stored)?.unwrap_or(Subkey::head(None));
-            return mask.shown(&subkey, &row).map(Some).map_err(corrupt);
+            return Ok(Some(row));
         }
         if let Some(next) = self.hidden.next((self.store, self.table), Some(self.clock), stored) {
             let range =

@@ -66,7 +66,7 @@ pub struct SlotTransaction<'a> {
     /// Only range scans need a snapshot.
     snapshot: OnceCell<Snapshot>,
     carried: Carried,
-    now: Millis,
+    pub(super) now: Millis,
 }
 
 impl Store {
@@ -133,7 +133,7 @@ impl SlotTransaction<'_> {
         Ok(proven(self.table.row_now(&key.stored(subkey))?, self.vnode.clock()))
     }
 
-    /// Iterates over the rows below a head row, with their subkeys and without masked entries.
+    /// Iterates over the rows below a head row, with their subkeys. Rows that are masked entirely are left out.
     ///
     /// `head` is the subkey of that head row and `mask` what it hides. The scan starts at `start`
     /// and stops before the subkey `end`.

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::DecodeError;
-use meridian_crdt::typed::{Element, Kind, Selected, Selection, Subkey, Tally};
+use meridian_crdt::typed::{Element, Expired, Kind, Selected, Selection, Subkey, Tally};
 
 use super::cardinality::of_kind;
 use super::slot::{SlotKey, SlotTransaction};
@@ -39,12 +39,17 @@ impl SlotTransaction<'_> {
         if self.vnode.tallies.is_empty() && !self.vnode.has_orders {
             return None;
         }
-        let key = self.cache_key(key, kind);
+        let (head, key) = (&key.head, self.cache_key(key, kind));
+        let is_current = |_: &Tally| {
+            let cached = self.vnode.expired_in_caches(self.table.def.id, head);
+            self.table.expiry_now(head, self.now).is_ok_and(|it| *it.expired() == cached)
+        };
         let borrowed = self.indexes.get(&key).filter(|open| open.edits.is_some());
         let borrowed = borrowed.and_then(|open| open.order.tally());
         borrowed
             .or_else(|| self.vnode.tallies.known(&key))
             .or_else(|| self.store.orders.tally(&key))
+            .filter(is_current)
     }
 
     /// Opens the index of a key's stored members, without earlier edits. Returns false if the index
@@ -60,9 +65,11 @@ impl SlotTransaction<'_> {
     ) -> Result<bool, StoreError> {
         let cache_key = self.cache_key(key, kind);
         self.close_index(&cache_key);
+        let expired =
+            self.store.expire_caches((self.table, &mut self.vnode), &key.head, self.now)?;
         let order = match self.store.orders.borrow(&cache_key) {
             Some(order) => order,
-            None => match self.index_inline(key, kind, selection)? {
+            None => match self.index_inline(key, (kind, selection), &expired)? {
                 Some(order) => order,
                 None => return Ok(false),
             },
@@ -118,20 +125,22 @@ impl SlotTransaction<'_> {
     fn index_inline(
         &self,
         key: &SlotKey,
-        kind: Kind,
-        selection: &Selection,
+        (kind, selection): (Kind, &Selection),
+        expired: &Expired,
     ) -> Result<Option<Box<Order>>, StoreError> {
         let corrupt = |cause: DecodeError| self.table.corrupt(&key.head, None, cause.to_string());
         let mask = self.table.mask(&key.head, self.row(key, b"")?.entries())?;
         let (start, end) = ([kind as u8], [kind as u8 + 1]);
-        let rows = self.scan(key, (b"", mask), (Bound::Included(&start), Some(&end)));
+        let rows = self.scan(key, (b"", mask.clone()), (Bound::Included(&start), Some(&end)));
         let mut found = Found::new(self.vnode.id(), selection);
         for (examined, row) in rows.enumerate() {
             if examined == INLINE_ROWS {
                 return Ok(None);
             }
             let (subkey, row) = row?;
-            found.add(&Subkey::from_bytes(&subkey).map_err(corrupt)?, &row).map_err(corrupt)?;
+            let subkey = Subkey::from_bytes(&subkey).map_err(corrupt)?;
+            let row = expired.shown(&mask, &subkey, &row).map_err(corrupt)?;
+            found.add(&subkey, &row).map_err(corrupt)?;
         }
         Ok(Some(found.into_order()))
     }

@@ -7,11 +7,12 @@
 //! only under it.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use meridian_crdt::typed::Expired;
 use meridian_crdt::{Dot, VnodeClock};
 use meridian_lsm::{Commit, Seqno};
 use meridian_topology::{Admission, Gate, VnodeCount};
@@ -65,6 +66,8 @@ pub(crate) struct Vnode {
     pub(crate) tallies: Tallies,
     /// Whether the members of any key were ever asked for in their order.
     pub(crate) has_orders: bool,
+    /// What the cached counts and indexes of a key leave out as expired, by its head row.
+    pub(crate) expired: BTreeMap<(TableId, Bytes), Expired>,
     /// A recently live row of a collection. It proves the key's type without a scan of tombstones.
     pub(crate) witness: Option<(TableId, StoredKey)>,
     /// The versions of watched keys.
@@ -276,6 +279,7 @@ impl Vnodes {
             past: Past::default(),
             tallies: Tallies::default(),
             has_orders: false,
+            expired: BTreeMap::new(),
             witness: None,
             watches: Watches::default(),
             load: VnodeLoad::default(),

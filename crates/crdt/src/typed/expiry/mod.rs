@@ -83,6 +83,12 @@ impl Expiry {
         Self::evaluate(head, now, Millis(u64::MAX))
     }
 
+    /// The lifetimes in a key that has no head row.
+    #[must_use]
+    pub fn without_head(now: Millis) -> Self {
+        Self { now, ..Self::default() }
+    }
+
     /// As [`Self::at`], for the collector: only what had expired by `closed` counts as expired.
     ///
     /// # Errors
@@ -92,7 +98,7 @@ impl Expiry {
     }
 
     fn evaluate(head: &[Entry], now: Millis, trusted: Millis) -> Result<Self, DecodeError> {
-        let mut all = Self { now, ..Self::default() };
+        let mut all = Self::without_head(now);
         if head.iter().any(head::has_deadline) {
             all.whole_key = Head::of(head)?.expires;
         }
@@ -139,10 +145,23 @@ impl Expiry {
         self.whole_key.is_some_and(|at| at <= self.now)
     }
 
+    /// The time of the evaluation.
+    #[must_use]
+    pub const fn now(&self) -> Millis {
+        self.now
+    }
+
     /// The elements that have expired.
     #[must_use]
     pub const fn expired(&self) -> &Expired {
         &self.expired
+    }
+
+    /// Whether anything of a row can have expired. If not, [`Self::shown`] only applies the mask.
+    #[must_use]
+    pub fn may_hide(&self, row: &Row) -> bool {
+        let has_passed = |entry| written_under(entry).is_some_and(|at| at <= self.now);
+        !self.expired.dots.is_empty() || row.entries().iter().any(has_passed)
     }
 
     /// A row as a reader sees it: [`Mask::shown`] without what has expired.
@@ -173,9 +192,8 @@ impl Expiry {
         let mask = self.mask_of(mask, subkey, row)?;
         let mut live = row.entries().iter().filter(|it| has_value(it) && !mask.hides(it.dot));
         if !is_string(subkey) {
-            // The element outlived a concurrent `DEL` or a concurrent, shorter `EXPIRE`.
             let is_bound = live.any(|entry| written_under(entry).is_some());
-            return Ok((is_bound && self.horizon > self.now).then_some(self.horizon));
+            return Ok((is_bound && self.may_have_stragglers()).then_some(self.horizon));
         }
         let winner = match row.entries() {
             [_] => None,
@@ -195,6 +213,13 @@ impl Expiry {
     #[must_use]
     pub fn collection_deadline(&self) -> Option<Millis> {
         self.whole_key.or_else(|| longest(self.pending.iter().map(|rule| rule.until)).flatten())
+    }
+
+    /// Whether [`Self::deadline`] depends on the row of a collection: an element may have outlived a
+    /// concurrent `DEL`, or a concurrent `EXPIRE` that was shorter than the one it knew.
+    #[must_use]
+    pub fn may_have_stragglers(&self) -> bool {
+        self.whole_key.is_none() && self.pending.is_empty() && self.horizon > self.now
     }
 
     /// The deadline of an entry of a string, unless its dot has expired.

@@ -155,7 +155,7 @@ impl Evaluator {
         }
         let table = Arc::clone(&table.def);
         let counted = self.replica.off_thread(move |replica| {
-            let counted = replica.store.cache_count(&table, &key, kind);
+            let counted = replica.store.cache_count(&table, &key, kind, replica.env.wall());
             counted.map_err(|error| replica.refusal(&error).to_string())
         });
         counted.await.map_err(|aborted| failed(aborted.to_string()))?.map_err(failed)

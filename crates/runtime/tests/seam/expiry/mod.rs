@@ -1,6 +1,7 @@
 //! Expiry in two datacenters that write without hearing from each other.
 
 mod renewals;
+mod typed;
 
 use meridian_service::{CreateTable, Delete, GetOutcome, Touch};
 use meridian_types::ConsistencyLevel::LocalQuorum;

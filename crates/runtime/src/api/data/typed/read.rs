@@ -274,7 +274,7 @@ impl KeyReader<'_> {
                     }
                     continue;
                 }
-                let shown = shown.get_or_insert_with(Shown::new);
+                let shown = shown.get_or_insert_with(|| Shown::new(self.reads.env.wall()));
                 if shown.is_behind(&subkey) {
                     return Ok(std::mem::take(&mut shown.outcome));
                 }
@@ -289,7 +289,9 @@ impl KeyReader<'_> {
             };
             after = next;
             if examined >= MAX_EXAMINED && after.key.starts_with(&prefix) {
-                return Ok(shown.get_or_insert_with(Shown::new).up_to(&after, &prefix));
+                return Ok(shown
+                    .get_or_insert_with(|| Shown::new(self.reads.env.wall()))
+                    .up_to(&after, &prefix));
             }
         }
     }

@@ -1,14 +1,17 @@
 //! What a reader is shown of a key, while its rows come one after the other.
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Head, Hiding, Kind, Mask, Part, Reading, Subkey};
-use meridian_crdt::{DecodeError, Row};
+use meridian_crdt::typed::{Element, Expiry, Head, Hiding, Kind, Mask, Part, Reading, Subkey};
+use meridian_crdt::{DecodeError, DotSet, Row};
 use meridian_service::{KeyElement, KeyOutcome, KeyPart};
 use meridian_types::{Hlc, Millis, RingPosition};
 
 /// A key's rows, as far as they were looked at. A field of a map is looked at in the same way.
 pub(super) struct Shown {
     hiding: Hiding,
+    expiry: Expiry,
+    /// Whether the rows are those of one field, with subkeys relative to it.
+    is_field: bool,
     reading: Reading,
     pub(super) outcome: KeyOutcome,
     pub(super) bytes: usize,
@@ -21,24 +24,29 @@ impl Shown {
         heads: impl IntoIterator<Item = &'r Row>,
         now: Millis,
     ) -> Result<Option<Self>, DecodeError> {
-        let mut all = Head::default();
-        for row in heads {
-            let head = Head::of(row.entries())?;
-            if head.has_ended(now) {
-                return Ok(None);
+        let (mut shown, mut cleared) = (Self::new(now), DotSet::default());
+        for (depth, row) in heads.into_iter().enumerate() {
+            cleared.union_with(&Head::of(row.entries())?.cleared);
+            match depth {
+                0 => shown.expiry = Expiry::at(row.entries(), now)?,
+                _ => shown.is_field = true,
             }
-            all.cleared.union_with(&head.cleared);
-            all.expires = all.expires.or(head.expires);
         }
-        let outcome = KeyOutcome { expires: all.expires, ..KeyOutcome::default() };
-        let hiding = Hiding::by(Mask::from(all.cleared));
-        Ok(Some(Self { hiding, reading: Reading::default(), outcome, bytes: 0 }))
+        shown.hiding = Hiding::by(Mask::from(cleared));
+        shown.outcome.expires = shown.expiry.collection_deadline();
+        Ok((!shown.expiry.has_ended()).then_some(shown))
     }
 
     /// Where there is no head row.
-    pub(super) fn new() -> Self {
-        let (hiding, reading) = (Hiding::default(), Reading::default());
-        Self { hiding, reading, outcome: KeyOutcome::default(), bytes: 0 }
+    pub(super) fn new(now: Millis) -> Self {
+        Self {
+            hiding: Hiding::default(),
+            expiry: Expiry::without_head(now),
+            is_field: false,
+            reading: Reading::default(),
+            outcome: KeyOutcome::default(),
+            bytes: 0,
+        }
     }
 
     /// What the pages before have found the key to be.
@@ -69,10 +77,16 @@ impl Shown {
 
     pub(super) fn take(&mut self, subkey: &Subkey, row: &Row) -> Result<(), DecodeError> {
         self.hiding.go_to(subkey, row)?;
-        let row = self.hiding.mask().shown(subkey, row)?;
+        // A field's value expires with its map, not like a string.
+        let field = subkey.field.clone().or_else(|| self.is_field.then(Bytes::new));
+        let (place, stored) = (Subkey { field, part: subkey.part.clone() }, row);
+        let row = self.expiry.shown(self.hiding.mask(), &place, stored)?;
         let Some(element) = Element::of(subkey, &row)? else { return Ok(()) };
         if !self.reading.shows(subkey) {
             return Ok(());
+        }
+        if self.outcome.elements.is_empty() {
+            self.outcome.expires = self.expiry.deadline(self.hiding.mask(), &place, stored)?;
         }
         self.outcome.kind = self.reading.kind();
         let stamp = row.entries().iter().map(|entry| entry.stamp).max().unwrap_or(Hlc::ZERO);

@@ -1,0 +1,92 @@
+//! A key's deadline, and the writes that depend on it.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use meridian_crdt::DotSet;
+use meridian_crdt::typed::{Format, Kind, Operation, Subkey};
+use meridian_types::Millis;
+
+use super::{KeyId, Overlay, Range, single_row};
+use crate::{Snapshot, Stop};
+
+impl<S: Snapshot> Overlay<'_, S> {
+    /// The deadline that a write to a key of this kind inherits.
+    pub(crate) fn deadline(&mut self, key: KeyId, kind: Kind) -> Result<Option<Millis>, Stop> {
+        if kind != Kind::Value {
+            return Ok(self.keys[key].expiry.collection_deadline());
+        }
+        let string = single_row(None, kind);
+        let encoded = self.load(key, &string)?;
+        let state = &self.keys[key];
+        Ok(state.expiry.deadline(&state.mask, &string, state.cached(&encoded).current())?)
+    }
+
+    /// The deadline that `TTL` reports. It also looks for an element that has outlived the `EXPIRE`
+    /// under which it was written.
+    pub(crate) fn reported_deadline(
+        &mut self,
+        key: KeyId,
+        kind: Kind,
+    ) -> Result<Option<Millis>, Stop> {
+        if kind == Kind::Value || !self.keys[key].expiry.may_have_stragglers() {
+            return self.deadline(key, kind);
+        }
+        let first = self.scan(key, &Range::of_kind(kind), |row| match row.visible {
+            Some(visible) => ControlFlow::Break(visible.expires),
+            None => ControlFlow::Continue(()),
+        })?;
+        Ok(first.flatten())
+    }
+
+    /// Whether a string may store its TTL in its own row.
+    pub(crate) fn stores_own_ttl(&self, key: KeyId) -> bool {
+        self.keys[key].expiry.format(self.settings.format) == Format::Current
+    }
+
+    /// Applies an operation to its row, unless it changes nothing. What it adds expires at `deadline`.
+    pub(crate) fn write_until(
+        &mut self,
+        key: KeyId,
+        field: Option<&Bytes>,
+        operation: &Operation,
+        deadline: Option<Millis>,
+    ) -> Result<(), Stop> {
+        let (subkey, format) = (operation.subkey(field.cloned()), self.settings.format);
+        let none = DotSet::default();
+        match (operation, field) {
+            (Operation::Clear, None) => {
+                self.write_with(key, &subkey, &none, |seen, expiry| Ok(Some(expiry.clear(seen))))
+            }
+            (Operation::Expire(at), None) => {
+                let encoded = self.load(key, &single_row(None, Kind::Value))?;
+                let string = self.keys[key].cached(&encoded).current().clone();
+                self.write_with(key, &subkey, &none, |seen, expiry| {
+                    expiry.expire(seen, format, *at, &string)
+                })
+            }
+            _ => self.write_with(key, &subkey, &none, |seen, expiry| {
+                expiry.delta((operation, &subkey), seen, format, deadline)
+            }),
+        }
+    }
+
+    /// Keeps a new key from inheriting the TTL of an emptied predecessor, and converts a TTL in the
+    /// release format.
+    pub(crate) fn prepare_head(&mut self, key: KeyId, exists: bool) -> Result<(), Stop> {
+        let (state, format) = (&self.keys[key], self.settings.format);
+        if !state.expiry.needs_preparing(format, exists) {
+            return Ok(());
+        }
+        let spared = match state.expiry.has_ended() {
+            true => self.snapshot.written_after_expiry(&state.located, state.head_row()),
+            false => Ok(DotSet::default()),
+        };
+        self.write_with(
+            key,
+            &Subkey::head(None),
+            &spared.map_err(Stop::Aborted)?,
+            |seen, expiry| expiry.prepare(seen, format, exists),
+        )
+    }
+}
