@@ -90,7 +90,7 @@ fn a_replica_skips_known_dots_and_remembers_the_whole_group() {
     let group = add(&leader, &members(0, 3)).unwrap();
     let table = typed(&follower);
     follower.store.apply(&group[1].0, &group[1].1, None, NOW).unwrap();
-    follower.store.cache_count(&table, b"k", meridian_crdt::typed::Kind::Set).unwrap();
+    follower.store.cache_count(&table, b"k", meridian_crdt::typed::Kind::Set, NOW).unwrap();
     assert!(follower.store.apply_group(&group, Some(id()), NOW).unwrap().new);
     assert!(!follower.store.apply_group(&group, Some(id()), NOW).unwrap().new);
     let count = |node: &Node| node.store.count(&table, b"k", NOW).unwrap().elements;
