@@ -125,7 +125,7 @@ impl MultiKey {
             self.follow_session(&budget, &tables, &mut planned, level, session).await?;
         }
         let left = budget.left(self.env.now());
-        self.writes.cover_deletes(&left, &tables, &mut planned, level).await?;
+        let floor = self.writes.cover_deletes(&left, &tables, &mut planned, level).await?;
         self.sibling_caps.cap_batch(&budget.left(self.env.now()), &tables, &mut planned).await?;
         let context = &budget.left(self.env.now());
         let stamp = self.store.tick(self.env.wall()).map_err(|error| RequestError::Storage {
@@ -138,7 +138,14 @@ impl MultiKey {
         let (candidates, copies) =
             keepers(self.cluster.topology(), self.env.dc(), self.env.id(), turn, alive);
         let deadline = batch_deadline(self.env.now(), context);
-        let plan = BatchPlan { id, stamp, writes: planned, candidates, copies, deadline };
+        let plan = BatchPlan {
+            id,
+            stamp: stamp.max(floor),
+            writes: planned,
+            candidates,
+            copies,
+            deadline,
+        };
         let batching = BatchRequest { call: *context, level, plan, tables };
         let places: Vec<_> = match session {
             Some(_) => batching.plan.writes.iter().map(|w| (w.row.keyspace, w.row.vnode)).collect(),

@@ -1,22 +1,24 @@
 //! Deletes of single keys.
 //!
-//! On a siblings table a delete removes only what its context covers. One without a context gets
-//! that of a read at its level, because the replica that mints it may have missed a write.
+//! The replica that mints a tombstone may have missed a write, so it first reads the key at the
+//! delete's level. On a siblings table that read supplies the context if the client gave none. On an
+//! LWW table it makes the tombstone newer than the value, whatever the clocks say.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
-use meridian_coordinator::BatchWrite;
+use meridian_coordinator::{BatchWrite, GetDone};
 use meridian_crdt::Context;
 use meridian_service::{
-    CallContext, Delete, Expiry, Outcome, Put, PutItem, PutOutcome, RequestError,
+    CallContext, Condition, Delete, Expiry, Outcome, Put, PutItem, PutOutcome, RequestError,
 };
 use meridian_store::WriteContext;
-use meridian_types::ConsistencyLevel;
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Hlc};
 
 use super::Writes;
 use crate::api::data::many::KEYS_AT_ONCE;
+use crate::api::data::resolve::ResolvedWrite;
 use crate::api::data::serial::scope_of;
 use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
@@ -35,85 +37,94 @@ impl Writes {
                 .await
                 .map(Outcome::Put);
         }
-        let Delete { table, key, context: mut seen, write_id, consistency, report_existed } =
-            delete;
-        let report_first = report_existed && !self.cluster.table(&table)?.is_typed();
-        let existed = if report_first {
-            let before = self.value_before(context, &table, &key, consistency, session).await?;
-            if before.values.is_empty() {
-                // Deleting a missing key is not worth a tombstone on every replica.
-                let nothing = PutOutcome { applied: true, existed: Some(false), ..<_>::default() };
-                return Ok(Outcome::Put(nothing));
-            }
-            seen = seen.or(before.context);
-            Some(true)
-        } else {
-            None
-        };
+        let Delete { table, key, context: seen, write_id, consistency, report_existed } = delete;
+        // On a typed table every write reports whether the key existed.
+        let reports = report_existed && !self.cluster.table(&table)?.is_typed();
         let item = PutItem { key, value: None, expiry: Expiry::Never, context: seen, write_id };
-        let put = Put { table, item, condition: None, consistency, with_context: false };
+        let condition = reports.then_some(Condition::Present);
+        let put = Put { table, item, condition, consistency, with_context: false };
         match self.put(context, put, forwarded, session).await? {
-            // On a typed table the change itself reports whether the key existed.
-            Outcome::Put(done) if report_existed && !report_first => Ok(Outcome::Put(done)),
-            Outcome::Put(done) => Ok(Outcome::Put(PutOutcome { existed, ..done })),
+            Outcome::Put(done) => {
+                let existed = done.existed.filter(|_| report_existed);
+                Ok(Outcome::Put(PutOutcome { applied: true, existed, ..done }))
+            }
             other => Ok(other),
         }
     }
 
-    /// The context of a delete without one that this replica mints.
-    pub(super) async fn context_of_delete(
+    /// Makes a delete that this replica mints remove what a read at `level` would return.
+    pub(super) async fn cover_delete(
         &self,
         context: &CallContext,
         table: &TableRef,
-        key: &Bytes,
+        ResolvedWrite { key, write }: &mut ResolvedWrite,
         level: ConsistencyLevel,
-    ) -> Result<WriteContext, RequestError> {
-        let Some(mut seen) = self.seen_by_read(context, table, key, level).await? else {
-            return Ok(WriteContext::WhatIsHere);
-        };
-        // The read need not have asked this replica, which has the session's writes. The write
-        // itself reports an unreadable row.
-        if let Ok(own) = self.store.read(&self.store.row_key(&table.def, key.clone())) {
-            seen.union_with(&own.row.reader_context(&own.clock));
+    ) -> Result<(), RequestError> {
+        let is_lww = table.def.options.policy == ConflictPolicy::Lww;
+        if !is_lww && write.context != WriteContext::WhatIsHere {
+            return Ok(());
         }
-        Ok(WriteContext::Seen(seen))
+        let Some(read) = self.read_before(context, table, key, level).await? else { return Ok(()) };
+        // The read need not have asked this replica, which may also have writes that it missed.
+        let name = self.store.row_key(&table.def, key.clone());
+        let failed = |error| {
+            let why = format!("{}; nothing was written", self.replica.refusal(&error));
+            RequestError::Failed { level, acks: Vec::new(), why, write: false }
+        };
+        let own = self.store.read(&name).map_err(failed)?;
+        if !is_lww {
+            let mut seen = read.reader.unwrap_or_default();
+            seen.union_with(&own.row.reader_context(&own.clock));
+            write.context = WriteContext::Seen(seen);
+        } else if read.row.entries().iter().any(|entry| !own.clock.contains(entry.dot)) {
+            self.store.join(&name, &read.row, &Context::default()).map_err(failed)?;
+        }
+        Ok(())
     }
 
-    /// Extends the contexts of those deletes in an atomic batch that came without one.
+    /// As [`Self::cover_delete`], for an atomic batch. Returns the lowest timestamp with which its
+    /// deletes on LWW tables win.
     pub(crate) async fn cover_deletes(
         &self,
         context: &CallContext,
         tables: &[Arc<TableRef>],
         writes: &mut [BatchWrite],
         level: ConsistencyLevel,
-    ) -> Result<(), RequestError> {
+    ) -> Result<Hlc, RequestError> {
         let (budget, mut reads) = (&Budget::new(context, self.env.now()), Vec::new());
         for (table, write) in tables.iter().zip(writes) {
-            if write.over_what_is_here {
+            let is_lww = table.def.options.policy == ConflictPolicy::Lww;
+            if write.over_what_is_here || is_lww && write.value.is_none() {
                 reads.push(async move {
                     let left = budget.left(self.env.now());
-                    let seen = self.seen_by_read(&left, table, &write.row.key, level).await?;
-                    write.context.union_with(&seen.unwrap_or_default());
-                    Ok::<(), RequestError>(())
+                    let read = self.read_before(&left, table, &write.row.key, level).await?;
+                    let Some(GetDone { row, reader, .. }) = read else { return Ok(None) };
+                    if !is_lww {
+                        write.context.union_with(&reader.unwrap_or_default());
+                    }
+                    let stamps = row.entries().iter().map(|entry| entry.stamp.next());
+                    Ok::<_, RequestError>(stamps.max().filter(|_| is_lww))
                 });
             }
         }
-        let mut reads = stream::iter(reads).buffered(KEYS_AT_ONCE);
-        while reads.next().await.transpose()?.is_some() {}
-        Ok(())
+        let (mut reads, mut floor) = (stream::iter(reads).buffered(KEYS_AT_ONCE), Hlc::ZERO);
+        while let Some(stamp) = reads.next().await.transpose()? {
+            floor = floor.max(stamp.unwrap_or_default());
+        }
+        Ok(floor)
     }
 
-    /// What a read at `level` covers. There is no read at ANY, which must not depend on a replica.
-    async fn seen_by_read(
+    /// There is no read at ANY, which must not depend on a replica.
+    async fn read_before(
         &self,
         context: &CallContext,
         table: &TableRef,
         key: &Bytes,
         level: ConsistencyLevel,
-    ) -> Result<Option<Context>, RequestError> {
+    ) -> Result<Option<GetDone>, RequestError> {
         if level == ConsistencyLevel::Any {
             return Ok(None);
         }
-        Ok(self.reads.get_row(context, table, key, level, true, None).await?.reader)
+        self.reads.get_row(context, table, key, level, true, None).await.map(Some)
     }
 }

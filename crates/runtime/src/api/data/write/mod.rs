@@ -12,7 +12,7 @@ use meridian_service::{
     CallContext, Condition, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, Request,
     RequestError,
 };
-use meridian_store::{Store, WriteContext};
+use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, NodeId, TableName, WriteId};
 
 use super::another_replica_may_lead;
@@ -184,10 +184,9 @@ impl Writes {
             return Ok(PutOutcome { applied: false, existed, ..PutOutcome::default() });
         }
         let mut resolved = self.resolver.resolve(table, item, before.as_ref())?;
-        if resolved.write.context == WriteContext::WhatIsHere {
+        if resolved.write.value.is_none() {
             let budget = Budget::new(&context, self.env.now());
-            let seen = self.context_of_delete(&context, table, &resolved.key, consistency);
-            resolved.write.context = Box::pin(seen).await?;
+            Box::pin(self.cover_delete(&context, table, &mut resolved, consistency)).await?;
             context = budget.left(self.env.now());
         }
         if self.sibling_caps.needs_cap_check(table, &resolved.key, resolved.write.value.as_ref()) {
