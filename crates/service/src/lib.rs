@@ -15,6 +15,7 @@ mod function;
 mod heat;
 mod layout;
 mod outcome;
+mod precondition;
 mod request;
 mod shard;
 mod transaction;
@@ -36,6 +37,7 @@ pub use outcome::{
     BatchOutcome, ClusterView, DcView, DifferingRow, GetOutcome, NodeView, Outcome, PutOutcome,
     ReadValue, ReplicaRow, ScanOutcome, ScanRow, SessionOutcome, TableView, TouchOutcome, Verified,
 };
+pub use precondition::{Precondition, ValueVersion, Versions};
 pub use request::{
     AcceptLoss, AtomicBatch, Batch, CallContext, ChangeTable, Condition, CreateKeyspace,
     CreateTable, Delete, Expiry, Get, InSession, MultiGet, Put, PutItem, Request, Scan,

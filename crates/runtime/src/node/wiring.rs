@@ -11,8 +11,8 @@ use crate::api::admin::{
     RepairAdmin, Schema, Status,
 };
 use crate::api::data::{
-    Executor, MultiKey, Reads, Resolver, RowReader, Scans, SerialOps, SiblingCaps, Transactions,
-    TypedWrites, Writes,
+    Executor, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans, SerialOps, SiblingCaps,
+    Transactions, TypedWrites, Writes,
 };
 use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, KnownTopology, Peers};
@@ -180,11 +180,13 @@ impl Subsystems {
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);
         let reads = build!(Reads: env store cluster rpc replica read_coordinator resolver row_reader
             serial);
-        let executor = build!(Executor: env rpc load replica evaluator leadership);
+        let plain_evaluator = build!(PlainEvaluator: env store cluster replica resolver row_reader
+            sibling_caps);
+        let executor = build!(Executor: env rpc load replica evaluator plain_evaluator leadership);
         let transactions = build!(Transactions: env store cluster rpc leadership resolver executor);
         let typed_writes = build!(TypedWrites: env resolver transactions);
         let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
-            row_reader serial sibling_caps reads typed_writes);
+            row_reader serial sibling_caps reads typed_writes transactions);
         let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
         let multi_key = build!(MultiKey: env store cluster batches resolver sibling_caps reads
             writes);

@@ -1,6 +1,6 @@
 //! Deletes and conditional puts on a replica that has missed a write.
 
-use meridian_service::{AtomicBatch, Batch, Delete, TableWrite};
+use meridian_service::{AtomicBatch, Batch, Condition, Delete, TableWrite};
 use meridian_types::ConflictPolicy;
 use meridian_types::ConsistencyLevel::{All, Quorum};
 
@@ -54,4 +54,49 @@ fn a_delete_without_a_context_removes_what_a_read_would_see() {
             assert_eq!(got, Ok(Outcome::Got(Default::default())), "{policy:?} {request:?}");
         }
     }
+}
+
+fn put_if(key: &str, value: &str, condition: Condition) -> Request {
+    let Request::Put(put) = put(key, value, Quorum) else { unreachable!() };
+    Request::Put(Put { condition: Some(condition), ..put })
+}
+
+fn is_applied(outcome: Result<Outcome, RequestError>) -> bool {
+    let Ok(Outcome::Put(done)) = outcome else { panic!("{outcome:?}") };
+    done.applied
+}
+
+#[test]
+fn a_condition_sees_the_missed_write() {
+    for (condition, applies) in [(Condition::Absent, false), (Condition::Present, true)] {
+        let cluster = after_missed_put(cities(), ConflictPolicy::Siblings);
+        let outcome = cluster.world.run(cluster.call(3, put_if("key", "other", condition)));
+        assert_eq!(is_applied(outcome), applies);
+    }
+}
+
+#[test]
+fn one_of_concurrent_puts_if_absent_wins() {
+    let cluster = Cluster::of(3);
+    cluster.world.pass(30_000);
+    for key in ["a", "b", "c", "d"] {
+        let put = |node: u32| cluster.call(node, put_if(key, &node.to_string(), Condition::Absent));
+        let outcomes = cluster.world.run(futures::future::join_all([1, 2, 3].map(put)));
+        let winners = (1..).zip(outcomes).filter(|(_, outcome)| is_applied(outcome.clone()));
+        let winners: Vec<String> = winners.map(|(node, _): (u32, _)| node.to_string()).collect();
+        assert_eq!(winners.len(), 1, "{key}");
+        assert_eq!(cluster.get(1, key, All), winners);
+    }
+}
+
+#[test]
+fn a_retried_put_if_absent_is_reported_as_applied() {
+    let cluster = Cluster::of(3);
+    cluster.world.pass(30_000);
+    let Request::Put(mut put) = put_if("key", "value", Condition::Absent) else { unreachable!() };
+    put.item.write_id = Some(meridian_types::WriteId(Uuid::from_u128(7)));
+    for node in [1, 2] {
+        assert!(is_applied(cluster.world.run(cluster.call(node, Request::Put(put.clone())))));
+    }
+    assert_eq!(cluster.entries_at(1, "key"), 1);
 }

@@ -85,6 +85,13 @@ impl Store {
         self.inner.mint(row, write, now)
     }
 
+    /// The delta that an earlier attempt with this write ID wrote to a row, if it is remembered.
+    #[must_use]
+    pub fn earlier_delta(&self, row: &RowKey, id: WriteId, now: Millis) -> Option<Delta> {
+        let token = self.inner.locate(row).ok()?.token;
+        self.inner.write_ids.find(id, row.table, token, now).map(|delta| Delta::clone(&delta))
+    }
+
     /// Applies a delta that another replica minted, unless its dot is known (rule 4). Of a table that was dropped it is
     /// known from then on, and nothing else.
     ///

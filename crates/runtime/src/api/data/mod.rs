@@ -27,7 +27,7 @@ pub(crate) use serial::SerialOps;
 pub(crate) use sibling_caps::SiblingCaps;
 pub(crate) use transact::{Executor, Transactions};
 pub(crate) use typed::TypedWrites;
-pub(crate) use write::Writes;
+pub(crate) use write::{PlainEvaluator, Writes};
 
 /// Whether a leading replica refused a write without effect, for a reason that may be its own.
 ///

@@ -132,7 +132,7 @@ pub(super) fn new_end(expiry: Expiry, table: &TableRef, now: Millis) -> Option<O
     }
 }
 
-fn kept_expiry(before: Option<&GetOutcome>) -> Result<Option<Millis>, RequestError> {
+pub(super) fn kept_expiry(before: Option<&GetOutcome>) -> Result<Option<Millis>, RequestError> {
     match before.map(|before| before.values.as_slice()) {
         None | Some([]) => Ok(None),
         Some([value]) => Ok(value.expires),

@@ -47,7 +47,15 @@ impl RowReader {
         table: &TableRef,
         row: &Row,
     ) -> Result<Vec<ReadValue>, RequestError> {
-        let values = self.resolver.visible_values(row);
+        self.merge_values(table, self.resolver.visible_values(row)).await
+    }
+
+    /// As [`Self::shown_values`], from the row's visible values.
+    pub(super) async fn merge_values(
+        self: &Arc<Self>,
+        table: &TableRef,
+        values: Vec<ReadValue>,
+    ) -> Result<Vec<ReadValue>, RequestError> {
         match &table.def.options.merge {
             Some(merge) if values.len() > 1 && !broken(Mutation::ShowSiblings) => {
                 Box::pin(self.merged(merge, values)).await

@@ -11,6 +11,7 @@ use meridian_service::{
 };
 use meridian_types::{ConsistencyLevel, VnodeId};
 
+use crate::api::data::PlainEvaluator;
 use crate::api::data::rows::raised_read_error;
 use crate::cluster::TableRef;
 use crate::coordinate::{Group, Leadership, MaybeSession, Need, OpenSession, Turn, read_level};
@@ -33,6 +34,7 @@ pub(crate) struct Executor {
     load: Arc<Load>,
     replica: Arc<Replica>,
     evaluator: Arc<Evaluator>,
+    plain: Arc<PlainEvaluator>,
     leadership: Arc<Leadership>,
     running: AtomicUsize,
     /// The time until which a stopping node keeps its links.
@@ -55,10 +57,11 @@ impl Executor {
         load: Arc<Load>,
         replica: Arc<Replica>,
         evaluator: Arc<Evaluator>,
+        plain: Arc<PlainEvaluator>,
         leadership: Arc<Leadership>,
     ) -> Self {
         let (running, busy_until) = (AtomicUsize::new(0), AtomicU64::new(0));
-        Self { env, rpc, load, replica, evaluator, leadership, running, busy_until }
+        Self { env, rpc, load, replica, evaluator, plain, leadership, running, busy_until }
     }
 
     /// Refuses a forwarded transaction while the node is stopping. Its coordinator then turns to
@@ -104,6 +107,9 @@ impl Executor {
             if let Some(session) = session {
                 session.note_clock(keyspace, vnode, &clock, read_level(level));
             }
+            if !table.is_typed() {
+                return Box::pin(self.plain.merge_siblings(table, outcome?)).await;
+            }
             return outcome;
         }
         let basis = match retried {
@@ -130,6 +136,10 @@ impl Executor {
     ) -> Result<(Turn, Evaluated), RequestError> {
         let (level, leads) = (transaction.consistency, !transaction.read_only);
         let mut preparations = 0;
+        let plain = match table.is_typed() {
+            true => None,
+            false => Some(Box::pin(self.plain.prepare(table, transaction)).await?),
+        };
         loop {
             let turn =
                 self.leadership.prepare(budget, table, vnode, (level, *read_at), leads).await;
@@ -142,7 +152,13 @@ impl Executor {
             }
             self.load.check_time(&budget.left(self.env.now()), level)?;
             self.rpc.check_room()?;
-            let evaluate = || self.evaluator.evaluate(table, transaction, Some(turn.epoch()));
+            let epoch = Some(turn.epoch());
+            let evaluate = || match &plain {
+                None => self.evaluator.evaluate(table, transaction, epoch),
+                Some(plain) => {
+                    self.plain.evaluate(table, (transaction, plain), epoch).map(Attempt::Done)
+                }
+            };
             match self.leadership.exclusively(&turn, evaluate, new_group).transpose()? {
                 Some(Attempt::Done(evaluated)) => return Ok((turn, evaluated)),
                 Some(Attempt::NeedsIndex(index)) => {

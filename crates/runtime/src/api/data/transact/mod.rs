@@ -105,7 +105,7 @@ impl Transactions {
                 return Err(invalid("the keys of a transaction must share one hash slot"));
             }
         }
-        Ok((self.resolver.typed_table(&transaction.table, level)?, vnode))
+        Ok((self.cluster.table(&transaction.table)?, vnode))
     }
 
     /// Tries the candidates in order. A transaction that may have been applied is never sent to

@@ -1,6 +1,8 @@
 //! Writes of single keys: puts, deletes, changes of expiry.
 
+mod conditional;
 mod delete;
+mod evaluate;
 mod session;
 mod touch;
 
@@ -9,8 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::{Route, route};
 use meridian_service::{
-    CallContext, Condition, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, Request,
-    RequestError,
+    CallContext, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, Request, RequestError,
 };
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, NodeId, TableName, WriteId};
@@ -21,6 +22,7 @@ use super::resolve::{ResolvedWrite, Resolver};
 use super::rows::RowReader;
 use super::serial::{SerialOps, scope_of};
 use super::sibling_caps::SiblingCaps;
+use super::transact::Transactions;
 use super::typed::TypedWrites;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Intents, MaybeSession, WriteCoordinator, read_level};
@@ -28,6 +30,8 @@ use crate::env::Env;
 use crate::load::{Budget, Forwarded};
 use crate::net::Rpc;
 use crate::replica::Replica;
+
+pub(crate) use evaluate::PlainEvaluator;
 
 /// Serves puts, deletes and expiry changes of single keys.
 pub(crate) struct Writes {
@@ -44,6 +48,7 @@ pub(crate) struct Writes {
     sibling_caps: Arc<SiblingCaps>,
     reads: Arc<Reads>,
     typed_writes: Arc<TypedWrites>,
+    transactions: Arc<Transactions>,
 }
 
 impl Writes {
@@ -62,6 +67,7 @@ impl Writes {
         sibling_caps: Arc<SiblingCaps>,
         reads: Arc<Reads>,
         typed_writes: Arc<TypedWrites>,
+        transactions: Arc<Transactions>,
     ) -> Self {
         Self {
             env,
@@ -77,13 +83,14 @@ impl Writes {
             sibling_caps,
             reads,
             typed_writes,
+            transactions,
         }
     }
 
     pub(crate) async fn put(
         self: &Arc<Self>,
         context: &CallContext,
-        put: Put,
+        mut put: Put,
         forwarded: Forwarded,
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
@@ -95,6 +102,13 @@ impl Writes {
             let written =
                 Box::pin(self.typed_writes.put_value(context, &table, put, forwarded, session));
             return written.await.map(Outcome::Put);
+        }
+        if put.condition.is_some() {
+            // A write at ANY may be logged on a node that cannot check its condition.
+            put.consistency = read_level(put.consistency);
+            if self.cluster.all_upgraded() {
+                return Box::pin(self.put_conditionally(context, put, forwarded, session)).await;
+            }
         }
         if let Some(session) = session {
             let written = Box::pin(self.put_in_session(context, &table, put, forwarded, session));
@@ -175,12 +189,7 @@ impl Writes {
             None
         };
         let existed = before.as_ref().map(|before| !before.values.is_empty());
-        let holds = match condition {
-            None => true,
-            Some(Condition::Absent) => existed == Some(false),
-            Some(Condition::Present) => existed == Some(true),
-        };
-        if !holds {
+        if condition.is_some_and(|condition| !condition.holds(existed == Some(true))) {
             return Ok(PutOutcome { applied: false, existed, ..PutOutcome::default() });
         }
         let mut resolved = self.resolver.resolve(table, item, before.as_ref())?;

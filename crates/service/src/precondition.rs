@@ -1,0 +1,155 @@
+//! Versions of values, and the conditions on them that a write can carry.
+
+use std::fmt;
+use std::str::FromStr;
+
+use meridian_types::{Hlc, murmur3};
+
+use crate::{Condition, ReadValue, RequestError};
+
+/// Identifies one write of a value. Its text is the `ETag` of the REST API, without the quotes.
+///
+/// A timestamp alone would not do: two nodes can issue the same one, and a merged value or a
+/// counter changes under its timestamp when an older write arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ValueVersion(u128);
+
+impl ValueVersion {
+    /// The version of `value` if it was written with this timestamp.
+    #[must_use]
+    pub fn new(stamp: Hlc, value: &[u8]) -> Self {
+        Self(u128::from(stamp.0) << 64 | murmur3::x64_128(value) >> 64)
+    }
+}
+
+impl ReadValue {
+    /// The version of this value, for a [`Precondition`].
+    #[must_use]
+    pub fn version(&self) -> ValueVersion {
+        ValueVersion::new(self.stamp, &self.value)
+    }
+}
+
+impl fmt::Display for ValueVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl FromStr for ValueVersion {
+    type Err = RequestError;
+
+    fn from_str(text: &str) -> Result<Self, RequestError> {
+        let version = u128::from_str_radix(text, 16).ok().map(Self);
+        version.filter(|version| version.to_string() == text).ok_or_else(|| {
+            let why = "a version is 32 lowercase hexadecimal digits".to_owned();
+            RequestError::InvalidArgument { what: "version", why }
+        })
+    }
+}
+
+/// The versions that a condition names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Versions {
+    /// Every version: `*` in HTTP.
+    Any,
+    /// These versions.
+    Listed(Vec<ValueVersion>),
+}
+
+impl Versions {
+    /// Whether the value has one of these versions.
+    #[must_use]
+    pub fn contains(&self, value: &ReadValue) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Listed(versions) => versions.contains(&value.version()),
+        }
+    }
+}
+
+/// A condition on the current values of a key, as in RFC 9110. The default always holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Precondition {
+    /// The key has a value, and each of its siblings has one of these versions.
+    pub if_match: Option<Versions>,
+    /// No value of the key has one of these versions.
+    pub if_none_match: Option<Versions>,
+}
+
+impl Precondition {
+    /// Requires both conditions, where they are given.
+    #[must_use]
+    pub const fn new(if_match: Option<Versions>, if_none_match: Option<Versions>) -> Self {
+        Self { if_match, if_none_match }
+    }
+
+    /// Requires that the key has a value, and only values with these versions.
+    #[must_use]
+    pub fn matching(versions: impl IntoIterator<Item = ValueVersion>) -> Self {
+        Self::new(Some(Versions::Listed(versions.into_iter().collect())), None)
+    }
+
+    /// Whether the condition holds for a key with these values.
+    #[must_use]
+    pub fn holds(&self, values: &[ReadValue]) -> bool {
+        let all = |versions: &Versions| values.iter().all(|value| versions.contains(value));
+        let any = |versions: &Versions| values.iter().any(|value| versions.contains(value));
+        self.if_match.as_ref().is_none_or(|versions| !values.is_empty() && all(versions))
+            && !self.if_none_match.as_ref().is_some_and(any)
+    }
+
+    /// The equivalent [`Condition`], if there is one.
+    #[must_use]
+    pub const fn as_condition(&self) -> Option<Condition> {
+        match (&self.if_match, &self.if_none_match) {
+            (Some(Versions::Any), None) => Some(Condition::Present),
+            (None, Some(Versions::Any)) => Some(Condition::Absent),
+            _ => None,
+        }
+    }
+}
+
+impl Condition {
+    /// Whether the condition holds for a key that has a value, or has none.
+    #[must_use]
+    pub const fn holds(self, exists: bool) -> bool {
+        matches!(self, Self::Present) == exists
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn value(stamp: u64, text: &'static str) -> ReadValue {
+        ReadValue { value: Bytes::from_static(text.as_bytes()), stamp: Hlc(stamp), expires: None }
+    }
+
+    #[test]
+    fn a_version_changes_with_the_timestamp_and_with_the_value() {
+        let version = value(1, "a").version();
+        assert_ne!(version, value(2, "a").version());
+        assert_ne!(version, value(1, "b").version());
+        assert_eq!(version.to_string().parse(), Ok(version));
+        for text in ["", "1", &format!("+{}", "0".repeat(31)), &"A".repeat(32)] {
+            assert!(text.parse::<ValueVersion>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn if_match_must_name_every_sibling() {
+        let siblings = [value(1, "a"), value(2, "b")];
+        let [a, b] = [0, 1].map(|at| siblings[at].version());
+        assert!(Precondition::matching([a, b]).holds(&siblings));
+        assert!(Precondition::matching([a, b]).holds(&siblings[1..]));
+        assert!(!Precondition::matching([b]).holds(&siblings));
+        assert!(!Precondition::matching([a, b]).holds(&[]));
+        let not_a = Precondition::new(None, Some(Versions::Listed(vec![a])));
+        assert!(!not_a.holds(&siblings) && not_a.holds(&siblings[1..]) && not_a.holds(&[]));
+    }
+}
