@@ -5,11 +5,14 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_service::{AdminCall, Effect, InSession, Outcome, Request, SessionOutcome};
+use meridian_service::{
+    AdminCall, Effect, InSession, Outcome, Precondition, Request, SessionOutcome,
+};
 use meridian_types::RequestId;
 use meridian_wire::client::{Malformed, REQUEST_ID, SESSION, error_of};
 use meridian_wire::operations::{NODE, RawCodec, grpc_path};
 use meridian_wire::v1::admin_client::AdminClient;
+use meridian_wire::v1::conditional_client::ConditionalClient;
 use meridian_wire::v1::kv_client::KvClient;
 use meridian_wire::{v1, why};
 use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
@@ -67,7 +70,27 @@ impl Sendable for Request {
     }
 
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
-        Box::pin(envelope.ask(to, self.clone()))
+        Box::pin(envelope.ask(to, self.clone(), None))
+    }
+}
+
+/// A put, possibly in a session, and its precondition.
+pub(crate) struct ConditionalCall<'a>(pub(crate) Request, pub(crate) &'a Precondition);
+
+impl Sendable for ConditionalCall<'_> {
+    type Response = Outcome;
+
+    fn writes(&self) -> bool {
+        true
+    }
+
+    /// A replica that has forgotten the write ID would find the write's own value.
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
+        Box::pin(envelope.ask(to, self.0.clone(), Some(self.1)))
     }
 }
 
@@ -157,20 +180,38 @@ impl Envelope<'_> {
     }
 
     /// Asks a node, as part of a session where the request is.
-    async fn ask(&self, channel: Channel, request: Request) -> Result<Outcome, Failure> {
+    async fn ask(
+        &self,
+        channel: Channel,
+        request: Request,
+        precondition: Option<&Precondition>,
+    ) -> Result<Outcome, Failure> {
         let Request::InSession(InSession { tokens, request }) = request else {
-            return self.ask_one(channel, request).await;
+            return self.ask_one(channel, request, precondition).await;
         };
         let session = SessionCall { tokens, token: Mutex::default() };
         let inside = Envelope { session: Some(&session), ..*self };
-        let outcome = Box::new(inside.ask_one(channel, *request).await?);
+        let outcome = Box::new(inside.ask_one(channel, *request, precondition).await?);
         match session.token.into_inner().unwrap_or_else(PoisonError::into_inner) {
             Some(token) => Ok(Outcome::InSession(SessionOutcome { token, outcome })),
             None => Err(Failure::Malformed(Malformed { what: "session" })),
         }
     }
 
-    fn ask_one(&self, channel: Channel, request: Request) -> Asking<'_> {
+    async fn put_if(&self, channel: Channel, put: v1::PutIfRequest) -> Result<Outcome, Failure> {
+        let mut client = ConditionalClient::new(channel).max_encoding_message_size(usize::MAX);
+        Ok(Outcome::Put(self.answered(client.put_if(self.around(put)).await?).into()))
+    }
+
+    fn ask_one(
+        &self,
+        channel: Channel,
+        request: Request,
+        precondition: Option<&Precondition>,
+    ) -> Asking<'_> {
+        if let (Request::Put(put), Some(precondition)) = (&request, precondition) {
+            return Box::pin(self.put_if(channel, (put.clone(), precondition).into()));
+        }
         match request {
             Request::Get(_)
             | Request::Put(_)

@@ -8,8 +8,8 @@ use meridian_service::{
     AcceptLoss, AtomicBatch, Batch, BatchOutcome, Change, ChangeLayout, ChangeOutcome, ChangeTable,
     ClusterView, CreateKeyspace, CreateTable, Delete, Diagnose, Diagnosis, Effect, FunctionView,
     Get, GetOutcome, Heat, Hot, InSession, KeyOutcome, LayoutView, MergeFunctions, MultiGet,
-    Outcome, Put, PutOutcome, ReadKey, ReplicaRow, Request, RequestError, Scan, ScanOutcome,
-    SessionOutcome, TableView, Touch, TouchOutcome, Verified, Verify,
+    Outcome, Precondition, Put, PutOutcome, ReadKey, ReplicaRow, Request, RequestError, Scan,
+    ScanOutcome, SessionOutcome, TableView, Touch, TouchOutcome, Verified, Verify,
 };
 use meridian_types::{ConsistencyLevel, KeyspaceDef, RequestId, TableDef, TableName, WriteId};
 use meridian_wire::operations::AdminOperation;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use uuid::Uuid;
 
-use crate::call::{Envelope, OperationCall, Sendable, error_from};
+use crate::call::{ConditionalCall, Envelope, OperationCall, Sendable, error_from};
 use crate::endpoints::Endpoints;
 use crate::retry::{Next, after};
 use crate::session::{Kept, Session};
@@ -103,14 +103,39 @@ impl Client {
     /// # Errors
     /// Returns the last attempt's error, unless only an earlier attempt may have changed data.
     pub async fn call(&self, request: Request) -> Result<Outcome, ClientError> {
+        self.call_if(request, None).await
+    }
+
+    /// Writes a key, or deletes it if the item has no value, provided that the precondition holds.
+    /// [`PutOutcome::applied`] says whether it did. A write that matches listed versions replaces
+    /// those values.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. The write is not retried after an unknown outcome.
+    pub async fn put_if(
+        &self,
+        put: Put,
+        precondition: &Precondition,
+    ) -> Result<PutOutcome, ClientError> {
+        match self.call_if(Request::Put(put), Some(precondition)).await? {
+            Outcome::Put(done) => Ok(done),
+            _ => Err(self.other_kind()),
+        }
+    }
+
+    async fn call_if(
+        &self,
+        request: Request,
+        precondition: Option<&Precondition>,
+    ) -> Result<Outcome, ClientError> {
         let Some(session) = self.session.as_ref().filter(|_| request.may_be_in_session()) else {
-            return self.call_once(request).await;
+            return self.call_once(request, precondition).await;
         };
         // Never closed, so there is room when those before have ended.
         let room = session.room.acquire().await;
         let tokens = session.tokens();
         let inside = InSession { tokens: tokens.clone(), request: Box::new(request) };
-        let outcome = self.call_once(Request::InSession(inside)).await?;
+        let outcome = self.call_once(Request::InSession(inside), precondition).await?;
         let Outcome::InSession(SessionOutcome { token, outcome }) = outcome else {
             return Err(self.other_kind());
         };
@@ -136,9 +161,16 @@ impl Client {
         self.session.as_ref().map(|session| session.tokens()).unwrap_or_default()
     }
 
-    async fn call_once(&self, mut request: Request) -> Result<Outcome, ClientError> {
+    async fn call_once(
+        &self,
+        mut request: Request,
+        precondition: Option<&Precondition>,
+    ) -> Result<Outcome, ClientError> {
         name_writes(&mut request);
-        self.send(&request).await
+        match precondition {
+            Some(precondition) => self.send(&ConditionalCall(request, precondition)).await,
+            None => self.send(&request).await,
+        }
     }
 
     /// Runs an [admin operation](crate::operations) on whichever node the client reaches. Use

@@ -105,9 +105,10 @@ pub use meridian_service::{
     DifferingRow, Effect, End, Expiry, Finding, FunctionView, Get, GetOutcome, GoldenMerge, Heat,
     Hot, HotKey, HotVnode, KeyElement, KeyOutcome, KeyPart, LayoutEdit, LayoutFlow, LayoutProgress,
     LayoutStep, LayoutView, MergeFunctions, Mistyped, ModuleState, ModuleView, MultiGet, NewNode,
-    NodeFacts, NodeShare, Only, Outcome, Pop, Put, PutItem, PutOutcome, Rates, ReadKey, ReadValue,
-    RegisterModule, ReplicaRow, Request, RequestError, Scan, ScanOutcome, ScanRow, Severity, Shows,
-    Step, StepOutcome, TableChange, TableView, TableWrite, Touch, TouchOutcome, Verified, Verify,
+    NodeFacts, NodeShare, Only, Outcome, Pop, Precondition, Put, PutItem, PutOutcome, Rates,
+    ReadKey, ReadValue, RegisterModule, ReplicaRow, Request, RequestError, Scan, ScanOutcome,
+    ScanRow, Severity, Shows, Step, StepOutcome, TableChange, TableView, TableWrite, Touch,
+    TouchOutcome, ValueVersion, Verified, Verify, Versions,
 };
 pub use meridian_types::{
     ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, Strength, TableDef, TableEdit,

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use meridian_service::{
-    Batch, BatchOutcome, Delete, Expiry, Get, GetOutcome, MultiGet, Put, PutItem, PutOutcome,
-    ReadValue, ReplicaRow, RequestError, Scan, ScanOutcome, Touch, TouchOutcome,
+    Batch, BatchOutcome, Delete, Expiry, Get, GetOutcome, MultiGet, Precondition, Put, PutItem,
+    PutOutcome, ReadValue, ReplicaRow, RequestError, Scan, ScanOutcome, Touch, TouchOutcome,
 };
 use meridian_types::{ConsistencyLevel, TableName};
 
@@ -110,19 +110,43 @@ impl Table {
         self.put_item(item(read.key.clone(), Some(value.into()), read.context.clone())).await
     }
 
+    /// Writes a key if the precondition holds; see [`Client::put_if`].
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn put_if(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        precondition: &Precondition,
+    ) -> Result<PutOutcome, ClientError> {
+        let put = self.put_of(item(key.into(), Some(value.into()), None));
+        self.client.put_if(put, precondition).await
+    }
+
+    /// Deletes a key if the precondition holds; see [`Client::put_if`].
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn delete_if(
+        &self,
+        key: impl Into<Bytes>,
+        precondition: &Precondition,
+    ) -> Result<PutOutcome, ClientError> {
+        self.client.put_if(self.put_of(item(key.into(), None, None)), precondition).await
+    }
+
     /// Writes a key with an explicit expiry, causal context or write id.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn put_item(&self, item: PutItem) -> Result<PutOutcome, ClientError> {
-        let put = Put {
-            table: self.name.clone(),
-            item,
-            condition: None,
-            consistency: self.consistency,
-            with_context: false,
-        };
-        self.client.put(put).await
+        self.client.put(self.put_of(item)).await
+    }
+
+    fn put_of(&self, item: PutItem) -> Put {
+        let (table, consistency) = (self.name.clone(), self.consistency);
+        Put { table, item, condition: None, consistency, with_context: false }
     }
 
     /// Deletes the values that a read at this handle's level would return.

@@ -115,8 +115,15 @@ impl Front {
         request: Request,
     ) -> Result<Outcome, RequestError> {
         let front = self.clone();
-        let task = self.tasks.spawn(async move { front.call(context, request).await });
-        match task.await {
+        self.to_the_end(async move { front.call(context, request).await }).await
+    }
+
+    /// As [`Self::call_to_the_end`], for a request of several steps.
+    pub(crate) async fn to_the_end(
+        &self,
+        steps: impl Future<Output = Result<Outcome, RequestError>> + Send + 'static,
+    ) -> Result<Outcome, RequestError> {
+        match self.tasks.spawn(steps).await {
             Ok(result) => result,
             Err(ended) => match ended.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),

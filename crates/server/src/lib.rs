@@ -22,6 +22,7 @@
 
 mod clock;
 mod codes;
+mod conditional;
 mod doors;
 mod front;
 mod grpc;

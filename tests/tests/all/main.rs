@@ -4,6 +4,7 @@
 
 mod cli;
 mod clocks;
+mod conditions;
 mod datacenters;
 mod disk_faults;
 mod docs;

@@ -7,7 +7,7 @@ use clap::Args;
 use futures::future::join_all;
 use meridian_client::operations::AdminOperation;
 use meridian_client::{Client, ClientError, ClientOptions};
-use meridian_service::{Effect, Outcome, Request, RequestError};
+use meridian_service::{Effect, Outcome, Precondition, Put, PutOutcome, Request, RequestError};
 use meridian_types::ConsistencyLevel;
 use meridian_types::duration::ParseDurationError;
 
@@ -120,6 +120,22 @@ impl Session {
             kept.save()?;
         }
         Ok(outcome)
+    }
+
+    /// As [`Self::call`], for a write with a precondition.
+    pub(crate) async fn put_if(
+        &self,
+        put: Put,
+        precondition: &Precondition,
+    ) -> Result<PutOutcome, Failure> {
+        let client = self.kept.as_ref().map_or(&self.client, SessionFile::client);
+        let done = client.put_if(put, precondition).await;
+        let done = done.map_err(|error| failure(error, &self.addresses));
+        let done = explain_wrong_port(done, &self.addresses).await?;
+        if let Some(kept) = &self.kept {
+            kept.save()?;
+        }
+        Ok(done)
     }
 
     /// Runs an admin operation on the named node, or on the contacted one.

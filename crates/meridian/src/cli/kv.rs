@@ -7,7 +7,8 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use meridian_service::{
-    Condition, Delete, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, Request,
+    Condition, Delete, Expiry, Get, GetOutcome, Outcome, Precondition, Put, PutItem, PutOutcome,
+    Request, ValueVersion,
 };
 use meridian_types::{Millis, TableName, WriteId};
 use serde_json::{Map, Value, json};
@@ -56,6 +57,9 @@ pub(super) struct PutArgs {
     /// Write only if the key exists.
     #[arg(long)]
     if_present: bool,
+    /// Replace the value only if it has this version, from `get --json`. Repeat for each sibling.
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["if_absent", "if_present"])]
+    if_version: Vec<ValueVersion>,
     #[command(flatten)]
     level: LevelArgs,
     #[command(flatten)]
@@ -73,6 +77,9 @@ pub(super) struct DelArgs {
     /// Causal context printed by `get`; delete only the values that were read.
     #[arg(long, default_value = "", hide_default_value = true)]
     context: String,
+    /// Delete the value only if it has this version, from `get --json`. Repeat for each sibling.
+    #[arg(long, value_name = "VERSION")]
+    if_version: Vec<ValueVersion>,
     #[command(flatten)]
     level: LevelArgs,
     #[command(flatten)]
@@ -170,14 +177,12 @@ pub(super) async fn put(args: &PutArgs, output: Output) -> Result<(), Failure> {
         context,
         write_id: Some(new_write_id()),
     };
-    let request = Request::Put(Put {
-        table: args.table.clone(),
-        item,
-        condition,
-        consistency: args.level.consistency,
-        with_context: true,
-    });
-    let put = session.ask(request, written).await?;
+    let (table, consistency) = (args.table.clone(), args.level.consistency);
+    let put = Put { table, item, condition, consistency, with_context: true };
+    let put = match args.if_version.as_slice() {
+        [] => session.ask(Request::Put(put), written).await?,
+        versions => session.put_if(put, &Precondition::matching(versions.to_vec())).await?,
+    };
     if output.json {
         output.line(written_json(&put))?;
     } else if put.applied {
@@ -200,15 +205,17 @@ pub(super) async fn put(args: &PutArgs, output: Output) -> Result<(), Failure> {
 
 pub(super) async fn del(args: &DelArgs, output: Output) -> Result<(), Failure> {
     let session = args.connect.open_in(&args.session).await?;
-    let request = Request::Delete(Delete {
-        table: args.table.clone(),
-        key: Bytes::from(args.key.clone()),
-        context: show::parse_context(&args.context)?,
-        write_id: Some(new_write_id()),
-        consistency: args.level.consistency,
-        report_existed: true,
-    });
-    let deleted = session.ask(request, written).await?;
+    let (table, consistency) = (args.table.clone(), args.level.consistency);
+    let (key, write_id) = (Bytes::from(args.key.clone()), Some(new_write_id()));
+    let context = show::parse_context(&args.context)?;
+    let deleted = if args.if_version.is_empty() {
+        let delete = Delete { table, key, context, write_id, consistency, report_existed: true };
+        session.ask(Request::Delete(delete), written).await?
+    } else {
+        let item = PutItem { key, value: None, expiry: Expiry::Never, context, write_id };
+        let put = Put { table, item, condition: None, consistency, with_context: false };
+        session.put_if(put, &Precondition::matching(args.if_version.clone())).await?
+    };
     if !deleted.applied {
         return Err(Failure::No(written_since(&args.key)));
     }
@@ -219,7 +226,7 @@ pub(super) async fn del(args: &DelArgs, output: Output) -> Result<(), Failure> {
     output.answer(&written_json(&deleted), said)
 }
 
-/// What a context at `SERIAL` or `LOCAL_SERIAL` is for.
+/// Why a write with a version, or with a context at a serial level, was refused.
 fn written_since(key: impl std::fmt::Display) -> String {
     format!("nothing was written: `{key}` has changed since it was read")
 }

@@ -33,6 +33,7 @@ pub(crate) fn values(values: &[ReadValue]) -> Vec<Value> {
         let mut object = Map::new();
         put_bytes(&mut object, "value", &read.value);
         object.insert("stamp".to_owned(), Value::from(read.stamp.to_string()));
+        object.insert("version".to_owned(), Value::from(read.version().to_string()));
         object.insert("written".to_owned(), Value::from(time(read.stamp.millis())));
         object.insert("expires".to_owned(), json!(read.expires.map(time)));
         Value::from(object)

@@ -13,6 +13,7 @@ use meridian_types::{Millis, RequestId};
 use meridian_wire::client::{Defaults, REQUEST_ID, SESSION};
 use meridian_wire::operations::SERVICE as OPERATIONS;
 use meridian_wire::v1::admin_server::AdminServer;
+use meridian_wire::v1::conditional_server::ConditionalServer;
 use meridian_wire::v1::kv_server::KvServer;
 use tokio::net::TcpListener;
 use tonic::metadata::MetadataMap;
@@ -33,7 +34,8 @@ const WAY_BACK_MOST: Duration = Duration::from_millis(500);
 /// Tells clients of `grpc.health.v1` that the door closes.
 pub(crate) struct HealthReporter(tonic_health::server::HealthReporter);
 
-const SERVICES: [&str; 4] = ["", "meridian.v1.Kv", "meridian.v1.Admin", OPERATIONS];
+const CONDITIONAL: &str = "meridian.v1.Conditional";
+const SERVICES: [&str; 5] = ["", "meridian.v1.Kv", "meridian.v1.Admin", CONDITIONAL, OPERATIONS];
 
 impl HealthReporter {
     pub(crate) async fn not_serving(&self) {
@@ -126,14 +128,19 @@ pub(crate) async fn open(
         .max_decoding_message_size(bytes)
         .max_encoding_message_size(usize::MAX);
     let admin = AdminServer::new(Desk { front: front.clone() }).max_decoding_message_size(bytes);
+    let conditional = ConditionalServer::new(Desk { front: front.clone() })
+        .max_decoding_message_size(bytes)
+        .max_encoding_message_size(usize::MAX);
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(meridian_wire::FILE_DESCRIPTOR_SET)
         .with_service_name("meridian.v1.Kv")
         .with_service_name("meridian.v1.Admin")
+        .with_service_name(CONDITIONAL)
         .with_service_name(OPERATIONS)
         .build_v1()?;
     let routes = tonic::service::Routes::new(kv)
         .add_service(admin)
+        .add_service(conditional)
         .add_service(reflection)
         .add_service(health)
         .prepare()

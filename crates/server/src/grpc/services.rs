@@ -5,6 +5,7 @@ use meridian_types::RequestId;
 use meridian_wire::client::{IntoRequest, Malformed, REQUEST_ID, SESSION, status_of};
 use meridian_wire::v1;
 use meridian_wire::v1::admin_server::Admin;
+use meridian_wire::v1::conditional_server::Conditional;
 use meridian_wire::v1::kv_server::Kv;
 use tonic::metadata::BinaryMetadataValue;
 use tonic::{Request, Response, Status};
@@ -30,21 +31,7 @@ impl Desk {
             Ok(request) => self.front.call_to_the_end(context, in_session(session, request)).await,
             Err(refused) => Err(refused),
         };
-        let outcome = result.map_err(|error| with_id(status_of(&error), context.id))?;
-        let (outcome, token) = apart(outcome);
-        let answer = A::try_from(outcome).map_err(|why| {
-            let text = format!("{} unknown: {why}", codes::BUG.id);
-            with_id(Status::internal(text), context.id)
-        })?;
-        let mut response = Response::new(answer);
-        if let Ok(value) = context.id.to_string().parse() {
-            response.metadata_mut().insert(REQUEST_ID, value);
-        }
-        if let Some(token) = token {
-            let token = BinaryMetadataValue::from_bytes(&token);
-            response.metadata_mut().insert_bin(SESSION, token);
-        }
-        Ok(response)
+        respond(result, context.id)
     }
 
     async fn ask<M, A>(&self, request: Request<M>) -> Result<Response<A>, Status>
@@ -55,6 +42,27 @@ impl Desk {
         let defaults = self.defaults();
         self.serve(request, |message| message.into_request(&defaults)).await
     }
+}
+
+fn respond<A>(result: Result<Outcome, RequestError>, id: RequestId) -> Answer<A>
+where
+    A: TryFrom<Outcome, Error = Malformed>,
+{
+    let outcome = result.map_err(|error| with_id(status_of(&error), id))?;
+    let (outcome, token) = apart(outcome);
+    let answer = A::try_from(outcome).map_err(|why| {
+        let text = format!("{} unknown: {why}", codes::BUG.id);
+        with_id(Status::internal(text), id)
+    })?;
+    let mut response = Response::new(answer);
+    if let Ok(value) = id.to_string().parse() {
+        response.metadata_mut().insert(REQUEST_ID, value);
+    }
+    if let Some(token) = token {
+        let token = BinaryMetadataValue::from_bytes(&token);
+        response.metadata_mut().insert_bin(SESSION, token);
+    }
+    Ok(response)
 }
 
 pub(super) fn with_id(mut status: Status, id: RequestId) -> Status {
@@ -117,6 +125,24 @@ impl Kv for Desk {
     async fn replicas(&self, request: Request<v1::GetRequest>) -> Answer<v1::ReplicasResponse> {
         let defaults = self.defaults();
         self.serve(request, |message| message.into_replicas_request(&defaults)).await
+    }
+}
+
+#[tonic::async_trait]
+impl Conditional for Desk {
+    async fn get_versions(&self, request: Request<v1::GetRequest>) -> Answer<v1::VersionsResponse> {
+        self.ask(request).await
+    }
+
+    async fn put_if(&self, request: Request<v1::PutIfRequest>) -> Answer<v1::WriteResponse> {
+        let (id, timeout) = (request_id(request.metadata())?, timeout(request.metadata())?);
+        let (context, session) = (self.front.context(id, timeout), session(request.metadata())?);
+        let parts = request.into_inner().into_parts(&self.defaults());
+        let result = match parts {
+            Ok((put, precondition)) => self.front.put_if(context, session, put, precondition).await,
+            Err(refused) => Err(refused),
+        };
+        respond(result, context.id)
     }
 }
 

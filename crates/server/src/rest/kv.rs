@@ -6,14 +6,15 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
-    Condition, Delete, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, ReadValue, ReplicaRow,
-    Request, RequestError,
+    Delete, Expiry, Get, GetOutcome, Outcome, Precondition, Put, PutItem, PutOutcome, ReadValue,
+    ReplicaRow, Request, ValueVersion,
 };
-use meridian_types::{Hlc, RequestId};
+use meridian_types::RequestId;
 use serde::Serialize;
 
+use super::etag::{etag, precondition};
 use super::extract::{CONTEXT, Call, REQUEST_ID, Refusal, SESSION};
-use super::problem::{Problem, invalid};
+use super::problem::Problem;
 use super::text::{JsonBytes, token_header};
 use super::{Desk, multipart};
 use crate::codes;
@@ -39,6 +40,14 @@ pub(super) async fn answer(
         }
         Err(refusal) => Err(refusal),
     };
+    finish(call, result, respond)
+}
+
+fn finish(
+    call: &Call,
+    result: Result<Outcome, Refusal>,
+    respond: impl FnOnce(Outcome) -> Option<Response>,
+) -> Response {
     let response = match result {
         Ok(outcome) => {
             let (outcome, token) = apart(outcome);
@@ -110,19 +119,26 @@ fn read(call: &Call) -> Result<Get, Refusal> {
 }
 
 pub(super) async fn get(State(desk): State<Desk>, call: Call) -> Response {
+    let precondition = match precondition(&call.headers) {
+        Ok(precondition) => precondition,
+        Err(error) => return finish(&call, Err(error.into()), |_| None),
+    };
     let request = read(&call).map(Request::Get);
     answer(&desk, &call, request, |outcome| match outcome {
-        Outcome::Got(got) => Some(show(&call, &got)),
+        Outcome::Got(got) => Some(show(&call, &precondition, &got)),
         _ => None,
     })
     .await
 }
 
-fn show(call: &Call, got: &GetOutcome) -> Response {
+/// Preconditions apply only where the response would be a single value (RFC 9110, section 13.2.1).
+fn show(call: &Call, precondition: &Precondition, got: &GetOutcome) -> Response {
+    let Precondition { if_match, if_none_match, .. } = precondition;
     let mut response = match got.values.as_slice() {
         _ if call.wants_json() => Json(Envelope::from(got)).into_response(),
         [] => Problem::door(codes::NO_VALUE, "the key has no value".to_owned()).into_response(),
-        [value] if is_known(&call.headers, value) => {
+        [value] if if_match.as_ref().is_some_and(|it| !it.contains(value)) => precondition_failed(),
+        [value] if if_none_match.as_ref().is_some_and(|it| it.contains(value)) => {
             (StatusCode::NOT_MODIFIED, value_headers(value)).into_response()
         }
         [value] => {
@@ -141,14 +157,9 @@ fn context_header(response: &mut Response, context: Option<&[u8]>) {
     }
 }
 
-pub(super) fn etag(stamp: Hlc) -> String {
-    format!("\"{:016x}\"", stamp.0)
-}
-
-fn is_known(headers: &HeaderMap, value: &ReadValue) -> bool {
-    let tag = etag(value.stamp);
-    let given = headers.get(header::IF_NONE_MATCH).and_then(|given| given.to_str().ok());
-    given.is_some_and(|given| given.split(',').any(|given| given.trim() == tag))
+fn precondition_failed() -> Response {
+    let why = "precondition failed: the key does not match the condition or causal context";
+    Problem::door(codes::CONDITION, why.to_owned()).into_response()
 }
 
 /// The headers that describe one value.
@@ -159,7 +170,7 @@ pub(super) fn value_headers(value: &ReadValue) -> HeaderMap {
             headers.insert(name, value);
         }
     };
-    put(header::ETAG, etag(value.stamp));
+    put(header::ETAG, etag(value.version()));
     put(STAMP, value.stamp.to_string());
     if let Some(millis) = value.expires {
         put(EXPIRES, millis.0.to_string());
@@ -167,90 +178,58 @@ pub(super) fn value_headers(value: &ReadValue) -> HeaderMap {
     headers
 }
 
-/// `If-None-Match: *` and `If-Match: *`. A tag of one version is not a condition here: the causal
-/// context says exactly what a write replaces.
-fn condition(headers: &HeaderMap) -> Result<Option<Condition>, RequestError> {
-    let any = |name: HeaderName, what| match headers.get(name) {
-        None => Ok(false),
-        Some(star) if star.as_bytes() == b"*" => Ok(true),
-        Some(_) => {
-            let why = "only * is supported on writes; to replace the values of a read, send its \
-                 Meridian-Context"
-                .to_owned();
-            Err(invalid(what, why))
-        }
-    };
-    let absent = any(header::IF_NONE_MATCH, "If-None-Match")?;
-    let present = any(header::IF_MATCH, "If-Match")?;
-    match (absent, present) {
-        (false, false) => Ok(None),
-        (true, false) => Ok(Some(Condition::Absent)),
-        (false, true) => Ok(Some(Condition::Present)),
-        (true, true) => {
-            Err(invalid("If-Match", "cannot be combined with If-None-Match".to_owned()))
-        }
-    }
-}
-
-fn write(call: &Call, body: Body) -> Result<Put, Refusal> {
-    Ok(Put {
-        table: call.table()?,
-        item: PutItem {
-            key: call.key()?,
-            value: Some(body),
-            expiry: call.expiry()?,
-            context: call.causal_context()?,
-            write_id: call.write_id()?,
-        },
-        condition: condition(&call.headers)?,
-        consistency: call.consistency,
-        with_context: true,
-    })
-}
-
 pub(super) async fn put(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, axum::extract::rejection::BytesRejection>,
 ) -> Response {
-    let request = body.map_err(Refusal::from).and_then(|body| write(&call, body)).map(Request::Put);
-    answer(&desk, &call, request, written).await
+    let value = body.as_ref().ok().cloned();
+    let result = match body {
+        Ok(body) => write(&desk, &call, Some(body)).await,
+        Err(rejection) => Err(rejection.into()),
+    };
+    finish(&call, result, |outcome| written(outcome, value.as_deref()))
 }
 
-fn written(outcome: Outcome) -> Option<Response> {
+pub(super) async fn delete(State(desk): State<Desk>, call: Call) -> Response {
+    let result = write(&desk, &call, None).await;
+    finish(&call, result, |outcome| written(outcome, None))
+}
+
+/// Stores a value, or deletes the key if there is none.
+async fn write(desk: &Desk, call: &Call, value: Option<Body>) -> Result<Outcome, Refusal> {
+    let (table, key, consistency) = (call.table()?, call.key()?, call.consistency);
+    let (context, write_id) = (call.causal_context()?, call.write_id()?);
+    let (precondition, session) = (precondition(&call.headers)?, call.session.clone());
+    let with_context = value.is_some();
+    if value.is_none() && precondition == Precondition::default() {
+        let delete = Delete { table, key, context, write_id, consistency, report_existed: false };
+        let request = in_session(session, Request::Delete(delete));
+        return Ok(desk.front.call_to_the_end(call.context, request).await?);
+    }
+    let expiry = if value.is_some() { call.expiry()? } else { Expiry::Never };
+    let item = PutItem { key, value, expiry, context, write_id };
+    let put = Put { table, item, condition: None, consistency, with_context };
+    Ok(desk.front.put_if(call.context, session, put, precondition).await?)
+}
+
+fn written(outcome: Outcome, value: Option<&[u8]>) -> Option<Response> {
     let Outcome::Put(put) = outcome else { return None };
     let PutOutcome { applied, context, stamp, existed: _ } = put;
     let mut response = if applied {
         let mut response = StatusCode::NO_CONTENT.into_response();
-        for (name, text) in [(header::ETAG, etag(stamp)), (STAMP, stamp.to_string())] {
+        let tag = etag(ValueVersion::new(stamp, value.unwrap_or_default()));
+        for (name, text) in [(header::ETAG, tag), (STAMP, stamp.to_string())] {
             if let Ok(value) = HeaderValue::from_str(&text) {
                 response.headers_mut().insert(name, value);
             }
         }
         response
     } else {
-        let why = "precondition failed: the key does not match the condition or causal context"
-            .to_owned();
-        Problem::door(codes::CONDITION, why).into_response()
+        precondition_failed()
     };
     context_header(&mut response, context.as_deref());
     Some(response)
-}
-
-fn removal(call: &Call) -> Result<Request, Refusal> {
-    Ok(Request::Delete(Delete {
-        table: call.table()?,
-        key: call.key()?,
-        context: call.causal_context()?,
-        write_id: call.write_id()?,
-        consistency: call.consistency,
-        report_existed: false,
-    }))
-}
-
-pub(super) async fn delete(State(desk): State<Desk>, call: Call) -> Response {
-    let request = removal(&call);
-    answer(&desk, &call, request, written).await
 }
 
 #[derive(Serialize)]

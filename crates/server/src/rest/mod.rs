@@ -6,6 +6,7 @@
 
 mod catalog;
 mod diagnosis;
+mod etag;
 mod extract;
 mod functions;
 mod heat;

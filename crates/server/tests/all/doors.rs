@@ -97,7 +97,7 @@ async fn bad_requests_are_named_and_ask_nothing() {
             "MER-1001",
             "Context",
         ),
-        ("PUT", "/v1/kv/geo/cities/k", &[("if-match", "\"5\"")], "", 400, "MER-1001", "only *"),
+        ("PUT", "/v1/kv/geo/cities/k", &[("if-match", "5")], "", 400, "MER-1001", "entity tags"),
         ("PUT", "/v1/kv/geo/cities/k", &[("idempotency-key", "x")], "", 400, "MER-1001", "UUID"),
         ("PUT", "/v1/kv/geo/cities/k?ttl=1s&expires=5", &[], "", 400, "MER-1001", "ttl"),
         ("GET", "/v1/tables", &[("meridian-request-id", "x")], "", 400, "MER-1001", "request id"),
@@ -305,7 +305,15 @@ async fn reflection_shows_the_clients_services() {
         panic!("{answer:?}")
     };
     let names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
-    assert_eq!(names, ["meridian.v1.Kv", "meridian.v1.Admin", "meridian.v1.Operations"]);
+    assert_eq!(
+        names,
+        [
+            "meridian.v1.Kv",
+            "meridian.v1.Admin",
+            "meridian.v1.Conditional",
+            "meridian.v1.Operations"
+        ]
+    );
 }
 
 /// Waits with every request until it is told to go on, then serves it.

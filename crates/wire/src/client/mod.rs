@@ -6,6 +6,7 @@
 //! node had.
 
 mod catalog;
+mod conditional;
 mod diagnosis;
 mod error;
 pub(crate) mod function;

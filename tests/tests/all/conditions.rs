@@ -1,0 +1,169 @@
+//! Conditional writes on real processes: entity tags by RFC 9110, and one winner per datacenter.
+
+use anyhow::{Context, Result};
+use meridian_tests::sockets::{Resp, http};
+use meridian_tests::{Cluster, Node};
+
+/// The tables of the keyspace `redis` and their policies. `db0` is typed.
+const TABLES: [(&str, &str); 3] =
+    [("lww", "lww"), ("siblings", "siblings"), ("merged", "merge:union-json")];
+const LEVELS: [&str; 2] = ["LOCAL_QUORUM", "LOCAL_SERIAL"];
+
+async fn cluster() -> Result<(Cluster, Vec<Node>)> {
+    let cluster = Cluster::start("three-node").await?;
+    for (table, policy) in TABLES {
+        cluster.meridian(&["table", "create", &format!("redis.{table}"), "--policy", policy])?;
+    }
+    let nodes = cluster.nodes()?;
+    Ok((cluster, nodes))
+}
+
+/// One key, through one node.
+#[derive(Clone)]
+struct Key {
+    address: String,
+    path: String,
+}
+
+impl Key {
+    fn new(node: &Node, table: &str, key: &str, level: &str) -> Self {
+        let path = format!("/v1/kv/redis/{table}/{key}?consistency={level}&timeout=20s");
+        Self { address: node.rest.clone(), path }
+    }
+
+    /// Returns the status, the entity tag and the body.
+    fn ask(&self, method: &str, headers: &str, body: &str) -> Result<(u16, String, String)> {
+        let request = format!("{method} {}\r\n{headers}", self.path);
+        let (status, head, body) = http(&self.address, &request, body)?;
+        let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap_or_default();
+        Ok((status, tag.to_owned(), body))
+    }
+
+    #[track_caller]
+    fn expect(&self, method: &str, headers: &str, body: &str, status: u16) -> String {
+        let (actual, tag, body) = self.ask(method, headers, body).unwrap();
+        assert_eq!(actual, status, "{method} {} {headers}: {body}", self.path);
+        tag
+    }
+
+    #[track_caller]
+    fn assert_holds(&self, value: &str, tag: &str) {
+        let found = self.ask("GET", "", "").unwrap();
+        assert_eq!(found, (200, tag.to_owned(), value.to_owned()), "{}", self.path);
+    }
+}
+
+fn entity_tags_guard_writes(key: &Key, other_node: &Key) {
+    for absent in ["If-Match: *", "If-Match: \"0\""] {
+        key.expect("PUT", absent, "[0]", 412);
+        key.expect("DELETE", absent, "", 412);
+    }
+    let old = key.expect("PUT", "If-None-Match: *", "[1]", 204);
+    other_node.assert_holds("[1]", &old);
+    key.expect("PUT", "If-None-Match: *", "[0]", 412);
+    key.expect("DELETE", "If-None-Match: *", "", 412);
+    key.expect("PUT", &format!("If-Match: W/{old}"), "[0]", 412);
+    key.expect("PUT", &format!("If-None-Match: W/{old}"), "[0]", 412);
+    key.expect("PUT", &format!("If-Match: {old}\r\nIf-None-Match: {old}"), "[0]", 412);
+
+    let id = "Idempotency-Key: 0190b6a0-0000-7000-8000-000000000001";
+    let replace = format!("If-Match: \"a,b\", {old}\r\n{id}");
+    let new = other_node.expect("PUT", &replace, "[2]", 204);
+    assert_eq!(other_node.expect("PUT", &replace, "[2]", 204), new, "a retry is applied once");
+    key.expect("PUT", &format!("If-Match: {old}"), "[0]", 412);
+    key.expect("DELETE", &format!("If-Match: {old}"), "", 412);
+    key.expect("GET", &format!("If-Match: {old}"), "", 412);
+    key.expect("GET", &format!("If-None-Match: {old}, W/{new}"), "", 304);
+    key.assert_holds("[2]", &new);
+
+    key.expect("DELETE", &format!("If-Match: {old}\r\nIf-Match: {new}"), "", 204);
+    other_node.expect("GET", "", "", 404);
+    key.expect("DELETE", "If-Match: *", "", 412);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entity_tags_guard_puts_and_deletes_under_every_policy() -> Result<()> {
+    let (_cluster, nodes) = cluster().await?;
+    for table in ["db0", "lww", "siblings", "merged"] {
+        for level in LEVELS {
+            let [key, other] = [0, 1].map(|at| Key::new(&nodes[at], table, level, level));
+            entity_tags_guard_writes(&key, &other);
+        }
+    }
+
+    // A tag of one sibling does not remove the others.
+    let key = Key::new(&nodes[0], "siblings", "siblings", "LOCAL_QUORUM");
+    let [a, b] = ["[1]", "[2]"].map(|value| key.expect("PUT", "", value, 204));
+    key.expect("DELETE", &format!("If-Match: {b}"), "", 412);
+    let resolved = key.expect("PUT", &format!("If-Match: {a}, {b}"), "[3]", 204);
+    key.assert_holds("[3]", &resolved);
+
+    // The tag of a merged value stands for all of its siblings.
+    let key = Key::new(&nodes[0], "merged", "merged", "LOCAL_QUORUM");
+    let [_, b] = ["[\"a\"]", "[\"b\"]"].map(|value| key.expect("PUT", "", value, 204));
+    key.expect("DELETE", &format!("If-Match: {b}"), "", 412);
+    let merged = key.expect("GET", "", "", 200);
+    let replaced = key.expect("PUT", &format!("If-Match: {merged}"), "[\"c\"]", 204);
+    key.assert_holds("[\"c\"]", &replaced);
+    Ok(())
+}
+
+/// Runs one attempt on every node at once, and returns how many succeeded.
+fn winners(nodes: &[Node], attempt: impl Fn(&Node) -> Result<bool> + Sync) -> Result<usize> {
+    let start = std::sync::Barrier::new(nodes.len());
+    let run = |node| {
+        start.wait();
+        attempt(node)
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = nodes.iter().map(|node| scope.spawn(|| run(node))).collect();
+        threads.into_iter().map(|thread| Ok(usize::from(thread.join().unwrap()?))).sum()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_concurrent_conditional_writes_wins() -> Result<()> {
+    let (_cluster, nodes) = cluster().await?;
+    let rounds = |table| (0..10).map(move |round| (table, round));
+    for (table, round) in ["db0", "lww", "siblings"].into_iter().flat_map(rounds) {
+        let name = format!("key{round}");
+        let key = |node: &Node| Key::new(node, table, &name, "LOCAL_QUORUM");
+        let race = |method: &str, header: &str| {
+            let won = winners(&nodes, |node| {
+                let (status, _, body) = key(node).ask(method, header, &node.name)?;
+                anyhow::ensure!(matches!(status, 204 | 412), "{status} {body}");
+                Ok(status == 204)
+            });
+            assert_eq!(won.unwrap(), 1, "{method} {table} {name} {header}");
+        };
+        let current = || format!("If-Match: {}", key(&nodes[0]).expect("GET", "", "", 200));
+        race("PUT", "If-None-Match: *");
+        race("PUT", &current());
+        race("DELETE", &if round % 2 == 0 { current() } else { "If-Match: *".to_owned() });
+        let won = winners(&nodes, |node| {
+            let mut redis = Resp::connect(&node.resp)?;
+            redis.tell(&["SELECT", &format!("redis.{table}")])?;
+            Ok(redis.tell(&["SET", &name, &node.name, "NX"])? == "+OK")
+        });
+        assert_eq!(won?, 1, "SET NX {table} {name}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_line_writes_by_version() -> Result<()> {
+    let (cluster, _) = cluster().await?;
+    let read = || cluster.meridian(&["get", "redis.siblings", "key"]);
+    let version = || -> Result<String> {
+        Ok(read()?["values"][0]["version"].as_str().context("a version")?.to_owned())
+    };
+    cluster.meridian(&["put", "redis.siblings", "key", "old"])?;
+    let old = version()?;
+    cluster.meridian(&["put", "redis.siblings", "key", "new", "--if-version", &old])?;
+    assert!(cluster.meridian(&["del", "redis.siblings", "key", "--if-version", &old]).is_err());
+    assert_eq!(read()?["values"].as_array().map(Vec::len), Some(1));
+    assert_eq!(read()?["values"][0]["value"], "new");
+    cluster.meridian(&["del", "redis.siblings", "key", "--if-version", &version()?])?;
+    assert!(read().is_err());
+    Ok(())
+}
