@@ -53,6 +53,8 @@
 //! they add up to, or what must be asked again. Pages and counts replace failed replicas and hedge as
 //! a get does.
 //!
+//! The rounds of a read of a typed key are in [`snapshot`].
+//!
 //! Knows: consistency levels, preference lists, who must answer, who gets a hint, who is stale.
 //! Must not know: how messages travel, how rows are stored, what time it is.
 //!
@@ -81,6 +83,7 @@ mod read_set;
 mod required;
 mod route;
 mod silence;
+pub mod snapshot;
 pub mod tally;
 #[cfg(test)]
 mod testing;

@@ -12,6 +12,7 @@ use meridian_types::{
 };
 
 use crate::leadership::{ForwardedTransaction, GroupWrite, Probe};
+use crate::snapshot::{KeySnapshot, SnapshotRequest};
 
 /// From a coordinator to a replica.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +57,8 @@ pub enum ReplicaRequest {
     Page(PageRequest),
     /// Count the elements of a key of a typed table.
     Count(CountRequest),
+    /// Reads a typed key from one snapshot. Needs internode protocol 3.
+    Snapshot(Box<SnapshotRequest>),
     /// Serve this client's request in the sender's stead: the sender is no replica of its key.
     Coordinate(Request),
     /// Give out a dot for a write that the sender keeps (rule 14).
@@ -251,6 +254,8 @@ pub enum ReplicaReply {
     Page(PageReply),
     /// The count.
     Counted(KeyCount),
+    /// The result of a snapshot read.
+    Snapshot(Box<KeySnapshot>),
     /// What the replica, as coordinator, answers to the client.
     Coordinated(Box<Result<Outcome, RequestError>>),
     /// The replica did not do it, and changed nothing unless it says so.

@@ -53,7 +53,11 @@ fn check_pop(change: &Change, Pop { end, count }: Pop) -> Result<(), RequestErro
     }
 }
 
-pub(crate) fn check_read(read: &ReadKey, limits: &Limits) -> Result<(), RequestError> {
+/// Checks the arguments of a read.
+///
+/// # Errors
+/// An argument is invalid.
+pub fn check_read(read: &ReadKey, limits: &Limits) -> Result<(), RequestError> {
     let in_field = read.field.is_some();
     match &read.part {
         KeyPart::Members(Kind::Map, _) if in_field => {

@@ -28,7 +28,7 @@ mod snapshot;
 mod stop;
 
 pub use budget::{MAX_GROUP_BYTES, MAX_READ_BYTES, MAX_ROWS_EXAMINED};
-pub use check::check_change;
+pub use check::{check_change, check_read};
 pub use overlay::Write;
 pub use program::{Evaluation, Settings};
 pub use retry::{may_run_twice, replay, saved_results};

@@ -13,6 +13,8 @@ use crate::message::{LoggedBatch, NamedWrite, Reserve, VnodeDot};
 #[derive(Clone, Debug)]
 pub struct BatchMachine {
     plan: BatchPlan,
+    /// Deltas that are logged before the plan's writes. The caller applies them.
+    staged: Vec<NamedWrite>,
     naming: Vec<Naming>,
     /// By candidate, as far as they were asked.
     keeping: Vec<Keeping>,
@@ -60,9 +62,21 @@ enum Keeping {
 impl BatchMachine {
     /// Starts a batch: asks for its dots.
     pub fn start(plan: BatchPlan, now: Millis, out: &mut Vec<BatchAction>) -> Self {
+        Self::start_with_staged(plan, Vec::new(), now, out)
+    }
+
+    /// Starts a batch that also logs `staged`, whose dots are already reserved. The machine does not
+    /// write these; [`BatchDone::writes`] lists them first.
+    pub fn start_with_staged(
+        plan: BatchPlan,
+        staged: Vec<NamedWrite>,
+        now: Millis,
+        out: &mut Vec<BatchAction>,
+    ) -> Self {
         let writes = plan.writes.len();
         let mut machine = Self {
             plan,
+            staged,
             naming: vec![Naming::Asked(0); writes],
             keeping: Vec::new(),
             logged: None,
@@ -74,6 +88,9 @@ impl BatchMachine {
         };
         for write in 0..writes {
             machine.ask(write, out);
+        }
+        if writes == 0 && !machine.staged.is_empty() {
+            machine.log(out);
         }
         machine
     }
@@ -156,6 +173,9 @@ impl BatchMachine {
         if self.state == State::Done {
             return false;
         }
+        if self.staged.iter().any(|write| write.dot() == dot) {
+            return true;
+        }
         let reserver = dot.dot.actor.node;
         let mut writes = self.plan.writes.iter().zip(&self.naming);
         writes.any(|(write, naming)| {
@@ -236,7 +256,8 @@ impl BatchMachine {
             Some(NamedWrite { row: write.row.clone(), delta, write_id: Some(write.write_id) })
         });
         let (id, holders) = (self.plan.id, self.plan.candidates.clone());
-        self.logged = Some(LoggedBatch { id, holders, writes: writes.collect() });
+        let writes = self.staged.iter().cloned().chain(writes).collect();
+        self.logged = Some(LoggedBatch { id, holders, writes });
         self.state = State::Logging;
         self.hurry = self.now.plus(PATIENCE_MS);
         if broken(Mutation::AckBatchBeforeLog) {
@@ -270,6 +291,7 @@ impl BatchMachine {
             return self.kept(by, Keeping::Kept, out);
         }
         let ours = self.plan.writes.iter().map(|write| (Some(write.write_id), &write.row));
+        let ours = self.staged.iter().map(|write| (write.write_id, &write.row)).chain(ours);
         let is_ours = ours.eq(earlier.writes.iter().map(|write| (write.write_id, &write.row)));
         if !is_ours || self.logged.as_ref().is_none_or(|batch| batch.id < earlier.id) {
             return self.kept(by, Keeping::No, out);
@@ -307,7 +329,8 @@ impl BatchMachine {
 
     fn write(&mut self, out: &mut Vec<BatchAction>) {
         self.state = State::Writing;
-        let writes = self.logged.iter().flat_map(|batch| batch.writes.iter().enumerate());
+        let writes = self.logged.iter().flat_map(|batch| &batch.writes);
+        let writes = writes.skip(self.staged.len()).enumerate();
         out.extend(writes.map(|(write, named)| BatchAction::Write { write, named: named.clone() }));
         self.answer(out);
     }

@@ -24,6 +24,6 @@ pub(crate) use intents::{IntentCalls, Intents};
 pub(crate) use leadership::{Follower, Leadership, LedVnodes, Prober, Turn};
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::{PutAnswer, WriteCoordinator};
-pub(crate) use read::ReadCoordinator;
+pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
 pub(crate) use running::Waiting;
 pub(crate) use session::{MaybeSession, Need, OpenSession, read_level};

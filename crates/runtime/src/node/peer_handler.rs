@@ -15,7 +15,7 @@ use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMess
 use crate::api::admin::Operations;
 use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, Peer};
-use crate::coordinate::{BatchCoordinator, Follower, PendingWrites};
+use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads};
 use crate::env::{ControlEvent, Env, Host, Spawner};
 use crate::load::{Forwarded, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
@@ -82,6 +82,7 @@ fn table_of(request: &ReplicaRequest) -> Option<TableId> {
         ReplicaRequest::Write(write) => Some(write.row.table),
         ReplicaRequest::WriteGroup(group) => Some(group.last.row.table),
         ReplicaRequest::Read { row, .. } | ReplicaRequest::Join { row, .. } => Some(row.table),
+        ReplicaRequest::Snapshot(read) => Some(read.table),
         ReplicaRequest::Page(page) => Some(page.table),
         ReplicaRequest::Count(count) => Some(count.head.table),
         _ => None,
@@ -100,6 +101,7 @@ pub(crate) struct PeerHandler {
     repair_server: Arc<RepairServer>,
     catalog_sync: Arc<CatalogSync>,
     acceptor: Arc<Acceptor>,
+    snapshots: Arc<SnapshotReads>,
     pending: Arc<PendingWrites>,
     batches: Arc<BatchCoordinator>,
     follower: Arc<Follower>,
@@ -123,6 +125,7 @@ impl PeerHandler {
         repair_server: Arc<RepairServer>,
         catalog_sync: Arc<CatalogSync>,
         acceptor: Arc<Acceptor>,
+        snapshots: Arc<SnapshotReads>,
         pending: Arc<PendingWrites>,
         batches: Arc<BatchCoordinator>,
         follower: Arc<Follower>,
@@ -143,6 +146,7 @@ impl PeerHandler {
             repair_server,
             catalog_sync,
             acceptor,
+            snapshots,
             pending,
             batches,
             follower,
@@ -252,6 +256,7 @@ impl PeerHandler {
             ReplicaRequest::Page(request) => {
                 self.replica_server.read_page_in_session(caller, request)
             }
+            ReplicaRequest::Snapshot(request) => self.snapshots.serve(caller, *request),
             ReplicaRequest::ReadClock => self.rpc.answer(caller, self.env.clock().reply()),
             ReplicaRequest::Count(request) if !self.env.clock().is_confirmed() => {
                 self.once_clock_is_usable(caller, move |this| {

@@ -18,7 +18,7 @@ use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, IntentCalls, Intents, Leadership, LedVnodes, Merger,
-    PendingWrites, Prober, ReadCoordinator, WriteCoordinator,
+    PendingWrites, Prober, ReadCoordinator, SnapshotReads, WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, Hints};
@@ -157,6 +157,8 @@ impl Subsystems {
             led_vnodes);
         let leadership = build!(Leadership: env cluster load replica catch_up layout_chain
             write_coordinator read_coordinator led_vnodes prober);
+        let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
+            layout_chain read_coordinator);
         let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
             replica hints);
         let intents = build!(Intents: env store intent_calls health cluster hints pending);
@@ -178,8 +180,8 @@ impl Subsystems {
         let row_reader = build!(RowReader: store read_coordinator merger resolver);
         let serial = build!(SerialOps: env store cluster rpc proposer resolver);
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);
-        let reads = build!(Reads: env store cluster rpc replica read_coordinator resolver row_reader
-            serial);
+        let reads = build!(Reads: env store cluster rpc replica read_coordinator snapshots
+            resolver row_reader serial);
         let plain_evaluator = build!(PlainEvaluator: env store cluster replica resolver row_reader
             sibling_caps);
         let executor = build!(Executor: env rpc load replica evaluator plain_evaluator leadership);
@@ -213,7 +215,7 @@ impl Subsystems {
         let transact = build!(TransactApi: env cluster load resolver transactions);
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub load replica_server
-            repair_server catalog_sync acceptor pending batches follower migration
+            repair_server catalog_sync acceptor snapshots pending batches follower migration
             catalog_server operations router transact);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
             handoff rebuild_state anti_entropy rebuilder reconfiguration led_vnodes migration);

@@ -7,6 +7,7 @@ use meridian_service::{Change, CreateTable, KeyOutcome, KeyPart, ReadKey, Scan, 
 use meridian_types::ConsistencyLevel::{All, One, Quorum};
 use meridian_types::{ConflictPolicy, RowName};
 
+use super::snapshots::keep_writing;
 use super::*;
 
 /// Three nodes with a table `geo.rows`.
@@ -109,29 +110,47 @@ fn a_scan_returns_a_lost_row_and_has_it_restored() {
 
 #[test]
 fn a_set_keeps_a_member_that_one_replica_lost() {
-    for part in [KeyPart::Page { after: None, limit: 10 }, KeyPart::Count] {
-        let rows = Rows::new(ConflictPolicy::Typed);
-        let change = Change {
-            table: name(),
-            key: "set".into(),
-            kind: None,
-            replaces: false,
-            condition: None,
-            steps: ["a", "b"].map(|it| Step::new(Operation::Insert(it.into()))).into(),
-            pop: None,
-            shows: Shows::Nothing,
-            consistency: All,
-            write_id: None,
-        };
-        rows.ask(1, Request::Change(change));
-        let member = Subkey { field: None, part: Part::Row(Kind::Set, "b".into()) };
-        let member = RowName::join(b"set", &member.to_bytes());
-        rows.lose(2, &member);
-        let read = rows.read_set(2, part.clone());
-        assert_eq!(read.count.max(read.elements.len() as u64), 2, "{part:?}");
-        rows.0.world.pass(5_000);
-        assert_eq!(rows.stored(&member), [1; 3], "{part:?}");
+    let named = KeyPart::Members(Kind::Set, vec!["a".into(), "b".into()]);
+    for part in [KeyPart::Page { after: None, limit: 10 }, KeyPart::Count, named] {
+        read_lost_member(&part, 2, false);
     }
+}
+
+#[test]
+fn a_count_on_a_busy_vnode_does_not_come_from_the_damaged_replica() {
+    (1..=3).for_each(|damaged| read_lost_member(&KeyPart::Count, damaged, true));
+}
+
+fn add(key: &'static str, members: &[&'static str]) -> Request {
+    Request::Change(Change {
+        table: name(),
+        key: key.into(),
+        kind: None,
+        replaces: false,
+        condition: None,
+        steps: members.iter().map(|it| Step::new(Operation::Insert((*it).into()))).collect(),
+        pop: None,
+        shows: Shows::Nothing,
+        consistency: All,
+        write_id: None,
+    })
+}
+
+fn read_lost_member(part: &KeyPart, damaged: u32, is_busy: bool) {
+    let rows = Rows::new(ConflictPolicy::Typed);
+    rows.ask(1, add("set", &["a", "b"]));
+    let member = Subkey { field: None, part: Part::Row(Kind::Set, "b".into()) };
+    let member = RowName::join(b"set", &member.to_bytes());
+    rows.lose(damaged, &member);
+    let writing = is_busy.then(|| keep_writing(&rows.0, 1, |_| add("{set}other", &["x"])));
+    for node in 1..=3 {
+        rows.0.world.pass(10);
+        let read = rows.read_set(node, part.clone());
+        assert_eq!(read.count.max(read.elements.len() as u64), 2, "{part:?} at {node}");
+    }
+    writing.inspect(|writing| writing.store(false, Ordering::Relaxed));
+    rows.0.world.pass(5_000);
+    assert_eq!(rows.stored(&member), [1; 3], "{part:?}");
 }
 
 #[test]

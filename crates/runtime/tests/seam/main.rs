@@ -28,6 +28,7 @@ mod serial_owners;
 mod sessions;
 mod shards;
 mod sibling_caps;
+mod snapshots;
 mod stale_replica;
 mod stalled;
 mod world;

@@ -70,9 +70,10 @@ const MESSAGE: Shape = Shape(&[
             (5, CLIENT_REQUEST),
             (100, Shape(&[(2, LEAF)])), // group: deltas
             (102, Shape(&[(1, TRANSACTION)])),
-            (9, Shape(&[(1, LEAF)])),  // dots
-            (10, Shape(&[(3, LEAF)])), // batch: writes
-            (11, Shape(&[(1, LEAF)])), // names of batches
+            (130, Shape(&[(8, LEAF)])), // snapshot: sources
+            (9, Shape(&[(1, LEAF)])),   // dots
+            (10, Shape(&[(3, LEAF)])),  // batch: writes
+            (11, Shape(&[(1, LEAF)])),  // names of batches
         ]),
     ),
     // a page's rows; a batch's writes
@@ -83,6 +84,7 @@ const MESSAGE: Shape = Shape(&[
             (6, CLIENT_OUTCOME),
             (14, Shape(&[(3, LEAF)])),
             (101, TRANSACTED),
+            (130, Shape(&[(1, CLIENT_OUTCOME)])),
         ]),
     ),
     // pulls: clocks, and spans that the puller has; rows to inspect

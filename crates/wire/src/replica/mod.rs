@@ -19,6 +19,7 @@ mod register;
 mod repair;
 mod reply;
 mod request;
+mod snapshot;
 mod squeezed;
 #[cfg(test)]
 mod tests;

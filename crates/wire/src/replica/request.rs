@@ -30,6 +30,7 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
                 coverage: coverage.to_bytes().into(),
                 epoch: epoch.0,
             }),
+            ReplicaRequest::Snapshot(read) => Kind::Snapshot((&**read).into()),
             ReplicaRequest::Page(page) => Kind::Page(page.into()),
             ReplicaRequest::Count(CountRequest { head, class, epoch, seen, select }) => {
                 Kind::Count(v1::CountKey {
@@ -82,6 +83,7 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 coverage: context(&join.coverage)?,
                 epoch: Epoch(join.epoch),
             },
+            Kind::Snapshot(read) => Self::Snapshot(Box::new(read.try_into()?)),
             Kind::Page(page) => Self::Page(page.try_into()?),
             Kind::Count(count) => Self::Count(CountRequest {
                 class: count.class().try_into()?,

@@ -12,7 +12,7 @@ use super::resolve::Resolver;
 use super::rows::RowReader;
 use super::serial::{SerialOps, scope_of};
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{MaybeSession, ReadCoordinator};
+use crate::coordinate::{MaybeSession, ReadCoordinator, SnapshotReads};
 use crate::env::Env;
 use crate::net::Rpc;
 use crate::replica::Replica;
@@ -34,6 +34,7 @@ pub(crate) struct Reads {
     pub(super) rpc: Arc<Rpc>,
     pub(super) replica: Arc<Replica>,
     pub(super) read_coordinator: Arc<ReadCoordinator>,
+    pub(super) snapshots: Arc<SnapshotReads>,
     pub(super) resolver: Arc<Resolver>,
     pub(super) row_reader: Arc<RowReader>,
     pub(super) serial: Arc<SerialOps>,
@@ -48,11 +49,23 @@ impl Reads {
         rpc: Arc<Rpc>,
         replica: Arc<Replica>,
         read_coordinator: Arc<ReadCoordinator>,
+        snapshots: Arc<SnapshotReads>,
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
         serial: Arc<SerialOps>,
     ) -> Self {
-        Self { env, store, cluster, rpc, replica, read_coordinator, resolver, row_reader, serial }
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            replica,
+            read_coordinator,
+            snapshots,
+            resolver,
+            row_reader,
+            serial,
+        }
     }
 
     pub(crate) async fn get(
@@ -86,7 +99,7 @@ impl Reads {
         }
         let table = self.cluster.table(&get.table)?;
         if table.is_typed() {
-            return Box::pin(self.get_value(context, get, session)).await;
+            return Box::pin(self.get_value(context, &table, get, session)).await;
         }
         let Get { table: _, key, consistency, with_context } = get;
         let done = self.get_row(context, &table, &key, consistency, with_context, session).await?;

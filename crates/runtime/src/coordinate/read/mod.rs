@@ -1,8 +1,11 @@
-//! Coordinates reads of single rows and of pages.
+//! Coordinates reads of single rows, pages and typed keys.
 
 mod get;
 mod hedging;
 mod page;
+mod snapshot;
+mod snapshot_round;
+mod snapshot_server;
 
 use std::sync::Arc;
 
@@ -14,6 +17,8 @@ use crate::load::Load;
 use crate::net::Rpc;
 use crate::paxos::LayoutChain;
 use crate::replica::Replica;
+
+pub(crate) use snapshot::{KeyState, SnapshotAnswer, SnapshotReads};
 
 /// Reads rows and pages from the replicas that a level requires.
 pub(crate) struct ReadCoordinator {

@@ -2,6 +2,7 @@
 //!
 //! The pure evaluator runs on a slot transaction of the store, under the vnode lock.
 
+mod observed;
 mod retry;
 mod snapshot;
 
@@ -19,6 +20,7 @@ use meridian_store::{Commit, SlotKey, SlotWrite, Store, StoreError};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, RowKey, TableName};
 use parking_lot::RwLock;
 
+use self::observed::Observed;
 use self::snapshot::SlotSnapshot;
 use super::Replica;
 use crate::cluster::TableRef;
@@ -52,6 +54,8 @@ pub(crate) struct LocalRead {
     pub(crate) commit: Commit,
     /// The vnode's clock at the time of the read.
     pub(crate) clock: Arc<VnodeClock>,
+    /// The rows behind the outcome.
+    pub(crate) observed: Observed,
 }
 
 /// The result of one attempt to evaluate.
@@ -120,18 +124,26 @@ impl Evaluator {
         table: &TableRef,
         read: &ReadKey,
         now: Millis,
+        with_dots: bool,
     ) -> Result<Attempt<LocalRead>, RequestError> {
         self.with_snapshot(table, (&read.key, read.consistency), None, now, |snapshot| {
             let settings = self.settings(table, &read.table, now);
+            snapshot.observed = Some(Observed::new(with_dots).into());
             let outcome = match Evaluation::new(snapshot, settings).read(read) {
                 Ok(outcome) => Ok(outcome),
                 Err(Stop::Failed(error)) => Err(error),
                 Err(stop) => return Err(stop),
             };
             let key = snapshot.locate(&read.key).map_err(Stop::Failed)?;
+            let observed = snapshot.observed.take().unwrap_or_default().into_inner();
             let slot = &mut *snapshot.slot;
             slot.count_read(&key);
-            Ok(LocalRead { outcome, commit: slot.last_commit(false), clock: slot.clock().clone() })
+            Ok(LocalRead {
+                outcome,
+                commit: slot.last_commit(false),
+                clock: slot.clock().clone(),
+                observed,
+            })
         })
     }
 
@@ -172,7 +184,7 @@ impl Evaluator {
     ) -> Result<Attempt<T>, RequestError> {
         let place = (table.def.id, self.store.vnode_of(key));
         let done = self.store.with_slot(place, epoch, now, |slot| {
-            body(&mut SlotSnapshot { slot, evaluator: self, level })
+            body(&mut SlotSnapshot { slot, evaluator: self, level, observed: None })
         });
         match done.map_err(|error| self.request_error(&error, level))? {
             Ok(done) => Ok(Attempt::Done(done)),

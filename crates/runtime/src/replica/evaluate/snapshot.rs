@@ -1,5 +1,6 @@
 //! Presents a slot transaction of the store as the evaluator's snapshot.
 
+use std::cell::RefCell;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -11,17 +12,26 @@ use meridian_store::{SlotKey, SlotTransaction, StoreError};
 use meridian_types::{ConsistencyLevel, Hlc};
 
 use super::Evaluator;
+use super::observed::Observed;
 
 pub(super) struct SlotSnapshot<'a, 'lock> {
     pub(super) slot: &'a mut SlotTransaction<'lock>,
     pub(super) evaluator: &'a Evaluator,
     /// For error messages.
     pub(super) level: ConsistencyLevel,
+    /// Set for a read whose answer is compared with those of other replicas.
+    pub(super) observed: Option<RefCell<Observed>>,
 }
 
 impl SlotSnapshot<'_, '_> {
     pub(super) fn error(&self, error: &StoreError) -> RequestError {
         self.evaluator.request_error(error, self.level)
+    }
+
+    fn observe(&self, note: impl FnOnce(&mut Observed)) {
+        if let Some(observed) = &self.observed {
+            note(&mut observed.borrow_mut());
+        }
     }
 
     /// A key's version. Expiry writes no row, so the version includes whether the key exists.
@@ -43,7 +53,9 @@ impl Snapshot for SlotSnapshot<'_, '_> {
     }
 
     fn row(&self, key: &SlotKey, subkey: &[u8]) -> Result<Row, RequestError> {
-        self.slot.row(key, subkey).map_err(|error| self.error(&error))
+        let row = self.slot.row(key, subkey).map_err(|error| self.error(&error))?;
+        self.observe(|observed| observed.add(&row));
+        Ok(row)
     }
 
     fn scan<'a>(
@@ -53,6 +65,11 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         range: (Bound<&[u8]>, Option<&[u8]>),
     ) -> Rows<'a> {
         let rows = self.slot.scan(key, head, range);
+        let rows = rows.inspect(|row| {
+            if let Ok((_, row)) = row {
+                self.observe(|observed| observed.add(row));
+            }
+        });
         Box::new(rows.map(|row| row.map_err(|error| self.error(&error))))
     }
 
@@ -73,6 +90,7 @@ impl Snapshot for SlotSnapshot<'_, '_> {
     }
 
     fn cached_count(&self, key: &SlotKey, kind: Kind) -> Option<Tally> {
+        self.observe(|observed| observed.is_summary = true);
         self.slot.cached_count(key, kind)
     }
 
@@ -82,6 +100,7 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         kind: Kind,
         selection: &Selection,
     ) -> Result<bool, RequestError> {
+        self.observe(|observed| observed.is_summary = true);
         self.slot.open_index(key, kind, selection).map_err(|error| self.error(&error))
     }
 
@@ -103,6 +122,7 @@ impl Snapshot for SlotSnapshot<'_, '_> {
     }
 
     fn witness(&self, key: &SlotKey) -> Option<Bytes> {
+        self.observe(|observed| observed.is_summary = true);
         self.slot.witness(key)
     }
 

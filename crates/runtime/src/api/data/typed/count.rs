@@ -1,4 +1,4 @@
-//! How many elements a key has, from counts that its replicas keep.
+//! Counts and ranks without snapshot reads: from the replicas' caches, or else from all rows.
 
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -16,18 +16,14 @@ use super::read::KeyReader;
 use crate::api::data::many::{MAX_ANSWER_BYTES, sent_together};
 use crate::env::millis;
 
-/// How often the replicas of a level are asked, while writes come between their counts.
+/// How often the replicas are asked again while writes make their counts differ.
 const ROUNDS: usize = 4;
 
 impl KeyReader<'_> {
-    /// Asks those who count. Where too few of them answer, or they do not come together, and in a
-    /// session, which must know what it was shown, the rows are read.
-    pub(super) async fn count(&self) -> Result<KeyOutcome, RequestError> {
-        let counted = match self.session {
-            None if self.field.is_none() => self.counted(None).await?,
-            _ => None,
-        };
-        // A field counts once, and replicas count all that it holds.
+    /// Counts the elements. It reads the rows if the replicas' summaries do not converge.
+    pub(super) async fn count(&self, summaries: bool) -> Result<KeyOutcome, RequestError> {
+        let counted = if summaries { self.counted(None).await? } else { None };
+        // A field counts once, but a replica's cache counts each of its elements.
         let counted = counted.filter(|it| it.elements.nested == 0);
         let Some(KeyCount { kind, expires, elements, .. }) = counted else {
             return self.count_rows().await;
@@ -35,16 +31,16 @@ impl KeyReader<'_> {
         Ok(KeyOutcome { kind, expires, count: elements.rows, ..KeyOutcome::default() })
     }
 
-    /// Members by their place, from those who keep them in their order; otherwise, as with counts, from all
-    /// rows.
+    /// Selects members by position, from the replicas' indexes or else from all rows.
     pub(super) async fn selected(
         &self,
         kind: Kind,
         selection: Selection,
+        summaries: bool,
     ) -> Result<KeyOutcome, RequestError> {
-        let counted = match self.session {
-            None => self.counted(Some((kind, selection.clone()))).await?,
-            Some(_) => None,
+        let counted = match summaries {
+            true => self.counted(Some((kind, selection.clone()))).await?,
+            false => None,
         };
         let (is, expires, found) = match counted {
             Some(KeyCount { kind: is, expires, selected: Some(found), .. }) => (is, expires, found),
@@ -107,14 +103,14 @@ impl KeyReader<'_> {
             )?);
             let counts = sent_together(self.run_round(round, &request)).await;
             let Some(counts) = counts else { return Ok(None) };
-            // Everybody has answered with all that it had.
+            // The replicas now have every write behind the held count.
             if held.is_some() {
                 return Ok(held);
             }
             let wanted: Context = match together(&counts) {
                 None => return Ok(None),
                 Some(Together::Same(count)) => {
-                    // One of them may have no room for the order.
+                    // A replica may have had no memory for the index.
                     let selects = counts.iter().find(|count| count.selected.is_some());
                     return Ok(Some(selects.unwrap_or(count).clone()));
                 }

@@ -8,6 +8,7 @@ mod plain;
 mod read;
 mod scan;
 mod shown;
+mod snapshot;
 
 use std::sync::Arc;
 

@@ -8,23 +8,22 @@ use meridian_service::{
 };
 
 use crate::api::data::read::Reads;
+use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
 
 impl Reads {
     pub(crate) async fn get_value(
         self: &Arc<Self>,
         context: &CallContext,
+        typed: &Arc<TableRef>,
         get: Get,
         session: MaybeSession<'_>,
     ) -> Result<GetOutcome, RequestError> {
         let Get { table, key, consistency, with_context } = get;
-        let context_of_it = match with_context {
-            true => Some(self.resolver.nothing_seen(&*self.cluster.table(&table)?, &key)),
-            false => None,
-        };
+        let context_of_it = with_context.then(|| self.resolver.nothing_seen(typed, &key));
         let part = KeyPart::Members(Kind::Value, Vec::new());
         let read = ReadKey { table, key, field: None, part, consistency };
-        let found = self.read_key(context, read, session).await?;
+        let found = self.read_typed(context, typed, read, session).await?;
         let expires = found.expires;
         let values = found.elements.into_iter().filter_map(|it| match it.element {
             Element::Value(value) => Some(ReadValue { value, stamp: it.stamp, expires }),

@@ -1,8 +1,7 @@
-//! Reads keys at a level: each row as the level's replicas say together, and all rows as one thing.
+//! Reads a typed key row by row, each row at the read's level and with read repair.
 //!
-//! A key's head row says what of the others is hidden. A page has it from the same moment as its rows, as
-//! far as replicas agree; where rows are read one by one it is read beside them, so a reader who comes
-//! while a key is deleted and written again may see some of both.
+//! The rows are read at different times, so the result can show part of a command. Reads use this
+//! only beside a replica of the first release, to vote on a lost row, or to repair a lagging replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,11 +10,9 @@ use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
 use meridian_coordinator::message::{PageRequest, ReadKind};
 use meridian_coordinator::page::PageItem;
-use meridian_crdt::typed::{Kind, Part, Selection, Subkey};
+use meridian_crdt::typed::{Kind, Part, Subkey};
 use meridian_crdt::{DecodeError, Row};
-use meridian_service::{
-    CallContext, Effect, KeyElement, KeyOutcome, KeyPart, Mistyped, ReadKey, RequestError,
-};
+use meridian_service::{Effect, KeyElement, KeyOutcome, KeyPart, Mistyped, RequestError};
 use meridian_types::{ConsistencyLevel, Epoch, ReadClass, RingPosition, RowName};
 
 use super::shown::Shown;
@@ -26,10 +23,10 @@ use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
 use crate::load::Budget;
 
-/// Rows of one page that looks for the first one that shows something.
+/// The minimum number of rows per page request, so that a few tombstones need no second request.
 const FEW: usize = 4;
 
-/// One key that is read, or one field of a map as if it were a key.
+/// Reads one key, or one field of a map as if it were a key.
 pub(super) struct KeyReader<'a> {
     pub(super) reads: &'a Arc<Reads>,
     pub(super) table: Arc<TableRef>,
@@ -40,85 +37,33 @@ pub(super) struct KeyReader<'a> {
     pub(super) budget: Budget,
 }
 
-impl Reads {
-    pub(crate) async fn read_key(
-        self: &Arc<Self>,
-        context: &CallContext,
-        read: ReadKey,
-        session: MaybeSession<'_>,
+impl KeyReader<'_> {
+    /// Runs a checked read. With `summaries`, counts and ranks come from the replicas' caches.
+    pub(super) async fn read(
+        self,
+        part: &KeyPart,
+        summaries: bool,
     ) -> Result<KeyOutcome, RequestError> {
-        if !self.cluster.table(&read.table)?.is_typed()
-            && read.field.is_none()
-            && matches!(read.part, KeyPart::Kind | KeyPart::Members(Kind::Value, _))
-        {
-            return self.read_plain(context, read, session).await;
-        }
-        let ReadKey { table, key, field, part, consistency: level } = read;
-        self.env.options().limits.check_key(&key)?;
-        let table = self.resolver.typed_table(&table, level)?;
-        let budget = Budget::new(context, self.env.now());
-        let reader = KeyReader { reads: self, table, key, field, level, session, budget };
-        let found = reader.part(part).await?;
-        if reader.field.is_some() && found.kind.is_none() {
-            // What is not there may be so because the key is no map.
-            let key = KeyReader { field: None, ..reader }.kind().await?.kind;
+        // A session must learn the dots of the rows.
+        let summaries = summaries && self.session.is_none() && self.field.is_none();
+        let found = match part.clone() {
+            KeyPart::Kind => self.kind().await,
+            KeyPart::Members(kind, names) => self.members(kind, names).await,
+            KeyPart::Count => self.count(summaries).await,
+            KeyPart::Selected(kind, selection) => self.selected(kind, selection, summaries).await,
+            KeyPart::Page { after, limit } => self.page(after, limit).await,
+        }?;
+        if self.field.is_some() && found.kind.is_none() {
+            // The field may be missing because the key is not a map.
+            let key = KeyReader { field: None, ..self }.kind().await?.kind;
             if key.is_some_and(|kind| kind != Kind::Map) {
                 return Err(Mistyped::OtherKind.into());
             }
         }
         Ok(found)
     }
-}
 
-impl KeyReader<'_> {
-    async fn part(&self, part: KeyPart) -> Result<KeyOutcome, RequestError> {
-        let limits = &self.reads.env.options().limits;
-        match part {
-            KeyPart::Kind => self.kind().await,
-            KeyPart::Members(Kind::Map, _) if self.field.is_some() => {
-                let why = "a map field cannot hold another map".to_owned();
-                Err(RequestError::InvalidArgument { what: "members", why })
-            }
-            KeyPart::Members(kind, names) => {
-                self.reads.resolver.check_count(names.len())?;
-                self.members(kind, names).await
-            }
-            KeyPart::Count => self.count().await,
-            KeyPart::Selected(kind, selection) => {
-                check_selection(kind, &selection, self.field.is_some())?;
-                self.selected(kind, selection).await
-            }
-            KeyPart::Page { after, limit } => {
-                let most = limits.page_rows;
-                if limit == 0 || limit > most {
-                    let why = format!("invalid page size {limit}; use 1 to {most} elements");
-                    return Err(RequestError::InvalidArgument { what: "limit", why });
-                }
-                self.page(after, limit).await
-            }
-        }
-    }
-}
-
-fn check_selection(kind: Kind, selection: &Selection, in_field: bool) -> Result<(), RequestError> {
-    let refused = |why| Err(RequestError::InvalidArgument { what: "selected", why });
-    if in_field {
-        return refused("members of a map field can only be read by page or by name".to_owned());
-    }
-    if !matches!(kind, Kind::Set | Kind::SortedSet) {
-        return refused(format!(
-            "cannot select from {kind:?}; only sets and sorted sets support selection"
-        ));
-    }
-    let (count, most) = (selection.count, Selection::MAX_COUNT);
-    if count > most {
-        return refused(format!("{count} members; at most {most} are allowed"));
-    }
-    Ok(())
-}
-
-impl KeyReader<'_> {
-    /// What the key is, and when it ends.
+    /// The key's type and expiry.
     async fn kind(&self) -> Result<KeyOutcome, RequestError> {
         let mut page = self.page(None, 1).await?;
         while let (None, Some(next)) = (page.kind, page.next.take()) {
@@ -127,7 +72,7 @@ impl KeyReader<'_> {
         Ok(KeyOutcome { kind: page.kind, expires: page.expires, ..KeyOutcome::default() })
     }
 
-    /// Counts by reading all of it.
+    /// Counts the elements by reading all rows.
     pub(super) async fn count_rows(&self) -> Result<KeyOutcome, RequestError> {
         let most = self.reads.env.options().limits.page_rows;
         let (mut page, mut count, mut last) = (self.page(None, most).await?, 0, None);
@@ -144,8 +89,7 @@ impl KeyReader<'_> {
         Ok(KeyOutcome { kind, expires, count, ..KeyOutcome::default() })
     }
 
-    /// Some elements, each a row that is read like that of any other table; and of fields that hold no value,
-    /// all that they hold.
+    /// Reads elements by name. A field that holds a collection is read whole.
     async fn members(&self, kind: Kind, names: Vec<Bytes>) -> Result<KeyOutcome, RequestError> {
         let fields = if kind == Kind::Map { names.clone() } else { Vec::new() };
         let subkeys: Vec<Subkey> = match kind {
@@ -178,7 +122,7 @@ impl KeyReader<'_> {
             shown.outcome.elements.iter().filter_map(|element| element.field.as_ref()).collect();
         let missing = fields.into_iter().filter(|field| !found.contains(field)).collect();
         let is_there = shown.outcome.kind.is_some();
-        // What is not there may be so because the key is something else.
+        // The elements may be missing because the key has another type.
         let key = async { if is_there { Ok(None) } else { self.kind().await.map(Some) } };
         let (others, key) = sent_together(try_join(self.no_values(missing), key)).await?;
         for field in others {
@@ -193,7 +137,7 @@ impl KeyReader<'_> {
         }
     }
 
-    /// Those of some fields that may hold something else than a value.
+    /// The fields that have a head row, and so may hold a collection.
     async fn no_values(&self, fields: Vec<Bytes>) -> Result<Vec<Bytes>, RequestError> {
         let heads = fields.into_iter().map(|field| async {
             let head = self.row(self.name_of(&Subkey::head(Some(field.clone())))).await?;
@@ -235,7 +179,7 @@ impl KeyReader<'_> {
         }
     }
 
-    /// Elements behind a cursor: what the key was known to be by then, and a subkey.
+    /// The elements after a cursor, which holds the key's type and the last subkey.
     pub(super) async fn page(
         &self,
         after: Option<Bytes>,
@@ -296,8 +240,7 @@ impl KeyReader<'_> {
         }
     }
 
-    /// Rows of the key behind a position, as the level's replicas have them together, and how far the
-    /// page came.
+    /// The key's joined rows after a position, and the position that the page reached.
     async fn items(
         &self,
         after: &RingPosition,
@@ -348,12 +291,12 @@ impl KeyReader<'_> {
         });
         let size =
             |row: &Result<(Subkey, Row), _>| row.as_ref().map_or(0, |(_, row)| bytes_of(row));
-        // A page is bounded in bytes by those who answered; what differs is little more.
+        // The replicas have already bounded the page's size.
         let rows = sent_together(read_in_order(rows, usize::MAX, size)).await;
         Ok((rows.into_iter().collect::<Result<_, RequestError>>()?, page.next))
     }
 
-    /// The name of a row of what is read.
+    /// The name of a row of the key or field.
     pub(super) fn name_of(&self, subkey: &Subkey) -> Bytes {
         let subkey = match &self.field {
             None => subkey.to_bytes(),
@@ -362,7 +305,7 @@ impl KeyReader<'_> {
         RowName::join(&self.key, &subkey)
     }
 
-    /// Reads what all other rows lie behind; `None` where the key's life is over.
+    /// Reads the head rows. Returns `None` if the key has expired.
     async fn heads(&self) -> Result<Option<Shown>, RequestError> {
         let own = self.row(self.name_of(&Subkey::head(None)));
         if self.field.is_none() {

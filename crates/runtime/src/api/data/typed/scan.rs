@@ -17,7 +17,7 @@ use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
 use crate::load::Budget;
 
-/// Keys of one page that are read at the same time.
+/// The number of keys of a page that are read at once.
 const KEYS_AT_ONCE: usize = 64;
 
 impl Scans {
@@ -67,7 +67,7 @@ impl Scans {
         Ok(Outcome::Page(ScanOutcome { rows: progress.rows, next }))
     }
 
-    /// A key as a scan shows it: with its value, if it has one; `None` where nothing is left of it.
+    /// Reads a key and, for a string, its value. Returns `None` if the key does not exist.
     async fn shown_key(
         self: &Arc<Self>,
         context: &CallContext,
@@ -76,7 +76,7 @@ impl Scans {
         session: MaybeSession<'_>,
     ) -> Result<Option<ScanRow>, RequestError> {
         let (table, consistency) = (scan.table.clone(), scan.consistency);
-        // The value is the first row behind the head, so it comes with what the key is.
+        // A string's value is the first row after the head, so one page has the type and the value.
         let part = KeyPart::Page { after: None, limit: 1 };
         let mut read = ReadKey { table, key: key.clone(), field: None, part, consistency };
         let mut found = self.reads.read_key(context, read.clone(), session).await?;
@@ -95,7 +95,7 @@ impl Scans {
         Ok(Some(ScanRow { key, values: values.collect() }))
     }
 
-    /// Looks whether the next key lies on another position of the ring, which is then enough to name.
+    /// Shortens the cursor to a token if the next key has a different token.
     async fn shorten(
         self: &Arc<Self>,
         budget: &Budget,
@@ -116,7 +116,7 @@ impl Scans {
     }
 }
 
-/// How keys that begin with this begin in names of rows.
+/// Converts a prefix of keys into a prefix of row names.
 fn in_names(prefix: &[u8]) -> Bytes {
     let mut names = Vec::with_capacity(prefix.len() + 2);
     RowName::put_key(prefix, |part| names.extend_from_slice(part));
