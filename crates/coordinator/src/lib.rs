@@ -84,6 +84,7 @@ mod required;
 mod route;
 mod silence;
 pub mod snapshot;
+pub mod stage;
 pub mod tally;
 #[cfg(test)]
 mod testing;

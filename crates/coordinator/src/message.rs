@@ -13,6 +13,7 @@ use meridian_types::{
 
 use crate::leadership::{ForwardedTransaction, GroupWrite, Probe};
 use crate::snapshot::{KeySnapshot, SnapshotRequest};
+use crate::stage::{StageRequest, StagedPart, Ticket};
 
 /// From a coordinator to a replica.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,6 +60,12 @@ pub enum ReplicaRequest {
     Count(CountRequest),
     /// Reads a typed key from one snapshot. Needs internode protocol 3.
     Snapshot(Box<SnapshotRequest>),
+    /// Stages a part of a transaction across slots. Needs protocol 3, like the next two.
+    Stage(Box<StageRequest>),
+    /// Stores and replicates a staged part. The reply is [`ReplicaReply::Transacted`].
+    CommitStaged(Ticket),
+    /// Releases staged parts whose deltas were not logged and never will be. It has no reply.
+    AbortStaged(Vec<Ticket>),
     /// Serve this client's request in the sender's stead: the sender is no replica of its key.
     Coordinate(Request),
     /// Give out a dot for a write that the sender keeps (rule 14).
@@ -256,6 +263,8 @@ pub enum ReplicaReply {
     Counted(KeyCount),
     /// The result of a snapshot read.
     Snapshot(Box<KeySnapshot>),
+    /// The staged part, or `None` if another part holds one of its keys.
+    Staged(Box<Result<Option<StagedPart>, RequestError>>),
     /// What the replica, as coordinator, answers to the client.
     Coordinated(Box<Result<Outcome, RequestError>>),
     /// The replica did not do it, and changed nothing unless it says so.

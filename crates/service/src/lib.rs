@@ -85,6 +85,10 @@ pub trait Service: Send + Sync + 'static {
 
     /// Runs transactions on different slots, all or none. Readers may see one slot change before
     /// another. The outcomes are in the order of the parts. The default refuses them.
+    ///
+    /// The parts must use typed tables and one consistency level. If a watched key of any part has
+    /// changed, no outcome has results. The first part carries the session, and the last outcome
+    /// returns its token.
     fn transact_all(
         &self,
         _context: CallContext,

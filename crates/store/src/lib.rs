@@ -94,6 +94,7 @@ pub use collections::cardinality::Counted;
 pub use collections::lookup::{Field, Look};
 pub use collections::operations::{KEY_ROWS_EXAMINED, KeyPage, TypedError, TypedWrite};
 pub use collections::slot::{SlotKey, SlotTransaction, SlotWrite};
+pub use collections::staging::StagedFor;
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
 pub use gc::stability::{Asked, MAX_EVIDENCE_VNODES};
 pub use gc::tombstones::{Collected, Collecting};

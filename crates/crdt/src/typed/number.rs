@@ -24,6 +24,9 @@ pub enum Format {
     Release,
     /// The newest formats.
     Current,
+    /// As [`Self::Current`], but increments go to a separate run, because later increments of the
+    /// same actor may not see them.
+    InLane(u64),
 }
 
 /// Whether a clear of the row's key should come with [`reset_cleared`] for this row.
@@ -43,7 +46,7 @@ pub fn needs_reset(subkey: &Subkey, row: &Row) -> Result<bool, Refused> {
 /// A value that the row cannot have.
 pub fn reset_cleared(subkey: &Subkey, seen: &Seen<'_>) -> Result<Option<Delta>, Refused> {
     let is_score = matches!(subkey.part, Part::Row(Kind::SortedSet, _));
-    let write = CellWrite { seen, is_current: true, is_score };
+    let write = CellWrite { seen, is_current: true, is_score, lane: 0 };
     let Some(value) = write.delete()? else { return Ok(None) };
     let mut entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value };
     write.mark_deleted(&mut entry);
@@ -58,14 +61,16 @@ pub(super) struct CellWrite<'a> {
     seen: &'a Seen<'a>,
     is_current: bool,
     is_score: bool,
+    lane: u64,
 }
 
 impl<'a> CellWrite<'a> {
     pub(super) fn of_value(seen: &'a Seen<'a>, format: Format) -> Self {
         // A row in the current format proves that every node was upgraded.
         let is_current =
-            format == Format::Current || seen.row.entries().iter().any(cell::is_current);
-        Self { seen, is_current, is_score: false }
+            format != Format::Release || seen.row.entries().iter().any(cell::is_current);
+        let lane = if let Format::InLane(lane) = format { lane } else { 0 };
+        Self { seen, is_current, is_score: false, lane }
     }
 
     pub(super) fn of_score(seen: &'a Seen<'a>, format: Format) -> Self {
@@ -163,7 +168,7 @@ impl<'a> CellWrite<'a> {
         if cell.has_text_by(|dot| self.is_cleared(dot)) {
             cell.adopt_text(self.own());
         }
-        cell.add(amount, self.seen.dot, 0);
+        cell.add(amount, self.seen.dot, self.lane);
         self.store(&cell)
     }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_service::{
-    CallContext, Effect, InSession, Outcome, Request, RequestError, SessionOutcome,
+    CallContext, Effect, InSession, Outcome, Request, RequestError, SessionOutcome, Transaction,
+    TransactionOutcome,
 };
 use meridian_types::WriteId;
 
@@ -203,6 +204,36 @@ impl Router {
             self.env.pause(pause).await;
             pause *= 2;
         }
+    }
+
+    /// Admits and serves a transaction across slots. Its first part carries the session's tokens.
+    pub(crate) async fn transact_all(
+        &self,
+        mut context: CallContext,
+        mut parts: Vec<Transaction>,
+    ) -> Result<Vec<TransactionOutcome>, RequestError> {
+        let keys = parts.iter().map(|part| part.keys.len()).sum();
+        let bytes = parts.iter().map(Transaction::bytes).sum();
+        let _permit = self.load.admit_sized(&context, keys, bytes)?;
+        if !self.env.clock().is_confirmed() {
+            context = Box::pin(self.load.await_clock(&context, Forwarded::No)).await?;
+        }
+        let budget = Budget::new(&context, self.env.now());
+        while !self.cluster.is_informed() && !budget.left(self.env.now()).timeout.is_zero() {
+            self.env.pause(OWNERS_PAUSE_MS).await;
+        }
+        let tokens = parts.first_mut().and_then(|part| part.session.take());
+        parts.iter_mut().for_each(|part| part.session = None);
+        tokens.as_deref().map(check_tokens).transpose()?;
+        let (key, limits) = (self.resolver.token_key(), self.env.options().session);
+        let open = |tokens: Vec<Bytes>| OpenSession::open(key, &tokens, limits, self.env.dc());
+        let session = tokens.map(open).transpose()?;
+        let left = budget.left(self.env.now());
+        let mut outcomes = self.multi_key.transact_all(&left, parts, session.as_ref()).await?;
+        if let Some(last) = outcomes.last_mut() {
+            last.session = session.map(|session| session.seal(key));
+        }
+        Ok(outcomes)
     }
 
     /// Serves a request as part of a session.

@@ -16,6 +16,7 @@ mod put;
 mod read;
 mod running;
 mod session;
+mod staging;
 
 pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadline};
 pub(crate) use functions::Merger;
@@ -27,3 +28,4 @@ pub(crate) use put::{PutAnswer, WriteCoordinator};
 pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
 pub(crate) use running::Waiting;
 pub(crate) use session::{MaybeSession, Need, OpenSession, read_level};
+pub(crate) use staging::{PartPlan, StagedBatches, Stager};

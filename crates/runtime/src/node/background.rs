@@ -22,6 +22,7 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.hot_spots).watch());
         tasks.spawn(host, Arc::clone(&self.merger).fetch_missing_modules());
         tasks.spawn(host, Arc::clone(&self.batches).finish());
+        tasks.spawn(host, Arc::clone(&self.stager).resolve_abandoned());
         tasks.spawn(host, Arc::clone(&self.hints).maintain());
         self.env.in_background(|| self.start_throttled(tasks));
     }

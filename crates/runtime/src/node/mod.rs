@@ -163,6 +163,7 @@ impl Node {
     /// See [`StopError`]. The node is stopped regardless.
     pub async fn stop(&self) -> Result<(), StopError> {
         self.announce_stop();
+        self.subsystems.stager.drain().await;
         self.subsystems.executor.drain().await;
         drop(std::mem::take(&mut *self.tasks.lock()));
         if let Some(links) = self.subsystems.rpc.links() {

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::stage::{StageRequest, Ticket};
 use meridian_node::{LinkEvent, NodeEvent};
-use meridian_service::{CallContext, Request};
+use meridian_service::{CallContext, Request, TransactionOutcome};
 use meridian_store::Store;
 use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
 use meridian_types::{Millis, NodeId, TableId};
@@ -15,7 +16,7 @@ use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMess
 use crate::api::admin::Operations;
 use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, Peer};
-use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads};
+use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads, Stager};
 use crate::env::{ControlEvent, Env, Host, Spawner};
 use crate::load::{Forwarded, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
@@ -102,6 +103,7 @@ pub(crate) struct PeerHandler {
     catalog_sync: Arc<CatalogSync>,
     acceptor: Arc<Acceptor>,
     snapshots: Arc<SnapshotReads>,
+    stager: Arc<Stager>,
     pending: Arc<PendingWrites>,
     batches: Arc<BatchCoordinator>,
     follower: Arc<Follower>,
@@ -126,6 +128,7 @@ impl PeerHandler {
         catalog_sync: Arc<CatalogSync>,
         acceptor: Arc<Acceptor>,
         snapshots: Arc<SnapshotReads>,
+        stager: Arc<Stager>,
         pending: Arc<PendingWrites>,
         batches: Arc<BatchCoordinator>,
         follower: Arc<Follower>,
@@ -147,6 +150,7 @@ impl PeerHandler {
             catalog_sync,
             acceptor,
             snapshots,
+            stager,
             pending,
             batches,
             follower,
@@ -257,6 +261,9 @@ impl PeerHandler {
                 self.replica_server.read_page_in_session(caller, request)
             }
             ReplicaRequest::Snapshot(request) => self.snapshots.serve(caller, *request),
+            ReplicaRequest::Stage(request) => self.stage(caller, *request),
+            ReplicaRequest::CommitStaged(ticket) => self.commit_staged(caller, ticket),
+            ReplicaRequest::AbortStaged(tickets) => self.stager.abort(&tickets),
             ReplicaRequest::ReadClock => self.rpc.answer(caller, self.env.clock().reply()),
             ReplicaRequest::Count(request) if !self.env.clock().is_confirmed() => {
                 self.once_clock_is_usable(caller, move |this| {
@@ -301,6 +308,25 @@ impl PeerHandler {
         });
     }
 
+    fn stage(self: &Arc<Self>, caller: Caller, request: StageRequest) {
+        let Some(announced) = self.stager.announce(request.ticket) else { return };
+        self.serve_forwarded(caller, move |this, context| async move {
+            let result = this.stager.stage(context, caller.node, request, announced).await;
+            this.rpc.answer(caller, ReplicaReply::Staged(Box::new(result)));
+        });
+    }
+
+    /// A commit is never refused for overload: its part is already admitted and holds keys.
+    fn commit_staged(self: &Arc<Self>, caller: Caller, ticket: Ticket) {
+        let Some(claimed) = self.stager.claim(ticket) else { return };
+        let context = self.context_of(caller);
+        self.spawn(move |this| async move {
+            let result = this.stager.commit(context, claimed).await;
+            let result = result.map(|()| TransactionOutcome::default());
+            this.rpc.answer(caller, ReplicaReply::Transacted(Box::new(result)));
+        });
+    }
+
     /// Runs `serve` in a task with the caller's deadline, unless too many forwarded requests run.
     fn serve_forwarded<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
@@ -310,14 +336,19 @@ impl PeerHandler {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned() else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
+        let context = self.context_of(caller);
+        self.spawn(move |this| async move {
+            serve(this, context).await;
+            drop(permit);
+        });
+    }
+
+    fn context_of(&self, caller: Caller) -> CallContext {
         let left = caller.deadline.map(|deadline| deadline.since(self.env.now()));
         let timeout = left.map_or(self.env.options().request_timeout, Duration::from_millis);
         let timeout = timeout.min(self.env.options().max_timeout);
         let id = caller.trace.unwrap_or_else(|| self.env.fresh_request_id());
-        self.spawn(move |this| async move {
-            serve(this, CallContext { id, timeout }).await;
-            drop(permit);
-        });
+        CallContext { id, timeout }
     }
 
     /// The control plane interprets link changes and publishes the reachable nodes.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, Publication, Request,
-    RequestError, Service, Serving, Shard, Transacting, Transaction,
+    RequestError, Service, Serving, Shard, Transacting, Transaction, TransactionOutcome,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName};
 
@@ -33,6 +33,16 @@ impl Service for Node {
     fn transact(&self, context: CallContext, transaction: Transaction) -> Transacting<'_> {
         Box::pin(
             async move { self.subsystems.transact.serve(self.accept(context)?, transaction).await },
+        )
+    }
+
+    fn transact_all(
+        &self,
+        context: CallContext,
+        parts: Vec<Transaction>,
+    ) -> Transacting<'_, Vec<TransactionOutcome>> {
+        Box::pin(
+            async move { self.subsystems.router.transact_all(self.accept(context)?, parts).await },
         )
     }
 

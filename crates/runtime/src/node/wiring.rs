@@ -18,7 +18,7 @@ use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, IntentCalls, Intents, Leadership, LedVnodes, Merger,
-    PendingWrites, Prober, ReadCoordinator, SnapshotReads, WriteCoordinator,
+    PendingWrites, Prober, ReadCoordinator, SnapshotReads, StagedBatches, Stager, WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, Hints};
@@ -75,6 +75,7 @@ pub(super) struct Subsystems {
     pub(super) pending: Arc<PendingWrites>,
     pub(super) intents: Arc<Intents>,
     pub(super) batches: Arc<BatchCoordinator>,
+    pub(super) stager: Arc<Stager>,
     pub(super) merger: Arc<Merger>,
     pub(super) topology_changes: Arc<TopologyChanges>,
     pub(super) replication: Arc<ReplicationFactors>,
@@ -164,6 +165,9 @@ impl Subsystems {
         let intents = build!(Intents: env store intent_calls health cluster hints pending);
         let batches = build!(BatchCoordinator: env batchlog health cluster rpc write_coordinator
             pending);
+        let stager = build!(Stager: env store health cluster load replica evaluator
+            write_coordinator leadership pending);
+        let staged = build!(StagedBatches: env store cluster rpc load leadership batches stager);
         let merger = build!(Merger: env store cluster rpc);
 
         let topology_changes = build!(TopologyChanges: env cluster rpc layout_chain);
@@ -191,7 +195,7 @@ impl Subsystems {
             row_reader serial sibling_caps reads typed_writes transactions);
         let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
         let multi_key = build!(MultiKey: env store cluster batches resolver sibling_caps reads
-            writes);
+            writes staged transactions);
         let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
             verifier);
         let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state anti_entropy
@@ -215,7 +219,7 @@ impl Subsystems {
         let transact = build!(TransactApi: env cluster load resolver transactions);
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub load replica_server
-            repair_server catalog_sync acceptor snapshots pending batches follower migration
+            repair_server catalog_sync acceptor snapshots stager pending batches follower migration
             catalog_server operations router transact);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
             handoff rebuild_state anti_entropy rebuilder reconfiguration led_vnodes migration);
@@ -244,6 +248,7 @@ impl Subsystems {
             pending,
             intents,
             batches,
+            stager,
             merger,
             topology_changes,
             replication,

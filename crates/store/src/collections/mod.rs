@@ -2,6 +2,7 @@
 //!
 //! - `slot`: the transaction on which the evaluator runs.
 //! - `slot_caches`: its access to the cardinality cache and the member index.
+//! - `staging`: reserved dots for its deltas, if they are logged before they are stored.
 //! - `operations`: writes and paged reads.
 //! - `lookup`: the local state of a key, for the replica that leads a change.
 //! - `skip_cleared`: iteration that skips cleared elements.
@@ -12,8 +13,8 @@
 //! - `persisted_counts`: the cardinality cache across a clean shutdown.
 
 pub(crate) mod cardinality;
-mod expired;
 mod changes;
+mod expired;
 mod generation;
 mod index_build;
 pub(crate) mod lookup;
@@ -22,3 +23,4 @@ pub(crate) mod persisted_counts;
 pub(crate) mod skip_cleared;
 pub(crate) mod slot;
 mod slot_caches;
+pub(crate) mod staging;

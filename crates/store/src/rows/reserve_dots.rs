@@ -2,7 +2,7 @@
 
 use meridian_crdt::{Context, Delta, Dot};
 use meridian_lsm::{Commit, WriteBatch};
-use meridian_types::{Hlc, KeptAs, KeyspaceId, Millis, NodeId, RowKey, VnodeId, WriteId};
+use meridian_types::{Hlc, KeptAs, KeyspaceId, Millis, NodeId, RowKey, Token, VnodeId, WriteId};
 
 use super::reservation_table::{Kept, MAX_RESERVED, Reservation};
 use super::write::WriteContext;
@@ -96,7 +96,10 @@ impl Store {
             inner.stamps.observe(there, now)?;
             not_below = not_below.max(there.next());
         }
-        let kept = Kept { keeper, kept_as, table: row.table, token: place.token };
+        // The rows of a typed key share a token, and a group may write one of them twice.
+        let name = Token(u128::from_be_bytes(write_id.to_bytes()));
+        let token = if place.table.is_typed() { name } else { place.token };
+        let kept = Kept { keeper, kept_as, table: row.table, token };
         if let Some(counter) = inner.reservations.find(kept) {
             let dot = Dot::new(inner.actor, counter);
             return Ok(Reserved::Dot { dot, context, not_below });

@@ -71,6 +71,8 @@ const MESSAGE: Shape = Shape(&[
             (100, Shape(&[(2, LEAF)])), // group: deltas
             (102, Shape(&[(1, TRANSACTION)])),
             (130, Shape(&[(8, LEAF)])), // snapshot: sources
+            (131, Shape(&[(3, LEAF), (4, Shape(&[(1, TRANSACTION)]))])), // a part to stage
+            (133, Shape(&[(1, LEAF)])), // tickets
             (9, Shape(&[(1, LEAF)])),   // dots
             (10, Shape(&[(3, LEAF)])),  // batch: writes
             (11, Shape(&[(1, LEAF)])),  // names of batches
@@ -85,6 +87,7 @@ const MESSAGE: Shape = Shape(&[
             (14, Shape(&[(3, LEAF)])),
             (101, TRANSACTED),
             (130, Shape(&[(1, CLIENT_OUTCOME)])),
+            (131, Shape(&[(1, TRANSACTED), (2, LEAF)])),
         ]),
     ),
     // pulls: clocks, and spans that the puller has; rows to inspect

@@ -21,6 +21,7 @@ mod reply;
 mod request;
 mod snapshot;
 mod squeezed;
+mod stage;
 #[cfg(test)]
 mod tests;
 mod verify;

@@ -1,6 +1,7 @@
 //! What a coordinator asks of a replica.
 
 use meridian_coordinator::message::{CountRequest, PageRequest, ReplicaRequest, WriteDelta};
+use meridian_coordinator::stage::Ticket;
 use meridian_crdt::Context;
 use meridian_types::{Epoch, KeyspaceId, NodeId, TableId, VnodeId};
 
@@ -31,6 +32,12 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
                 epoch: epoch.0,
             }),
             ReplicaRequest::Snapshot(read) => Kind::Snapshot((&**read).into()),
+            ReplicaRequest::Stage(part) => Kind::Stage((&**part).into()),
+            ReplicaRequest::CommitStaged(ticket) => Kind::CommitStaged(ticket.0.into()),
+            ReplicaRequest::AbortStaged(tickets) => {
+                let tickets = tickets.iter().map(|ticket| ticket.0.into()).collect();
+                Kind::AbortStaged(v1::TicketList { tickets })
+            }
             ReplicaRequest::Page(page) => Kind::Page(page.into()),
             ReplicaRequest::Count(CountRequest { head, class, epoch, seen, select }) => {
                 Kind::Count(v1::CountKey {
@@ -84,6 +91,11 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 epoch: Epoch(join.epoch),
             },
             Kind::Snapshot(read) => Self::Snapshot(Box::new(read.try_into()?)),
+            Kind::Stage(part) => Self::Stage(Box::new(part.try_into()?)),
+            Kind::CommitStaged(ticket) => Self::CommitStaged(Ticket(ticket.into())),
+            Kind::AbortStaged(list) => {
+                Self::AbortStaged(list.tickets.into_iter().map(|it| Ticket(it.into())).collect())
+            }
             Kind::Page(page) => Self::Page(page.try_into()?),
             Kind::Count(count) => Self::Count(CountRequest {
                 class: count.class().try_into()?,

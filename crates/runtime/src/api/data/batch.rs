@@ -16,13 +16,15 @@ use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{BatchId, ConsistencyLevel, TableName, WriteId};
 
 use super::many::{KEYS_AT_ONCE, MAX_ANSWER_BYTES, read_in_order, sent_together};
+use super::parts::{TypedParts, put_outcome};
 use super::read::Reads;
 use super::resolve::{ResolvedWrite, Resolver};
 use super::sibling_caps::SiblingCaps;
+use super::transact::Transactions;
 use super::write::Writes;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{
-    BatchCoordinator, BatchRequest, MaybeSession, Need, OpenSession, batch_deadline,
+    BatchCoordinator, BatchRequest, MaybeSession, Need, OpenSession, StagedBatches, batch_deadline,
 };
 use crate::env::Env;
 use crate::load::{Budget, Forwarded};
@@ -32,14 +34,16 @@ pub(super) const MAX_ATOMIC_BYTES: usize = 4 << 20;
 
 /// Serves multi-gets, batches and atomic batches.
 pub(crate) struct MultiKey {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
+    pub(super) env: Arc<Env>,
+    pub(super) store: Store,
+    pub(super) cluster: Arc<ClusterView>,
     batches: Arc<BatchCoordinator>,
-    resolver: Arc<Resolver>,
+    pub(super) resolver: Arc<Resolver>,
     sibling_caps: Arc<SiblingCaps>,
     reads: Arc<Reads>,
     writes: Arc<Writes>,
+    pub(super) staged: Arc<StagedBatches>,
+    pub(super) transactions: Arc<Transactions>,
 }
 
 impl MultiKey {
@@ -53,8 +57,21 @@ impl MultiKey {
         sibling_caps: Arc<SiblingCaps>,
         reads: Arc<Reads>,
         writes: Arc<Writes>,
+        staged: Arc<StagedBatches>,
+        transactions: Arc<Transactions>,
     ) -> Self {
-        Self { env, store, cluster, batches, resolver, sibling_caps, reads, writes }
+        Self {
+            env,
+            store,
+            cluster,
+            batches,
+            resolver,
+            sibling_caps,
+            reads,
+            writes,
+            staged,
+            transactions,
+        }
     }
 
     pub(crate) async fn multi_get(
@@ -110,9 +127,11 @@ impl MultiKey {
         request: AtomicBatch,
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
-        let AtomicBatch { writes, consistency: level } = request;
+        let AtomicBatch { mut writes, consistency: level } = request;
         self.check_atomic(&writes)?;
-        let id = BatchId(self.env.fresh_uuid());
+        let first = writes.first().and_then(|write| write.item.write_id);
+        let first = first.unwrap_or_else(|| WriteId(self.env.fresh_uuid()));
+        let TypedParts { parts, places: order } = self.take_typed(&mut writes, level)?;
         let (mut tables, mut planned) = (Vec::new(), Vec::new());
         for (table, item) in writes.into_iter().map(|write| (write.table, write.item)) {
             let (table, write) = self.plan_write(&table, item, level)?;
@@ -128,38 +147,50 @@ impl MultiKey {
         let floor = self.writes.cover_deletes(&left, &tables, &mut planned, level).await?;
         self.sibling_caps.cap_batch(&budget.left(self.env.now()), &tables, &mut planned).await?;
         let context = &budget.left(self.env.now());
+        let mut batching = self.batch_request(context, level, first, (planned, tables))?;
+        batching.plan.stamp = batching.plan.stamp.max(floor);
+        let places: Vec<_> = match session {
+            Some(_) => batching.plan.writes.iter().map(|w| (w.row.keyspace, w.row.vnode)).collect(),
+            None => Vec::new(),
+        };
+        let (outcomes, done) = match parts.is_empty() {
+            true => (Vec::new(), self.batches.run_batch(batching).await?),
+            false => self.run_parts(batching, parts, session).await?,
+        };
+        if let Some(session) = session {
+            for ((keyspace, vnode), (dot, _)) in places.into_iter().zip(&done.writes) {
+                session.note_written(keyspace, vnode, *dot, level);
+            }
+        }
+        let one = |(_, stamp)| PutOutcome { applied: true, stamp, ..PutOutcome::default() };
+        let mut plain = done.writes.into_iter().map(one);
+        let results = order.into_iter().filter_map(|place| match place {
+            Some((part, position)) => Some(put_outcome(outcomes.get(part)?, position)),
+            None => plain.next(),
+        });
+        Ok(Outcome::Batch(BatchOutcome { results: results.map(Ok).collect() }))
+    }
+
+    /// Plans the batchlog record for these plain writes. `first` is the batch's first write ID.
+    pub(super) fn batch_request(
+        &self,
+        context: &CallContext,
+        level: ConsistencyLevel,
+        first: WriteId,
+        (writes, tables): (Vec<BatchWrite>, Vec<Arc<TableRef>>),
+    ) -> Result<BatchRequest, RequestError> {
         let stamp = self.store.tick(self.env.wall()).map_err(|error| RequestError::Storage {
             why: error.to_string(),
             effect: Effect::NotApplied,
         })?;
         let alive = |node| self.cluster.is_alive(node);
         // A retry through any node picks the same batchlog nodes.
-        let turn = planned.first().map_or(0, |write| turn_of(write.write_id));
         let (candidates, copies) =
-            keepers(self.cluster.topology(), self.env.dc(), self.env.id(), turn, alive);
-        let deadline = batch_deadline(self.env.now(), context);
-        let plan = BatchPlan {
-            id,
-            stamp: stamp.max(floor),
-            writes: planned,
-            candidates,
-            copies,
-            deadline,
-        };
-        let batching = BatchRequest { call: *context, level, plan, tables };
-        let places: Vec<_> = match session {
-            Some(_) => batching.plan.writes.iter().map(|w| (w.row.keyspace, w.row.vnode)).collect(),
-            None => Vec::new(),
-        };
-        let done = self.batches.run_batch(batching).await?;
-        if let Some(session) = session {
-            for ((keyspace, vnode), (dot, _)) in places.into_iter().zip(&done.writes) {
-                session.note_written(keyspace, vnode, *dot, level);
-            }
-        }
-        let one = |(_, stamp)| Ok(PutOutcome { applied: true, stamp, ..PutOutcome::default() });
-        let results = done.writes.into_iter().map(one).collect();
-        Ok(Outcome::Batch(BatchOutcome { results }))
+            keepers(self.cluster.topology(), self.env.dc(), self.env.id(), turn_of(first), alive);
+        let (id, deadline) =
+            (BatchId(self.env.fresh_uuid()), batch_deadline(self.env.now(), context));
+        let plan = BatchPlan { id, stamp, writes, candidates, copies, deadline };
+        Ok(BatchRequest { call: *context, level, plan, tables, staged: Vec::new() })
     }
 
     fn check_atomic(&self, writes: &[TableWrite]) -> Result<(), RequestError> {
@@ -195,19 +226,7 @@ impl MultiKey {
         level: ConsistencyLevel,
     ) -> Result<(Arc<TableRef>, BatchWrite), RequestError> {
         let table = self.resolver.check_write(table, &item)?;
-        if table.is_typed() {
-            let why = format!(
-                "{} is a typed table; atomic batches do not support typed tables",
-                table.def.name
-            );
-            return Err(RequestError::InvalidArgument { what: "table", why });
-        }
-        if item.expiry == Expiry::Keep {
-            let why =
-                "an atomic batch cannot keep an existing expiry, because it does not read the key"
-                    .to_owned();
-            return Err(RequestError::InvalidArgument { what: "expiry", why });
-        }
+        check_expiry(&item)?;
         let ResolvedWrite { key, write } = self.resolver.resolve(&table, item, None)?;
         let LocalWrite { value, expires, context, write_id, .. } = write;
         let row = self.store.row_key(&table.def, key);
@@ -277,11 +296,20 @@ fn check_rows(writes: &[BatchWrite]) -> Result<(), RequestError> {
     let mut rows: Vec<_> = writes.iter().map(|write| (&write.row.table, &write.row.key)).collect();
     rows.sort_unstable();
     match rows.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => {
-            let key = pair[0].1;
-            let why = format!("the key {key:?} is written twice in one atomic batch");
-            Err(RequestError::InvalidArgument { what: "writes", why })
-        }
+        Some(pair) => Err(written_twice(pair[0].1)),
         None => Ok(()),
     }
+}
+
+pub(super) fn written_twice(key: &Bytes) -> RequestError {
+    let why = format!("the key {key:?} is written twice in one atomic batch");
+    RequestError::InvalidArgument { what: "writes", why }
+}
+
+pub(super) fn check_expiry(item: &PutItem) -> Result<(), RequestError> {
+    if item.expiry != Expiry::Keep {
+        return Ok(());
+    }
+    let why = "an atomic batch cannot keep an existing expiry, because it does not read the key";
+    Err(RequestError::InvalidArgument { what: "expiry", why: why.to_owned() })
 }

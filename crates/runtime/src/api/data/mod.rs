@@ -6,6 +6,7 @@
 
 mod batch;
 mod many;
+mod parts;
 mod read;
 mod resolve;
 mod rows;

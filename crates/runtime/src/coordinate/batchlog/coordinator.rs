@@ -56,6 +56,8 @@ pub(crate) struct BatchRequest {
     pub(crate) plan: BatchPlan,
     /// The table of each write.
     pub(crate) tables: Vec<Arc<TableRef>>,
+    /// The deltas of staged parts. They are logged with the writes, and the caller commits them.
+    pub(crate) staged: Vec<NamedWrite>,
 }
 
 /// Unregisters a running batch, however its task ends.
@@ -265,13 +267,15 @@ impl BatchCoordinator {
     /// Drives a batch to its end.
     async fn drive(
         self: Arc<Self>,
-        batching: BatchRequest,
+        mut batching: BatchRequest,
         reply: oneshot::Sender<Result<BatchDone, RequestError>>,
     ) {
+        let staged = std::mem::take(&mut batching.staged);
         let batching = Arc::new(batching);
         let id = batching.plan.id;
         let mut actions = Vec::new();
-        let machine = BatchMachine::start(batching.plan.clone(), self.env.now(), &mut actions);
+        let (plan, now) = (batching.plan.clone(), self.env.now());
+        let machine = BatchMachine::start_with_staged(plan, staged, now, &mut actions);
         let machine = Arc::new(Mutex::new(machine));
         self.batchlog.running.lock().insert(id, Arc::clone(&machine));
         let run = Run { batches: Arc::clone(&self), id, machine };
@@ -325,25 +329,29 @@ impl BatchCoordinator {
                 self.batchlog.left.notified().await;
             }
             self.env.pause(FINISH_EVERY_MS).await;
-            let some: Vec<(LoggedBatch, Millis)> = {
-                let finishing = &mut self.batchlog.finishing.lock();
-                let most = finishing.len().min(AT_ONCE);
-                finishing.drain(..most).collect()
-            };
-            if some.is_empty() {
-                continue;
+            let waiting = self.batchlog.finishing.lock().len();
+            for _ in 0..waiting.div_ceil(AT_ONCE) {
+                self.finish_some().await;
             }
-            let since: BTreeMap<BatchId, Millis> =
-                some.iter().map(|(batch, since)| (batch.id, *since)).collect();
-            let batches = some.into_iter().map(|(batch, _)| batch).collect();
-            let (whole, open) = self.deliver_batches(batches).await;
-            self.forget_batches(&whole);
-            let now = self.env.now();
-            for batch in open {
-                let since = since.get(&batch.id).copied().unwrap_or(now);
-                if now.since(since) < SILENCE_MS {
-                    self.batchlog.finish_later(batch, since);
-                }
+        }
+    }
+
+    async fn finish_some(self: &Arc<Self>) {
+        let some: Vec<(LoggedBatch, Millis)> = {
+            let finishing = &mut self.batchlog.finishing.lock();
+            let most = finishing.len().min(AT_ONCE);
+            finishing.drain(..most).collect()
+        };
+        let since: BTreeMap<BatchId, Millis> =
+            some.iter().map(|(batch, since)| (batch.id, *since)).collect();
+        let batches = some.into_iter().map(|(batch, _)| batch).collect();
+        let (whole, open) = self.deliver_batches(batches).await;
+        self.forget_batches(&whole);
+        let now = self.env.now();
+        for batch in open {
+            let since = since.get(&batch.id).copied().unwrap_or(now);
+            if now.since(since) < SILENCE_MS {
+                self.batchlog.finish_later(batch, since);
             }
         }
     }

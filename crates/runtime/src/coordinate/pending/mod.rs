@@ -9,17 +9,21 @@
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 
+use futures::future::{Either, select};
 use futures::stream;
-use futures::stream::StreamExt;
+use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta,
 };
 use meridian_crdt::{Delta, Entry};
 use meridian_store::{ReservedDot, Store};
 use meridian_transport::Class;
-use meridian_types::{KeptAs, NodeId, WriteId};
+use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, WriteId};
 use meridian_wire::replica::PeerBody;
 
 use super::batchlog::Batchlog;
@@ -33,6 +37,9 @@ use crate::replica::Replica;
 
 /// The timeout of a request about a pending write.
 const TIMEOUT_MS: u64 = 10_000;
+
+/// How long a leader holds keys while it waits for batchlog nodes to answer.
+const LOGGED_WAIT_MS: u64 = 500;
 
 /// The number of deltas that one round has in flight.
 const SENDS_AT_ONCE: usize = 64;
@@ -128,14 +135,17 @@ impl PendingWrites {
         let targets = writes.iter().map(|write| self.cluster.live_replicas(&write.row));
         let targets: Vec<Vec<NodeId>> = targets.collect();
         let mut held = self.who_holds(writes, &targets).await;
-        let pairs = targets.iter().enumerate();
-        let lacking = pairs.flat_map(|(at, nodes)| nodes.iter().map(move |node| (at, *node)));
-        let lacking = lacking.filter(|(at, node)| !held[*at].contains(node));
-        let sends = lacking.map(|(at, node)| async move {
-            let request = ReplicaRequest::Write(self.replica_write(&writes[at], node));
+        let mut sends = Vec::new();
+        for group in self.groups_of(writes) {
+            let lacks = |node: &&NodeId| held[group.clone()].iter().any(|it| !it.contains(node));
+            let lacking = targets[group.start].iter().filter(lacks);
+            sends.extend(lacking.map(|node| (group.clone(), *node)));
+        }
+        let sends = sends.into_iter().map(|(group, node)| async move {
+            let request = self.replica_write(&writes[group.clone()], node)?;
             match self.ask_about_pending(node, Class::Background, request).await {
-                Ok(ReplicaReply::Written(_)) => Some((at, Some(node))),
-                Ok(ReplicaReply::Refused(Refusal::GivenUp)) => Some((at, None)),
+                Ok(ReplicaReply::Written(_)) => Some((group, Some(node))),
+                Ok(ReplicaReply::Refused(Refusal::GivenUp)) => Some((group, None)),
                 Ok(_) | Err(_) => None,
             }
         });
@@ -143,10 +153,10 @@ impl PendingWrites {
         let mut void = vec![false; writes.len()];
         let sent: Vec<_> =
             stream::iter(sends.collect::<Vec<_>>()).buffered(SENDS_AT_ONCE).collect().await;
-        for (at, node) in sent.into_iter().flatten() {
+        for (group, node) in sent.into_iter().flatten() {
             match node {
-                Some(node) => applied[at].push(node),
-                None => void[at] = true,
+                Some(node) => applied[group].iter_mut().for_each(|nodes| nodes.push(node)),
+                None => void[group].fill(true),
             }
         }
         for (held, more) in held.iter_mut().zip(self.who_holds(writes, &applied).await) {
@@ -183,18 +193,64 @@ impl PendingWrites {
         }
     }
 
-    fn replica_write(&self, write: &NamedWrite, to: NodeId) -> WriteDelta {
-        let epoch = self.cluster.epoch_for(write.row.keyspace, write.row.vnode, to);
-        let NamedWrite { row, delta, write_id } = write.clone();
-        WriteDelta {
-            row,
-            delta,
-            write_id,
+    /// The ranges of writes that a replica must apply atomically. On a typed table, a write without
+    /// an ID continues the group before it.
+    fn groups_of(&self, writes: &[NamedWrite]) -> Vec<Range<usize>> {
+        let continues = |before: &NamedWrite, write: &NamedWrite| {
+            let policy = || self.store.table(write.row.table).map(|table| table.options.policy);
+            write.write_id.is_none()
+                && (before.row.table, before.row.vnode) == (write.row.table, write.row.vnode)
+                && policy() == Some(ConflictPolicy::Typed)
+        };
+        let mut end = 0;
+        let range = |group: &[NamedWrite]| {
+            end += group.len();
+            end - group.len()..end
+        };
+        writes.chunk_by(continues).map(range).collect()
+    }
+
+    fn replica_write(&self, group: &[NamedWrite], to: NodeId) -> Option<ReplicaRequest> {
+        let (NamedWrite { row, delta, .. }, earlier) = group.split_last()?;
+        let last = WriteDelta {
+            row: row.clone(),
+            delta: delta.clone(),
+            write_id: group[0].write_id,
             forward_to: Vec::new(),
             reply_to: self.env.id(),
             hinted: false,
-            epoch,
+            epoch: self.cluster.epoch_for(row.keyspace, row.vnode, to),
+        };
+        if earlier.is_empty() {
+            return Some(ReplicaRequest::Write(last));
         }
+        let earlier = earlier.iter().map(|it| (it.row.key.clone(), it.delta.clone())).collect();
+        Some(ReplicaRequest::WriteGroup(Box::new(GroupWrite { last, earlier, basis: None })))
+    }
+
+    /// Whether one of the `holders` has logged the batch with this dot. A node that denies it will
+    /// never log it.
+    pub(super) async fn is_logged(
+        self: &Arc<Self>,
+        batch: BatchId,
+        dot: VnodeDot,
+        holders: Vec<NodeId>,
+    ) -> bool {
+        let ask = |node| {
+            let question = ReplicaRequest::StillNeeded { kept_as: KeptAs::Batch(batch), dot };
+            self.ask_about_pending(node, Class::Foreground, question)
+        };
+        let mut answers: FuturesUnordered<_> = holders.into_iter().map(ask).collect();
+        let any = async {
+            while let Some(answer) = answers.next().await {
+                if matches!(answer, Ok(ReplicaReply::Needed(true))) {
+                    return true;
+                }
+            }
+            false
+        };
+        let late = self.env.sleep(self.env.now().plus(LOGGED_WAIT_MS));
+        matches!(select(pin!(any), late).await, Either::Left((true, _)))
     }
 
     /// Which of these nodes have each write durably. Sends one message per node.

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_coordinator::message::{
     LoggedBatch, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta, Written,
 };
+use meridian_crdt::Delta;
 use meridian_store::{BatchError, HintError, Reserved, Reserving};
-use meridian_types::{KeptAs, NodeId};
+use meridian_types::{KeptAs, NodeId, RowKey};
 
 use super::PendingWrites;
 use crate::coordinate::batchlog::BatchlogError;
@@ -34,7 +36,8 @@ impl PendingWrites {
     ) -> ReplicaReply {
         let served = match request {
             ReplicaRequest::Reserve(reserve) => self.reserve_dot(from, reserve).await,
-            ReplicaRequest::Write(write) => self.apply_own(&write).await,
+            ReplicaRequest::Write(write) => self.apply_own(write, Vec::new()).await,
+            ReplicaRequest::WriteGroup(group) => self.apply_own(group.last, group.earlier).await,
             ReplicaRequest::StillNeeded { kept_as, dot } => {
                 self.still_needs(kept_as, dot).await.map(ReplicaReply::Needed)
             }
@@ -74,10 +77,17 @@ impl PendingWrites {
         }
     }
 
-    async fn apply_own(self: &Arc<Self>, write: &WriteDelta) -> Result<ReplicaReply, Refusal> {
-        let WriteDelta { row, delta, write_id, .. } = write;
+    async fn apply_own(
+        self: &Arc<Self>,
+        last: WriteDelta,
+        earlier: Vec<(Bytes, Delta)>,
+    ) -> Result<ReplicaReply, Refusal> {
+        let WriteDelta { row, delta, write_id, .. } = last;
+        let earlier =
+            earlier.into_iter().map(|(key, delta)| (RowKey { key, ..row.clone() }, delta));
+        let group: Vec<_> = earlier.chain([(row.clone(), delta)]).collect();
         let now = self.env.wall();
-        let applied = self.replica.timed(row, |store| store.apply(row, delta, *write_id, now));
+        let applied = self.replica.timed(&row, |store| store.apply_group(&group, write_id, now));
         let applied = applied.map_err(|error| self.replica.refusal(&error))?;
         self.replica.committed(&applied.commit).await?;
         Ok(ReplicaReply::Written(Written { known: !applied.new, credit: None }))

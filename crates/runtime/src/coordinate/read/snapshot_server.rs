@@ -105,6 +105,7 @@ impl SnapshotReads {
                 Attempt::Done((snapshot, commit)) => {
                     return self.replica.committed(&commit).await.map(|()| snapshot);
                 }
+                Attempt::Held(release) => release.wait().await,
                 Attempt::NeedsIndex(preparation) => {
                     let prepared = self.evaluator.prepare(&table, preparation, preparations).await;
                     prepared.map_err(|error| Refusal::Storage(error.to_string()))?;
@@ -159,6 +160,7 @@ impl SnapshotReads {
         let LocalRead { outcome, commit, clock, observed } =
             match done.map_err(|error| refusal(error.to_string()))? {
                 Attempt::Done(done) => done,
+                Attempt::Held(release) => return Ok(Attempt::Held(release)),
                 Attempt::NeedsIndex(preparation) => return Ok(Attempt::NeedsIndex(preparation)),
             };
         let is_unchanged = |wanted| self.is_unchanged(table, read, wanted, &clock);

@@ -2,9 +2,11 @@
 //!
 //! The pure evaluator runs on a slot transaction of the store, under the vnode lock.
 
+mod holds;
 mod observed;
 mod retry;
 mod snapshot;
+mod stage;
 
 use std::sync::Arc;
 
@@ -20,6 +22,8 @@ use meridian_store::{Commit, SlotKey, SlotWrite, Store, StoreError};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, RowKey, TableName};
 use parking_lot::RwLock;
 
+pub(crate) use self::holds::Hold;
+use self::holds::{KeyHolds, Release};
 use self::observed::Observed;
 use self::snapshot::SlotSnapshot;
 use super::Replica;
@@ -64,6 +68,8 @@ pub(crate) enum Attempt<T = Evaluated> {
     Done(T),
     /// Nothing was written. Call [`Evaluator::prepare`], then try again.
     NeedsIndex(Box<Preparation>),
+    /// Nothing was written, because a staged part holds a key. Wait, then try again.
+    Held(Release),
 }
 
 /// A program that has run and whose deltas are not stored yet.
@@ -80,12 +86,18 @@ pub(crate) struct Evaluator {
     env: Arc<Env>,
     store: Store,
     replica: Arc<Replica>,
+    holds: Arc<KeyHolds>,
     interpreter: RwLock<Option<Arc<dyn Interpreter>>>,
 }
 
 impl Evaluator {
     pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
-        Self { env, store, replica, interpreter: RwLock::default() }
+        Self { env, store, replica, holds: Arc::default(), interpreter: RwLock::default() }
+    }
+
+    /// The keys that staged parts hold.
+    pub(crate) const fn holds(&self) -> &Arc<KeyHolds> {
+        &self.holds
     }
 
     /// Installs the interpreter for [`meridian_service::Program::Commands`].
@@ -107,14 +119,21 @@ impl Evaluator {
         };
         let (level, now) = (transaction.consistency, self.env.wall());
         self.with_snapshot(table, (first, level), epoch, now, |snapshot| {
+            if !transaction.read_only
+                && let Some(release) = self.holds.blocker(table.def.id, transaction)
+            {
+                return Ok(Attempt::Held(release));
+            }
             let first = snapshot.locate(first).map_err(Stop::Failed)?;
             if let Some(retried) = retry::earlier_attempt(snapshot, transaction, &first)? {
-                return Ok(retried);
+                return Ok(Attempt::Done(retried));
             }
             let mut settings = self.settings(table, &transaction.table, now);
             settings.read_only = transaction.read_only;
             let uncommitted = self.run(snapshot, settings, transaction)?;
-            commit(snapshot, transaction, &first, uncommitted).map_err(Stop::Aborted)
+            commit(snapshot, transaction, &first, uncommitted)
+                .map(Attempt::Done)
+                .map_err(Stop::Aborted)
         })
     }
 
@@ -138,12 +157,12 @@ impl Evaluator {
             let observed = snapshot.observed.take().unwrap_or_default().into_inner();
             let slot = &mut *snapshot.slot;
             slot.count_read(&key);
-            Ok(LocalRead {
+            Ok(Attempt::Done(LocalRead {
                 outcome,
                 commit: slot.last_commit(false),
                 clock: slot.clock().clone(),
                 observed,
-            })
+            }))
         })
     }
 
@@ -180,14 +199,14 @@ impl Evaluator {
         (key, level): (&Bytes, ConsistencyLevel),
         epoch: Option<Epoch>,
         now: Millis,
-        body: impl FnOnce(&mut SlotSnapshot<'_, '_>) -> Result<T, Stop>,
+        body: impl FnOnce(&mut SlotSnapshot<'_, '_>) -> Result<Attempt<T>, Stop>,
     ) -> Result<Attempt<T>, RequestError> {
         let place = (table.def.id, self.store.vnode_of(key));
         let done = self.store.with_slot(place, epoch, now, |slot| {
             body(&mut SlotSnapshot { slot, evaluator: self, level, observed: None })
         });
         match done.map_err(|error| self.request_error(&error, level))? {
-            Ok(done) => Ok(Attempt::Done(done)),
+            Ok(attempt) => Ok(attempt),
             Err(Stop::Needs(preparation)) => Ok(Attempt::NeedsIndex(preparation)),
             Err(stop) => Err(stop.into_error()),
         }

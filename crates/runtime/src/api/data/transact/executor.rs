@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use futures::future::select;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::{Dot, VnodeClock};
 use meridian_service::{
@@ -15,7 +16,7 @@ use crate::api::data::PlainEvaluator;
 use crate::api::data::rows::raised_read_error;
 use crate::cluster::TableRef;
 use crate::coordinate::{Group, Leadership, MaybeSession, Need, OpenSession, Turn, read_level};
-use crate::env::Env;
+use crate::env::{Env, millis};
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
 use crate::replica::{Attempt, Evaluated, Evaluator, Replica};
@@ -159,13 +160,22 @@ impl Executor {
                     self.plain.evaluate(table, (transaction, plain), epoch).map(Attempt::Done)
                 }
             };
-            match self.leadership.exclusively(&turn, evaluate, new_group).transpose()? {
+            let mut attempt =
+                self.leadership.exclusively(&turn, evaluate, new_group).transpose()?;
+            // A new probe would let the next staged part take the keys first.
+            while let Some(Attempt::Held(release)) = attempt {
+                let left = millis(budget.left(self.env.now()).timeout);
+                select(Box::pin(release.wait()), self.env.sleep(self.env.now().plus(left))).await;
+                self.load.check_time(&budget.left(self.env.now()), level)?;
+                attempt = self.leadership.exclusively(&turn, evaluate, new_group).transpose()?;
+            }
+            match attempt {
                 Some(Attempt::Done(evaluated)) => return Ok((turn, evaluated)),
                 Some(Attempt::NeedsIndex(index)) => {
                     Box::pin(self.evaluator.prepare(table, index, preparations)).await?;
                     preparations += 1;
                 }
-                None => self.leadership.back_off().await,
+                Some(Attempt::Held(_)) | None => self.leadership.back_off().await,
             }
         }
     }

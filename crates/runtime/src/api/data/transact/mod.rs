@@ -87,7 +87,10 @@ impl Transactions {
     }
 
     /// Checks a transaction, and returns its table and vnode.
-    fn locate(&self, transaction: &Transaction) -> Result<(Arc<TableRef>, VnodeId), RequestError> {
+    pub(super) fn locate(
+        &self,
+        transaction: &Transaction,
+    ) -> Result<(Arc<TableRef>, VnodeId), RequestError> {
         let level = transaction.consistency;
         if scope_of(level).is_some() {
             return Err(RequestError::Level { level, why: "is not supported in transactions" });

@@ -1,0 +1,220 @@
+//! Transactions across slots apply every part exactly once, or none.
+
+use futures::future::{Either, join_all, select};
+use meridian_coordinator::message::ReplicaRequest;
+use meridian_crdt::typed::Operation;
+use meridian_service::{
+    AtomicBatch, KeyVersion, Program, Results, Shows, Step, TableWrite, Transaction,
+    TransactionOutcome,
+};
+use meridian_types::ConsistencyLevel::LocalQuorum;
+use meridian_types::WriteId;
+
+use super::counts::{create, sets};
+use super::paused_replica::change;
+use super::*;
+
+const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+fn typed(nodes: u32) -> Cluster {
+    let cluster = Cluster::of(nodes);
+    create(&cluster);
+    cluster.world.pass(30_000);
+    cluster
+}
+
+fn context() -> CallContext {
+    CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(5) }
+}
+
+fn increment(key: &str, by: i64) -> Request {
+    let Request::Change(mut add) = change(key, Step::new(Operation::Add(by)), LocalQuorum) else {
+        unreachable!()
+    };
+    add.shows = Shows::After;
+    Request::Change(add)
+}
+
+fn part(key: &str, requests: Vec<Request>) -> Transaction {
+    Transaction::new(sets(), vec![key.to_owned().into()], Program::Requests(requests), LocalQuorum)
+}
+
+fn increments(keys: &[&str], by: i64) -> Vec<Transaction> {
+    keys.iter().map(|key| part(key, vec![increment(key, by)])).collect()
+}
+
+type Outcomes = Result<Vec<TransactionOutcome>, RequestError>;
+
+fn run_all(
+    cluster: &Cluster,
+    node: u32,
+    parts: Vec<Transaction>,
+) -> impl Future<Output = Outcomes> + Send + use<> {
+    let node = Arc::clone(&cluster.nodes[&NodeId(node)]);
+    async move { node.transact_all(context(), parts).await }
+}
+
+fn number(cluster: &Cluster, node: u32, key: &str) -> i64 {
+    let key = key.to_owned().into();
+    let get = Get { table: sets(), key, consistency: LocalQuorum, with_context: false };
+    let Outcome::Got(got) = cluster.world.run(cluster.call(node, Request::Get(get))).unwrap()
+    else {
+        panic!("not a get")
+    };
+    got.values.first().map_or(0, |it| std::str::from_utf8(&it.value).unwrap().parse().unwrap())
+}
+
+fn reply(outcome: &Outcome) -> i64 {
+    let Outcome::Changed(changed) = outcome else { panic!("{outcome:?}") };
+    let Some(meridian_crdt::typed::Element::Value(text)) = &changed.steps[0].element else {
+        panic!("{changed:?}")
+    };
+    std::str::from_utf8(text).unwrap().parse().unwrap()
+}
+
+fn replies(outcomes: &[TransactionOutcome]) -> Vec<i64> {
+    let first = |part: &TransactionOutcome| match &part.results {
+        Some(Results::Outcomes(outcomes)) => reply(&outcomes[0]),
+        other => panic!("{other:?}"),
+    };
+    outcomes.iter().map(first).collect()
+}
+
+fn version(cluster: &Cluster, key: &str) -> (Bytes, KeyVersion) {
+    let mut watch = part(key, Vec::new());
+    (watch.read_only, watch.with_versions) = (true, true);
+    let node = Arc::clone(&cluster.nodes[&NodeId(1)]);
+    let outcome = cluster.world.run(async move { node.transact(context(), watch).await });
+    (key.to_owned().into(), outcome.unwrap().versions[0])
+}
+
+#[test]
+fn hundreds_of_parts_get_their_own_replies() {
+    let cluster = typed(4);
+    let keys: Vec<String> = (0..300).map(|n| format!("key{n}")).collect();
+    let parts = (1..).zip(&keys).map(|(by, key)| part(key, vec![increment(key, by)]));
+    let outcomes = cluster.world.run(run_all(&cluster, 1, parts.collect())).unwrap();
+    assert_eq!(replies(&outcomes), (1..=300).collect::<Vec<_>>());
+    assert_eq!(number(&cluster, 2, "key299"), 300);
+    cluster.world.pass(5_000);
+    assert!(cluster.nodes.values().all(|node| node.open_batches() == 0));
+    assert!(cluster.nodes.values().all(|node| !node.store().has_reservations()));
+}
+
+#[test]
+fn concurrent_transactions_and_commands_have_one_order() {
+    let cluster = typed(4);
+    let reversed: Vec<_> = KEYS.into_iter().rev().collect();
+    let order = |n: u32| if n % 2 == 0 { &KEYS[..] } else { &reversed[..] };
+    let all = (0..8).map(|n| run_all(&cluster, n % 4 + 1, increments(order(n), 1)));
+    let single = (0..8).map(|n| cluster.call(n % 4 + 1, increment("c", 1)));
+    let (all, single) = cluster.world.run(futures::future::join(join_all(all), join_all(single)));
+    let mut of_c: Vec<_> = single.iter().map(|done| reply(done.as_ref().unwrap())).collect();
+    for (n, outcomes) in (0..).zip(all) {
+        let by_key: BTreeMap<_, _> = order(n).iter().zip(replies(&outcomes.unwrap())).collect();
+        assert_eq!(by_key[&"a"], by_key[&"f"], "transactions overtook each other");
+        of_c.push(by_key[&"c"]);
+    }
+    of_c.sort_unstable();
+    assert_eq!(of_c, (1..=16).collect::<Vec<_>>());
+    assert_eq!(KEYS.map(|key| number(&cluster, 1, key)), [8, 8, 16, 8, 8, 8]);
+}
+
+#[test]
+fn a_changed_watch_or_a_failed_part_applies_nothing() {
+    let cluster = typed(4);
+    for changed in KEYS {
+        let mut parts = increments(&KEYS, 100);
+        parts
+            .iter_mut()
+            .zip(KEYS)
+            .for_each(|(part, key)| part.watched = vec![version(&cluster, key)]);
+        cluster.world.run(cluster.call(2, increment(changed, 1))).unwrap();
+        let outcomes = cluster.world.run(run_all(&cluster, 3, parts)).unwrap();
+        assert!(outcomes.len() == 6 && outcomes.iter().all(|part| part.results.is_none()));
+    }
+    let mut parts = increments(&KEYS, 100);
+    parts[3] = part("d", vec![increment("d", i64::MAX)]);
+    let error = cluster.world.run(run_all(&cluster, 3, parts)).unwrap_err();
+    assert!(matches!(error, RequestError::Mistyped(_)), "{error}");
+    let twice = cluster.world.run(run_all(&cluster, 3, increments(&["a", "a"], 100)));
+    assert!(matches!(twice, Err(RequestError::InvalidArgument { .. })));
+    cluster.world.pass(100);
+    assert!(cluster.nodes.values().all(|node| !node.store().has_reservations()));
+
+    let mut parts = increments(&KEYS, 1);
+    parts.iter_mut().zip(KEYS).for_each(|(part, key)| part.watched = vec![version(&cluster, key)]);
+    assert_eq!(replies(&cluster.world.run(run_all(&cluster, 3, parts)).unwrap()), [2; 6]);
+}
+
+/// Node 1 coordinates and leads some parts; node 2 leads others.
+#[test]
+fn every_part_counts_once_whenever_a_node_dies() {
+    for victim in [1, 2] {
+        let (mut cluster, mut expected, mut applied) = (typed(3), 0, Vec::new());
+        for after_ms in 1..=14 {
+            let call = Box::pin(run_all(&cluster, 1, increments(&KEYS, 1)));
+            let is_acknowledged =
+                match cluster.world.run(select(call, cluster.world.sleep(after_ms))) {
+                    Either::Left((answer, _)) => answer.is_ok(),
+                    Either::Right(_) => false,
+                };
+            cluster.nodes.remove(&NodeId(victim));
+            cluster.world.pass(12_000);
+            // Other increments come before the replay and must not replace it.
+            cluster.start(NodeId(victim), after_ms);
+            cluster.world.pass(1_000);
+            cluster.world.run(run_all(&cluster, 3, increments(&KEYS, 100))).unwrap();
+            cluster.world.pass(25_000);
+            let numbers = KEYS.map(|key| number(&cluster, 3, key) - expected - 100);
+            let is_whole = numbers == [1; 6] || numbers == [0; 6] && !is_acknowledged;
+            assert!(is_whole, "{numbers:?} when node {victim} died after {after_ms} ms");
+            expected += 100 + numbers[0];
+            applied.push(numbers[0]);
+        }
+        assert_eq!(applied.last(), Some(&1));
+        assert!(victim != 1 || applied[0] == 0, "{applied:?}");
+        assert!(cluster.nodes.values().all(|node| node.open_batches() == 0));
+    }
+}
+
+#[test]
+fn a_replay_adds_to_increments_that_overtook_it() {
+    let mut cluster = typed(4);
+    // The leaders get no commit and cannot ask the batchlog, so they give up the keys.
+    *cluster.world.lost.lock() = Some(|body| {
+        use ReplicaRequest::{CommitStaged, Holds, StillNeeded};
+        matches!(body, PeerBody::Request(CommitStaged(_) | StillNeeded { .. } | Holds(_)))
+    });
+    let call = Box::pin(run_all(&cluster, 1, increments(&KEYS, 1)));
+    drop(cluster.world.run(select(call, cluster.world.sleep(100))));
+    cluster.stop(NodeId(1));
+    cluster.world.pass(11_000);
+    *cluster.world.lost.lock() = None;
+    cluster.world.run(run_all(&cluster, 2, increments(&KEYS, 10))).unwrap();
+    for key in KEYS {
+        cluster.world.run(cluster.call(3, increment(key, 100))).unwrap();
+    }
+    cluster.world.pass(60_000);
+    assert_eq!(KEYS.map(|key| number(&cluster, 4, key)), [111; 6]);
+}
+
+#[test]
+fn an_atomic_batch_writes_typed_and_plain_tables_once() {
+    let cluster = typed(4);
+    let write = |(n, key): (u8, &str)| {
+        let Request::Put(Put { table, mut item, .. }) = put(key, "7", LocalQuorum) else {
+            unreachable!()
+        };
+        item.write_id = Some(WriteId::from_bytes([n; 16]));
+        TableWrite { table: if key == "c" { table } else { sets() }, item }
+    };
+    let writes = (1..).zip(KEYS).map(write).collect();
+    let batch = Request::AtomicBatch(AtomicBatch { writes, consistency: LocalQuorum });
+    let first = cluster.world.run(cluster.call(1, batch.clone())).unwrap();
+    assert!(matches!(&first, Outcome::Batch(done) if done.results.len() == 6));
+    cluster.world.run(cluster.call(2, increment("a", 1))).unwrap();
+    assert_eq!(cluster.world.run(cluster.call(1, batch)).unwrap(), first, "a retry");
+    assert_eq!(KEYS.map(|key| number(&cluster, 3, key)), [8, 7, 0, 7, 7, 7]);
+    assert_eq!(cluster.get(3, "c", LocalQuorum), ["7"]);
+}
