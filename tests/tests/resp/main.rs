@@ -5,5 +5,6 @@
 
 mod client;
 mod differential;
+mod many_keys;
 mod races;
 mod workload;

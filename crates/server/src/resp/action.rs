@@ -61,6 +61,8 @@ pub(super) enum Work {
     Scan(Scan, Filter),
     /// All keys that fit a pattern.
     Keys(Scan, Bytes),
+    /// The number of keys in a table.
+    CountKeys(Scan),
     /// The connection's session, as everything before has left it.
     ShowSession,
     /// How many replicas have what the connection has written.
@@ -98,8 +100,6 @@ pub(super) enum Shape {
     Existed,
     /// 1 if something changed, 0 otherwise.
     Changed,
-    /// The estimated number of rows.
-    Rows,
     /// What `CLUSTER INFO` shows of the nodes.
     Nodes,
     /// The answering node's id, as Redis writes one.
@@ -166,6 +166,7 @@ impl Work {
             Self::Swap(_) | Self::Delete { .. } | Self::TouchIf(..) | Self::Series(..) => true,
             Self::Scan(..)
             | Self::Keys(..)
+            | Self::CountKeys(_)
             | Self::RandomKey(_)
             | Self::Watch(_)
             | Self::ShowSession
@@ -239,6 +240,7 @@ impl Work {
             Self::TouchIf(touch, _) => see(&touch.key),
             Self::Scan(..)
             | Self::Keys(..)
+            | Self::CountKeys(_)
             | Self::RandomKey(_)
             | Self::ShowSession
             | Self::Wait(_)

@@ -149,6 +149,7 @@ impl Executor {
             Work::Watch(watched) => Box::pin(by.watch(&watched)).await,
             Work::RandomKey(scan) => Box::pin(self.random_key(by, scan)).await,
             Work::Scan(scan, filter) => Box::pin(self.scan(by, scan, filter)).await,
+            Work::CountKeys(scan) => Box::pin(by.count_keys(scan)).await.map(Reply::Integer),
             Work::Keys(scan, pattern) => Box::pin(self.keys(by, scan, &pattern)).await,
             Work::Info(info) => Ok(Box::pin(self.info(by, &info)).await),
             work => by.perform(work).await,

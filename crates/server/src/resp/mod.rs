@@ -18,6 +18,7 @@ mod glob;
 mod guard;
 mod info;
 mod interpreter;
+mod key_count;
 mod keys;
 mod listener;
 mod many;

@@ -88,9 +88,6 @@ impl Shape {
             (Self::Applied, Outcome::Put(put)) => Ok(flag(put.applied)),
             (Self::Existed, Outcome::Touched(touched)) => Ok(flag(touched.existed)),
             (Self::Changed, Outcome::Touched(touched)) => Ok(flag(touched.changed)),
-            (Self::Rows, Outcome::Table(view)) => {
-                Ok(Reply::Integer(i64::try_from(view.estimated_rows).unwrap_or(i64::MAX)))
-            }
             (Self::Nodes, Outcome::Cluster(view)) => Ok(Reply::Verbatim(cluster_info(&view))),
             (Self::NodeId, Outcome::Cluster(view)) => Ok(Reply::Text(shards::id(view.answered_by))),
             (Self::AllDone, Outcome::Batch(batch)) => whole(batch.results, true).map(|_| Reply::OK),

@@ -1,6 +1,8 @@
 //! Commands about the node.
 
-use meridian_service::{ChangeTable, Request, TableChange};
+use bytes::Bytes;
+use meridian_service::{ChangeTable, Request, Scan, TableChange};
+use meridian_types::ConsistencyLevel;
 
 use super::{COMMANDS, Command, Desk, Understood, integer, table, unknown_part};
 use crate::resp::action::{Action, Shape, Work};
@@ -8,6 +10,7 @@ use crate::resp::args::Args;
 use crate::resp::error::CommandError;
 use crate::resp::glob;
 use crate::resp::info::{Info, Part};
+use crate::resp::key_count::PAGE_KEYS;
 use crate::resp::reply::Reply;
 use crate::resp::session::DATABASES;
 use crate::resp::slow::{MAX_KEPT, SLOWER_THAN};
@@ -16,8 +19,21 @@ use crate::resp::slow::{MAX_KEPT, SLOWER_THAN};
 const SHOWN_SLOW: i64 = 10;
 
 pub(super) fn dbsize(desk: &mut Desk<'_>, _: Args<'_>) -> Understood {
-    let table = desk.session.table.clone();
-    Ok(Action::Run(Work::Ask(Request::DescribeTable(table), Shape::Rows)))
+    // Scans refuse these levels.
+    let consistency = match desk.session.level {
+        ConsistencyLevel::Any => ConsistencyLevel::One,
+        ConsistencyLevel::LocalSerial => ConsistencyLevel::LocalQuorum,
+        ConsistencyLevel::Serial => ConsistencyLevel::Quorum,
+        level => level,
+    };
+    Ok(Action::Run(Work::CountKeys(Scan {
+        table: desk.session.table.clone(),
+        cursor: None,
+        limit: PAGE_KEYS.min(desk.options.limits.data.page_rows),
+        prefix: Bytes::new(),
+        with_values: false,
+        consistency,
+    })))
 }
 
 pub(super) fn flush_database(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {

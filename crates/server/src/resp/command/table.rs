@@ -94,7 +94,7 @@ pub(in crate::resp) static COMMANDS: [Command; 155] = [
     row("config", -2, CONTROL, NONE, "server", "Shows settings.", server::config),
     row("consistency", -1, CONTROL, NONE, "connection", "Gets or sets the consistency level.", connection::consistency),
     row("copy", -3, WRITE, TWO, "generic", "Copies a key.", keys::copy),
-    row("dbsize", 1, READ, NONE, "server", "Estimates the number of keys.", server::dbsize),
+    row("dbsize", 1, READ, NONE, "server", "Counts the keys.", server::dbsize),
     row("decr", 2, WRITE, ONE, "string", "Subtracts one from a number.", counters::decr),
     row("decrby", 3, WRITE, ONE, "string", "Subtracts from a number.", counters::decrby),
     row("del", -2, WRITE, ALL, "generic", "Deletes keys.", keys::del),

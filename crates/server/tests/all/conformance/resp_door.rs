@@ -45,7 +45,6 @@ pub(super) fn command(request: &Request) -> Option<Vec<Vec<u8>>> {
             let cursor = cursor.to_string();
             words(&[b"SCAN", cursor.as_bytes(), b"MATCH", b"pre*", b"COUNT", b"17"])
         }
-        Request::DescribeTable(_) => words(&[b"DBSIZE"]),
         Request::ChangeTable(change) if change.change == TableChange::Truncate => {
             words(&[b"FLUSHDB"])
         }
@@ -116,7 +115,6 @@ pub(super) fn read(request: &Request, frame: Frame) -> Seen {
         (Request::ChangeTable(_), Frame::SimpleString(ok)) if ok == b"OK" => {
             Seen::Created { new: true }
         }
-        (Request::DescribeTable(name), Frame::Integer(5)) => Seen::Table(name.to_string()),
         other => panic!("{other:?}"),
     }
 }
