@@ -222,3 +222,15 @@ async fn a_map_holds_sets_numbers_and_texts() -> Result<()> {
     assert_eq!((cart.elements().await?, apples.get().await?), (Vec::new(), None));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_fails_halfway_changes_nothing() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    cluster.meridian(&["keyspace", "create", "app"])?;
+    cluster.meridian(&["table", "create", TABLE, "--policy", "typed"])?;
+    let mut connection = connect(&cluster.nodes()?[0])?;
+    let refused = connection.tell(&["SADD", "set", "a", &"x".repeat(5_000), "b"])?;
+    assert_eq!(connection.tell(&["SCARD", "set"])?, ":0", "after {refused}");
+    assert!(refused.starts_with("-ERR") && refused.contains("at most 4096"), "{refused}");
+    Ok(())
+}

@@ -7,6 +7,7 @@ mod channels;
 mod clocks;
 mod counts;
 mod dropped;
+mod evaluation;
 mod expiry;
 mod fields;
 mod kept;
