@@ -88,6 +88,8 @@ fn is_unchanged(cluster: &Cluster, version: KeyVersion) -> bool {
 fn a_watch_notices_a_write_that_was_undone_and_an_expiry() {
     let cluster = Cluster::of(3);
     create(&cluster);
+    // Versions belong to the leader, and the nodes of a new keyspace may still disagree on it.
+    cluster.world.pass(60_000);
     let version = watch(&cluster);
     assert!(is_unchanged(&cluster, version) && is_unchanged(&cluster, version));
 

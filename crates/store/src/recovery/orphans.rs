@@ -69,7 +69,11 @@ impl Store {
             if !(state.kind.is_unproven() && state.is_through(others)) {
                 return Ok(rebuild::show(&vnodes, vnode, &state, others));
             }
-            inner.count_anew(&mut locked);
+            inner.drop_caches(&mut locked);
+            // A new vnode has no orphans to reveal, so its watched keys are unchanged.
+            if locked.may_have_loose() || !rows.is_empty() {
+                locked.watches.clear();
+            }
             let is_last = next.is_none();
             if is_last {
                 state.end(others);
