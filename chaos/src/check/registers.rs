@@ -3,7 +3,7 @@
 //! Property (`docs/internals/paxos.md`, *Keys*; linearizability, Herlihy and Wing, 1990): what clients were told at SERIAL,
 //! or at LOCAL_SERIAL in a datacenter, is what one register could have told them that does one operation after the
 //! other, each between its begin and its end. *Strict*: a write that ended with an unknown outcome took effect
-//! before that, or never. An operation that is tried again under its name counts once.
+//! before that, or never, unless its proposer's reply was lost. An operation that is tried again under its name counts once.
 //!
 //! The search is Wing and Gong's (1993) with Lowe's cache of what was tried (2017).
 //!
@@ -17,7 +17,7 @@ use meridian_types::{ConsistencyLevel, DcId};
 
 use super::{Invariant, Report, Violation};
 use crate::history::{
-    Answer, Ask, Attempt, Final, Key, Observation, OnlyIf, OpId, Oracle, RegisterAnswer,
+    Answer, Ask, Attempt, Failure, Final, Key, Observation, OnlyIf, OpId, Oracle, RegisterAnswer,
     RegisterChange, What, WriteName,
 };
 use crate::sim::Micros;
@@ -212,7 +212,10 @@ impl Invariant for Registers {
                 call.ended = at;
                 match answer {
                     Answer::Register(told) => call.told = Some(*told),
-                    Answer::Failed(failure) => call.unknown |= failure.effect == Effect::Unknown,
+                    Answer::Failed(failure) => {
+                        call.unknown |= failure.effect == Effect::Unknown;
+                        call.lost |= call.unknown && failure.code == Failure::PROPOSER_LOST;
+                    }
                     Answer::Written(_) | Answer::Read(_) => {}
                 }
             }
@@ -365,6 +368,19 @@ mod tests {
             did(&mut history, None, has(1));
             assert_eq!(holds(&history), lost, "nobody knows whether it goes on");
         }
+    }
+
+    #[test]
+    fn a_write_whose_proposer_was_lost_may_come_late() {
+        let mut history = History::of(LWW);
+        let attempt = begun(&mut history, put(1, OnlyIf::Always));
+        let failure = Failure { effect: Effect::Unknown, code: Failure::PROPOSER_LOST };
+        history.tell(What::Returned { attempt, answer: Answer::Failed(failure) });
+        did(&mut history, None, RegisterAnswer::Has(None));
+        did(&mut history, None, has(1));
+        assert!(holds(&history));
+        did(&mut history, None, RegisterAnswer::Has(None));
+        assert!(!holds(&history));
     }
 
     #[test]

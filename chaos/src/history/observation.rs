@@ -416,6 +416,11 @@ pub struct Failure {
     pub code: &'static str,
 }
 
+impl Failure {
+    /// The code of a serial request whose coordinator got no reply from the proposing replica.
+    pub const PROPOSER_LOST: &'static str = "proposer lost";
+}
+
 /// Why a node's disk has less than it had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LossCause {

@@ -139,7 +139,16 @@ fn seen(values: &[ReadValue], context: Option<Context>) -> Seen {
 }
 
 pub(super) fn failure(error: &RequestError) -> Failure {
-    Failure { effect: error.effect(), code: error.code().name }
+    use meridian_types::ConsistencyLevel::{LocalSerial, Serial};
+    let code = match error {
+        RequestError::Failed { level: Serial | LocalSerial, why, .. }
+            if why.starts_with("forwarded to") =>
+        {
+            Failure::PROPOSER_LOST
+        }
+        _ => error.code().name,
+    };
+    Failure { effect: error.effect(), code }
 }
 
 /// What tells an answer from others in the trace. Tokens are left out: what is in them was on the

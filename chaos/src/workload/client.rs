@@ -239,7 +239,7 @@ impl Client {
     }
 
     async fn operate_serial(&mut self, kind: OpKind, key: Key, level: ConsistencyLevel) {
-        let read = Doing::Register(Register { key, change: None, seen: None });
+        let read = Doing::Register(Register { key, dc: self.dc, change: None, seen: None });
         let place = (key, level, self.dc);
         if kind == OpKind::SerialGet {
             return self.attempt_all(read, level).await;
@@ -259,7 +259,7 @@ impl Client {
         };
         let write = self.next_write(key);
         let change = Some(RegisterChange { write, only, deletes: kind == OpKind::SerialDelete });
-        self.attempt_all(Doing::Register(Register { key, change, seen }), level).await;
+        self.attempt_all(Doing::Register(Register { key, dc: self.dc, change, seen }), level).await;
     }
 
     async fn operate_typed(&mut self, kind: OpKind, table: TableId, level: ConsistencyLevel) {

@@ -8,7 +8,7 @@ use meridian_service::{
     AtomicBatch, Batch, Change, Condition, Delete, Expiry, Get, KeyPart, MultiGet, Put, PutItem,
     ReadKey, Request, Scan, Shows, TableWrite,
 };
-use meridian_types::{ConsistencyLevel, Millis, TableId, TableName};
+use meridian_types::{ConsistencyLevel, DcId, Millis, TableId, TableName};
 
 use super::typed;
 use crate::history::{Ask, Key, KeyRow, OnlyIf, RegisterChange, WriteAsk, WriteKind, WriteName};
@@ -51,6 +51,8 @@ pub(super) enum Doing {
 #[derive(Clone, Debug)]
 pub(super) struct Register {
     pub(super) key: Key,
+    /// The client's datacenter.
+    pub(super) dc: DcId,
     pub(super) change: Option<RegisterChange>,
     /// What came with the value that must still be there.
     pub(super) seen: Option<Bytes>,
@@ -58,7 +60,13 @@ pub(super) struct Register {
 
 impl Register {
     fn request(&self, table: TableName, consistency: ConsistencyLevel, bytes: usize) -> Request {
-        let (key, context) = (self.key.to_bytes(), self.seen.clone());
+        // Only a key that one register writes is linearizable, so each register has its own.
+        let owner = match consistency {
+            ConsistencyLevel::LocalSerial => format!("local-serial-{}:", self.dc),
+            _ => "serial:".to_owned(),
+        };
+        let key = Bytes::from([owner.as_bytes(), &self.key.to_bytes()].concat());
+        let context = self.seen.clone();
         let Some(RegisterChange { write, only, deletes }) = self.change else {
             return Request::Get(Get { table, key, consistency, with_context: true });
         };

@@ -10,6 +10,9 @@ use crate::{Context, DotSet};
 /// Bytes of the authentication code: BLAKE3's output cut to 128 bits.
 pub(crate) const MAC_BYTES: usize = 16;
 
+/// The first byte of a token that starts with a key version.
+const VERSIONED: u8 = 0xf1;
+
 /// The cluster's secret that tokens are authenticated with. Every node has the same.
 #[derive(Clone)]
 pub struct TokenKey {
@@ -102,6 +105,7 @@ impl ContextToken {
         scope: TokenScope<'_>,
         token: &[u8],
     ) -> Result<Context, TokenError> {
+        let token = Self::split_version(token).map_or(token, |(_, sealed)| sealed);
         let mut reader = Reader::new(token);
         let version = reader.u8("version of a context")?;
         check_version("context", version)?;
@@ -121,6 +125,20 @@ impl ContextToken {
             return Err(TokenError::Forged);
         }
         Ok(Context { seen })
+    }
+
+    /// Prefixes the version of the key that the reader saw, for compare-and-set. The version is
+    /// only a condition, like an ETag, and so is not authenticated. [`Self::open`] ignores it.
+    #[must_use]
+    pub fn with_version(self, version: u64) -> Self {
+        Self([&[VERSIONED][..], &version.to_be_bytes(), &self.0].concat())
+    }
+
+    /// The key version of a token from [`Self::with_version`], and the rest of the token.
+    #[must_use]
+    pub fn split_version(token: &[u8]) -> Option<(u64, &[u8])> {
+        let (version, sealed) = token.strip_prefix(&[VERSIONED])?.split_first_chunk()?;
+        Some((u64::from_be_bytes(*version), sealed))
     }
 
     /// The token's bytes.

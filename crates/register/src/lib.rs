@@ -56,6 +56,7 @@ pub use lineage::Lineage;
 pub use message::{KeptRegister, RegisterReply, RegisterRequest, Scope};
 pub use rounds::Attempt;
 pub use stored::{
-    answer_for_chain, answer_for_key, answer_for_vnode, answer_to_successor, join_votes,
+    answer_above_floor, answer_for_chain, answer_for_key, answer_for_vnode, answer_to_successor,
+    join_votes,
 };
 pub use votes::{Reply, Request, Vote, Votes};

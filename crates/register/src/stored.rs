@@ -8,6 +8,7 @@ use bytes::Bytes;
 use meridian_types::varint::DecodeError;
 use meridian_types::{Incarnation, NodeId};
 
+use crate::ballot::Ballot;
 use crate::chain::{ChainAcceptor, ChainReply, ChainRequest, ChainState};
 use crate::codec::Encoded;
 use crate::durable::AcceptorAction;
@@ -15,7 +16,7 @@ use crate::key::{
     Founding, FoundingReply, FoundingRequest, KeyAcceptor, KeyReply, KeyRequest, KeyState,
     Membership, Seat,
 };
-use crate::votes::Votes;
+use crate::votes::{Reply, Votes};
 
 /// What is to be stored, if anything, and then the answer.
 pub type Answer<R> = (Option<Vec<u8>>, R);
@@ -36,6 +37,33 @@ pub fn answer_for_key(
         return Ok((None, KeyReply::NotReady));
     }
     answer_in_seat(membership.seat, votes, request)
+}
+
+/// As [`answer_for_key`], for an acceptor that removes registers. A key without votes may have had
+/// a promise, so it refuses ballots whose counter is at most `floor`.
+///
+/// # Errors
+/// The membership or the votes are damaged.
+pub fn answer_above_floor(
+    floor: u64,
+    membership: Option<&Bytes>,
+    votes: Option<&Bytes>,
+    among: &[NodeId],
+    request: KeyRequest,
+) -> Result<Answer<KeyReply>, DecodeError> {
+    let stale = match &request {
+        KeyRequest::Vote(vote) if votes.is_none() && vote.ballot().counter <= floor => {
+            Some(vote.ballot())
+        }
+        _ => None,
+    };
+    Ok(match (stale, answer_for_key(membership, votes, among, request)?) {
+        (Some(ballot), (_, KeyReply::Vote(_))) => {
+            let promised = Ballot { counter: floor, ..ballot };
+            (None, KeyReply::Vote(Reply::Outbid { ballot, promised }))
+        }
+        (_, answer) => answer,
+    })
 }
 
 /// Answers for a register whose acceptors the caller determines.

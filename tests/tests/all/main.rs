@@ -20,6 +20,7 @@ mod redis;
 mod release_data;
 mod release_surface;
 mod serial;
+mod serial_conversion;
 mod sessions;
 mod story;
 mod typed;

@@ -41,8 +41,8 @@ async fn one_of_all_who_want_a_lock_gets_it() -> Result<()> {
     for node in &nodes {
         let (status, _, body) = http(&node.rest, &format!("GET {serial}"), "")?;
         assert_eq!((status, &body), (200, &owner));
-        let (status, ..) = http(&node.rest, &format!("GET {LOCK}"), "")?;
-        assert_eq!(status, 404, "rows do not know of registers");
+        let (status, _, body) = http(&node.rest, &format!("GET {LOCK}"), "")?;
+        assert_eq!((status, &body), (200, &owner), "at the default level");
     }
 
     // Whoever has read it may hand it on, once.

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::confirm::confirm;
 use super::connect::{ConnectArgs, duration};
+use super::convert::convert;
 use super::output::{Failure, Output};
 use super::schema::{is_new, millis};
 
@@ -36,6 +37,13 @@ pub(super) struct AlterArgs {
         requires = "merge"
     )]
     on_merge_fault: OnMergeFault,
+    /// Move the SERIAL values that the first release stored separately into the table's rows. Lists
+    /// the keys that have two values, and stops if there are any.
+    #[arg(long, conflicts_with_all = ["ttl", "compression", "compaction", "merge"])]
+    convert_serial: bool,
+    /// Value to keep where a key has two. The other value is lost.
+    #[arg(long, value_name = "SIDE", value_parser = ["serial", "plain"], requires = "convert_serial")]
+    keep: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -94,6 +102,9 @@ impl AlterArgs {
 }
 
 pub(super) async fn alter(args: AlterArgs, output: Output) -> Result<(), Failure> {
+    if args.convert_serial {
+        return convert(&args.name, args.keep.as_deref(), &args.connect, output).await;
+    }
     let edits = args.edits();
     if edits.is_empty() {
         return Err(anyhow!("no changes specified; see `meridian table alter --help`").into());

@@ -7,6 +7,7 @@ mod cluster;
 mod config;
 mod confirm;
 pub(crate) mod connect;
+mod convert;
 mod doctor;
 #[cfg(test)]
 mod documented;

@@ -12,9 +12,8 @@
 //! to it, and a replica agrees once in its life. Whoever lost its memory agrees to other names than
 //! the rest did, and those refuse.
 //!
-//! The price: the first operation on a vnode's registers needs every replica once. And if a replica
-//! loses its disk between its agreement and that of the last, the registers do not begin in this
-//! epoch.
+//! This needs every replica once, and fails if one loses its disk halfway. A majority then starts
+//! a provisional group instead ([`Founding::provisional`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +51,7 @@ pub enum FoundingRequest {
     Look,
     /// Agree to this.
     Agree(Founding),
-    /// All have agreed to this: serve.
+    /// All have agreed to this, or it is provisional: serve.
     Begin(Founding),
 }
 
@@ -83,6 +82,14 @@ impl Membership {
                     self.founding = Some(founding);
                 }
                 agrees
+            }
+            FoundingRequest::Begin(founding) if founding.is_provisional() => {
+                let joins = founding.acceptors.contains(node) && self.may_join(&founding);
+                if joins {
+                    self.seat = Seat::stored(founding.epoch, false);
+                    self.founding = Some(founding);
+                }
+                joins
             }
             FoundingRequest::Begin(founding) => {
                 let is_named = founding.acceptors.names(node, life);

@@ -22,13 +22,14 @@
 //! **Epochs.** The acceptors are the key's replicas in a layout, so they change with it. See
 //! [`HandOver`] for how nothing is lost on the way.
 //!
-//! `SERIAL` and `LOCAL_SERIAL` have different acceptors, so a key has one register for each, and
-//! they do not see each other: an application uses one of the two for a key.
+//! `SERIAL` and `LOCAL_SERIAL` have different acceptors, so a key has one register for each. A
+//! register orders the writes of its own level only.
 
 mod acceptor;
 mod founding;
 mod hand_over;
 mod proposer;
+mod provisional;
 mod succession;
 #[cfg(test)]
 mod tests;

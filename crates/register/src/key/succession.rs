@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_types::{Epoch, Incarnation, NodeId};
 
+use super::provisional::UNNAMED;
 use super::{Change, Founding, FoundingReply, Membership, Next, Seat};
 use crate::codec::Encoded;
 use crate::group::{Group, GroupError};
@@ -62,7 +63,8 @@ pub enum Course {
 }
 
 impl Course {
-    /// By what all replicas of the vnode said of themselves, and perhaps others that had a part before.
+    /// The next step, from the replies of the vnode's replicas and of former acceptors. A replica
+    /// that did not reply keeps the incarnation that the latest group gives it, if any.
     ///
     /// # Errors
     /// They are no group.
@@ -70,12 +72,14 @@ impl Course {
         replicas: &[NodeId],
         heard: &BTreeMap<NodeId, FoundingReply>,
     ) -> Result<Self, GroupError> {
-        let lives = replicas.iter().filter_map(|node| Some((*node, heard.get(node)?.life)));
-        let wanted = Group::new(lives)?;
         let known = heard.values().filter_map(|reply| reply.membership.founding.as_ref());
-        let Some(latest) = known.max_by_key(|founding| founding.epoch) else {
-            return Ok(Self::Begin);
+        let latest = known.max_by_key(|founding| (founding.epoch, founding.is_provisional()));
+        let life = |node: NodeId| {
+            let named = || latest?.acceptors.members().find(|it| it.0 == node).map(|it| it.1);
+            heard.get(&node).map(|reply| reply.life).or_else(named).unwrap_or(UNNAMED)
         };
+        let wanted = Group::new(replicas.iter().map(|node| (*node, life(*node))))?;
+        let Some(latest) = latest else { return Ok(Self::Begin) };
         let is_late = |(node, life): &(NodeId, Incarnation)| {
             let reply = heard.get(node).filter(|reply| reply.life == *life);
             reply.is_some_and(|reply| !reply.membership.serves(latest))
@@ -125,7 +129,8 @@ impl Membership {
     /// Leaves the epoch before for those who follow, as was decided. Whether that is new: see
     /// [`Seat::leave_for`].
     pub fn leave(&mut self, from: &Founding, to: &Founding) -> bool {
-        let leaves = self.founding.as_ref() == Some(from) && self.seat.leave_for(to.epoch);
+        let is_member = self.founding.as_ref().is_some_and(|own| own.votes_with(from));
+        let leaves = is_member && self.seat.leave_for(to.epoch);
         if leaves {
             (self.founding, self.before) = (Some(to.clone()), Some(from.clone()));
         }

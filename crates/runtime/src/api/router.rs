@@ -13,7 +13,7 @@ use meridian_types::WriteId;
 use super::admin::{
     Diagnostics, FunctionAdmin, HotSpots, LayoutAdmin, RepairAdmin, Schema, Status,
 };
-use super::data::{MultiKey, Reads, Resolver, Scans, TypedWrites, Writes};
+use super::data::{MultiKey, Reads, Resolver, Scans, TypedWrites, Writes, scope_of};
 use crate::cluster::ClusterView;
 use crate::coordinate::{MaybeSession, OpenSession};
 use crate::env::{Env, millis};
@@ -101,6 +101,9 @@ impl Router {
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
         match request {
+            Request::Get(get) if scope_of(get.consistency).is_some() => {
+                self.reads.serve_serial(&context, Request::Get(get), forwarded, session).await
+            }
             Request::Get(get) => self.reads.get(&context, get, session).await.map(Outcome::Got),
             Request::Put(put) => self.writes.put(&context, put, forwarded, session).await,
             Request::Delete(delete) => {

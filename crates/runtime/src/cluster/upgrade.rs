@@ -35,6 +35,12 @@ impl ClusterView {
             || self.others().all(|peer| self.is_upgraded(peer.id))
     }
 
+    /// Whether a member is known to run an older version, rather than not yet known at all.
+    pub(crate) fn has_old_peer(&self) -> bool {
+        let protocols = self.upgrade.protocols.load();
+        self.others().any(|peer| protocols.get(&peer.id).is_some_and(|it| *it < PROTOCOL))
+    }
+
     /// Records the version that a new link negotiated. Only the control plane calls this.
     pub(crate) fn note_protocol(&self, node: NodeId, protocol: u32) {
         let mut protocols = BTreeMap::clone(&self.upgrade.protocols.load());

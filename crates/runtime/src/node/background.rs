@@ -17,6 +17,7 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.schema).finish_catalog_changes());
         tasks.spawn(host, Arc::clone(&self.layout_chain).spread());
         tasks.spawn(host, Arc::clone(&self.layout_chain).maintain());
+        tasks.spawn(host, Arc::clone(&self.reconfiguration).name_groups());
         tasks.spawn(host, Arc::clone(&self.replication).run());
         tasks.spawn(host, Arc::clone(&self.gauges).run());
         tasks.spawn(host, Arc::clone(&self.hot_spots).watch());
@@ -34,6 +35,7 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.intents).deliver());
         tasks.spawn(host, Arc::clone(&self.pending).release_unused_reservations());
         tasks.spawn(host, Arc::clone(&self.gc).run());
+        tasks.spawn(host, Arc::clone(&self.serial_upkeep).run());
         tasks.spawn(host, Arc::clone(&self.verifier).run());
         tasks.spawn(host, Arc::clone(&self.verifier).look_again());
         tasks.spawn(host, Arc::clone(&self.verifier).check_gaps());

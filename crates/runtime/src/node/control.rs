@@ -18,7 +18,7 @@ use crate::hints::{Handoff, Hints};
 use crate::load::Load;
 use crate::migration::VnodeMigration;
 use crate::net::{Gossiper, Rpc, UpgradeWatch};
-use crate::paxos::Reconfiguration;
+use crate::paxos::{Reconfiguration, TableModes};
 use crate::repair::{AntiEntropy, Lacks, RebuildState, Rebuilder};
 
 /// Up to this many rebuilding vnodes, every change of the rebuild status is published.
@@ -55,6 +55,7 @@ pub(crate) struct ControlPlane {
     rebuild_state: Arc<RebuildState>,
     anti_entropy: Arc<AntiEntropy>,
     rebuilder: Arc<Rebuilder>,
+    modes: Arc<TableModes>,
     reconfiguration: Arc<Reconfiguration>,
     led_vnodes: Arc<LedVnodes>,
     migration: Arc<VnodeMigration>,
@@ -75,6 +76,7 @@ impl ControlPlane {
         rebuild_state: Arc<RebuildState>,
         anti_entropy: Arc<AntiEntropy>,
         rebuilder: Arc<Rebuilder>,
+        modes: Arc<TableModes>,
         reconfiguration: Arc<Reconfiguration>,
         led_vnodes: Arc<LedVnodes>,
         migration: Arc<VnodeMigration>,
@@ -92,6 +94,7 @@ impl ControlPlane {
             rebuild_state,
             anti_entropy,
             rebuilder,
+            modes,
             reconfiguration,
             led_vnodes,
             migration,
@@ -220,6 +223,7 @@ impl ControlLoop {
         if let NodeEvent::Link(LinkEvent::Up { peer, .. }) = &event {
             self.plane.upgrade.peer_connected(*peer);
         }
+        let is_gossip = matches!(event, NodeEvent::Gossiped { .. });
         let mut regrouped = matches!(event, NodeEvent::Link(_));
         let (mut actions, mut moves, mut rebuilds) = (Vec::new(), Vec::new(), Vec::new());
         self.node.step(event, self.plane.env.now(), &mut actions);
@@ -267,16 +271,24 @@ impl ControlLoop {
         if let Some(peer) = compared.and_then(|peer| self.plane.cluster.peers().get(peer)) {
             peer.set_differing(self.node.anti_entropy().differing(peer.id));
         }
+        self.share_gossip(is_gossip, regrouped);
+        let wait = self.node.hints_wait().unwrap_or_default();
+        self.plane.load.pause_hints_until(wait);
+        if self.rebuild_changed {
+            self.publish_rebuild_status();
+        }
+    }
+
+    /// Passes what gossip has learned to the components that follow it.
+    fn share_gossip(&mut self, is_gossip: bool, regrouped: bool) {
+        if is_gossip {
+            self.plane.modes.gossip_changed(self.node.gossip());
+        }
         let round = self.node.gossip().next_wakeup();
         if regrouped || round != self.round {
             self.round = round;
             self.plane.upgrade.gossip_changed(self.node.gossip());
             self.plane.gossiper.publish_members(&self.node);
-        }
-        let wait = self.node.hints_wait().unwrap_or_default();
-        self.plane.load.pause_hints_until(wait);
-        if self.rebuild_changed {
-            self.publish_rebuild_status();
         }
     }
 

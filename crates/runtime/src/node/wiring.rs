@@ -11,8 +11,8 @@ use crate::api::admin::{
     RepairAdmin, Schema, Status,
 };
 use crate::api::data::{
-    Executor, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans, SerialOps, SiblingCaps,
-    Transactions, TypedWrites, Writes,
+    Executor, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans, SerialOps, SerialUpkeep,
+    SiblingCaps, Transactions, TypedWrites, Writes,
 };
 use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, KnownTopology, Peers};
@@ -29,6 +29,7 @@ use crate::migration::{
 use crate::net::{ClockPoller, Gossiper, IdentityCheck, PubSub, Rpc, UpgradeWatch};
 use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
+    TableModes,
 };
 use crate::repair::{
     ActorRetirement, AntiEntropy, CatchUp, Gaps, RebuildState, Rebuilder, RepairServer,
@@ -71,6 +72,8 @@ pub(super) struct Subsystems {
     pub(super) retirement: Arc<ActorRetirement>,
     pub(super) verifier: Arc<Verifier>,
     pub(super) catalog_sync: Arc<CatalogSync>,
+    pub(super) reconfiguration: Arc<Reconfiguration>,
+    pub(super) serial_upkeep: Arc<SerialUpkeep>,
     pub(super) layout_chain: Arc<LayoutChain>,
     pub(super) pending: Arc<PendingWrites>,
     pub(super) intents: Arc<Intents>,
@@ -141,7 +144,8 @@ impl Subsystems {
 
         let catalog_sync = build!(CatalogSync: env store observer cluster rpc);
         let learner = build!(LayoutLearner: env registers observer health cluster);
-        let acceptor = build!(Acceptor: env store registers health cluster rpc load learner);
+        let modes = build!(TableModes: env registers health cluster);
+        let acceptor = build!(Acceptor: env store registers health cluster rpc load learner modes);
         let proposer = build!(Proposer: env store cluster catalog_sync acceptor);
         let reconfiguration = build!(Reconfiguration: env registers health cluster replica acceptor
             proposer);
@@ -182,17 +186,19 @@ impl Subsystems {
 
         let resolver = build!(Resolver: env cluster);
         let row_reader = build!(RowReader: store read_coordinator merger resolver);
-        let serial = build!(SerialOps: env store cluster rpc proposer resolver);
+        let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
+            read_coordinator write_coordinator leadership resolver row_reader);
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);
         let reads = build!(Reads: env store cluster rpc replica read_coordinator snapshots
             resolver row_reader serial);
+        let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads);
         let plain_evaluator = build!(PlainEvaluator: env store cluster replica resolver row_reader
             sibling_caps);
         let executor = build!(Executor: env rpc load replica evaluator plain_evaluator leadership);
         let transactions = build!(Transactions: env store cluster rpc leadership resolver executor);
         let typed_writes = build!(TypedWrites: env resolver transactions);
         let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
-            row_reader serial sibling_caps reads typed_writes transactions);
+            row_reader sibling_caps reads typed_writes transactions);
         let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
         let multi_key = build!(MultiKey: env store cluster batches resolver sibling_caps reads
             writes staged transactions);
@@ -212,7 +218,8 @@ impl Subsystems {
         let maintenance = build!(Maintenance: env store health cluster);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::flush)
-            .with(&maintenance, Maintenance::compact);
+            .with(&maintenance, Maintenance::compact)
+            .with(&serial_upkeep, SerialUpkeep::convert);
         let operations = build!(Operations: env cluster rpc; handlers);
         let router = build!(Router: env cluster load resolver reads typed_writes writes scans
             multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
@@ -222,7 +229,7 @@ impl Subsystems {
             repair_server catalog_sync acceptor snapshots stager pending batches follower migration
             catalog_server operations router transact);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
-            handoff rebuild_state anti_entropy rebuilder reconfiguration led_vnodes migration);
+            handoff rebuild_state anti_entropy rebuilder modes reconfiguration led_vnodes migration);
 
         observer.install(Arc::<ChangeApplier>::downgrade(&applier));
         Ok(Self {
@@ -244,6 +251,8 @@ impl Subsystems {
             retirement,
             verifier,
             catalog_sync,
+            reconfiguration,
+            serial_upkeep,
             layout_chain,
             pending,
             intents,

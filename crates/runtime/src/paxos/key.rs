@@ -2,7 +2,10 @@
 
 use meridian_register::Scope;
 use meridian_store::VnodeRegisters;
-use meridian_types::{Epoch, KeyspaceId, NodeId, RowKey, VnodeId};
+use meridian_types::{Epoch, KeyspaceId, NodeId, RowKey, TableId, VnodeId};
+
+/// A table ID that no table has. It names the register that holds a vnode's successor group.
+pub(super) const OF_THE_VNODE: TableId = TableId(u32::MAX);
 
 /// A key's register and its acceptors.
 #[derive(Clone, Debug)]
@@ -27,7 +30,7 @@ impl RegisterGroup {
         Self { keyspace: key.row.keyspace, vnode: key.row.vnode, scope: key.scope }
     }
 
-    pub(super) fn kept(self) -> VnodeRegisters {
+    pub(crate) fn kept(self) -> VnodeRegisters {
         VnodeRegisters { keyspace: self.keyspace, vnode: self.vnode, scope: self.scope as u8 }
     }
 }

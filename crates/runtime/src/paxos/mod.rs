@@ -2,7 +2,7 @@
 //! (`docs/internals/paxos.md`).
 //!
 //! Owns the acceptor and proposer state. Any node may propose, whether or not it is a replica. A
-//! decided value lives only in its register; ordinary reads do not see it. A new catalog or layout
+//! key's register holds its last decided write, which `api/data` applies to the rows. A new catalog or layout
 //! reaches the higher subsystems through the [`ChangeObserver`] that the node installs.
 //!
 //! Calls `env`, `cluster`, `net`, `load` and `replica`.
@@ -10,9 +10,11 @@
 mod acceptor;
 mod catalog_sync;
 mod cell;
+mod decision;
 mod key;
 mod layouts;
 mod learner;
+mod modes;
 mod observer;
 mod operation;
 mod proposer;
@@ -21,12 +23,14 @@ mod reconfiguration;
 pub(crate) use acceptor::Acceptor;
 pub(crate) use catalog_sync::CatalogSync;
 pub(crate) use cell::Cell;
-pub(crate) use key::SerialKey;
+pub(crate) use decision::{DecidedWrite, is_separate};
+pub(crate) use key::{RegisterGroup, SerialKey};
 pub(crate) use layouts::LayoutChain;
 pub use layouts::{BeginError, DecideError};
 pub(crate) use learner::LayoutLearner;
 pub use learner::LearnError;
+pub(crate) use modes::{Mode, SCAN_BYTES, TableModes};
 pub(crate) use observer::{ChangeObserver, ObserverSlot};
 pub(crate) use operation::{Edit, Make};
-pub(crate) use proposer::{CatalogProposer, Decision, Proposer, SerialError};
+pub(crate) use proposer::{CatalogProposer, Decision, Needs, Proposer, SerialError};
 pub(crate) use reconfiguration::Reconfiguration;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use meridian_node::layouts::Place;
 use meridian_register::{
@@ -17,7 +18,7 @@ use meridian_types::{Epoch, KeyspaceId, NodeId, RequestId, VnodeId};
 
 use super::acceptor::{Acceptor, SCOPES, SEAT_MS, read_membership};
 use super::key::RegisterGroup;
-use super::proposer::Proposer;
+use super::proposer::{Needs, Proposer};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::replica::Replica;
@@ -192,7 +193,7 @@ impl Reconfiguration {
         let timeout = Duration::from_millis(SEAT_MS);
         let context = CallContext { id: RequestId(self.env.fresh_uuid()), timeout };
         let deadline = self.env.now().plus(millis(timeout));
-        match self.proposer.settle_registers(&context, of, Epoch(0), deadline).await {
+        match self.proposer.settle_registers(&context, of, (Epoch(0), Needs::All), deadline).await {
             Ok(_epoch) => true,
             Err(error) => {
                 tracing::debug!(
@@ -223,17 +224,45 @@ impl Reconfiguration {
         });
     }
 
-    async fn reconfigure_all(self: &Arc<Self>) -> bool {
+    /// Replaces each group that lacks incarnations once all its replicas are reachable, for the
+    /// node's lifetime.
+    pub(crate) async fn name_groups(self: Arc<Self>) {
+        let (mut unnamed, mut look) = (Vec::new(), true);
+        loop {
+            self.env.pause(AGAIN_MS).await;
+            if std::mem::take(&mut look) | self.acceptor.has_joined_unnamed() {
+                let groups = self.groups().await.into_iter();
+                unnamed = groups.filter(|it| !it.1.is_fully_named()).map(|it| it.0).collect();
+                // Other members do the same, and would outbid this node if all began at one group.
+                let start = usize::try_from(self.env.id().0).unwrap_or(0).wrapping_mul(89);
+                let start = start % unnamed.len().max(1);
+                unnamed.rotate_left(start);
+            }
+            for of in std::mem::take(&mut unnamed) {
+                let owners = self.proposer.acceptors_of(of);
+                let all_alive = owners.iter().all(|node| self.cluster.is_alive(*node));
+                if owners.contains(&self.env.id()) && !(all_alive && self.reconfigure(of).await) {
+                    unnamed.push(of);
+                }
+            }
+        }
+    }
+
+    /// The groups that this node knows of.
+    pub(crate) async fn groups(self: &Arc<Self>) -> Vec<(RegisterGroup, Founding)> {
         let seats = self.off_thread(|this| this.registers.seats()).await;
-        let mut all_settled = true;
-        for (of, seat) in seats.ok().and_then(Result::ok).unwrap_or_default() {
+        let group = |(of, seat): (VnodeRegisters, Bytes)| {
             let VnodeRegisters { keyspace, vnode, scope } = of;
-            let Some(scope) = Scope::from_number(scope.into()) else { continue };
-            let of = RegisterGroup { keyspace, vnode, scope };
-            let Ok(Membership { founding: Some(founding), .. }) = Membership::from_bytes(&seat)
-            else {
-                continue;
-            };
+            let scope = Scope::from_number(scope.into())?;
+            let founding = Membership::from_bytes(&seat).ok()?.founding?;
+            Some((RegisterGroup { keyspace, vnode, scope }, founding))
+        };
+        seats.ok().and_then(Result::ok).unwrap_or_default().into_iter().filter_map(group).collect()
+    }
+
+    async fn reconfigure_all(self: &Arc<Self>) -> bool {
+        let mut all_settled = true;
+        for (of, founding) in self.groups().await {
             let owners = self.proposer.acceptors_of(of);
             let first = owners.iter().find(|node| self.cluster.is_alive(**node));
             if !founding.acceptors.is_of(&owners) && first == Some(&self.env.id()) {

@@ -27,6 +27,7 @@ mod replicas;
 mod selections;
 mod serial;
 mod serial_owners;
+mod serial_rows;
 mod sessions;
 mod shards;
 mod sibling_caps;

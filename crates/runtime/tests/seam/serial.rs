@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::{Either, join_all, select};
+use meridian_register::{Encoded, Membership};
 use meridian_runtime::Host;
 use meridian_service::{Condition, Delete, GetOutcome, PutOutcome, Touch};
 use meridian_types::Millis;
@@ -78,11 +79,8 @@ fn a_context_replaces_what_was_read_and_nothing_else() {
     // Whoever was refused is told what to go on from.
     assert!(swap(3, "2", &late.context).applied && !swap(1, "3", &first.context).applied);
     assert_eq!(cluster.shown(1, "a"), ["2"]);
-    // Rows have contexts of their own, and know nothing of registers.
-    assert!(cluster.get(1, "a", ConsistencyLevel::All).is_empty());
-    let Request::Put(serial) = write("a", "4", None, first.context) else { unreachable!() };
-    let put = Put { consistency: ConsistencyLevel::Quorum, ..serial };
-    let refused = cluster.ask(1, Request::Put(put)).unwrap_err();
+    assert_eq!(cluster.get(1, "a", ConsistencyLevel::All), ["2"]);
+    let refused = cluster.ask(1, write("b", "4", None, first.context)).unwrap_err();
     assert!(matches!(refused, RequestError::Context(_)), "{refused}");
 }
 
@@ -113,24 +111,42 @@ fn keys_expire_and_are_deleted_and_their_history_goes_on() {
 }
 
 #[test]
-fn the_first_operation_needs_every_replica_and_the_next_a_majority() {
+fn any_majority_is_enough_from_the_first_operation_on() {
     let mut cluster = Cluster::of(3);
+    cluster.world.pass(5_000);
     cluster.stop(NodeId(3));
     cluster.world.pass(100);
-    let early = cluster.ask(1, write("a", "1", None, None)).unwrap_err();
-    assert_eq!(early.effect(), Effect::NotApplied, "{early}");
-    assert!(early.to_string().contains("needs all its replicas"), "{early}");
-    cluster.start(NodeId(3), 1);
-    cluster.world.pass(1_000);
     assert!(done(cluster.ask(1, write("a", "1", None, None)).unwrap()).applied);
+    // The replica that missed the start of the group takes the place of one that did not.
     cluster.stop(NodeId(2));
-    cluster.world.pass(100);
+    cluster.start(NodeId(3), 1);
+    cluster.world.pass(500);
     assert!(done(cluster.ask(1, write("a", "2", None, None)).unwrap()).applied);
     assert_eq!(cluster.shown(3, "a"), ["2"]);
     cluster.stop(NodeId(1));
     cluster.world.pass(100);
     let alone = cluster.ask(3, write("a", "3", None, None)).unwrap_err();
     assert!(matches!(alone, RequestError::Unavailable { .. }), "{alone}");
+}
+
+#[test]
+fn a_group_that_a_majority_started_names_its_replicas_once_all_are_back() {
+    let mut cluster = Cluster::of(3);
+    cluster.world.pass(5_000);
+    cluster.stop(NodeId(3));
+    cluster.world.pass(100);
+    assert!(done(cluster.ask(1, write("a", "1", None, None)).unwrap()).applied);
+    let named = |cluster: &Cluster, node| {
+        let registers = Registers::in_memory(&cluster.disks[&NodeId(node)].1, Incarnation(1));
+        let seats = registers.unwrap().seats().unwrap().into_iter();
+        let group = |seat: Bytes| Membership::from_bytes(&seat).unwrap().founding.unwrap();
+        seats.map(|(_, seat)| group(seat).is_fully_named()).collect::<Vec<_>>()
+    };
+    assert_eq!([1, 2, 3].map(|node| named(&cluster, node)), [vec![false], vec![false], vec![]]);
+    cluster.start(NodeId(3), 1);
+    cluster.world.pass(5_000);
+    assert_eq!([1, 2, 3].map(|node| named(&cluster, node)), [[true]; 3]);
+    assert_eq!(cluster.shown(3, "a"), ["1"]);
 }
 
 #[test]

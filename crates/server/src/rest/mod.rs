@@ -73,6 +73,7 @@ fn router(desk: Desk) -> Router {
         .route("/v1/repair/verify", post(verify::verify))
         .route("/v1/flush", post(operation::<v1::FlushRequest>))
         .route("/v1/compact", post(operation::<v1::CompactRequest>))
+        .route("/v1/convert-serial", post(operation::<v1::ConvertSerialRequest>))
         .route("/metrics", get(status::metrics))
         .route("/health", get(status::health))
         .route("/health/live", get(status::live))

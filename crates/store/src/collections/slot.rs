@@ -233,6 +233,18 @@ impl SlotTransaction<'_> {
         Ok(group)
     }
 
+    /// Holds the dots of the deltas instead of storing them; see [`Store::propose`].
+    ///
+    /// # Errors
+    /// No dot is held.
+    pub fn propose(&self, writes: Vec<SlotWrite>) -> Result<Vec<(Bytes, Delta)>, StoreError> {
+        for SlotWrite { name, .. } in &writes {
+            Limits::DEFAULT.check_key(name)?;
+        }
+        self.store.hold_dots(&self.vnode, writes.iter().map(|write| &write.delta))?;
+        Ok(writes.into_iter().map(|write| (write.name, write.delta)).collect())
+    }
+
     /// Remembers a committed group and its reply for [`Self::known_write`].
     pub fn remember(
         &self,

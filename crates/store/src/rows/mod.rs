@@ -8,11 +8,13 @@
 //! - `repair`: the entry points that join rows from read repair and pulls.
 //! - `join_batch`: the batch that joins many rows under one vnode lock.
 //! - `reserve_dots`: reserving dots for pending writes.
+//! - `held_dots`: reserving dots for writes that Paxos decides.
 //! - `reservation_table`: the reservations that are outstanding.
 //! - `write_ids`: deduplication of retried writes.
 
 mod future_timestamps;
 pub(crate) mod group;
+mod held_dots;
 pub(crate) mod join_batch;
 pub(crate) mod read;
 mod repair;

@@ -12,7 +12,7 @@
 //! INVARIANT: looked at and changed under the lock of the dot's vnode where a dot is given out, so
 //! that no two writes get one dot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use meridian_types::{KeptAs, KeyspaceId, Millis, NodeId, TableId, Token, VnodeId};
@@ -50,10 +50,17 @@ struct Book {
     /// Those that may be given out again, to the same write. Not those that a keeper was asked
     /// about: its answer may be about an older call.
     names: BTreeMap<Kept, Place>,
+    /// The dots of this node's Paxos proposals, which have no keeper to ask.
+    held: BTreeSet<Place>,
 }
 
 impl Book {
+    fn len(&self) -> usize {
+        self.dots.len() + self.held.len()
+    }
+
     fn remove(&mut self, place: Place) {
+        self.held.remove(&place);
         if let Some(Reservation { kept, .. }) = self.dots.remove(&place)
             && self.names.get(&kept) == Some(&place)
         {
@@ -82,7 +89,20 @@ impl Reservations {
         }
         let book = self.book.lock();
         let all = (keyspace, vnode, 0)..=(keyspace, vnode, u64::MAX);
-        book.dots.range(all).next_back().map_or(0, |((.., counter), _)| *counter)
+        let held = book.held.range(all.clone()).next_back();
+        let kept = book.dots.range(all).next_back().map(|(place, _)| place);
+        kept.max(held).map_or(0, |(.., counter)| *counter)
+    }
+
+    /// Holds counters for a Paxos proposal; returns whether there was room.
+    pub(crate) fn hold(&self, places: Vec<Place>) -> bool {
+        let mut book = self.book.lock();
+        let has_room = book.held.len() + places.len() <= MAX_RESERVED;
+        if has_room {
+            book.held.extend(places);
+        }
+        self.count.store(book.len(), Ordering::Release);
+        has_room
     }
 
     /// The counter that this life gave to a write, if it may be given again.
@@ -98,7 +118,7 @@ impl Reservations {
         }
         book.names.insert(reservation.kept, place);
         book.dots.insert(place, reservation);
-        self.count.store(book.dots.len(), Ordering::Release);
+        self.count.store(book.len(), Ordering::Release);
         true
     }
 
@@ -109,7 +129,7 @@ impl Reservations {
         }
         let mut book = self.book.lock();
         book.remove(place);
-        self.count.store(book.dots.len(), Ordering::Release);
+        self.count.store(book.len(), Ordering::Release);
     }
 
     /// Dots that were reserved `age_ms` ago or longer, behind `after` in the order of their places;
@@ -123,7 +143,7 @@ impl Reservations {
     ) -> Vec<(Place, Reservation)> {
         use std::ops::Bound::{Excluded, Unbounded};
         let mut book = self.book.lock();
-        let Book { dots, names } = &mut *book;
+        let Book { dots, names, .. } = &mut *book;
         let behind = dots.range((after.map_or(Unbounded, Excluded), Unbounded));
         let old = behind.filter(|(_, reserved)| now.since(reserved.since) >= age_ms);
         let old: Vec<_> =

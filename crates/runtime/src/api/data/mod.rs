@@ -24,7 +24,7 @@ pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;
 pub(crate) use rows::RowReader;
 pub(crate) use scan::Scans;
-pub(crate) use serial::SerialOps;
+pub(crate) use serial::{SerialOps, SerialUpkeep, scope_of};
 pub(crate) use sibling_caps::SiblingCaps;
 pub(crate) use transact::{Executor, Transactions};
 pub(crate) use typed::TypedWrites;

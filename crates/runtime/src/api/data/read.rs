@@ -94,8 +94,8 @@ impl Reads {
         session: MaybeSession<'_>,
         shown: Shown,
     ) -> Result<GetOutcome, RequestError> {
-        if let Some(scope) = scope_of(get.consistency) {
-            return Box::pin(self.serial.serial_get(context, get, scope)).await;
+        if scope_of(get.consistency).is_some() {
+            return self.serial_get(context, get, session).await;
         }
         let table = self.cluster.table(&get.table)?;
         if table.is_typed() {

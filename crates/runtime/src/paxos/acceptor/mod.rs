@@ -4,10 +4,12 @@ mod catalog;
 mod seats;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
 use meridian_register::{
-    ChainRequest, FoundingRequest, RegisterReply, RegisterRequest, answer_for_key, answer_for_vnode,
+    ChainRequest, FoundingRequest, KeyRequest, RegisterReply, RegisterRequest, Request,
+    answer_above_floor, answer_for_vnode,
 };
 use meridian_store::{RegisterError, Registers, Store};
 use meridian_transport::Class;
@@ -16,6 +18,7 @@ use meridian_wire::replica::PeerBody;
 
 use super::key::RegisterGroup;
 use super::learner::LayoutLearner;
+use super::modes::TableModes;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use crate::load::Load;
@@ -35,6 +38,9 @@ pub(crate) struct Acceptor {
     rpc: Arc<Rpc>,
     load: Arc<Load>,
     learner: Arc<LayoutLearner>,
+    modes: Arc<TableModes>,
+    /// Whether this node has joined a group that lacks incarnations since the last look.
+    joined_unnamed: AtomicBool,
 }
 
 impl Acceptor {
@@ -48,8 +54,15 @@ impl Acceptor {
         rpc: Arc<Rpc>,
         load: Arc<Load>,
         learner: Arc<LayoutLearner>,
+        modes: Arc<TableModes>,
     ) -> Self {
-        Self { env, store, registers, health, cluster, rpc, load, learner }
+        let joined_unnamed = AtomicBool::new(false);
+        Self { env, store, registers, health, cluster, rpc, load, learner, modes, joined_unnamed }
+    }
+
+    /// Whether this node has joined a group that lacks incarnations since the last call.
+    pub(super) fn has_joined_unnamed(&self) -> bool {
+        self.joined_unnamed.swap(false, Ordering::AcqRel)
     }
 
     /// Answers a remote proposer once the state behind the reply is durable.
@@ -97,22 +110,32 @@ impl Acceptor {
                 vote_on_catalog(&self.registers, request).map(RegisterReply::Key)
             }
             RegisterRequest::Key { row, scope, among, request } => {
+                if let KeyRequest::Vote(Request::Accept(vote)) = &request {
+                    self.modes.note_vote(row.table, &vote.value)?;
+                }
                 let answer = |membership: Option<_>, votes: Option<_>| {
-                    answer_for_key(membership.as_ref(), votes.as_ref(), &among, request)
+                    let floor = self.registers.floor();
+                    answer_above_floor(floor, membership.as_ref(), votes.as_ref(), &among, request)
                 };
                 self.registers.answer(&row, scope as u8, answer).map(RegisterReply::Key)
             }
             RegisterRequest::Vnode { keyspace, vnode, scope, request } => {
                 let of = RegisterGroup { keyspace, vnode, scope };
+                let is_provisional =
+                    matches!(&request, FoundingRequest::Begin(group) if group.is_provisional());
                 let answer = |membership: Option<_>| {
                     // Checked under the seat's lock, so that any reader after the vnode is sealed
                     // finds every agreement.
-                    let is_refused = matches!(request, FoundingRequest::Agree(_))
-                        && !self.may_begin_registers(of);
+                    let is_refused = match &request {
+                        FoundingRequest::Agree(_) => !self.may_begin_registers(of),
+                        _ => is_provisional && !self.may_join_provisional(of),
+                    };
                     let request = if is_refused { FoundingRequest::Look } else { request };
                     answer_for_vnode(me, membership.as_ref(), request)
                 };
-                self.registers.change_seat(of.kept(), answer).map(RegisterReply::Founding)
+                let reply = self.registers.change_seat(of.kept(), answer)?;
+                self.joined_unnamed.fetch_or(is_provisional, Ordering::AcqRel);
+                Ok(RegisterReply::Founding(reply))
             }
             RegisterRequest::Pull { keyspace, vnode, scope, from, to, after } => {
                 let of = RegisterGroup { keyspace, vnode, scope };

@@ -1,6 +1,7 @@
 //! This node's role in reconfiguring a vnode's Paxos group, as a new or an old acceptor.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -10,7 +11,7 @@ use meridian_register::{
 };
 use meridian_store::{KeptVotes, RegisterError};
 use meridian_types::varint::DecodeError;
-use meridian_types::{Epoch, KeyspaceId, Millis, NodeId, TableId, VnodeId};
+use meridian_types::{Epoch, KeyspaceId, Millis, NodeId, ReadClass, TableId, VnodeId};
 
 use super::Acceptor;
 use crate::env::Spawner;
@@ -53,7 +54,9 @@ impl Acceptor {
                 mine = mine.or(seat.and_then(|seat| hand_over.pulled(source, seat)));
             }
         }
+        let is_unnamed = !to.is_fully_named();
         let seated = self.off_thread(move |this| this.sit(of, &to, mine)).await;
+        self.joined_unnamed.fetch_or(is_unnamed, Ordering::AcqRel);
         match seated {
             Ok(Ok(membership)) => RegisterReply::Founding(FoundingReply { life, membership }),
             Ok(Err(error)) => {
@@ -143,6 +146,16 @@ impl Acceptor {
         ownership.is_some_and(|it| {
             it.held.contains(self.env.id()) && fence <= it.alone.max(it.held.since)
         })
+    }
+
+    /// Whether this node may join a provisional group. A replica that lost its disk may have voted
+    /// there, so it first recovers the rows, which hold every acknowledged decision.
+    pub(super) fn may_join_provisional(&self, of: RegisterGroup) -> bool {
+        let class = match of.scope {
+            Scope::Datacenter => ReadClass::Local,
+            Scope::Cluster => ReadClass::Global,
+        };
+        self.may_begin_registers(of) && self.store.standing(of.keyspace, of.vnode).answers(class)
     }
 
     /// The known Paxos groups of some vnodes. Waits for the disk.

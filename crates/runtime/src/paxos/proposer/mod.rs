@@ -1,18 +1,20 @@
 //! This node as a proposer: runs one operation on one key.
 
 mod catalog;
+mod collect;
 mod reconfigure;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_register::{
     Attempt, Change, Founder, Founding, FoundingAction, FoundingError, Group, KeyAction, KeyError,
-    KeyEvent, KeyProposer, KeyReply, Operation, Outcome, ProposerId, RegisterReply,
-    RegisterRequest, Scope,
+    KeyEvent, KeyProposer, KeyReply, KeyRequest, Operation, Outcome, ProposerId, RegisterReply,
+    RegisterRequest, Request, Scope,
 };
 use meridian_service::CallContext;
 use meridian_store::Store;
@@ -75,6 +77,14 @@ pub(crate) enum SerialError {
     Founding(#[from] FoundingError),
 }
 
+/// Which replicas must answer before a vnode's group is started or changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Needs {
+    /// For registers that hold the only copy of a value.
+    All,
+    Majority,
+}
+
 /// How an attempt ended.
 pub(super) enum Ended {
     Decided(Result<Outcome, KeyError>),
@@ -109,6 +119,7 @@ impl Proposer {
         context: &CallContext,
         key: &SerialKey,
         operation: Operation<C>,
+        needs: Needs,
     ) -> Result<Outcome, SerialError> {
         let deadline = self.env.now().plus(millis(context.timeout));
         let of = RegisterGroup::of(key);
@@ -119,9 +130,9 @@ impl Proposer {
         let (mut unknown, mut settled) = (None, false);
         while self.env.now() < deadline {
             match self.attempt(context, &key, operation.clone(), deadline).await {
-                Ended::Decided(Err(KeyError::StaleEpoch { needs })) => key.epoch = needs,
-                Ended::Decided(Err(error @ KeyError::Unknown { tried, needs: Some(needs) })) => {
-                    (key.epoch, unknown) = (needs, Some(error));
+                Ended::Decided(Err(KeyError::StaleEpoch { needs: next })) => key.epoch = next,
+                Ended::Decided(Err(error @ KeyError::Unknown { tried, needs: Some(next) })) => {
+                    (key.epoch, unknown) = (next, Some(error));
                     if let Operation::Write { tried: before, .. } = &mut operation {
                         *before = Some(tried);
                     }
@@ -136,7 +147,7 @@ impl Proposer {
                     if settled {
                         self.env.pause(FOUND_AGAIN_MS).await;
                     }
-                    let epoch = self.settle_registers(context, of, first, deadline).await;
+                    let epoch = self.settle_registers(context, of, (first, needs), deadline).await;
                     key.epoch = epoch.map_err(|error| unknown.map_or(error, Into::into))?;
                     settled = true;
                 }
@@ -144,6 +155,48 @@ impl Proposer {
             key.acceptors = self.acceptors_of(of);
         }
         Err(unknown.unwrap_or(KeyError::Unavailable).into())
+    }
+
+    /// Returns a register's value and revision if a quorum agrees on them and no ballot has begun
+    /// since. It writes nothing and disturbs no proposer.
+    pub(crate) async fn read_at_rest(
+        self: &Arc<Self>,
+        context: &CallContext,
+        key: &SerialKey,
+    ) -> Option<(Option<Bytes>, u64)> {
+        let of = RegisterGroup::of(key);
+        let mut epoch = self.state.epochs.lock().get(&of).copied().unwrap_or(key.epoch);
+        let patience = resend_ms(key.scope).min(millis(context.timeout) / 2);
+        let (until, quorum) = (self.env.now().plus(patience), key.acceptors.len() / 2 + 1);
+        let ask = |to: &NodeId| {
+            let (row, among) = (key.row.clone(), key.acceptors.clone());
+            let request = KeyRequest::Read { epoch };
+            let request = RegisterRequest::Key { row, scope: key.scope, among, request };
+            self.acceptor.ask_acceptor(Some(context.id), *to, request, until)
+        };
+        let mut asked: FuturesUnordered<_> = key.acceptors.iter().map(ask).collect();
+        let mut seen = Vec::new();
+        while seen.len() + asked.len() >= quorum {
+            match next_answer(&mut asked, self.env.sleep(until)).await?.1 {
+                Some(RegisterReply::Key(KeyReply::Seen { vote, at_rest: true })) => {
+                    let ballot = vote.as_ref().map(|vote| vote.ballot);
+                    seen.push(ballot);
+                    if seen.iter().filter(|other| **other == ballot).count() >= quorum {
+                        let state = vote.map(|vote| vote.value).unwrap_or_default();
+                        return Some((state.value, state.lineage.length()));
+                    }
+                }
+                Some(RegisterReply::Key(KeyReply::StaleEpoch { needs })) if needs > epoch => {
+                    epoch = needs;
+                    self.state.note_epoch(of, epoch);
+                }
+                _ => {}
+            }
+            if asked.is_empty() {
+                break;
+            }
+        }
+        None
     }
 
     async fn attempt<C: Change + Send + Sync>(
@@ -158,20 +211,17 @@ impl Proposer {
             return Ended::Decided(Err(KeyError::Unavailable));
         };
         let (all, quorum) = (group.len(), group.quorum());
-        let resend_ms = match key.scope {
-            Scope::Datacenter => RESEND_MS.0,
-            Scope::Cluster => RESEND_MS.1,
-        };
-        let (attempt, mut out) = (self.new_attempt(resend_ms, deadline), Vec::new());
+        let (attempt, mut out) = (self.new_attempt(resend_ms(key.scope), deadline), Vec::new());
         let now = self.env.now();
         let mut proposer =
             KeyProposer::start(operation, (key.epoch, group), attempt, now, &mut out);
         let mut asked: FuturesUnordered<BoxFuture<'static, Answer>> = FuturesUnordered::new();
-        let mut not_ready = BTreeSet::new();
+        let (mut not_ready, mut down, mut proposed) = (BTreeSet::new(), BTreeSet::new(), false);
         loop {
             for action in out.drain(..) {
                 match action {
                     KeyAction::Send { to, request } => {
+                        proposed |= matches!(request, KeyRequest::Vote(Request::Accept(_)));
                         let (row, scope, among) =
                             (key.row.clone(), key.scope, key.acceptors.clone());
                         let request = RegisterRequest::Key { row, scope, among, request };
@@ -191,17 +241,7 @@ impl Proposer {
                 }
             }
             let wakeup = self.env.sleep(proposer.next_wakeup().unwrap_or(deadline));
-            let answer = match asked.is_empty() {
-                true => {
-                    wakeup.await;
-                    None
-                }
-                false => match select(asked.next(), wakeup).await {
-                    Either::Left((answer, _)) => answer,
-                    Either::Right(_) => None,
-                },
-            };
-            let event = match answer {
+            let event = match next_answer(&mut asked, wakeup).await {
                 None => KeyEvent::TimePassed,
                 Some((from, Some(RegisterReply::Key(reply)))) => {
                     if reply == KeyReply::NotReady {
@@ -209,10 +249,17 @@ impl Proposer {
                     }
                     KeyEvent::Answered { from, reply }
                 }
-                Some((node, _)) => KeyEvent::NodeDown { node },
+                Some((node, _)) => {
+                    down.insert(node);
+                    KeyEvent::NodeDown { node }
+                }
             };
             // No quorum can have promised anything, so nothing was proposed.
-            if all - not_ready.len() < quorum {
+            let is_empty = all - not_ready.len() < quorum;
+            // The group needs the acceptors that have not joined, because others do not answer.
+            let is_short = !not_ready.is_empty()
+                && (event == KeyEvent::TimePassed || all - not_ready.union(&down).count() < quorum);
+            if is_empty || is_short && !proposed && key.row != CATALOG_ROW {
                 return Ended::NotBegun;
             }
             proposer.step(event, self.env.now(), &mut out);
@@ -280,14 +327,36 @@ impl Proposer {
         let mine = is_due
             && last.compare_exchange(seen, now, Ordering::Relaxed, Ordering::Relaxed).is_ok();
         if mine {
-            let (context, of, epoch) = (*context, RegisterGroup::of(key), key.epoch);
+            let (context, of, start) = (*context, RegisterGroup::of(key), (key.epoch, Needs::All));
             let deadline = self.env.now().plus(millis(context.timeout));
             self.spawn(move |this| async move {
-                if let Err(error) = this.settle_registers(&context, of, epoch, deadline).await {
+                if let Err(error) = this.settle_registers(&context, of, start, deadline).await {
                     tracing::debug!(%error, "cannot add a replica to its Paxos group");
                 }
             });
         }
+    }
+}
+
+const fn resend_ms(scope: Scope) -> u64 {
+    match scope {
+        Scope::Datacenter => RESEND_MS.0,
+        Scope::Cluster => RESEND_MS.1,
+    }
+}
+
+/// The next answer, or `None` at the wakeup.
+async fn next_answer(
+    asked: &mut FuturesUnordered<BoxFuture<'static, Answer>>,
+    wakeup: BoxFuture<'static, ()>,
+) -> Option<Answer> {
+    if asked.is_empty() {
+        wakeup.await;
+        return None;
+    }
+    match select(asked.next(), wakeup).await {
+        Either::Left((answer, _)) => answer,
+        Either::Right(_) => None,
     }
 }
 

@@ -9,21 +9,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use meridian_register::{
     Course, Encoded, Founding, FoundingError, FoundingReply, FoundingRequest, Group, KeyError,
     Membership, Operation, Outcome, RegisterReply, RegisterRequest, Scope, Succession,
 };
 use meridian_service::CallContext;
-use meridian_types::{Epoch, Millis, NodeId, RowKey, TableId, WriteId};
+use meridian_types::{Epoch, Millis, NodeId, RowKey, WriteId};
 
-use super::{Ended, Proposer, SerialError};
-use crate::paxos::key::{RegisterGroup, SerialKey};
+use super::{Ended, FOUND_AGAIN_MS, Needs, Proposer, SerialError, next_answer, resend_ms};
+use crate::paxos::key::{OF_THE_VNODE, RegisterGroup, SerialKey};
 
 /// How long to wait for the new acceptors before checking them again, in milliseconds.
 const LOOK_AGAIN_MS: u64 = 100;
 
-/// A table ID that no table has. It names the register that holds the successor group.
-const OF_THE_VNODE: TableId = TableId(u32::MAX);
+/// The replies of the nodes that answered.
+type Heard = BTreeMap<NodeId, FoundingReply>;
 
 impl Proposer {
     /// The acceptors of a vnode according to the known layouts.
@@ -43,18 +44,29 @@ impl Proposer {
         self: &Arc<Self>,
         context: &CallContext,
         of: RegisterGroup,
-        first: Epoch,
+        (first, needs): (Epoch, Needs),
         deadline: Millis,
     ) -> Result<Epoch, SerialError> {
-        let mut before = None;
+        let (mut before, mut bootstrap_failed) = (None, false);
         while self.env.now() < deadline {
             let replicas = self.acceptors_of(of);
-            let heard = self.hear_of_acceptors(context, of, &replicas, deadline).await?;
+            let heard = self.hear_of_acceptors(context, of, &replicas, needs, deadline).await?;
+            let is_partial = replicas.iter().any(|node| !heard.contains_key(node));
+            if needs == Needs::Majority && (is_partial || bootstrap_failed) {
+                let group = Founding::provisional(first, &replicas, &heard);
+                if let Some(group) = group.map_err(FoundingError::from)? {
+                    self.begin_provisional(context, of, &group, deadline).await?;
+                    return Ok(group.epoch);
+                }
+            }
             let course = Course::of(&replicas, &heard).map_err(FoundingError::from)?;
             let followed = self.follow(context, of, (course, (first, replicas)), deadline).await;
             match followed {
                 Ok(Some(epoch)) => return Ok(epoch),
                 Ok(None) => {}
+                Err(SerialError::Founding(_)) if needs == Needs::Majority && !bootstrap_failed => {
+                    bootstrap_failed = true;
+                }
                 // Another node was faster with other replicas, so the acceptors' state has changed.
                 Err(SerialError::Founding(FoundingError::Disagrees(_)))
                     if before.as_ref() != Some(&heard) => {}
@@ -63,6 +75,55 @@ impl Proposer {
             before = Some(heard);
         }
         Err(KeyError::Unavailable.into())
+    }
+
+    /// Has a quorum of a provisional group's nodes join it.
+    async fn begin_provisional(
+        self: &Arc<Self>,
+        context: &CallContext,
+        of: RegisterGroup,
+        group: &Founding,
+        deadline: Millis,
+    ) -> Result<(), KeyError> {
+        let (nodes, quorum): (Vec<_>, _) =
+            (group.acceptors.nodes().collect(), group.acceptors.quorum());
+        let begin = FoundingRequest::Begin(group.clone());
+        let heard = self.ask_members(context, of, &begin, (&nodes, quorum), deadline).await;
+        let seated = heard.values().filter(|it| it.membership.seat.epoch() >= Some(group.epoch));
+        if seated.count() < quorum { Err(KeyError::Unavailable) } else { Ok(()) }
+    }
+
+    /// Asks some nodes about a group. Once `enough` have answered, it waits only briefly for the
+    /// rest.
+    async fn ask_members(
+        self: &Arc<Self>,
+        context: &CallContext,
+        of: RegisterGroup,
+        request: &FoundingRequest,
+        (nodes, enough): (&[NodeId], usize),
+        deadline: Millis,
+    ) -> Heard {
+        let RegisterGroup { keyspace, vnode, scope } = of;
+        let ask = |node: &NodeId| {
+            let request = request.clone();
+            let request = RegisterRequest::Vnode { keyspace, vnode, scope, request };
+            self.acceptor.ask_acceptor(Some(context.id), *node, request, deadline)
+        };
+        let mut asked: FuturesUnordered<_> = nodes.iter().map(ask).collect();
+        let now = self.env.now();
+        let soon = now.plus(resend_ms(scope).min(deadline.since(now) / 4));
+        let mut heard = Heard::new();
+        while !asked.is_empty() {
+            let until = if heard.len() < enough { deadline } else { soon };
+            match next_answer(&mut asked, self.env.sleep(until)).await {
+                Some((node, Some(RegisterReply::Founding(reply)))) => {
+                    heard.insert(node, reply);
+                }
+                Some(_) => {}
+                None => break,
+            }
+        }
+        heard
     }
 
     /// Takes the next reconfiguration step. Returns the epoch once the current replicas form the
@@ -99,20 +160,18 @@ impl Proposer {
         context: &CallContext,
         of: RegisterGroup,
         replicas: &[NodeId],
+        needs: Needs,
         deadline: Millis,
-    ) -> Result<BTreeMap<NodeId, FoundingReply>, SerialError> {
-        let RegisterGroup { keyspace, vnode, scope } = of;
-        let look = |node: NodeId| {
-            let request = FoundingRequest::Look;
-            let request = RegisterRequest::Vnode { keyspace, vnode, scope, request };
-            self.acceptor.ask_acceptor(Some(context.id), node, request, deadline)
-        };
-        let mut heard = BTreeMap::new();
-        for (node, reply) in join_all(replicas.iter().copied().map(look)).await {
-            let Some(RegisterReply::Founding(reply)) = reply else {
-                return Err(FoundingError::Silent(node).into());
-            };
-            heard.insert(node, reply);
+    ) -> Result<Heard, SerialError> {
+        let enough = if needs == Needs::All { replicas.len() } else { replicas.len() / 2 + 1 };
+        let look = FoundingRequest::Look;
+        let mut heard = self.ask_members(context, of, &look, (replicas, enough), deadline).await;
+        if heard.len() < enough {
+            let silent = replicas.iter().find(|node| !heard.contains_key(node));
+            return Err(match silent {
+                Some(node) if needs == Needs::All => FoundingError::Silent(*node).into(),
+                _ => KeyError::Unavailable.into(),
+            });
         }
         let foundings = heard.values().flat_map(|reply| {
             let Membership { founding, before, .. } = &reply.membership;
@@ -120,13 +179,11 @@ impl Proposer {
         });
         let others: BTreeSet<_> = foundings
             .flat_map(|founding| founding.acceptors.nodes())
-            .filter(|node| !heard.contains_key(node) && self.cluster.is_alive(*node))
+            .filter(|node| !replicas.contains(node) && self.cluster.is_alive(*node))
             .collect();
-        for (node, reply) in join_all(others.into_iter().map(look)).await {
-            if let Some(RegisterReply::Founding(reply)) = reply {
-                heard.insert(node, reply);
-            }
-        }
+        let others: Vec<_> = others.into_iter().collect();
+        let enough = if needs == Needs::All { others.len() } else { 0 };
+        heard.extend(self.ask_members(context, of, &look, (&others, enough), deadline).await);
         Ok(heard)
     }
 
@@ -173,10 +230,15 @@ impl Proposer {
                     tried = Some(before);
                 }
                 Ended::Decided(Err(error)) => return Err(error.into()),
+                Ended::NotBegun if from.is_provisional() => {
+                    self.begin_provisional(context, of, from, deadline).await?;
+                    self.env.pause(FOUND_AGAIN_MS).await;
+                }
                 // All acceptors agreed to the bootstrap, but too few have learned that.
                 Ended::NotBegun => {
                     let nodes = from.acceptors.nodes().collect();
                     self.found(context, of, (from.epoch, nodes), deadline).await?;
+                    self.env.pause(FOUND_AGAIN_MS).await;
                 }
             }
         }

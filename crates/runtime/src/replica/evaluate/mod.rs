@@ -4,6 +4,7 @@
 
 mod holds;
 mod observed;
+mod propose;
 mod retry;
 mod snapshot;
 mod stage;

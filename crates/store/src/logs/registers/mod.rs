@@ -6,6 +6,8 @@
 //!
 //! Knows: which bytes belong to which key, vnode or chain. Must not know: what they say.
 
+mod upkeep;
+
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,6 +30,8 @@ const CHAIN: u8 = 1;
 const SEAT: u8 = 2;
 const VOTES: u8 = 3;
 const BEGINNING: u8 = 4;
+const TABLE: u8 = 5;
+const FLOOR: u8 = 6;
 
 /// Locks of keys, and of vnodes. Two keys of one lock wait for each other's sync.
 const STRIPES: usize = 256;
@@ -71,6 +75,8 @@ pub struct Registers {
     trees: Arc<dyn MetadataTrees>,
     tree: Arc<dyn MetadataTree>,
     life: Incarnation,
+    /// The stored ballot floor; see [`Self::floor`].
+    floor: AtomicU64,
     /// Held by whoever answers for a key of the vnode, and alone by whoever changes its seat.
     vnodes: Vec<RwLock<()>>,
     /// Held by whoever answers for the key or the chain.
@@ -112,6 +118,7 @@ impl Registers {
             fresh
         };
         Ok(Self {
+            floor: AtomicU64::new(upkeep::read_floor(tree.get(&[FLOOR])?.as_deref())?),
             trees,
             tree,
             life,

@@ -11,7 +11,8 @@ use futures::stream::{self, StreamExt};
 use meridian_coordinator::{BatchWrite, GetDone};
 use meridian_crdt::Context;
 use meridian_service::{
-    CallContext, Condition, Delete, Expiry, Outcome, Put, PutItem, PutOutcome, RequestError,
+    CallContext, Condition, Delete, Expiry, Outcome, Put, PutItem, PutOutcome, Request,
+    RequestError,
 };
 use meridian_store::WriteContext;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Hlc};
@@ -32,10 +33,9 @@ impl Writes {
         forwarded: Forwarded,
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
-        if let Some(scope) = scope_of(delete.consistency) {
-            return Box::pin(self.serial.serial_delete(context, delete, scope))
-                .await
-                .map(Outcome::Put);
+        if scope_of(delete.consistency).is_some() {
+            let delete = Request::Delete(delete);
+            return self.reads.serve_serial(context, delete, forwarded, session).await;
         }
         let Delete { table, key, context: seen, write_id, consistency, report_existed } = delete;
         // On a typed table every write reports whether the key existed.

@@ -20,7 +20,7 @@ use super::another_replica_may_lead;
 use super::read::Reads;
 use super::resolve::{ResolvedWrite, Resolver};
 use super::rows::RowReader;
-use super::serial::{SerialOps, scope_of};
+use super::serial::scope_of;
 use super::sibling_caps::SiblingCaps;
 use super::transact::Transactions;
 use super::typed::TypedWrites;
@@ -44,7 +44,6 @@ pub(crate) struct Writes {
     intents: Arc<Intents>,
     resolver: Arc<Resolver>,
     row_reader: Arc<RowReader>,
-    serial: Arc<SerialOps>,
     sibling_caps: Arc<SiblingCaps>,
     reads: Arc<Reads>,
     typed_writes: Arc<TypedWrites>,
@@ -63,7 +62,6 @@ impl Writes {
         intents: Arc<Intents>,
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
-        serial: Arc<SerialOps>,
         sibling_caps: Arc<SiblingCaps>,
         reads: Arc<Reads>,
         typed_writes: Arc<TypedWrites>,
@@ -79,7 +77,6 @@ impl Writes {
             intents,
             resolver,
             row_reader,
-            serial,
             sibling_caps,
             reads,
             typed_writes,
@@ -94,8 +91,8 @@ impl Writes {
         forwarded: Forwarded,
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
-        if let Some(scope) = scope_of(put.consistency) {
-            return Box::pin(self.serial.serial_put(context, put, scope)).await.map(Outcome::Put);
+        if scope_of(put.consistency).is_some() {
+            return self.reads.serve_serial(context, Request::Put(put), forwarded, session).await;
         }
         let table = self.resolver.check_write(&put.table, &put.item)?;
         if table.is_typed() {

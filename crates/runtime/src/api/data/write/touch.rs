@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_crdt::{Context, Renewal, Row};
 use meridian_service::{
-    CallContext, Expiry, Outcome, Put, PutItem, RequestError, Touch, TouchOutcome,
+    CallContext, Expiry, Outcome, Put, PutItem, Request, RequestError, Touch, TouchOutcome,
 };
 use meridian_store::{LocalWrite, WriteContext};
 use meridian_types::Millis;
@@ -23,9 +23,11 @@ impl Writes {
         forwarded: Forwarded,
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
-        let touched = if let Some(scope) = scope_of(touch.consistency) {
-            Box::pin(self.serial.serial_touch(context, touch, scope)).await
-        } else if self.cluster.table(&touch.table)?.is_typed() {
+        if scope_of(touch.consistency).is_some() {
+            let touch = Request::Touch(touch);
+            return self.reads.serve_serial(context, touch, forwarded, session).await;
+        }
+        let touched = if self.cluster.table(&touch.table)?.is_typed() {
             Box::pin(self.typed_writes.touch_key(context, touch, forwarded, session)).await
         } else {
             self.renew(context, touch, forwarded, session).await

@@ -1,0 +1,92 @@
+//! Requests at `SERIAL` and `LOCAL_SERIAL` (`docs/internals/paxos.md`).
+//!
+//! A key's value lives in its rows, and its register only orders the writes (`round`). The first
+//! release kept the value in the register instead, and its tables still do (`separate`).
+
+mod convert;
+mod plan;
+mod queue;
+mod round;
+mod rows;
+mod separate;
+mod serve;
+mod state;
+mod target;
+mod typed;
+mod upkeep;
+
+use std::sync::Arc;
+
+use meridian_store::Store;
+
+use super::resolve::Resolver;
+use super::rows::RowReader;
+use crate::cluster::ClusterView;
+use crate::coordinate::{Leadership, ReadCoordinator, WriteCoordinator};
+use crate::env::{Env, Host, Spawner};
+use crate::net::Rpc;
+use crate::paxos::{Proposer, TableModes};
+use crate::replica::{Evaluator, Replica};
+
+pub(crate) use target::scope_of;
+pub(crate) use upkeep::SerialUpkeep;
+
+/// Serves requests at `SERIAL` and `LOCAL_SERIAL`.
+pub(crate) struct SerialOps {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    replica: Arc<Replica>,
+    evaluator: Arc<Evaluator>,
+    modes: Arc<TableModes>,
+    proposer: Arc<Proposer>,
+    read_coordinator: Arc<ReadCoordinator>,
+    write_coordinator: Arc<WriteCoordinator>,
+    leadership: Arc<Leadership>,
+    resolver: Arc<Resolver>,
+    row_reader: Arc<RowReader>,
+    queues: queue::Queues,
+}
+
+impl SerialOps {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        replica: Arc<Replica>,
+        evaluator: Arc<Evaluator>,
+        modes: Arc<TableModes>,
+        proposer: Arc<Proposer>,
+        read_coordinator: Arc<ReadCoordinator>,
+        write_coordinator: Arc<WriteCoordinator>,
+        leadership: Arc<Leadership>,
+        resolver: Arc<Resolver>,
+        row_reader: Arc<RowReader>,
+    ) -> Self {
+        Self {
+            queues: queue::Queues::default(),
+            env,
+            store,
+            cluster,
+            rpc,
+            replica,
+            evaluator,
+            modes,
+            proposer,
+            read_coordinator,
+            write_coordinator,
+            leadership,
+            resolver,
+            row_reader,
+        }
+    }
+}
+
+impl Spawner for SerialOps {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

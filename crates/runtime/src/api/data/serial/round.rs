@@ -1,0 +1,249 @@
+//! One Paxos round: read the rows beside the prepare phase, decide a delta, commit it.
+//!
+//! INVARIANT: a write is decided only if its read covered the previous decision. The rows therefore
+//! hold every decision but the last, and a round that does not find the last commits it first.
+
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use meridian_crdt::Context;
+use meridian_register::{Change, KeyError, Next, Operation, Outcome};
+use meridian_service::{CallContext, Effect, RequestError};
+use meridian_types::{Hlc, Millis, RequestId, WriteId};
+
+use super::SerialOps;
+use super::plan::{Changed, Plan, Step};
+use super::queue::{Answer, Job};
+use super::rows::{Deltas, Snapshot};
+use super::target::Target;
+use crate::load::Budget;
+use crate::paxos::{DecidedWrite, Needs, SerialError};
+
+/// The number of write IDs that a register remembers, unless its last round had more.
+const RECENT_WRITES: usize = 32;
+
+/// The requests of the next round, and what earlier rounds left.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) jobs: Vec<Job>,
+    /// Proposed deltas that may or may not be decided. Their dots are held.
+    pub(super) unsettled: Vec<Deltas>,
+    /// The dots of the last decision that this task committed. The context of a read may lack them
+    /// if a later write has replaced them.
+    committed: Context,
+}
+
+/// A round's evaluated requests.
+struct Proposal {
+    snapshot: Arc<Snapshot>,
+    /// One per write, in order.
+    steps: Vec<Result<Step, RequestError>>,
+    /// The IDs of all writes.
+    ids: Vec<WriteId>,
+    /// The applied writes and their deltas.
+    write: DecidedWrite,
+}
+
+/// The change of the register, known once the rows have been read.
+#[derive(Clone, Copy)]
+struct Propose<'a>(&'a OnceLock<Proposal>);
+
+impl Change for Propose<'_> {
+    fn next(&self, current: Option<&Bytes>, revision: u64) -> Next {
+        let (Some(proposal), Ok(Some(last))) = (self.0.get(), DecidedWrite::of(current, revision))
+        else {
+            return Next::Refuse;
+        };
+        let has_retry = proposal.ids.iter().any(|id| last.stamp_of(*id).is_some());
+        if has_retry || proposal.write.deltas.is_empty() || !proposal.snapshot.covers(&last) {
+            return Next::Refuse;
+        }
+        let mut next = proposal.write.clone();
+        let kept = RECENT_WRITES.saturating_sub(next.recent.len());
+        next.recent.splice(..0, last.recent.iter().rev().take(kept).rev().copied());
+        Next::Write(Some(next.to_bytes()))
+    }
+}
+
+impl SerialOps {
+    /// Answers the requests that one round settles, and leaves the others in the batch.
+    pub(super) async fn round(
+        self: &Arc<Self>,
+        target: &Target,
+        batch: &mut Batch,
+        id: RequestId,
+        deadline: Millis,
+    ) -> Result<(), RequestError> {
+        let now = self.env.now();
+        if now >= deadline {
+            return Err(target.timeout(false));
+        }
+        let timeout = std::time::Duration::from_millis(deadline.since(now));
+        let context = CallContext { id, timeout };
+        let budget = Budget::new(&context, now);
+        let cell = OnceLock::new();
+        let (id, change) = (WriteId(self.env.fresh_uuid()), Propose(&cell));
+        let operation = Operation::Write { id, tried: None, change };
+        let mut decide =
+            pin!(self.proposer.decide(&context, &target.key, operation, Needs::Majority));
+        // Sends the prepare messages, so that they travel while the rows are read.
+        let early = decide.as_mut().now_or_never();
+        let mut snapshot = self.snapshot(&context, target).await?;
+        snapshot.covered.union_with(&batch.committed);
+        let proposal = self.evaluate(target, &batch.jobs, snapshot)?;
+        let proposal = cell.get_or_init(|| proposal);
+        let outcome = match early {
+            Some(outcome) => outcome,
+            None => decide.await,
+        };
+        let deltas = &proposal.write.deltas;
+        match outcome {
+            Ok(Outcome::Written { .. }) => {
+                // Earlier proposals were either committed before this decision or never will be.
+                self.settle(target, batch, &proposal.snapshot);
+                let committed = self.commit(&budget, target, deltas).await;
+                match committed {
+                    Ok(()) => batch.committed = proposal.write.dots().collect(),
+                    Err(_) => batch.leave_unsettled(proposal),
+                }
+                committed.map(|()| batch.answer(proposal))
+            }
+            Ok(
+                Outcome::Refused { current: value, revision } | Outcome::Read { value, revision },
+            ) => {
+                self.release(target, deltas);
+                let last = DecidedWrite::of(value.as_ref(), revision).map_err(corrupt)?;
+                self.refused(&budget, target, batch, proposal, last).await
+            }
+            Err(error) => {
+                match error {
+                    SerialError::Key(KeyError::Unknown { .. } | KeyError::Forgotten) => {
+                        batch.leave_unsettled(proposal);
+                    }
+                    _ => self.release(target, deltas),
+                }
+                Err(self.serial_error(target, error))
+            }
+        }
+    }
+
+    /// Continues after a round that decided the register's previous value again.
+    async fn refused(
+        self: &Arc<Self>,
+        budget: &Budget,
+        target: &Target,
+        batch: &mut Batch,
+        proposal: &Proposal,
+        last: Option<DecidedWrite>,
+    ) -> Result<(), RequestError> {
+        let snapshot = &proposal.snapshot;
+        let Some(last) = last else {
+            self.settle(target, batch, snapshot);
+            batch.jobs.drain(..).for_each(|job| job.answer(Ok(Answer::Separate)));
+            return Ok(());
+        };
+        // From here on, an error must not tell the retry of a decided write that it had no effect.
+        let stamp_of = |job: &Job| last.stamp_of(job.write.as_ref()?.id);
+        batch.jobs.iter_mut().for_each(|job| job.is_proposed |= stamp_of(job).is_some());
+        if !snapshot.covers(&last) {
+            self.commit(budget, target, &last.deltas).await?;
+            batch.committed = last.dots().collect();
+            return Ok(());
+        }
+        self.settle(target, batch, snapshot);
+        if batch.jobs.iter().any(|job| stamp_of(job).is_some()) {
+            self.make_durable(target, &last.deltas).await?;
+            for job in batch.jobs.extract_if(.., |job| stamp_of(job).is_some()) {
+                let stamp = stamp_of(&job).unwrap_or_default();
+                job.answer(Ok(Answer::Repeated(stamp, Arc::clone(snapshot))));
+            }
+        } else if proposal.write.deltas.is_empty() {
+            batch.answer(proposal);
+        }
+        Ok(())
+    }
+
+    /// Evaluates the writes, and reserves dots if they change anything.
+    fn evaluate(
+        &self,
+        target: &Target,
+        jobs: &[Job],
+        snapshot: Snapshot,
+    ) -> Result<Proposal, RequestError> {
+        let mut plan = Plan::new(snapshot.state.clone(), snapshot.now);
+        let (mut steps, mut ids) = (Vec::new(), Vec::new());
+        for write in jobs.iter().filter_map(|job| job.write.as_ref()) {
+            let stamp = self.store.tick(self.env.wall());
+            steps.push(plan.step(write, stamp.map_err(|it| self.store_error(target, &it))?));
+            ids.push(write.id);
+        }
+        let mut write = DecidedWrite::default();
+        if plan.changed != Changed::Nothing {
+            write.deltas = self.stage(target, &snapshot, &plan)?;
+        }
+        if plan.changed == Changed::Value {
+            // The name of a typed key's head row is a prefix of that of its value.
+            let value = write.deltas.iter().max_by_key(|(name, _)| name.len());
+            let stored = value.map_or(plan.state.stamp, |(_, delta)| delta.entry.stamp);
+            steps.iter_mut().flatten().for_each(|step| restamp(step, plan.state.stamp, stored));
+        }
+        let applied = ids.iter().zip(&steps).filter_map(|(id, step)| {
+            step.as_ref().ok().filter(|step| step.applied).map(|step| (*id, step.after.stamp))
+        });
+        write.recent = applied.collect();
+        Ok(Proposal { snapshot: Arc::new(snapshot), steps, ids, write })
+    }
+
+    /// Frees the dots of earlier rounds. `snapshot` must cover a decision with a higher ballot.
+    fn settle(&self, target: &Target, batch: &mut Batch, snapshot: &Snapshot) {
+        for deltas in batch.unsettled.drain(..) {
+            if deltas.iter().any(|(_, delta)| snapshot.covered.contains(delta.entry.dot)) {
+                self.apply_here(target, &deltas);
+            }
+            self.release(target, &deltas);
+        }
+    }
+}
+
+impl Batch {
+    fn leave_unsettled(&mut self, proposal: &Proposal) {
+        self.unsettled.push(proposal.write.deltas.clone());
+        for job in &mut self.jobs {
+            job.is_proposed |=
+                job.write.as_ref().and_then(|it| proposal.write.stamp_of(it.id)).is_some();
+        }
+    }
+
+    /// Answers every request of a round that is committed. Reads come before its writes.
+    fn answer(&mut self, proposal: &Proposal) {
+        let mut steps = proposal.steps.iter().cloned();
+        let stored = proposal.steps.iter().flatten().last().map(|step| step.after.stamp);
+        for job in self.jobs.drain(..) {
+            let step = job.write.as_ref().and_then(|_| steps.next());
+            let written = |step: Step| {
+                let mut context = proposal.snapshot.context.clone();
+                if Some(step.after.stamp) == stored {
+                    proposal.write.dots().for_each(|dot| context.insert(dot));
+                }
+                Answer::Written(step, context)
+            };
+            let read = || Ok(Answer::Read(Arc::clone(&proposal.snapshot)));
+            job.answer(step.map_or_else(read, |step| step.map(written)));
+        }
+    }
+}
+
+/// Replaces the provisional timestamp of a round's last write with the stored one.
+fn restamp(step: &mut Step, provisional: Hlc, stored: Hlc) {
+    if step.after.stamp == provisional {
+        step.after.stamp = stored;
+        step.after.values.iter_mut().for_each(|value| value.stamp = stored);
+    }
+}
+
+pub(super) fn corrupt(damage: impl std::fmt::Display) -> RequestError {
+    let why = format!("corrupt Paxos value: {damage}");
+    RequestError::Storage { why, effect: Effect::NotApplied }
+}

@@ -1,0 +1,166 @@
+//! Reads and writes the rows of a key on behalf of a Paxos round.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join;
+use meridian_crdt::{Context, Delta, Renewal, Row};
+use meridian_service::{CallContext, RequestError};
+use meridian_store::{LocalWrite, StoreError, WriteContext};
+use meridian_types::{Epoch, Millis, RowKey};
+
+use super::SerialOps;
+use super::plan::{Changed, Plan};
+use super::state::State;
+use super::target::Target;
+use crate::coordinate::Group;
+use crate::env::Spawner;
+use crate::load::Budget;
+use crate::paxos::DecidedWrite;
+
+/// Deltas with the names of their rows.
+pub(super) type Deltas = Vec<(Bytes, Delta)>;
+
+/// A key as a quorum of its replicas has it.
+pub(super) struct Snapshot {
+    pub(super) state: State,
+    /// The time by which values have expired.
+    pub(super) now: Millis,
+    /// The row, unless the table is typed.
+    pub(super) row: Row,
+    /// The reader's causal context.
+    pub(super) context: Context,
+    /// Dots whose effect the snapshot includes.
+    pub(super) covered: Context,
+}
+
+impl Snapshot {
+    pub(super) fn covers(&self, write: &DecidedWrite) -> bool {
+        write.dots().all(|dot| self.covered.contains(dot))
+    }
+}
+
+impl SerialOps {
+    pub(super) async fn snapshot(
+        self: &Arc<Self>,
+        context: &CallContext,
+        target: &Target,
+    ) -> Result<Snapshot, RequestError> {
+        if target.table.is_typed() {
+            return Box::pin(self.typed_snapshot(context, target)).await;
+        }
+        let (key, level) = (target.name().clone(), target.quorum());
+        let read = self.read_coordinator.get_row(context, &target.table, key, level, true, None)?;
+        let done = read.answer().await?;
+        let (row, context) = (done.row, done.reader.unwrap_or_default());
+        let state = State {
+            values: self.resolver.visible_values(&row),
+            is_collection: false,
+            stamp: row.entries().iter().map(|entry| entry.stamp).max().unwrap_or_default(),
+            dots: row.entries().iter().map(|entry| entry.dot).collect(),
+        };
+        Ok(Snapshot { state, now: self.env.wall(), row, covered: context.clone(), context })
+    }
+
+    /// The deltas that turn the snapshot into the plan's last state. Their dots are held.
+    pub(super) fn stage(
+        &self,
+        target: &Target,
+        snapshot: &Snapshot,
+        plan: &Plan,
+    ) -> Result<Deltas, RequestError> {
+        self.check_replica(target)?;
+        if target.table.is_typed() {
+            return self.stage_typed(target, plan);
+        }
+        let renewal = (plan.changed == Changed::Expiry)
+            .then(|| Renewal::of(&snapshot.row, snapshot.now, plan.expires));
+        let (value, expires, context) = match renewal {
+            Some(Some((renewal, context))) => {
+                (Some(renewal.to_bytes()), Some(Renewal::EXPIRES), context)
+            }
+            Some(None) => return Ok(Vec::new()),
+            None => {
+                let last = plan.state.values.first();
+                let value = last.map(|it| it.value.clone());
+                (value, last.and_then(|it| it.expires), snapshot.context.clone())
+            }
+        };
+        let epoch = Some(self.epoch_here(target));
+        let context = WriteContext::Seen(context);
+        let write = LocalWrite { value, expires, context, epoch, ..LocalWrite::default() };
+        let delta = self.replica.timed(&target.key.row, |store| {
+            store.propose(&target.key.row, write, snapshot.state.stamp, self.env.wall())
+        });
+        Ok(vec![(target.name().clone(), delta.map_err(|it| self.store_error(target, &it))?)])
+    }
+
+    /// Applies decided deltas at a quorum.
+    pub(super) async fn commit(
+        self: &Arc<Self>,
+        budget: &Budget,
+        target: &Target,
+        deltas: &Deltas,
+    ) -> Result<(), RequestError> {
+        let (left, level) = (budget.left(self.env.now()), target.quorum());
+        let group = Group { writes: rows_of(target, deltas), write_id: None, basis: None };
+        // The first poll applies the group here, before the sync begins.
+        let written = self.write_coordinator.put_group(&left, &group, level);
+        let (written, durable) = join(written, self.make_durable(target, deltas)).await;
+        written.and(durable)
+    }
+
+    /// Syncs deltas that this node has applied. The votes alone would not survive a power cut of
+    /// all replicas for long, because a dot that no replica has becomes void.
+    pub(super) async fn make_durable(
+        self: &Arc<Self>,
+        target: &Target,
+        deltas: &Deltas,
+    ) -> Result<(), RequestError> {
+        let RowKey { keyspace, vnode, .. } = target.key.row;
+        let dots: Vec<_> = deltas.iter().map(|(_, it)| (keyspace, vnode, it.entry.dot)).collect();
+        match self.off_thread(move |this| this.store.holds(&dots)).await {
+            Ok(held) => held.map(drop).map_err(|error| self.store_error(target, &error)),
+            Err(_aborted) => Err(RequestError::Stopping),
+        }
+    }
+
+    /// Applies committed deltas to this replica. If that fails, repair brings them.
+    pub(super) fn apply_here(&self, target: &Target, deltas: &Deltas) {
+        if let Err(error) = self.store.apply_group(&rows_of(target, deltas), None, self.env.wall())
+        {
+            tracing::debug!(%error, "cannot apply a decided write");
+        }
+    }
+
+    /// Frees the dots of deltas that will never be applied, or have been.
+    pub(super) fn release(&self, target: &Target, deltas: &Deltas) {
+        let RowKey { keyspace, vnode, .. } = target.key.row;
+        for (_, delta) in deltas {
+            if let Err(error) = self.store.release_dot(keyspace, vnode, delta.entry.dot) {
+                tracing::debug!(%error, "cannot release the dot of a Paxos proposal");
+            }
+        }
+    }
+
+    /// Only a replica can reserve dots.
+    pub(super) fn check_replica(&self, target: &Target) -> Result<(), RequestError> {
+        match target.key.acceptors.contains(&self.env.id()) {
+            true => Ok(()),
+            false => Err(RequestError::OwnersChanged { level: target.level(), write: false }),
+        }
+    }
+
+    pub(super) fn epoch_here(&self, target: &Target) -> Epoch {
+        self.cluster.epoch_for(target.key.row.keyspace, target.key.row.vnode, self.env.id())
+    }
+
+    pub(super) fn store_error(&self, target: &Target, error: &StoreError) -> RequestError {
+        target.refused(self.replica.refusal(error))
+    }
+}
+
+fn rows_of(target: &Target, deltas: &Deltas) -> Vec<(RowKey, Delta)> {
+    let row = |name: &Bytes| RowKey { key: name.clone(), ..target.key.row };
+    deltas.iter().map(|(name, delta)| (row(name), delta.clone())).collect()
+}

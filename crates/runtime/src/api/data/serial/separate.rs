@@ -1,0 +1,185 @@
+//! Keys whose serial value lives in the register, separate from the rows, as in the first release.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Actor, Context, ContextToken, Dot, TokenError, TokenScope};
+use meridian_register::{Operation, Outcome as Decided};
+use meridian_service::{
+    Condition, GetOutcome, Outcome, PutOutcome, ReadValue, Request, RequestError, TouchOutcome,
+};
+use meridian_types::{Incarnation, NodeId};
+
+use super::SerialOps;
+use super::round::corrupt;
+use super::target::Target;
+use crate::env::millis;
+use crate::load::Budget;
+use crate::paxos::{Cell, DecidedWrite, Edit, Mode, Needs, SerialKey};
+
+/// How long after its start a node waits to learn the versions of its peers.
+const FIRST_LINKS_MS: u64 = 3_000;
+
+/// The polling interval of that wait.
+const LOOK_MS: u64 = 10;
+
+/// A register after an operation.
+pub(super) struct Register {
+    pub(super) applied: bool,
+    /// The live value, unless a write was applied.
+    pub(super) found: Option<Cell>,
+    pub(super) revision: u64,
+}
+
+impl SerialOps {
+    /// Whether a key's value is separate if its register does not say otherwise.
+    pub(super) async fn may_be_separate(
+        self: &Arc<Self>,
+        budget: &Budget,
+        target: &Target,
+    ) -> Result<bool, RequestError> {
+        let patience = millis(budget.left(self.env.now()).timeout) / 2;
+        let until = self.env.now().plus(patience);
+        let first_links = until.min(self.env.started().plus(FIRST_LINKS_MS));
+        while !self.cluster.all_upgraded() {
+            if self.cluster.has_old_peer() {
+                return Ok(true);
+            }
+            if self.env.now() >= first_links {
+                break;
+            }
+            self.env.pause(LOOK_MS).await;
+        }
+        let table = target.table.def.id;
+        if !target.table.is_typed() {
+            return Ok(self.modes.of(table) == Some(Mode::Separate));
+        }
+        // A typed key's round does not meet its separate register, so the marks must be complete.
+        let separate = self.separate_target(target)?;
+        while !self.modes.has_heard(&separate.key.acceptors) {
+            if self.env.now() >= until {
+                return Err(RequestError::OwnersChanged { level: target.level(), write: false });
+            }
+            self.env.pause(LOOK_MS).await;
+        }
+        match self.modes.of(table) {
+            Some(Mode::Separate) => Ok(true),
+            Some(Mode::Converting) => {
+                let register = self.on_register(budget, &separate, Operation::Read).await?;
+                Ok(register.is_some_and(|it| it.revision > 0))
+            }
+            Some(Mode::Converted) | None => Ok(false),
+        }
+    }
+
+    /// `None` means that the key's value is in its rows.
+    pub(super) async fn serve_separate(
+        self: &Arc<Self>,
+        budget: &Budget,
+        target: &Target,
+        request: Request,
+    ) -> Result<Option<Outcome>, RequestError> {
+        let target = &self.separate_target(target)?;
+        let operation = self.operation_of(target, &request)?;
+        let stamp = match &operation {
+            Operation::Write { change, .. } => change.stamp(),
+            Operation::Read => <_>::default(),
+        };
+        let Some(register) = self.on_register(budget, target, operation).await? else {
+            return Ok(None);
+        };
+        let Register { applied, found, revision } = register;
+        let (is_there, context) = (found.is_some(), || self.seal_revision(target, revision));
+        Ok(Some(match request {
+            Request::Get(get) => {
+                let read = |Cell { stamp, expires, value }| ReadValue { value, stamp, expires };
+                let values = found.map(read).into_iter().collect();
+                Outcome::Got(GetOutcome { values, context: get.with_context.then(context) })
+            }
+            Request::Put(put) => {
+                let existed = |it| if applied { it == Condition::Present } else { is_there };
+                let (existed, context) =
+                    (put.condition.map(existed), put.with_context.then(context));
+                let stamp = if applied { stamp } else { <_>::default() };
+                Outcome::Put(PutOutcome { applied, existed, context, stamp })
+            }
+            Request::Delete(delete) => {
+                let existed = delete.report_existed.then_some(applied || is_there);
+                Outcome::Put(PutOutcome {
+                    applied: applied || !is_there,
+                    existed,
+                    context: None,
+                    stamp,
+                })
+            }
+            _ => Outcome::Touched(TouchOutcome { existed: applied || is_there, changed: applied }),
+        }))
+    }
+
+    fn operation_of(
+        &self,
+        target: &Target,
+        request: &Request,
+    ) -> Result<Operation<Edit>, RequestError> {
+        let now = self.env.wall();
+        let Some((id, condition, token, make)) = self.parts_of(target, request)? else {
+            return Ok(Operation::Read);
+        };
+        let seen = token.map(|token| match ContextToken::split_version(token) {
+            // A version belongs to a value in the rows, so it matches no revision.
+            Some(_) => Ok(u64::MAX),
+            None => self.open_revision(target, token),
+        });
+        let change = Edit { now, condition, seen: seen.transpose()?, make };
+        Ok(Operation::Write { id, tried: None, change })
+    }
+
+    /// Runs an operation on a separate register. `None` means that the key's value is in its rows.
+    pub(super) async fn on_register(
+        self: &Arc<Self>,
+        budget: &Budget,
+        target: &Target,
+        operation: Operation<Edit>,
+    ) -> Result<Option<Register>, RequestError> {
+        let left = budget.left(self.env.now());
+        let done = self.proposer.decide(&left, &target.key, operation, Needs::All).await;
+        match done.map_err(|error| self.serial_error(target, error))? {
+            Decided::Written { revision } => {
+                Ok(Some(Register { applied: true, found: None, revision }))
+            }
+            Decided::Refused { current: value, revision } | Decided::Read { value, revision } => {
+                if DecidedWrite::is_format_of(value.as_ref()) {
+                    return Ok(None);
+                }
+                let cell = value.as_ref().map(Cell::from_bytes).transpose().map_err(corrupt)?;
+                let found = cell.filter(|cell| cell.is_visible(self.env.wall()));
+                Ok(Some(Register { applied: false, found, revision }))
+            }
+        }
+    }
+
+    /// Encodes a register's revision as a causal context with one dot. The token is sealed for a
+    /// different key, so row contexts and register contexts are not interchangeable.
+    fn seal_revision(&self, target: &Target, revision: u64) -> Bytes {
+        let mut context = Context::default();
+        context.insert(Dot::new(REVISIONS, revision.saturating_add(1)));
+        self.resolver.seal(&target.table, &sealed_key(&target.key), &context)
+    }
+
+    pub(super) fn open_revision(&self, target: &Target, token: &[u8]) -> Result<u64, RequestError> {
+        let key = sealed_key(&target.key);
+        let scope = TokenScope { table: target.table.def.id, key: &key };
+        let context = ContextToken::open(self.resolver.token_key(), scope, token)?;
+        let mut actors = context.dots().actors();
+        let counters = actors.find(|(actor, _)| *actor == REVISIONS).map(|(_, counters)| counters);
+        let revision = counters.and_then(|counters| counters.highest().checked_sub(1));
+        revision.ok_or(RequestError::Context(TokenError::OtherKey))
+    }
+}
+
+/// The actor of revision dots. No node has this id.
+const REVISIONS: Actor = Actor { node: NodeId(u32::MAX), incarnation: Incarnation(0) };
+
+fn sealed_key(key: &SerialKey) -> Vec<u8> {
+    [&b"register\0"[..], &[key.scope as u8], &key.row.key].concat()
+}

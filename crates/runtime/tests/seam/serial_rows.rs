@@ -1,0 +1,335 @@
+//! A key has one value at serial and ordinary levels, under every conflict policy.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use meridian_coordinator::message::ReplicaRequest;
+use meridian_service::{Condition, CreateTable, Delete, GetOutcome, PutOutcome, Scan, Touch};
+use meridian_types::{ConflictPolicy, Millis, OnMergeFault, TableMerge, WriteId};
+
+use meridian_wire::operations::{AdminOperation, ConvertSerialRequest, ConvertSerialResponse};
+
+use super::serial::done;
+use super::*;
+
+use ConsistencyLevel::{All, LocalQuorum, LocalSerial, One, Quorum, Serial};
+
+/// A table of a cluster.
+struct Table<'a> {
+    cluster: &'a Cluster,
+    name: TableName,
+}
+
+impl Cluster {
+    fn table_of_each_policy(&self) -> [Table<'_>; 4] {
+        use ConflictPolicy::{Lww, Siblings, Typed};
+        let merge = TableMerge { function: "joined".to_owned(), on_fault: OnMergeFault::Error };
+        let kinds = [
+            ("lww", Lww, None),
+            ("sib", Siblings, None),
+            ("merge", Siblings, Some(merge)),
+            ("typed", Typed, None),
+        ];
+        let tables = kinds.map(|(name, policy, merge)| {
+            let name: TableName = format!("geo.{name}").parse().unwrap();
+            let options = TableOptions { policy, merge, ..TableOptions::default() };
+            let create = CreateTable { name: name.clone(), options, if_not_exists: false };
+            self.ask(1, Request::CreateTable(create)).unwrap();
+            Table { cluster: self, name }
+        });
+        self.world.pass(5_000);
+        tables
+    }
+
+    /// The number of registers of keys that a node stores.
+    fn registers_at(&self, node: u32) -> usize {
+        let registers = Registers::in_memory(&self.disks[&NodeId(node)].1, Incarnation(1)).unwrap();
+        let seats = registers.seats().unwrap().into_iter();
+        let all = seats.flat_map(|(of, _)| registers.page(of, None, usize::MAX).unwrap());
+        all.filter(|kept| !kept.key.is_empty()).count()
+    }
+}
+
+impl Table<'_> {
+    fn put(&self, key: &str, value: &str, level: ConsistencyLevel) -> Put {
+        let Request::Put(put) = put(key, value, level) else { unreachable!() };
+        Put { table: self.name.clone(), with_context: true, ..put }
+    }
+
+    fn write(&self, node: u32, put: Put) -> PutOutcome {
+        done(self.cluster.ask(node, Request::Put(put)).unwrap())
+    }
+
+    fn swap(
+        &self,
+        key: &str,
+        value: &str,
+        level: ConsistencyLevel,
+        seen: Option<Bytes>,
+    ) -> PutOutcome {
+        let mut put = self.put(key, value, level);
+        put.item.context = Some(seen.unwrap());
+        self.write(2, put)
+    }
+
+    fn create(&self, node: u32, key: &str, value: &str, level: ConsistencyLevel) -> bool {
+        let put = Put { condition: Some(Condition::Absent), ..self.put(key, value, level) };
+        self.write(node, put).applied
+    }
+
+    fn delete(&self, key: &str, consistency: ConsistencyLevel, context: Option<Bytes>) -> bool {
+        let (table, key) = (self.name.clone(), key.to_owned().into());
+        let delete =
+            Delete { table, key, context, write_id: None, consistency, report_existed: false };
+        done(self.cluster.ask(3, Request::Delete(delete)).unwrap()).applied
+    }
+
+    fn read(&self, node: u32, key: &str, consistency: ConsistencyLevel) -> GetOutcome {
+        let (table, key) = (self.name.clone(), key.to_owned().into());
+        let get = Get { table, key, consistency, with_context: true };
+        let Outcome::Got(got) = self.cluster.ask(node, Request::Get(get)).unwrap() else {
+            panic!("a get answers a get");
+        };
+        got
+    }
+
+    #[track_caller]
+    fn shows(&self, node: u32, key: &str, level: ConsistencyLevel, expected: &[&str]) {
+        let values = self.read(node, key, level).values.into_iter().map(|read| read.value);
+        assert_eq!(values.collect::<Vec<_>>(), expected, "{key} of {} at {level}", self.name);
+    }
+
+    fn scanned(&self) -> usize {
+        let (table, prefix, consistency) = (self.name.clone(), Bytes::new(), LocalQuorum);
+        let scan = Scan { table, cursor: None, limit: 10, prefix, with_values: true, consistency };
+        let Outcome::Page(page) = self.cluster.ask(1, Request::Scan(scan)).unwrap() else {
+            panic!("a scan answers a scan");
+        };
+        page.rows.len()
+    }
+}
+
+impl Table<'_> {
+    /// Runs one step of a conversion on every node, and returns the keys that conflict.
+    fn convert(&self, step: &str, keep: &str) -> Result<BTreeSet<String>, RequestError> {
+        let mut conflicts = BTreeSet::new();
+        for node in self.cluster.nodes.values() {
+            let (table, step, keep) = (self.name.to_string(), step.to_owned(), keep.to_owned());
+            let mut request = ConvertSerialRequest { table, step, keep, cursor: String::new() };
+            loop {
+                let (node, call) = (Arc::clone(node), request.to_call(None));
+                let (id, timeout) = (RequestId(Uuid::nil()), Duration::from_secs(5));
+                let run = async move { node.admin(CallContext { id, timeout }, call).await };
+                let done: ConvertSerialResponse =
+                    ConvertSerialRequest::decode_response(self.cluster.world.run(run)?).unwrap();
+                conflicts.extend(done.conflicts.into_iter().map(|conflict| conflict.key));
+                request.cursor = done.cursor;
+                if request.cursor.is_empty() {
+                    break;
+                }
+            }
+        }
+        Ok(conflicts)
+    }
+}
+
+fn two_dcs() -> Cluster {
+    let dcs = [(DcId(1), "dc", 4), (DcId(2), "far", 3)];
+    Cluster::replicated(&dcs, &[("dc", 3), ("far", 3)], SyncPolicy::default())
+}
+
+#[test]
+fn serial_and_ordinary_requests_see_each_other() {
+    let cluster = two_dcs();
+    for table in cluster.table_of_each_policy() {
+        for (serial, plain) in [(Serial, Quorum), (LocalSerial, LocalQuorum)] {
+            assert!(table.create(1, "a", "serial", serial));
+            table.shows(2, "a", plain, &["serial"]);
+            assert_eq!(table.scanned(), 1);
+            cluster.world.pass(100);
+            table.shows(6, "a", One, &["serial"]);
+            table.shows(6, "a", LocalSerial, &["serial"]);
+
+            // The context of a serial read also works at an ordinary level.
+            let seen = table.read(4, "a", serial).context;
+            assert!(table.swap("a", "plain", plain, seen.clone()).applied);
+            table.shows(3, "a", serial, &["plain"]);
+            assert!(!table.swap("a", "late", serial, seen.clone()).applied);
+            assert!(!table.delete("a", serial, seen) && !table.create(4, "a", "late", serial));
+            assert!(table.swap("a", "next", serial, table.read(1, "a", serial).context).applied);
+            table.shows(7, "a", All, &["next"]);
+
+            assert!(table.delete("a", All, None));
+            table.shows(1, "a", serial, &[]);
+            table.write(1, table.put("a", "plain", plain));
+            assert!(table.delete("a", serial, table.read(1, "a", serial).context));
+            table.shows(2, "a", All, &[]);
+            assert_eq!(table.scanned(), 0);
+        }
+    }
+}
+
+#[test]
+fn a_serial_write_replaces_all_siblings() {
+    let cluster = Cluster::of(3);
+    let [_, siblings, merge, _] = cluster.table_of_each_policy();
+    for (table, both) in [(siblings, 2), (merge, 1)] {
+        table.write(1, table.put("a", "x", Quorum));
+        let stale = table.read(1, "a", Quorum).context;
+        table.write(2, table.put("a", "y", Quorum));
+        assert_eq!(table.read(3, "a", Serial).values, table.read(3, "a", Quorum).values);
+        assert_eq!(table.read(3, "a", Serial).values.len(), both);
+        assert!(!table.swap("a", "late", Serial, stale).applied);
+        assert!(table.swap("a", "z", Serial, table.read(1, "a", Quorum).context).applied);
+        table.shows(1, "a", All, &["z"]);
+    }
+}
+
+#[test]
+fn a_serial_expiry_applies_at_every_level() {
+    let cluster = Cluster::of(3);
+    for table in cluster.table_of_each_policy() {
+        let first = table.write(1, table.put("a", "lease", Serial));
+        let at = Millis(meridian_runtime::Host::wall(&*cluster.hosts[&NodeId(1)]).0 + 2_000);
+        let (name, key, expiry) = (table.name.clone(), "a".into(), Expiry::At(at));
+        let touch = Touch { table: name, key, expiry, consistency: Serial };
+        cluster.ask(2, Request::Touch(touch)).unwrap();
+        assert!(!table.swap("a", "late", Serial, first.context).applied);
+        assert_eq!(table.read(3, "a", Quorum).values[0].expires, Some(at), "{}", table.name);
+        cluster.world.pass(3_000);
+        table.shows(3, "a", Quorum, &[]);
+        assert!(table.create(3, "a", "next", Serial));
+        table.shows(1, "a", Quorum, &["next"]);
+    }
+}
+
+#[test]
+fn fifty_clients_of_one_key_get_no_failures() {
+    let cluster = two_dcs();
+    for table in cluster.table_of_each_policy() {
+        let increment = async |client: u32| {
+            let node = client % 7 + 1;
+            loop {
+                let (name, key) = (table.name.clone(), "n".into());
+                let get = Get { table: name, key, consistency: Serial, with_context: true };
+                let Ok(Outcome::Got(seen)) = cluster.call(node, Request::Get(get)).await else {
+                    panic!("a read of {} failed", table.name);
+                };
+                let longer = "x".repeat(seen.values.first().map_or(0, |it| it.value.len()) + 1);
+                let mut put = table.put("n", &longer, Serial);
+                put.item.context = seen.context;
+                if done(cluster.call(node, Request::Put(put)).await.unwrap()).applied {
+                    return;
+                }
+            }
+        };
+        cluster.world.run(join_all((0..50).map(increment)));
+        table.shows(1, "n", Quorum, &[&"x".repeat(50)]);
+    }
+}
+
+#[test]
+fn a_retry_applies_once() {
+    let cluster = Cluster::of(3);
+    for table in cluster.table_of_each_policy() {
+        let mut first = Put { condition: Some(Condition::Absent), ..table.put("a", "1", Serial) };
+        first.item.write_id = Some(WriteId::from_bytes([1; 16]));
+        let done = table.write(1, first.clone());
+        let retried = table.write(2, first.clone());
+        assert_eq!((retried.applied, retried.stamp), (true, done.stamp));
+        assert!(table.swap("a", "2", Serial, retried.context).applied);
+        let late = table.write(3, first);
+        assert!(late.applied && !table.swap("a", "3", Serial, late.context).applied);
+        table.shows(1, "a", Serial, &["2"]);
+    }
+}
+
+#[test]
+fn a_decided_write_survives_its_proposer_and_a_power_cut() {
+    for victim in 1..=3 {
+        let mut cluster = Cluster::of(3);
+        cluster.put(1, "a", "first", Serial);
+        // The next write is decided, but reaches the rows of its proposer only.
+        let is_write = |body: &PeerBody| {
+            use ReplicaRequest::{Write, WriteGroup};
+            matches!(body, PeerBody::Request(Write(_) | WriteGroup(_)))
+        };
+        *cluster.world.lost.lock() = Some(is_write);
+        let unknown = cluster.ask(1, put("a", "second", Serial)).unwrap_err();
+        assert_eq!(unknown.effect(), Effect::Unknown, "{unknown}");
+        cluster.stop(NodeId(victim));
+        *cluster.world.lost.lock() = None;
+        cluster.world.pass(100);
+        let other = victim % 3 + 1;
+        assert_eq!(cluster.get(other, "a", Serial), ["second"]);
+        assert_eq!(cluster.get(other, "a", Quorum), ["second"]);
+        cluster.start(NodeId(victim), 1);
+        cluster.world.pass(1_000);
+        cluster.put(1, "a", "third", Serial);
+        (1..=3).for_each(|node| cluster.cut(NodeId(node), 2));
+        cluster.world.pass(10_000);
+        assert_eq!(cluster.get(other, "a", Quorum), ["third"]);
+    }
+}
+
+#[test]
+fn registers_of_idle_keys_and_dropped_tables_are_removed() {
+    let cluster = Cluster::of(3);
+    let [lww, siblings, _, typed] = cluster.table_of_each_policy();
+    for table in [&lww, &siblings, &typed] {
+        assert!(table.create(1, "kept", "v", Serial) && table.create(1, "gone", "v", Serial));
+        assert!(table.delete("gone", Serial, None));
+    }
+    let seen = lww.read(1, "kept", Serial).context;
+    let (name, change) = (siblings.name, meridian_service::TableChange::Drop);
+    let drop = meridian_service::ChangeTable { name, change, if_exists: false };
+    cluster.ask(1, Request::ChangeTable(drop)).unwrap();
+    assert_eq!([1, 2, 3].map(|node| cluster.registers_at(node)), [6; 3]);
+    cluster.world.pass(16 * 60_000);
+    assert_eq!([1, 2, 3].map(|node| cluster.registers_at(node)), [0; 3]);
+    for table in [&lww, &typed] {
+        table.shows(2, "kept", Serial, &["v"]);
+        assert!(!table.create(2, "kept", "w", Serial) && table.create(2, "gone", "w", Serial));
+    }
+    assert!(lww.swap("kept", "w", Serial, seen).applied);
+}
+
+#[test]
+fn separate_values_stay_until_their_table_is_converted() {
+    let mut cluster = two_dcs();
+    let names = cluster.table_of_each_policy().map(|table| table.name);
+    // One node holds the mark that a vote of the first release leaves, and gossips it.
+    let catalog = cluster.nodes[&NodeId(1)].store().catalog();
+    cluster.stop(NodeId(1));
+    let registers = Registers::in_memory(&cluster.disks[&NodeId(1)].1, Incarnation(1)).unwrap();
+    names.iter().for_each(|name| registers.mark_table(catalog.table(name).unwrap().id, 1).unwrap());
+    cluster.start(NodeId(1), 1);
+    cluster.world.pass(10_000);
+    for (name, keep) in names.into_iter().zip(["serial", "plain", "plain", "serial"]) {
+        let table = Table { cluster: &cluster, name };
+        table.write(2, table.put("both", "plain", All));
+        table.write(2, table.put("deleted", "plain", All));
+        for (key, level) in [("both", Serial), ("deleted", Serial), ("local", LocalSerial)] {
+            assert!(table.create(6, key, "serial", level), "{key} of {}", table.name);
+        }
+        assert!(table.delete("deleted", Serial, None));
+        table.shows(3, "local", All, &[]);
+
+        let conflicts = Ok(BTreeSet::from(["both".to_owned()]));
+        assert_eq!(table.convert("check", keep), conflicts);
+        table.shows(3, "local", All, &[]);
+        assert_eq!(table.convert("convert", ""), conflicts);
+        table.convert("finish", "").unwrap_err();
+        table.shows(4, "both", Serial, &["serial"]);
+        table.shows(4, "both", All, &["plain"]);
+        assert_eq!(table.convert("convert", keep), conflicts);
+        table.convert("finish", "").unwrap();
+        assert!(table.create(1, "new", "serial", Serial));
+        for (key, value) in
+            [("both", keep), ("deleted", "plain"), ("local", "serial"), ("new", "serial")]
+        {
+            table.shows(1, key, All, &[value]);
+            table.shows(5, key, Serial, &[value]);
+        }
+    }
+}
