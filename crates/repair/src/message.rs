@@ -39,6 +39,13 @@ pub enum RepairRequest {
         /// The vnodes.
         vnodes: Vec<VnodeId>,
     },
+    /// Requests sweep reports, which come as [`RepairReply::Evidence`]. Only for upgraded nodes.
+    Sweeps {
+        /// The keyspace.
+        keyspace: KeyspaceId,
+        /// The vnodes.
+        vnodes: Vec<VnodeId>,
+    },
     /// What has the asked of the ended lives of a node?
     Lives {
         /// The node, if it is not the asker.

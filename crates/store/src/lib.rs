@@ -98,6 +98,7 @@ pub use collections::staging::StagedFor;
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
 pub use gc::stability::{Asked, MAX_EVIDENCE_VNODES};
 pub use gc::tombstones::{Collected, Collecting};
+pub use gc::typed::{Reclaimed, Reclaiming};
 pub use logs::batchlog::{
     BatchCounters, BatchError, Batches, KeptBatch, KeptWrite, MAX_BATCH_BYTES,
 };

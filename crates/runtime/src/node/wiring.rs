@@ -136,7 +136,7 @@ impl Subsystems {
             build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps);
         let catch_up = build!(CatchUp: env store replica anti_entropy);
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
-        let gc = build!(TombstoneGc: env store health cluster rpc);
+        let gc = build!(TombstoneGc: env store health cluster rpc replica);
         let retirement = build!(ActorRetirement: env store health cluster rpc);
         let verifier = build!(Verifier: env store health cluster rpc load gaps);
         let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc

@@ -87,6 +87,9 @@ impl RepairServer {
                 RepairRequest::Evidence { keyspace, layout: _, vnodes } => {
                     this.gc.report_stability(keyspace, &vnodes)
                 }
+                RepairRequest::Sweeps { keyspace, vnodes } => {
+                    this.gc.report_sweeps(keyspace, &vnodes)
+                }
                 request @ (RepairRequest::Digest(_)
                 | RepairRequest::Inspect { .. }
                 | RepairRequest::PutBack { .. }) => this.verifier.serve_verification(request),

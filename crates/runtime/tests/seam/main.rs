@@ -32,6 +32,7 @@ mod sessions;
 mod shards;
 mod sibling_caps;
 mod snapshots;
+mod space;
 mod stale_replica;
 mod stalled;
 mod world;
@@ -77,6 +78,8 @@ struct Cluster {
     faults: BTreeMap<NodeId, FaultFs>,
     /// Threads of the store of each node that starts.
     workers: usize,
+    /// Whether each node that starts collects garbage.
+    collects: bool,
     nodes: BTreeMap<NodeId, Arc<Node>>,
     hosts: BTreeMap<NodeId, Arc<TestHost>>,
     sync: SyncPolicy,
@@ -121,6 +124,7 @@ impl Cluster {
             disks: (1..=size).map(|id| (NodeId(id), Default::default())).collect(),
             faults: BTreeMap::new(),
             workers: 0,
+            collects: false,
             nodes: BTreeMap::new(),
             hosts: BTreeMap::new(),
             sync,
@@ -184,7 +188,10 @@ impl Cluster {
             hint_after: NodeOptions::HINT_AFTER,
             hedge_after: Some(NodeOptions::HEDGE_AFTER),
             anti_entropy_every: NodeOptions::ANTI_ENTROPY_EVERY,
-            forgetting: ForgettingSettings { enabled: false, ..ForgettingSettings::DEFAULT },
+            forgetting: ForgettingSettings {
+                enabled: self.collects,
+                ..ForgettingSettings::DEFAULT
+            },
             verification: VerificationSettings::DEFAULT,
             gossip_every: NodeOptions::GOSSIP_EVERY,
             keep_alive: NodeOptions::KEEP_ALIVE,

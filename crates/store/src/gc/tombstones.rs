@@ -9,10 +9,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::typed::{Horizon, goes_with_row};
 use meridian_crdt::{Actor, ConflictPolicy, Dot, Entry, Evidence, Promise, Row, VnodeClock};
-use meridian_lsm::WriteBatch;
+use meridian_lsm::{Snapshot, WriteBatch};
 use meridian_types::{Hlc, KeyspaceId, Millis, Mutation, NodeId, TableId, VnodeId, broken};
 
+use super::typed::{Reclaimed, Reclaiming, TypedPass};
 use crate::collections::operations::Cleared;
 use crate::error::StoreError;
 use crate::format::records;
@@ -64,8 +66,22 @@ pub struct Collected {
 /// Whether an entry of a row may be collected.
 type IsDead<'a> = dyn Fn(&Row, &Entry) -> bool + 'a;
 
+/// The table that a pass is in, the part that was asked for, and what may be collected.
+type Pass<'a> = (&'a Table, &'a Collecting<'a>, &'a Judged);
+
+/// What became of a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// It still has entries.
+    Stays,
+    /// It has none.
+    Gone,
+    /// The reports no longer hold, so the pass must stop.
+    Void,
+}
+
 /// What may be forgotten now.
-struct Judged {
+pub(super) struct Judged {
     /// This replica's own is the first.
     told: Vec<Arc<Evidence>>,
     /// What all of them have.
@@ -76,6 +92,14 @@ struct Judged {
     closed: Millis,
     now: Millis,
     max_skew_ms: u64,
+    /// Whether the pass also frees the space of typed keys.
+    reclaims: bool,
+    /// See [`Reclaiming::rewrites`].
+    pub(super) rewrites: bool,
+    /// Empty while writes are missing here.
+    pub(super) horizon: Horizon,
+    /// Whether this replica has retired an incarnation that the horizon still counts.
+    pub(super) awaits_retirement: bool,
 }
 
 impl Judged {
@@ -163,29 +187,55 @@ impl Store {
     /// # Errors
     /// A row that cannot be read; what was forgotten before it stays forgotten.
     pub fn collect(&self, part: &Collecting<'_>) -> Result<Collected, StoreError> {
-        let inner = &*self.inner;
-        let vnodes = inner.vnodes(part.keyspace)?;
-        vnodes.check(part.vnode)?;
-        let Some(judged) = inner.judge_evidence(&vnodes, part)? else {
-            return Ok(Collected::default());
-        };
-        if part.after.is_none() {
-            vnodes.lock(part.vnode).forgetting.set_debris(false);
-        }
-        let mut done = Collected::default();
-        let walked = inner.walk(part, &judged, &mut done);
-        if walked.is_err() || done.left > 0 {
-            vnodes.lock(part.vnode).forgetting.set_debris(true);
-        }
-        walked.map(|()| done)
+        self.inner.collect(part, None).map(|done| done.collected)
+    }
+
+    /// As [`Self::collect`], and also frees the space of deleted and expired typed keys.
+    ///
+    /// # Errors
+    /// As [`Self::collect`].
+    pub fn reclaim(
+        &self,
+        part: &Collecting<'_>,
+        reclaiming: Reclaiming<'_>,
+    ) -> Result<Reclaimed, StoreError> {
+        self.inner.collect(part, Some(reclaiming))
     }
 }
 
 impl Inner {
+    fn collect(
+        &self,
+        part: &Collecting<'_>,
+        reclaiming: Option<Reclaiming<'_>>,
+    ) -> Result<Reclaimed, StoreError> {
+        let vnodes = self.vnodes(part.keyspace)?;
+        vnodes.check(part.vnode)?;
+        let mut done = Reclaimed::default();
+        let Some(judged) = self.judge_evidence(&vnodes, part, reclaiming)? else {
+            return Ok(done);
+        };
+        match part.after {
+            None => vnodes.lock(part.vnode).forgetting.begin_pass(judged.horizon.stable()),
+            Some(_) => vnodes.lock(part.vnode).forgetting.continue_pass(judged.horizon.stable()),
+        }
+        let walked = self.walk(part, &judged, &mut done);
+        let mut vnode = vnodes.lock(part.vnode);
+        if walked.is_err() || done.collected.left > 0 {
+            vnode.forgetting.set_debris(true);
+        }
+        if walked? && done.collected.next.is_none() {
+            let seqno = vnode.commit().seqno();
+            vnode.forgetting.end_pass(seqno);
+        }
+        Ok(done)
+    }
+
     fn judge_evidence(
         &self,
         vnodes: &Vnodes,
         part: &Collecting<'_>,
+        reclaiming: Option<Reclaiming<'_>>,
     ) -> Result<Option<Judged>, StoreError> {
         let Some(heard) = self.heard((part.keyspace, part.vnode), part.others, part.layout) else {
             return Ok(None);
@@ -199,83 +249,134 @@ impl Inner {
         let stable = Evidence::stable_stamp(told.iter().map(|told| &**told), parted.copied());
         let mut clocks = told.iter().map(|told| told.clock.dots());
         let first = clocks.next().cloned().unwrap_or_default();
-        let agreed = clocks.fold(first, |all, clock| all.difference(&all.difference(clock))).into();
+        let agreed: VnodeClock =
+            clocks.fold(first, |all, clock| all.difference(&all.difference(clock))).into();
         let clock = vnodes.clock(part.vnode);
         let reported = Evidence::closed_until(told.iter().map(|told| &**told), &clock);
         let (now, max_skew_ms) = (part.now, part.max_skew_ms);
         // The margin on the reports covers a renewal that waited between its read and its write.
         let closed =
             reported.0.saturating_sub(max_skew_ms).min(now.0.saturating_sub(3 * max_skew_ms));
-        Ok(Some(Judged { told, agreed, stable, closed: Millis(closed), now, max_skew_ms }))
+        let horizon = reclaiming.and_then(|it| {
+            let told: Vec<&Evidence> = told.iter().map(|told| &**told).collect();
+            self.horizon(&vnodes.lock(part.vnode), (&told, &agreed), part.parted, it.reports)
+        });
+        let horizon = horizon.unwrap_or_default();
+        Ok(Some(Judged {
+            awaits_retirement: clock.dots().closings().ne(horizon.stable().closings()),
+            reclaims: reclaiming.is_some(),
+            rewrites: reclaiming.is_some_and(|it| it.rewrites),
+            horizon,
+            told,
+            agreed,
+            stable,
+            closed: Millis(closed),
+            now,
+            max_skew_ms,
+        }))
     }
 
+    /// Runs a part of a pass, and returns whether the reports held throughout.
     fn walk(
         &self,
         part: &Collecting<'_>,
         judged: &Judged,
-        done: &mut Collected,
-    ) -> Result<(), StoreError> {
+        done: &mut Reclaimed,
+    ) -> Result<bool, StoreError> {
         let view = self.view.load_full();
         let from = part.after.as_ref().map_or(TableId(0), |(table, _)| *table);
-        let snapshot = self.db.snapshot();
-        let told = || judged.told.iter().map(|told| &**told);
-        let mut cleared = Cleared::new(|dot| Evidence::is_known(told(), dot));
-        let mut examined = 0;
-        for (id, table) in view.tables.range(from..) {
-            if table.def.keyspace != part.keyspace {
-                continue;
+        let (snapshot, mut rows_left) = (self.db.snapshot(), part.rows);
+        let tables = view.tables.range(from..).map(|(_, table)| table);
+        for table in tables.filter(|table| table.def.keyspace == part.keyspace) {
+            if !self.walk_table((table, part, judged), &snapshot, &mut rows_left, done)? {
+                return Ok(false);
             }
-            let (first, end) = self.stored_range(part.vnode);
-            let start = match &part.after {
-                Some((last, key)) if last == id => Bound::Excluded(key.clone()),
-                _ => first,
-            };
-            let mut last = Bytes::new();
-            for stored in table.tree.scan((start, end), &snapshot) {
-                let (key, value) = stored.map_err(|cause| table.failed(&last, cause))?;
-                let row = table.decode(&key, Some(value))?;
-                cleared.go_to(table, &key, &snapshot)?;
-                let is_cleared = row.entries().iter().any(|entry| cleared.hides(entry));
-                let is_dead = |row: &Row, entry: &Entry| {
-                    // Whether a typed value may go depends on its head row and its siblings.
-                    if table.is_typed() && entry.value.is_some() {
-                        return cleared.removes(entry);
-                    }
-                    judged.is_dead(table.policy(), row, entry) || cleared.removes(entry)
-                };
-                // What somebody does not know yet is looked at again.
-                let waits = |entry: &Entry| cleared.hides(entry) && !cleared.removes(entry);
-                done.left += u64::from(cleared.waits() || row.entries().iter().any(waits));
-                if (is_debris(&row) || is_cleared)
-                    && !self.forget(table, part, (judged, &is_dead), &key, done)?
-                {
-                    return Ok(());
-                }
-                examined += 1;
-                if examined >= part.rows {
-                    done.next = Some((*id, key));
-                    return Ok(());
-                }
-                last = key;
+            if done.collected.next.is_some() {
+                break;
             }
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Forgets what may be forgotten of one row; whether the walk may go on.
-    fn forget(
+    fn walk_table(
         &self,
-        table: &Table,
-        part: &Collecting<'_>,
-        (judged, is_dead): (&Judged, &IsDead<'_>),
-        key: &Bytes,
-        done: &mut Collected,
+        pass @ (table, part, judged): Pass<'_>,
+        snapshot: &Snapshot,
+        rows_left: &mut usize,
+        done: &mut Reclaimed,
     ) -> Result<bool, StoreError> {
+        let (first, end) = self.stored_range(part.vnode);
+        let start = match &part.after {
+            Some((last, key)) if *last == table.def.id => Bound::Excluded(key.clone()),
+            _ => first,
+        };
+        let mut cleared = Cleared::new(|dot| judged.is_known(dot));
+        let mut typed = (judged.reclaims && table.is_typed())
+            .then(|| TypedPass::new((self, table), (part, judged), snapshot));
+        let (mut rows, mut last) = (table.tree.scan((start, end), snapshot), Bytes::new());
+        for stored in rows.by_ref() {
+            let (key, value) = stored.map_err(|cause| table.failed(&last, cause))?;
+            let row = table.decode(&key, Some(value))?;
+            cleared.go_to(table, &key, snapshot)?;
+            let outcome = match &mut typed {
+                Some(typed) => typed.visit((&key, &row), &cleared, done)?,
+                None => self.collect_entries(pass, (&key, &row), &cleared, &mut done.collected)?,
+            };
+            if outcome == Outcome::Void {
+                return Ok(false);
+            }
+            (last, *rows_left) = (key, rows_left.saturating_sub(1));
+            if *rows_left == 0 {
+                done.collected.next = Some((table.def.id, last.clone()));
+                break;
+            }
+        }
+        if let Some(typed) = &mut typed {
+            let next = done.collected.next.as_ref().and_then(|_| rows.next()).transpose();
+            let next = next.map_err(|cause| table.failed(&last, cause))?;
+            typed.pause(next.as_ref().map(|(key, _)| key), done)?;
+        }
+        Ok(true)
+    }
+
+    /// Collects a row's tombstones, and its expired and cleared entries.
+    pub(super) fn collect_entries(
+        &self,
+        pass @ (table, _, judged): Pass<'_>,
+        (key, row): (&Bytes, &Row),
+        cleared: &Cleared<impl Fn(Dot) -> bool>,
+        done: &mut Collected,
+    ) -> Result<Outcome, StoreError> {
+        // What somebody does not know yet is looked at again.
+        let waits = |entry: &Entry| cleared.hides(entry) && !cleared.removes(entry);
+        done.left += u64::from(cleared.waits() || row.entries().iter().any(waits));
+        if !is_debris(row) && !row.entries().iter().any(|entry| cleared.hides(entry)) {
+            return Ok(Outcome::Stays);
+        }
+        let subkey = table.subkey(key)?;
+        let is_dead = |row: &Row, entry: &Entry| match &subkey {
+            // Whether a typed value has expired depends on its head row and its siblings.
+            Some(subkey) if entry.value.is_some() => {
+                cleared.removes(entry) && !goes_with_row(subkey, entry)
+            }
+            _ => judged.is_dead(table.policy(), row, entry) || cleared.removes(entry),
+        };
+        self.forget(pass, key, &is_dead, done)
+    }
+
+    /// Removes the dead entries of one row.
+    pub(super) fn forget(
+        &self,
+        (table, part, judged): Pass<'_>,
+        key: &Bytes,
+        is_dead: &IsDead<'_>,
+        done: &mut Collected,
+    ) -> Result<Outcome, StoreError> {
         let mut vnode = table.vnodes.lock(part.vnode);
         self.check_open()?;
         if !self.still_holds(&vnode, part, judged) {
             vnode.forgetting.set_debris(true);
-            return Ok(false);
+            return Ok(Outcome::Void);
         }
         let policy = table.policy();
         let before = table.row_now(key)?;
@@ -288,8 +389,9 @@ impl Inner {
         }
         after.strip(vnode.clock());
         done.left += u64::from(is_debris(&after));
+        let outcome = if after.entries().is_empty() { Outcome::Gone } else { Outcome::Stays };
         if after == before {
-            return Ok(true);
+            return Ok(outcome);
         }
         let mut batch = WriteBatch::new();
         if after.is_empty() {
@@ -309,7 +411,7 @@ impl Inner {
         done.rows += u64::from(after.is_empty());
         self.counters.forgotten_entries.add_many(dead.len() as u64);
         self.counters.forgotten_rows.add_many(u64::from(after.is_empty()));
-        Ok(true)
+        Ok(outcome)
     }
 
     /// Notes what every replica durably had when something was forgotten ([`Store::lacks_forgotten`]), in the batch
@@ -327,7 +429,12 @@ impl Inner {
 
     /// Whether what a walk goes by has not become void since. To be called under the vnode's lock,
     /// which whoever begins to pull in full takes after it was made void.
-    fn still_holds(&self, vnode: &Vnode, part: &Collecting<'_>, judged: &Judged) -> bool {
+    pub(super) fn still_holds(
+        &self,
+        vnode: &Vnode,
+        part: &Collecting<'_>,
+        judged: &Judged,
+    ) -> bool {
         let heard = self.heard((part.keyspace, part.vnode), part.others, part.layout);
         let is_same = heard.is_some_and(|heard| {
             let used = judged.told.iter().skip(1);

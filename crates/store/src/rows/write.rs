@@ -423,6 +423,9 @@ impl Inner {
         if vnode.is_unrecorded() && state.kind != VnodeKind::Rebuilding {
             self.recent.begun(vnode.id());
         }
+        if state.kind.is_unproven() {
+            vnode.forgetting.forget_sweeps();
+        }
         vnode.written(commit);
         vnode.recorded(state);
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::{Entry, Evidence, Promise, Row, VnodeClock};
+use meridian_crdt::{DotSet, Entry, Evidence, Promise, Row, VnodeClock};
 use meridian_lsm::Commit;
 use meridian_types::{Hlc, Millis, Mutation, broken};
 
@@ -21,6 +21,16 @@ pub(crate) struct Forgetting {
     debris: bool,
     /// What every replica durably had when something was forgotten here, in this life or before.
     agreed: VnodeClock,
+    sweeps: Sweeps,
+}
+
+/// The stable dots of collection passes. A pass purges what the clears among them mask.
+#[derive(Debug, Default)]
+struct Sweeps {
+    running: DotSet,
+    /// Those of the last complete pass, and the sequence number at which it is durable.
+    ended: Option<(DotSet, u64)>,
+    durable: DotSet,
 }
 
 /// What was last said of it, and what will be said as soon as it is durable.
@@ -42,7 +52,13 @@ pub(crate) struct PromisedStamp {
 impl Default for Forgetting {
     /// What a start finds must be looked through once.
     fn default() -> Self {
-        Self { said: None, promised: Hlc::ZERO, debris: true, agreed: VnodeClock::default() }
+        Self {
+            said: None,
+            promised: Hlc::ZERO,
+            debris: true,
+            agreed: VnodeClock::default(),
+            sweeps: Sweeps::default(),
+        }
     }
 }
 
@@ -83,6 +99,41 @@ impl Forgetting {
     /// Notes whether something to forget is there or may be.
     pub(crate) fn set_debris(&mut self, debris: bool) {
         self.debris = debris;
+    }
+
+    /// Notes the first part of a pass, which finds out again whether there is debris.
+    pub(crate) fn begin_pass(&mut self, stable: &DotSet) {
+        self.debris = false;
+        self.sweeps.running.clone_from(stable);
+    }
+
+    /// Notes a later part. The pass proves nothing if this part knows less than the first.
+    pub(crate) fn continue_pass(&mut self, stable: &DotSet) {
+        if !self.sweeps.running.is_subset(stable) {
+            self.sweeps.running = DotSet::default();
+        }
+    }
+
+    /// Notes the end of a pass, whose writes end at `seqno`.
+    pub(crate) fn end_pass(&mut self, seqno: u64) {
+        let running = std::mem::take(&mut self.sweeps.running);
+        if !running.is_empty() {
+            self.sweeps.ended = Some((running, seqno));
+        }
+    }
+
+    /// Forgets earlier passes, because a rebuild may bring back the rows that they purged.
+    pub(crate) fn forget_sweeps(&mut self) {
+        self.sweeps = Sweeps::default();
+    }
+
+    /// The stable dots of the last pass that is durable. If there was none, one becomes due.
+    pub(crate) fn report_sweep(&mut self, durable_seqno: u64) -> DotSet {
+        if let Some((swept, _)) = self.sweeps.ended.take_if(|(_, at)| *at <= durable_seqno) {
+            self.sweeps.durable = swept;
+        }
+        self.debris |= self.sweeps.durable.is_empty() && self.sweeps.ended.is_none();
+        self.sweeps.durable.clone()
     }
 
     /// What is durable of the vnode's clock now or was when somebody asked before, and the promise

@@ -54,6 +54,11 @@ impl From<&RepairRequest> for v1::RepairRequest {
                     vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
                 })
             }
+            RepairRequest::Sweeps { keyspace, vnodes } => Request::Sweeps(v1::AskEvidence {
+                keyspace: keyspace.0,
+                layout: 0,
+                vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
+            }),
             RepairRequest::Digest(part) => Request::Digest(part.into()),
             RepairRequest::Inspect { keyspace, vnode, rows } => {
                 Request::Inspect(verify::inspect(*keyspace, *vnode, rows))
@@ -121,6 +126,10 @@ impl TryFrom<v1::RepairRequest> for RepairRequest {
             Request::Evidence(ask) => Self::Evidence {
                 keyspace: KeyspaceId(ask.keyspace),
                 layout: ask.layout,
+                vnodes: ask.vnodes.into_iter().map(VnodeId).collect(),
+            },
+            Request::Sweeps(ask) => Self::Sweeps {
+                keyspace: KeyspaceId(ask.keyspace),
                 vnodes: ask.vnodes.into_iter().map(VnodeId).collect(),
             },
             Request::Digest(part) => Self::Digest(part.into()),

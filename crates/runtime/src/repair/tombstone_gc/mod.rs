@@ -2,15 +2,16 @@
 //! replicas have durably.
 
 mod stability;
+mod typed;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use meridian_crdt::{Actor, Promise};
+use meridian_crdt::{Actor, Evidence, Promise};
 use meridian_node::forgetting::VnodeName;
 use meridian_node::{Forgetting, ForgettingAction, ForgettingEvent, ForgettingOptions};
 use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
-use meridian_store::{Collecting, PagePosition, Store};
+use meridian_store::{Collected, Collecting, PagePosition, Reclaiming, Store};
 use meridian_transport::Class;
 use meridian_types::{KeyspaceId, NodeId, VnodeId};
 use meridian_wire::replica::PeerBody;
@@ -18,6 +19,7 @@ use meridian_wire::replica::PeerBody;
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
 use crate::net::Rpc;
+use crate::replica::Replica;
 
 /// How long a replica may take to send its stability report.
 const TELL_TIMEOUT_MS: u64 = 10_000;
@@ -35,6 +37,7 @@ pub(crate) struct TombstoneGc {
     health: Arc<Health>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
+    replica: Arc<Replica>,
 }
 
 impl TombstoneGc {
@@ -44,8 +47,9 @@ impl TombstoneGc {
         health: Arc<Health>,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
+        replica: Arc<Replica>,
     ) -> Self {
-        Self { env, store, health, cluster, rpc }
+        Self { env, store, health, cluster, rpc, replica }
     }
 
     /// Runs for as long as the node does.
@@ -61,8 +65,8 @@ impl TombstoneGc {
             seed: self.env.random(),
         };
         let machine = Forgetting::new(options, self.env.now());
-        let (others, parted) = (BTreeMap::new(), BTreeMap::new());
-        let mut round = Round { gc: self, machine, others, parted, at: None };
+        let (others, parted, sweeps) = Default::default();
+        let mut round = Round { gc: self, machine, others, parted, sweeps, at: None };
         let mut alarm = Alarm::new(Arc::clone(round.gc.env.host()));
         loop {
             alarm.until(round.machine.next_wakeup()).await;
@@ -85,6 +89,8 @@ struct Round {
     others: BTreeMap<VnodeName, Vec<NodeId>>,
     /// The closed timestamps of former owners that have written to these vnodes.
     parted: BTreeMap<VnodeName, Vec<(Actor, Promise)>>,
+    /// The sweep reports of the other replicas.
+    sweeps: BTreeMap<VnodeName, Vec<Evidence>>,
     /// The position of the scan.
     at: Option<PagePosition>,
 }
@@ -104,6 +110,9 @@ impl Round {
                 }
                 ForgettingAction::Ask { peer, keyspace, vnodes } => {
                     let vnodes = self.ask(peer, keyspace, vnodes).await;
+                    for (vnode, report) in self.gc.ask_sweeps(peer, keyspace, &vnodes).await {
+                        self.sweeps.entry((keyspace, vnode)).or_default().push(report);
+                    }
                     ForgettingEvent::Told { peer, keyspace, vnodes }
                 }
                 ForgettingAction::Collect { vnode, first } => self.collect(vnode, first).await,
@@ -119,6 +128,7 @@ impl Round {
     }
 
     fn find(&mut self, after: Option<VnodeName>, limit: usize) -> ForgettingEvent {
+        self.sweeps.clear();
         let found = self.gc.store.collectable(after, limit);
         let next = if found.len() < limit { None } else { found.last().copied() };
         let with_others = |vnode| Some((vnode, self.gc.cluster.reachable_others(vnode)?));
@@ -190,8 +200,10 @@ impl Round {
         let after = if first { None } else { self.at.take() };
         let max_skew_ms = millis(self.gc.env.options().forgetting.max_skew);
         let parted = self.parted.get(&(keyspace, vnode)).cloned().unwrap_or_default();
+        let reports = self.sweeps.get(&(keyspace, vnode)).cloned().unwrap_or_default();
+        let rewrites = self.gc.rewrites((keyspace, vnode));
         let walk = move |this: &Arc<TombstoneGc>| {
-            this.store.collect(&Collecting {
+            let part = Collecting {
                 keyspace,
                 vnode,
                 others: &others,
@@ -201,13 +213,19 @@ impl Round {
                 rows: ROWS_A_PART,
                 max_skew_ms,
                 now: this.env.wall(),
-            })
+            };
+            this.store.reclaim(&part, Reclaiming { reports: &reports, rewrites })
         };
         match self.gc.off_thread(walk).await {
             Ok(Ok(done)) => {
-                let more = done.next.is_some();
-                self.at = done.next;
-                ForgettingEvent::Collected { entries: done.entries, left: done.left, more }
+                // Progress of any kind keeps the vnode from being put off for longer.
+                let progress = done.written.len() as u64 + u64::from(done.is_retiring);
+                let others = self.others.get(&(keyspace, vnode)).map_or(&[][..], Vec::as_slice);
+                self.gc.replicate(others, &done.written, &done.commit).await;
+                let Collected { entries, left, next, .. } = done.collected;
+                let more = next.is_some();
+                self.at = next;
+                ForgettingEvent::Collected { entries: entries + progress, left, more }
             }
             Ok(Err(error)) => {
                 self.gc.health.note_storage_error(&error);

@@ -70,6 +70,9 @@ pub(super) fn repair_request() -> impl Strategy<Value = RepairRequest> {
             let (keyspace, vnodes) = (KeyspaceId(keyspace), vnodes.into_iter().map(VnodeId));
             RepairRequest::Evidence { keyspace, layout, vnodes: vnodes.collect() }
         }),
+        (any::<u32>(), vec(any::<u32>().prop_map(VnodeId), 0..4)).prop_map(|(keyspace, vnodes)| {
+            RepairRequest::Sweeps { keyspace: KeyspaceId(keyspace), vnodes }
+        }),
         digest_part().prop_map(RepairRequest::Digest),
         (any::<(u32, u32)>(), vec((any::<u32>(), bytes()), 0..4)).prop_map(
             |((keyspace, vnode), rows)| {

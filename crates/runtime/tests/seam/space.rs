@@ -1,0 +1,267 @@
+//! Counters across datacenters, and the space of deleted and expired keys, at default intervals.
+
+use meridian_crdt::typed::{Element, Operation};
+use meridian_service::{Change, KeyPart, ReadKey, Shows, Step};
+use meridian_store::Verifying;
+use meridian_types::ConsistencyLevel::{All, LocalQuorum};
+use meridian_types::{RowName, VnodeId};
+
+use super::counts::{create, sets};
+use super::*;
+
+const MINUTE_MS: u64 = 60_000;
+/// The only node of the second datacenter.
+const FAR: u32 = 4;
+
+/// A cluster with a typed table.
+struct Keys(Cluster);
+
+fn of_key(operation: Operation) -> Step {
+    Step::new(operation)
+}
+
+fn of_field(field: &'static str, operation: Operation) -> Step {
+    Step::of_field(field.into(), operation)
+}
+
+impl Keys {
+    fn in_two_dcs() -> Self {
+        let dcs = [(DcId(1), "dc", 3), (DcId(2), "far", 1)];
+        let cluster = Cluster::replicated(&dcs, &[("dc", 3), ("far", 1)], SyncPolicy::default());
+        create(&cluster);
+        cluster.world.pass(30_000);
+        Self(cluster)
+    }
+
+    fn collecting(replicas: u8) -> Self {
+        let (dcs, replication) = ([(DcId(1), "dc", 3)], [("dc", replicas)]);
+        let mut cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::default());
+        create(&cluster);
+        cluster.world.pass(30_000);
+        cluster.collects = true;
+        for node in (1..=3).map(NodeId) {
+            cluster.stop(node);
+            cluster.start(node, 1);
+            cluster.world.pass(5_000);
+        }
+        Self(cluster)
+    }
+
+    fn run(&self, node: u32, key: &str, steps: impl IntoIterator<Item = Step>) {
+        let change = Change {
+            table: sets(),
+            key: key.to_owned().into(),
+            kind: None,
+            replaces: false,
+            condition: None,
+            steps: steps.into_iter().collect(),
+            pop: None,
+            shows: Shows::Nothing,
+            consistency: LocalQuorum,
+            write_id: None,
+        };
+        self.0.world.run(self.0.call(node, Request::Change(change))).unwrap();
+    }
+
+    /// The elements of a key, which every node must agree on.
+    fn shown(&self, key: &str) -> String {
+        let at = |node: &NodeId| {
+            let (key, part) = (key.to_owned().into(), KeyPart::Page { after: None, limit: 100 });
+            let read = ReadKey { table: sets(), key, field: None, part, consistency: All };
+            let outcome = self.0.world.run(self.0.call(node.0, Request::ReadKey(read))).unwrap();
+            let Outcome::Key(found) = outcome else { panic!("not a key") };
+            let text = |element| match element {
+                Element::Value(text) | Element::Member(text) => text.escape_ascii().to_string(),
+                Element::Scored(_, score) => score.to_string(),
+                other => panic!("unexpected {other:?}"),
+            };
+            found.elements.into_iter().map(|it| text(it.element)).collect::<Vec<_>>().join(" ")
+        };
+        let mut shown: Vec<String> = self.0.nodes.keys().map(at).collect();
+        shown.dedup();
+        shown.join(" or ")
+    }
+
+    /// For each node and vnode, the number of stored rows and the digest that verification compares.
+    fn stored(&self) -> Vec<Vec<(usize, u128)>> {
+        let of = |node: &Arc<Node>| {
+            let table = node.store().catalog().table(&sets()).cloned().unwrap();
+            let of_vnode = |vnode| {
+                let part = Verifying {
+                    keyspace: table.keyspace,
+                    vnode: VnodeId(vnode),
+                    table: Some(table.id),
+                    cut: self.0.world.wall(),
+                    after: None,
+                    until: None,
+                    listed: false,
+                };
+                let digested = node.store().digest_part(&part).unwrap().unwrap_or_default();
+                (digested.rows, digested.digest)
+            };
+            (0..1 << VNODE_BITS).map(of_vnode).collect()
+        };
+        self.0.nodes.values().map(of).collect()
+    }
+
+    fn rows(&self) -> usize {
+        self.stored().iter().flatten().map(|(rows, _)| rows).sum()
+    }
+
+    /// Lets minutes pass until at most so many rows are stored on all nodes together.
+    fn shrinks_to(&self, rows: usize, mut meanwhile: impl FnMut()) {
+        for _ in 0..20 {
+            if self.rows() <= rows {
+                break;
+            }
+            self.0.world.pass(MINUTE_MS);
+            meanwhile();
+        }
+        assert_eq!(self.rows(), rows);
+    }
+
+    /// Creates and deletes a key of each kind that leaves something behind.
+    fn churn(&self, n: usize) {
+        let creations = [
+            vec![of_field("a", Operation::Set("x".into())), of_field("n", Operation::Add(1))],
+            vec![of_field("s", Operation::Insert("m".into()))],
+            vec![of_key(Operation::Insert("m".into()))],
+            vec![of_key(Operation::Raise("m".into(), 1.5))],
+            vec![of_key(Operation::Set("5".into()))],
+            vec![of_key(Operation::AddFloat(0.5))],
+        ];
+        for (kind, steps) in creations.into_iter().enumerate() {
+            self.run(1, &format!("{kind}-{n}"), steps);
+            self.run(2, &format!("{kind}-{n}"), [of_key(Operation::Clear)]);
+        }
+    }
+}
+
+#[test]
+fn a_deletion_removes_exactly_the_increments_that_it_has_seen() {
+    let keys = Keys::in_two_dcs();
+    let raise = |by| of_key(Operation::Raise("m".into(), by));
+    keys.run(1, "assigned", [of_field("f", Operation::Set("5".into()))]);
+    keys.run(FAR, "counted", [of_field("f", Operation::Add(5))]);
+    keys.run(FAR, "score", [raise(5.0)]);
+    keys.0.world.pass(1_000);
+    *keys.0.world.island.lock() = [NodeId(FAR)].into();
+    for key in ["assigned", "counted", "score"] {
+        keys.run(1, key, [of_key(Operation::Clear)]);
+    }
+    keys.run(FAR, "assigned", [of_field("f", Operation::Add(2))]);
+    for _ in 0..40 {
+        keys.run(FAR, "counted", [of_field("f", Operation::Add(1))]);
+        keys.run(FAR, "score", [raise(0.5)]);
+    }
+    keys.run(1, "float", [of_key(Operation::AddFloat(1.5))]);
+    keys.run(FAR, "float", [of_key(Operation::AddFloat(2.5))]);
+    keys.0.world.island.lock().clear();
+    keys.0.world.pass(MINUTE_MS);
+    let shown = ["assigned", "counted", "score", "float"].map(|key| keys.shown(key));
+    assert_eq!(shown, ["2", "40", "20", "4"]);
+}
+
+#[test]
+fn the_steps_of_one_change_reset_each_other() {
+    let keys = Keys::in_two_dcs();
+    let set = |text: &'static str| Operation::Set(text.into());
+    let add = Operation::Add;
+    keys.run(1, "n", [add(1), add(2), set("5"), set("6"), add(3), add(4)].map(of_key));
+    assert_eq!(keys.shown("n"), "13");
+    keys.run(1, "n", [add(1), Operation::Delete, add(7)].map(of_key));
+    assert_eq!(keys.shown("n"), "7");
+}
+
+#[test]
+fn deleted_keys_leave_no_rows_and_replicas_stay_equal() {
+    let keys = Keys::collecting(3);
+    (0..4).for_each(|n| keys.churn(n));
+    keys.run(1, "live", [of_field("kept", Operation::Set("x".into()))]);
+    keys.run(
+        1,
+        "live",
+        [of_field("s", Operation::Insert("m".into())), of_field("n", Operation::Add(1))],
+    );
+    keys.run(1, "live", [of_field("s", Operation::Clear), of_field("n", Operation::Clear)]);
+    keys.shrinks_to(3, || {
+        let digests = |node: &Vec<(usize, u128)>| node.iter().map(|it| it.1).collect::<Vec<_>>();
+        let mut all: Vec<_> = keys.stored().iter().map(digests).collect();
+        all.dedup();
+        assert_eq!(all.len(), 1, "verification would find a difference");
+        assert_eq!([keys.shown("0-0"), keys.shown("3-1"), keys.shown("live")], ["", "", "x"]);
+    });
+    keys.run(3, "0-0", [of_field("n", Operation::Add(2))]);
+    assert_eq!(keys.shown("0-0"), "2");
+}
+
+#[test]
+fn a_sole_replica_frees_deleted_keys() {
+    let keys = Keys::collecting(1);
+    (0..4).for_each(|n| keys.churn(n));
+    keys.shrinks_to(0, || {});
+}
+
+#[test]
+fn the_number_of_rows_levels_off_under_churn() {
+    let keys = Keys::collecting(3);
+    keys.churn(0);
+    let per_minute = keys.rows();
+    for n in 1..20 {
+        keys.0.world.pass(MINUTE_MS);
+        keys.churn(n);
+        assert!(keys.rows() <= 7 * per_minute, "{} rows in minute {n}", keys.rows());
+    }
+}
+
+#[test]
+fn expired_keys_go_without_another_write() {
+    let keys = Keys::collecting(3);
+    let expire = |ms| of_key(Operation::Expire(Some(keys.0.world.wall().plus(ms))));
+    keys.run(1, "string", [of_key(Operation::Set("x".into())), expire(5_000)]);
+    keys.run(1, "counter", [of_key(Operation::Add(1))]);
+    keys.run(1, "counter", [expire(5_000), of_key(Operation::Add(1))]);
+    keys.run(1, "hash", [of_field("a", Operation::Add(1)), expire(5_000)]);
+    keys.run(1, "hash", [of_field("s", Operation::Insert("m".into()))]);
+    keys.shrinks_to(0, || {});
+    keys.run(1, "later", [of_key(Operation::Insert("m".into())), expire(60 * MINUTE_MS)]);
+    keys.0.world.pass(10 * MINUTE_MS);
+    assert_eq!(keys.shown("later"), "m");
+}
+
+#[test]
+fn nothing_is_collected_while_a_replica_is_away() {
+    let mut keys = Keys::collecting(3);
+    keys.run(1, "set", [of_key(Operation::Insert("m".into()))]);
+    keys.0.world.pass(1_000);
+    keys.0.stop(NodeId(3));
+    keys.0.world.pass(1_000);
+    keys.run(1, "set", [of_key(Operation::Clear)]);
+    keys.0.world.pass(6 * MINUTE_MS);
+    assert_eq!(keys.rows(), 4);
+    keys.0.start(NodeId(3), 2);
+    keys.shrinks_to(0, || assert_eq!(keys.shown("set"), ""));
+}
+
+#[test]
+fn the_increments_of_retired_incarnations_are_folded() {
+    let mut keys = Keys::collecting(3);
+    let bytes = |keys: &Keys| {
+        let store = keys.0.nodes[&NodeId(1)].store();
+        let table = store.catalog().table(&sets()).cloned().unwrap();
+        let name = RowName::join(b"n", &Operation::Add(1).subkey(None).to_bytes());
+        store.read(&store.row_key(&table, name)).unwrap().row.to_bytes().len()
+    };
+    for life in 2..8 {
+        keys.run(1, "n", [of_key(Operation::Add(10))]);
+        keys.0.world.pass(5_000);
+        for node in (1..=3).map(NodeId) {
+            keys.0.cut(node, life);
+            keys.0.world.pass(10_000);
+        }
+    }
+    let before = bytes(&keys);
+    keys.0.world.pass(10 * MINUTE_MS);
+    assert!(bytes(&keys) * 2 < before, "{} of {before} bytes are left", bytes(&keys));
+    assert_eq!(keys.shown("n"), "60");
+}
