@@ -170,7 +170,7 @@ impl Store {
 }
 
 /// Behind all rows of the key or field whose head row is stored here: whatever begins with the same bytes.
-pub(super) fn end_behind(head: &[u8]) -> Bytes {
+pub(crate) fn end_behind(head: &[u8]) -> Bytes {
     let mut end = head.to_vec();
     while let Some(last) = end.pop() {
         if let Some(next) = last.checked_add(1) {
@@ -199,7 +199,7 @@ impl Inner {
 
 impl Table {
     /// What a head row hides.
-    pub(super) fn mask<'a>(
+    pub(crate) fn mask<'a>(
         &self,
         stored: &[u8],
         head: impl IntoIterator<Item = &'a Entry>,
@@ -209,7 +209,7 @@ impl Table {
     }
 
     /// The place of a row behind its key; `None` in tables that are not typed.
-    pub(super) fn subkey(&self, stored: &[u8]) -> Result<Option<Subkey>, StoreError> {
+    pub(crate) fn subkey(&self, stored: &[u8]) -> Result<Option<Subkey>, StoreError> {
         if !self.is_typed() {
             return Ok(None);
         }

@@ -89,7 +89,7 @@ pub(super) struct Judged {
     stable: Hlc,
     /// A deadline up to this time is final: it has passed on every clock, and this replica has
     /// every renewal that was made before.
-    closed: Millis,
+    pub(super) closed: Millis,
     now: Millis,
     max_skew_ms: u64,
     /// Whether the pass also frees the space of typed keys.

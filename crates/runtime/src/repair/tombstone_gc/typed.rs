@@ -77,12 +77,13 @@ impl TombstoneGc {
             return;
         }
         let tables = written.chunk_by(|(one, _), (other, _)| one.table == other.table);
-        for rows in tables.flat_map(|rows| rows.chunks(GROUP_ROWS)) {
-            let sends = others.iter().filter_map(|peer| {
+        let groups: Vec<_> = tables.flat_map(|rows| rows.chunks(GROUP_ROWS)).collect();
+        for rows in groups {
+            let send = |peer: &NodeId| {
                 let body = PeerBody::Request(self.group_for(*peer, rows)?);
                 Some(self.rpc.ask(*peer, Class::Background, None, body, TELL_TIMEOUT_MS))
-            });
-            let sends: Vec<_> = sends.collect();
+            };
+            let sends: Vec<_> = others.iter().filter_map(send).collect();
             if join_all(sends).await.iter().any(Result::is_err) {
                 return;
             }

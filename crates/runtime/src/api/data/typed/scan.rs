@@ -38,12 +38,17 @@ impl Scans {
             let (left, after) = (budget.left(self.env.now()), after.clone());
             let items = self.next_items(&left, table, &rows, after, wanted, &mut progress).await?;
             let mut keys: Vec<(u64, Bytes)> = Vec::new();
+            let mut is_bare_head = false;
             for item in items {
                 let RingPosition { token, key: name } = item.position();
-                let (key, _) = RowName::split(name).unwrap_or_default();
+                let (key, subkey) = RowName::split(name).unwrap_or_default();
                 if keys.last().is_none_or(|(_, last)| *last != key) {
+                    // A deleted collection has only its head row, and need not be read.
+                    keys.pop_if(|_| is_bare_head);
                     keys.push((*token, key));
                 }
+                // A session must still note the deletion.
+                is_bare_head = subkey.is_empty() && progress.session.is_none();
             }
             if let Some((token, last)) = keys.last() {
                 progress.go_behind(*token, last);

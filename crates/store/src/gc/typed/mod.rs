@@ -1,5 +1,7 @@
-//! The part of a collection pass that is specific to typed tables: deleted numbers, head rows, and
-//! the counters of retired incarnations. [`Horizon`] holds the rules.
+//! The part of a collection pass that is specific to typed tables: deleted numbers, expired keys,
+//! head rows, and the counters of retired incarnations. [`Horizon`] holds the rules.
+
+mod expired;
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Horizon, Part, Reclaim, Seen, Subkey, needs_reset};
@@ -7,6 +9,7 @@ use meridian_crdt::{DecodeError, Delta, Dot, DotSet, Entry, Evidence, Row};
 use meridian_lsm::{Commit, Snapshot};
 use meridian_types::RowKey;
 
+use self::expired::KeyExpiry;
 use super::tombstones::{Collected, Collecting, Judged, Outcome};
 use crate::collections::operations::Cleared;
 use crate::error::StoreError;
@@ -55,6 +58,8 @@ pub(super) struct TypedPass<'a> {
     snapshot: &'a Snapshot,
     /// The key's head and the field's, if this part of the pass has seen them.
     heads: Vec<OpenHead>,
+    /// The expiry of the key that the pass is in.
+    key: Option<KeyExpiry>,
     /// What all head rows hide, known everywhere or not.
     hidden: Cleared<fn(Dot) -> bool>,
 }
@@ -66,7 +71,7 @@ impl<'a> TypedPass<'a> {
         snapshot: &'a Snapshot,
     ) -> Self {
         let hidden = Cleared::<fn(Dot) -> bool>::new(|_| true);
-        Self { store, table, part, judged, snapshot, heads: Vec::new(), hidden }
+        Self { store, table, part, judged, snapshot, heads: Vec::new(), key: None, hidden }
     }
 
     /// Collects what may go of one row. `cleared` must be at this row.
@@ -103,6 +108,9 @@ impl<'a> TypedPass<'a> {
         (stored, row): (&Bytes, &Row),
         cleared: &Cleared<impl Fn(Dot) -> bool>,
     ) -> Result<Reclaim, StoreError> {
+        if self.has_expired(subkey, (stored, row), &cleared.mask())? {
+            return Ok(if self.horizon().covers(row) { Reclaim::Drop } else { Reclaim::Wait });
+        }
         if !subkey.is_cell() {
             return Ok(Reclaim::Keep);
         }
@@ -133,7 +141,9 @@ impl<'a> TypedPass<'a> {
         let is_left = |head: &mut OpenHead| next.is_none_or(|next| !next.starts_with(&head.stored));
         while let Some(head) = self.heads.pop_if(is_left) {
             let mut outcome = Outcome::Stays;
-            if !head.is_used {
+            if head.is_used {
+                self.clear_expired(&head, done)?;
+            } else {
                 let reclaim = self.horizon().head(&head.row).map_err(self.corrupt(&head.stored))?;
                 // A sole replica is compared with nobody. The head of a field is retired first even
                 // there, because a command may just have relied on it.
@@ -161,7 +171,7 @@ impl<'a> TypedPass<'a> {
     ) -> Result<(), StoreError> {
         self.leave_heads(next, done)?;
         done.collected.left += u64::from(self.heads.iter().any(|head| !head.is_used));
-        Ok(())
+        self.heads.first().map_or(Ok(()), |head| self.clear_expired(head, done))
     }
 
     /// Carries out a decision, unless the row has changed since the snapshot.
