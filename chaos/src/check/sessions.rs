@@ -15,15 +15,16 @@
 
 use std::collections::BTreeMap;
 
+use meridian_crdt::typed::Kind;
 use meridian_types::{ConflictPolicy, Hlc};
 
 use super::reads::{Read, Reads, Sight, may_have_ended, sight};
 use super::{Invariant, Report, Violation};
 use crate::history::{
-    Answer, Ask, Attempt, Final, Key, Observation, Oracle, SessionId, Sure, What, WriteAnswer,
-    WriteKind, WriteName,
+    Answer, Ask, Attempt, Final, Key, KeyRow, Observation, Oracle, SessionId, Sure, What,
+    WriteAnswer, WriteKind, WriteName,
 };
-use crate::sim::Micros;
+use crate::sim::{Micros, NodeClock};
 
 const NAME: &str = "sessions";
 
@@ -225,6 +226,12 @@ fn follows_reads(
     Ok(())
 }
 
+/// Whether a deadline of a typed key had passed at a moment, by the clock of any node.
+fn deadline_passed(oracle: &Oracle, key: Key, at: Micros) -> bool {
+    let latest = NodeClock::default().wall(at).plus(oracle.setting().skew_ms);
+    oracle.writes_of(key.head()).any(|it| matches!(it.kind, WriteKind::End(end) if end <= latest))
+}
+
 /// A write of a session wins over what the session knew, or takes it away.
 fn comes_after(
     oracle: &Oracle,
@@ -253,7 +260,11 @@ fn comes_after(
                 write.dots.iter().filter_map(|dot| oracle.mint(later.key, *dot)).collect();
             let takes = |dot| mints.iter().map(|mint| oracle.covers(mint, dot)).max();
             let left = old.dots.iter().all(|dot| takes(*dot) == Some(Sure::No));
-            if !old.dots.is_empty() && left {
+            // An increment leaves expired entries in its row, which a late renewal can revive.
+            let accumulates = matches!(write.kind, WriteKind::Add(_))
+                || later.key.row != KeyRow::Only && later.key.kind() == Kind::HyperLogLog;
+            let is_spared = accumulates && deadline_passed(oracle, later.key, later.returned);
+            if !old.dots.is_empty() && left && !is_spared {
                 return wrong("the delete does not cover the earlier write".to_owned());
             }
         }
