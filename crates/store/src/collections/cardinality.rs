@@ -168,11 +168,11 @@ impl Inner {
     /// Rows of a vnode are changed in a way that nobody sums up.
     pub(crate) fn count_anew(&self, vnode: &mut Vnode) {
         vnode.watches.clear();
-        self.drop_caches(vnode);
+        self.drop_vnode_caches(vnode);
     }
 
     /// Drops the vnode's cached counts and member indexes.
-    pub(crate) fn drop_caches(&self, vnode: &mut Vnode) {
+    pub(crate) fn drop_vnode_caches(&self, vnode: &mut Vnode) {
         vnode.tallies.clear();
         if std::mem::take(&mut vnode.has_orders) {
             self.orders.forget(vnode.id());

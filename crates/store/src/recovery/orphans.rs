@@ -69,7 +69,7 @@ impl Store {
             if !(state.kind.is_unproven() && state.is_through(others)) {
                 return Ok(rebuild::show(&vnodes, vnode, &state, others));
             }
-            inner.drop_caches(&mut locked);
+            inner.drop_vnode_caches(&mut locked);
             // A new vnode has no orphans to reveal, so its watched keys are unchanged.
             if locked.may_have_loose() || !rows.is_empty() {
                 locked.watches.clear();
