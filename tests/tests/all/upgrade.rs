@@ -9,6 +9,7 @@ use meridian_client::operations::FlushRequest;
 use meridian_client::{Client, ClientOptions, Effect, Table};
 use meridian_tests::release::items::{create_schema, register_function};
 use meridian_tests::release::{Load, Servers};
+use meridian_tests::sockets::resp;
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
 use meridian_types::ConsistencyLevel::Quorum;
 
@@ -140,4 +141,48 @@ async fn an_older_node_runs_an_admin_operation_or_refuses_it() -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ttls_of_the_older_version_expire_and_can_be_changed() -> Result<()> {
+    let mut servers = Servers::configure("", None)?;
+    servers.start(&older_binary()?).await?;
+    let address = servers.nodes[0].resp.clone();
+    let redis = |command: &str| resp(&address, &command.split(' ').collect::<Vec<_>>());
+    let check = |replies: &[(&str, &str)]| {
+        replies.iter().try_for_each(|(command, wanted)| {
+            let reply = redis(command)?;
+            ensure!(reply.trim_end() == *wanted, "{command}: {reply}");
+            Ok(())
+        })
+    };
+    check(&[
+        ("SET counter 1 EXAT 4102444800", "+OK"),
+        ("SET replaced old EXAT 4102444800", "+OK"),
+        ("SADD set a", ":1"),
+        ("EXPIREAT set 4102444800", ":1"),
+        ("SADD short a b", ":2"),
+        ("PEXPIRE short 2000", ":1"),
+    ])?;
+    for index in 0..servers.nodes.len() {
+        servers.stop(index).await?;
+        servers.start(&binary()?).await?;
+    }
+    let is_gone = |key| std::future::ready(check(&[(&format!("EXISTS {key}"), ":0")]).is_ok());
+    eventually("the short TTL ends", || is_gone("short")).await?;
+    check(&[
+        ("SADD short c", ":1"),
+        ("SCARD short", ":1"),
+        ("TTL short", ":-1"),
+        ("INCR counter", ":2"),
+        ("EXPIRETIME counter", ":4102444800"),
+        ("PERSIST counter", ":1"),
+        ("TTL counter", ":-1"),
+        ("SET replaced new", "+OK"),
+        ("TTL replaced", ":-1"),
+        ("SADD set b", ":1"),
+        ("EXPIRETIME set", ":4102444800"),
+        ("PEXPIRE set 200", ":1"),
+    ])?;
+    eventually("the shortened TTL ends", || is_gone("set")).await
 }
