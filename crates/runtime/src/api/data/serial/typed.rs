@@ -86,5 +86,8 @@ fn without_index<T>(target: &Target, attempt: Attempt<T>) -> Result<T, RequestEr
             level: target.level(),
             why: "is not supported on collections",
         }),
+        Attempt::Held(_) => {
+            Err(RequestError::Overloaded { queue: "atomic batches on one key", limit: 1 })
+        }
     }
 }
