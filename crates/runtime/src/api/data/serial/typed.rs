@@ -78,11 +78,11 @@ impl SerialOps {
     }
 }
 
-/// No request on a whole key needs an index of its members.
+/// No request on a whole key needs an index of its members, and only evaluation waits for holds.
 fn without_index<T>(target: &Target, attempt: Attempt<T>) -> Result<T, RequestError> {
     match attempt {
         Attempt::Done(done) => Ok(done),
-        Attempt::NeedsIndex(_) => Err(RequestError::Level {
+        Attempt::NeedsIndex(_) | Attempt::Held(_) => Err(RequestError::Level {
             level: target.level(),
             why: "is not supported on collections",
         }),
