@@ -230,6 +230,26 @@ fn expired_keys_go_without_another_write() {
 }
 
 #[test]
+fn a_collected_set_starts_with_no_cached_members() {
+    let keys = Keys::collecting(3);
+    let insert = |n: u32| of_key(Operation::Insert(n.to_string().into()));
+    let count = || {
+        let (key, part) = ("set".into(), KeyPart::Count);
+        let read = ReadKey { table: sets(), key, field: None, part, consistency: All };
+        let outcome = keys.0.world.run(keys.0.call(1, Request::ReadKey(read))).unwrap();
+        let Outcome::Key(found) = outcome else { panic!("not a key") };
+        found.count
+    };
+    let expire = of_key(Operation::Expire(Some(keys.0.world.wall().plus(5_000))));
+    keys.run(1, "set", [insert(0), expire]);
+    keys.run(1, "set", (0..300).map(insert));
+    assert_eq!(count(), 300);
+    keys.shrinks_to(0, || {});
+    keys.run(1, "set", [insert(0)]);
+    assert_eq!(count(), 1);
+}
+
+#[test]
 fn nothing_is_collected_while_a_replica_is_away() {
     let mut keys = Keys::collecting(3);
     keys.run(1, "set", [of_key(Operation::Insert("m".into()))]);

@@ -78,6 +78,24 @@ impl Inner {
         Ok(expired)
     }
 
+    /// Drops a key's caches if they still include elements that have expired. The collector calls
+    /// this before it removes such rows, because nothing would reveal the difference afterwards.
+    pub(crate) fn drop_outdated_caches(
+        &self,
+        (table, vnode): (&Table, &mut Vnode),
+        head: &Bytes,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        let has_caches = !vnode.tallies.is_empty() || vnode.has_orders;
+        if has_caches
+            && *table.expiry_now(head, now)?.expired()
+                != vnode.expired_in_caches(table.def.id, head)
+        {
+            self.drop_caches(vnode, &(table.def.id, head.clone()));
+        }
+        Ok(())
+    }
+
     fn drop_caches(&self, vnode: &mut Vnode, key: &(TableId, Bytes)) {
         vnode.expired.remove(key);
         for kind in Kind::ALL {

@@ -35,6 +35,10 @@ impl TypedPass<'_> {
         if !self.key.as_ref().is_some_and(|key| stored.starts_with(&key.head)) {
             let head = stored.slice(..stored.len() - subkey.to_bytes().len());
             let row = self.table.row_at(&head, self.snapshot)?;
+            if !row.entries().is_empty() {
+                let mut vnode = self.table.vnodes.lock(self.part.vnode);
+                self.store.drop_outdated_caches((self.table, &mut *vnode), &head, self.part.now)?;
+            }
             let settled = Expiry::settled(row.entries(), closed).map_err(self.corrupt(&head))?;
             let settled = self.horizon().covers(&row).then_some(settled);
             self.key = Some(KeyExpiry { head, settled });
