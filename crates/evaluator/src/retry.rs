@@ -3,6 +3,8 @@
 //! The replica that evaluated a write saves its reply. A replica that only received the deltas can
 //! derive the reply of simple writes; for others it must report that the reply is unknown.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_crdt::{Context, Delta, Row};
@@ -29,9 +31,31 @@ pub fn replay(program: &Program, group: &[(RowKey, Delta)]) -> Option<Results> {
         [Request::Delete(_)] => put(Some(true)),
         [Request::Touch(_)] => Outcome::Touched(TouchOutcome { existed: true, changed: true }),
         [Request::Change(change)] => Outcome::Changed(replay_change(change, group, stamp)?),
-        _ => return None,
+        _ => return replay_puts(requests, group).map(Results::Outcomes),
     };
     Some(Results::Outcomes(vec![outcome]))
+}
+
+/// Handles the part of an atomic batch: unconditional puts of distinct keys.
+fn replay_puts(requests: &[Request], group: &[(RowKey, Delta)]) -> Option<Vec<Outcome>> {
+    let mut stamps: BTreeMap<Bytes, Hlc> = BTreeMap::new();
+    for (row, delta) in group {
+        let stamp = stamps.entry(RowName::split(&row.key)?.0).or_default();
+        *stamp = delta.entry.stamp.max(*stamp);
+    }
+    let mut keys = BTreeSet::new();
+    let mut outcomes = Vec::with_capacity(requests.len());
+    for request in requests {
+        let Request::Put(Put { item, condition: None, .. }) = request else { return None };
+        if !keys.insert(&item.key) {
+            return None;
+        }
+        let written = stamps.get(&item.key).copied();
+        let (existed, stamp) =
+            (item.value.is_none().then_some(written.is_some()), written.unwrap_or_default());
+        outcomes.push(Outcome::Put(PutOutcome { applied: true, existed, context: None, stamp }));
+    }
+    Some(outcomes)
 }
 
 /// Handles one step, or a `Set` with its expiry. Whether an overwritten value existed is unknown,
