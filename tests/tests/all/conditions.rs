@@ -108,44 +108,55 @@ async fn entity_tags_guard_puts_and_deletes_under_every_policy() -> Result<()> {
     Ok(())
 }
 
-/// Runs one attempt on every node at once, and returns how many succeeded.
-fn winners(nodes: &[Node], attempt: impl Fn(&Node) -> Result<bool> + Sync) -> Result<usize> {
+/// Runs one attempt on every node at once. An attempt says whether it won, or `None` if a change of
+/// the leading replica left its outcome unknown. Returns whether all outcomes are known.
+#[track_caller]
+fn race(nodes: &[Node], what: &str, attempt: impl Fn(&Node) -> Option<bool> + Sync) -> bool {
     let start = std::sync::Barrier::new(nodes.len());
-    let run = |node| {
+    let run = &|node: &Node| {
         start.wait();
         attempt(node)
     };
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = nodes.iter().map(|node| scope.spawn(|| run(node))).collect();
-        threads.into_iter().map(|thread| Ok(usize::from(thread.join().unwrap()?))).sum()
-    })
+    let outcomes: Vec<Option<bool>> = std::thread::scope(|scope| {
+        let threads: Vec<_> = nodes.iter().map(|node| scope.spawn(move || run(node))).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    });
+    let winners = outcomes.iter().filter(|outcome| **outcome == Some(true)).count();
+    let is_known = !outcomes.contains(&None);
+    assert!(winners == 1 || winners == 0 && !is_known, "{what}: {outcomes:?}");
+    is_known
+}
+
+/// Races to create, replace, delete and recreate a key. Returns whether all outcomes were known.
+fn race_on_key(nodes: &[Node], table: &str, round: u32) -> bool {
+    let name = format!("key{round}");
+    let key = |node: &Node| Key::new(node, table, &name, "LOCAL_QUORUM");
+    let rest = |method: &str, header: &str| {
+        race(nodes, &format!("{method} {table} {name} {header}"), |node| {
+            let (status, _, body) = key(node).ask(method, header, &node.name).unwrap();
+            let is_known = matches!(status, 204 | 412);
+            assert!(is_known || body.contains(r#""effect":"unknown""#), "{status} {body}");
+            is_known.then_some(status == 204)
+        })
+    };
+    let current = || format!("If-Match: {}", key(&nodes[0]).expect("GET", "", "", 200));
+    rest("PUT", "If-None-Match: *")
+        && rest("PUT", &current())
+        && rest("DELETE", &if round < 5 { current() } else { "If-Match: *".to_owned() })
+        && race(nodes, &format!("SET NX {table} {name}"), |node| {
+            let mut redis = Resp::connect(&node.resp).unwrap();
+            redis.tell(&["SELECT", &format!("redis.{table}")]).unwrap();
+            let reply = redis.tell(&["SET", &name, &node.name, "NX"]).unwrap();
+            (!reply.starts_with('-')).then_some(reply == "+OK")
+        })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_concurrent_conditional_writes_wins() -> Result<()> {
     let (_cluster, nodes) = cluster().await?;
-    let rounds = |table| (0..10).map(move |round| (table, round));
-    for (table, round) in ["db0", "lww", "siblings"].into_iter().flat_map(rounds) {
-        let name = format!("key{round}");
-        let key = |node: &Node| Key::new(node, table, &name, "LOCAL_QUORUM");
-        let race = |method: &str, header: &str| {
-            let won = winners(&nodes, |node| {
-                let (status, _, body) = key(node).ask(method, header, &node.name)?;
-                anyhow::ensure!(matches!(status, 204 | 412), "{status} {body}");
-                Ok(status == 204)
-            });
-            assert_eq!(won.unwrap(), 1, "{method} {table} {name} {header}");
-        };
-        let current = || format!("If-Match: {}", key(&nodes[0]).expect("GET", "", "", 200));
-        race("PUT", "If-None-Match: *");
-        race("PUT", &current());
-        race("DELETE", &if round % 2 == 0 { current() } else { "If-Match: *".to_owned() });
-        let won = winners(&nodes, |node| {
-            let mut redis = Resp::connect(&node.resp)?;
-            redis.tell(&["SELECT", &format!("redis.{table}")])?;
-            Ok(redis.tell(&["SET", &name, &node.name, "NX"])? == "+OK")
-        });
-        assert_eq!(won?, 1, "SET NX {table} {name}");
+    for table in ["db0", "lww", "siblings"] {
+        let decided = (0..10).filter(|round| race_on_key(&nodes, table, *round)).count();
+        assert!(decided >= 7, "{table}: only {decided} of 10 rounds had no unknown outcome");
     }
     Ok(())
 }
