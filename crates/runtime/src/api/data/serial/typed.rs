@@ -82,7 +82,7 @@ impl SerialOps {
 fn without_index<T>(target: &Target, attempt: Attempt<T>) -> Result<T, RequestError> {
     match attempt {
         Attempt::Done(done) => Ok(done),
-        Attempt::NeedsIndex(_) | Attempt::Held(_) => Err(RequestError::Level {
+        Attempt::NeedsIndex(_) => Err(RequestError::Level {
             level: target.level(),
             why: "is not supported on collections",
         }),
