@@ -186,9 +186,9 @@ fn readers_see_whole_commands(clients: &mut [Client]) {
 
 fn readers_see_whole_commands_across_pages(clients: &mut [Client]) {
     // A page has 10,000 elements.
-    for part in 0..3 {
-        let fields: Vec<_> = (0..3_500).map(|n| format!("f{part}:{n} 0")).collect();
-        assert_eq!(clients[0].tell(&format!("HSET pages {}", fields.join(" "))), Integer(3_500));
+    for part in 0..21 {
+        let fields: Vec<_> = (0..500).map(|n| format!("f{part}:{n} 0")).collect();
+        assert_eq!(clients[0].tell(&format!("HSET pages {}", fields.join(" "))), Integer(500));
     }
     clients[0].tell("HSET pages a 0 z 0");
     while_writing(clients, (150, |n| format!("HSET pages a {n} z {n}")), |client| {

@@ -142,17 +142,13 @@ fn scores(args: Args<'_>, min: usize, max: usize) -> Result<Span, CommandError> 
 
 fn lex(args: Args<'_>, min: usize, max: usize) -> Result<Span, CommandError> {
     let bound = |n: usize| match args.get(n) {
-        [b'['] | [b'[', ..] => Ok(Bound::In(args.bytes(n).slice(1..))),
+        b"-" | b"+" => Ok(Bound::Open),
+        [b'[', ..] => Ok(Bound::In(args.bytes(n).slice(1..))),
         [b'(', ..] => Ok(Bound::Out(args.bytes(n).slice(1..))),
         _ => Err(CommandError::NotALexRange),
     };
-    match (args.get(min), args.get(max)) {
-        (b"+", _) | (_, b"-") => Ok(Span::Nothing),
-        (b"-", b"+") => Ok(Span::Lex(Bound::Open, Bound::Open)),
-        (b"-", _) => Ok(Span::Lex(Bound::Open, bound(max)?)),
-        (_, b"+") => Ok(Span::Lex(bound(min)?, Bound::Open)),
-        _ => Ok(Span::Lex(bound(min)?, bound(max)?)),
-    }
+    let span = Span::Lex(bound(min)?, bound(max)?);
+    Ok(if args.get(min) == b"+" || args.get(max) == b"-" { Span::Nothing } else { span })
 }
 
 /// How the two ends of a range are meant.
