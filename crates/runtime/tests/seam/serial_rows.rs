@@ -203,27 +203,30 @@ fn a_serial_expiry_applies_at_every_level() {
     }
 }
 
+/// Makes a key's value one byte longer, with as many compare-and-sets as that takes.
+async fn append(node: Arc<Node>, mut put: Put) {
+    let context = CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(5) };
+    loop {
+        let (table, key) = (put.table.clone(), put.item.key.clone());
+        let get = Get { table, key, consistency: put.consistency, with_context: true };
+        let Outcome::Got(seen) = node.call(context, Request::Get(get)).await.unwrap() else {
+            panic!("a get answers a get");
+        };
+        let longer = "x".repeat(seen.values.first().map_or(0, |it| it.value.len()) + 1);
+        (put.item.value, put.item.context) = (Some(longer.into()), seen.context);
+        if done(node.call(context, Request::Put(put.clone())).await.unwrap()).applied {
+            return;
+        }
+    }
+}
+
 #[test]
 fn fifty_clients_of_one_key_get_no_failures() {
     let cluster = two_dcs();
     for table in cluster.table_of_each_policy() {
-        let increment = async |client: u32| {
-            let node = client % 7 + 1;
-            loop {
-                let (name, key) = (table.name.clone(), "n".into());
-                let get = Get { table: name, key, consistency: Serial, with_context: true };
-                let Ok(Outcome::Got(seen)) = cluster.call(node, Request::Get(get)).await else {
-                    panic!("a read of {} failed", table.name);
-                };
-                let longer = "x".repeat(seen.values.first().map_or(0, |it| it.value.len()) + 1);
-                let mut put = table.put("n", &longer, Serial);
-                put.item.context = seen.context;
-                if done(cluster.call(node, Request::Put(put)).await.unwrap()).applied {
-                    return;
-                }
-            }
-        };
-        cluster.world.run(join_all((0..50).map(increment)));
+        let nodes = cluster.nodes.values().cycle().take(50);
+        let clients = nodes.map(|node| append(Arc::clone(node), table.put("n", "", Serial)));
+        cluster.world.run(join_all(clients.collect::<Vec<_>>()));
         table.shows(1, "n", Quorum, &[&"x".repeat(50)]);
     }
 }

@@ -78,7 +78,7 @@ impl SerialOps {
     }
 }
 
-/// No request on a whole key needs an index of its members, and only evaluation waits for holds.
+/// No request on a whole key needs an index of its members.
 fn without_index<T>(target: &Target, attempt: Attempt<T>) -> Result<T, RequestError> {
     match attempt {
         Attempt::Done(done) => Ok(done),
