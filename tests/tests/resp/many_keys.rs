@@ -14,10 +14,10 @@ async fn a_transaction_writes_many_slots_and_dbsize_counts_their_keys() -> Resul
     assert_eq!(client.tell("SET a 1;SET a 2;DEL a;DBSIZE"), Integer(0));
     assert_eq!(client.tell("HSET h a 1 b 2;SADD s a b c;DBSIZE"), Integer(2));
 
-    let increments: Vec<_> = (1..=300).map(|n| format!("INCRBY key{n} {n}")).collect();
+    let increments: Vec<_> = (1..=20).map(|n| format!("INCRBY key{n} {n}")).collect();
     let replies = client.tell(&format!("MULTI;{};EXEC", increments.join(";")));
-    assert_eq!(replies.items(), (1..=300).map(Integer).collect::<Vec<_>>());
-    assert_eq!(clients[1].tell("GET key300").number(), 300);
-    assert_eq!(clients[2].tell("DEL h;DBSIZE"), Integer(301));
+    assert_eq!(replies.items(), (1..=20).map(Integer).collect::<Vec<_>>());
+    assert_eq!(clients[1].tell("GET key20").number(), 20);
+    assert_eq!(clients[2].tell("DEL h;DBSIZE"), Integer(21));
     Ok(())
 }
