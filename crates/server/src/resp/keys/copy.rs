@@ -173,16 +173,33 @@ pub(super) async fn move_member(
         }
         let remove = change(&from, Operation::Remove(member.clone()));
         let insert = change(&to, Operation::Insert(member.clone()));
-        if guard == Guard::None {
-            by.call(remove).await?;
-            by.call(insert).await?;
-            return Ok(Reply::Integer(1));
-        }
-        let parts =
-            vec![guarded(place, &from, &guard, remove), guarded(place, &to, &Guard::None, insert)];
-        if by.transact_all(parts).await?.iter().all(|part| part.results.is_some()) {
+        if move_once(by, place, (&from, guard, remove), (&to, insert)).await? {
             return Ok(Reply::Integer(1));
         }
         by.back_off(&mut attempts).await?;
     }
+}
+
+/// Removes a member and inserts it elsewhere; `false` if the source has changed.
+async fn move_once(
+    by: &Asking<'_>,
+    place: &Place,
+    (from, guard, remove): (&Bytes, Guard, Request),
+    (to, insert): (&Bytes, Request),
+) -> Result<bool, CommandError> {
+    if guard != Guard::None {
+        let source = guarded(place, from, &guard, remove.clone());
+        let target = guarded(place, to, &Guard::None, insert.clone());
+        match by.transact_all(vec![source, target]).await {
+            Ok(parts) => return Ok(parts.iter().all(|part| part.results.is_some())),
+            // The batchlog takes no transactions until every node is upgraded.
+            Err(RequestError::InvalidArgument { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let is_removed = by.write_if_unchanged(place, (from, guard), vec![remove]).await?.is_some();
+    if is_removed {
+        by.call(insert).await?;
+    }
+    Ok(is_removed)
 }
