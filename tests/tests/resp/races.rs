@@ -132,7 +132,7 @@ impl Race {
                 client.tell(&on_key(self.rivals[n]))
             });
             let end = clients[2].tell(&on_key(self.after));
-            let holds = (self.holds)(&a, &b, &end);
+            let holds = !matches!(end, Value::Error(_)) && (self.holds)(&a, &b, &end);
             (!holds)
                 .then(|| format!("{:?} on {key} in {table}: {a:?}, {b:?}, {end:?}", self.rivals))
         })
