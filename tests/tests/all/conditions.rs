@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use meridian_tests::sockets::{Resp, http};
-use meridian_tests::{Cluster, Node};
+use meridian_tests::{Cluster, Node, PATIENCE};
 
 /// The tables of the keyspace `redis` and their policies. `db0` is typed.
 const TABLES: [(&str, &str); 3] =
@@ -34,7 +34,14 @@ impl Key {
     /// Returns the status, the entity tag and the body.
     fn ask(&self, method: &str, headers: &str, body: &str) -> Result<(u16, String, String)> {
         let request = format!("{method} {}\r\n{headers}", self.path);
-        let (status, head, body) = http(&self.address, &request, body)?;
+        let started = std::time::Instant::now();
+        let (status, head, body) = loop {
+            let response = http(&self.address, &request, body)?;
+            // An overloaded node has applied nothing.
+            if response.0 != 429 || started.elapsed() > PATIENCE {
+                break response;
+            }
+        };
         let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap_or_default();
         Ok((status, tag.to_owned(), body))
     }
