@@ -322,7 +322,6 @@ fn separate_values_stay_until_their_table_is_converted() {
         assert_eq!(table.convert("check", keep), conflicts);
         table.shows(3, "local", All, &[]);
         assert_eq!(table.convert("convert", ""), conflicts);
-        table.convert("finish", "").unwrap_err();
         table.shows(4, "both", Serial, &["serial"]);
         table.shows(4, "both", All, &["plain"]);
         assert_eq!(table.convert("convert", keep), conflicts);

@@ -254,12 +254,12 @@ impl Proposer {
                     KeyEvent::NodeDown { node }
                 }
             };
-            // No quorum can have promised anything, so nothing was proposed.
             let is_empty = all - not_ready.len() < quorum;
             // The group needs the acceptors that have not joined, because others do not answer.
             let is_short = !not_ready.is_empty()
                 && (event == KeyEvent::TimePassed || all - not_ready.union(&down).count() < quorum);
-            if is_empty || is_short && !proposed && key.row != CATALOG_ROW {
+            // After a proposal, only the machine knows whether the write may have been decided.
+            if !proposed && (is_empty || is_short && key.row != CATALOG_ROW) {
                 return Ended::NotBegun;
             }
             proposer.step(event, self.env.now(), &mut out);
