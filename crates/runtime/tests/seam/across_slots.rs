@@ -105,7 +105,7 @@ fn hundreds_of_parts_get_their_own_replies() {
 fn concurrent_transactions_and_commands_have_one_order() {
     let cluster = typed(4);
     let reversed: Vec<_> = KEYS.into_iter().rev().collect();
-    let order = |n: u32| if n % 2 == 0 { &KEYS[..] } else { &reversed[..] };
+    let order = |n: u32| if n.is_multiple_of(2) { &KEYS[..] } else { &reversed[..] };
     let all = (0..8).map(|n| run_all(&cluster, n % 4 + 1, increments(order(n), 1)));
     let single = (0..8).map(|n| cluster.call(n % 4 + 1, increment("c", 1)));
     let (all, single) = cluster.world.run(futures::future::join(join_all(all), join_all(single)));

@@ -77,8 +77,8 @@ fn reads_beside_constant_writes_are_whole_and_monotonic() {
     let cluster = with_hash(4);
     let writing = keep_writing(&cluster, 1, |n| set_both(n, LocalQuorum));
     let mut newest = 0;
-    for round in 0..40 {
-        let part = if round % 2 == 0 { WHOLE } else { fields(&["a", "b"]) };
+    for round in 0..40_u32 {
+        let part = if round.is_multiple_of(2) { WHOLE } else { fields(&["a", "b"]) };
         let seen = numbers(&cluster, round / 2 % 4 + 1, read(part, LocalQuorum));
         assert!(seen.len() == 2 && seen[0] == seen[1], "round {round} saw {seen:?}");
         assert!(seen[0] >= newest, "round {round} saw {seen:?} after {newest}");

@@ -133,7 +133,7 @@ impl Stager {
                 now >= part.until
                     || part.coordinator != me && !self.cluster.is_alive(part.coordinator)
             };
-            let abandoned: Vec<Box<Part>> = {
+            let abandoned: Vec<_> = {
                 let mut parts = self.parts.lock();
                 let taken =
                     parts.extract_if(.., |_, part| part.as_deref().is_some_and(is_abandoned));
