@@ -129,12 +129,14 @@ fn all_left(oracle: &Oracle, key: Key) -> Option<BTreeMap<Dot, Left>> {
     mints.sort_by_key(|mint| (mint.stamp, mint.dot));
     let mut left: BTreeMap<Dot, Left> = BTreeMap::new();
     for mint in mints {
-        let (context, write) = (mint.context.as_ref()?, oracle.write(mint.write?)?);
+        let context = mint.context.as_ref()?;
         let mut own = Left::default();
         left.iter().filter(|(dot, _)| context.contains(**dot)).for_each(|(_, seen)| own.join(seen));
-        match write.kind {
-            WriteKind::Add(_) => drop(own.held.insert(mint.dot)),
-            _ => own.deleted.clone_from(&own.held),
+        match mint.write.and_then(|name| oracle.write(name)).map(|write| write.kind) {
+            Some(WriteKind::Add(_)) => drop(own.held.insert(mint.dot)),
+            Some(_) => own.deleted.clone_from(&own.held),
+            // The collector rewrote the row, which must not change the number.
+            None => {}
         }
         left.insert(mint.dot, own);
     }

@@ -163,3 +163,9 @@ pub(super) fn may_have_ended(oracle: &Oracle, write: &Write, at: Micros) -> bool
     let latest = NodeClock::default().wall(at).plus(oracle.setting().skew_ms);
     ends(oracle, write).is_some_and(|ends| ends <= latest)
 }
+
+/// Whether a deadline of a typed key had passed at a moment, by the clock of any node.
+pub(super) fn deadline_passed(oracle: &Oracle, key: Key, at: Micros) -> bool {
+    let latest = NodeClock::default().wall(at).plus(oracle.setting().skew_ms);
+    oracle.writes_of(key.head()).any(|it| matches!(it.kind, WriteKind::End(end) if end <= latest))
+}

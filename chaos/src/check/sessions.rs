@@ -18,13 +18,13 @@ use std::collections::BTreeMap;
 use meridian_crdt::typed::Kind;
 use meridian_types::{ConflictPolicy, Hlc};
 
-use super::reads::{Read, Reads, Sight, may_have_ended, sight};
+use super::reads::{Read, Reads, Sight, deadline_passed, may_have_ended, sight};
 use super::{Invariant, Report, Violation};
 use crate::history::{
     Answer, Ask, Attempt, Final, Key, KeyRow, Observation, Oracle, SessionId, Sure, What,
     WriteAnswer, WriteKind, WriteName,
 };
-use crate::sim::{Micros, NodeClock};
+use crate::sim::Micros;
 
 const NAME: &str = "sessions";
 
@@ -224,12 +224,6 @@ fn follows_reads(
         }
     }
     Ok(())
-}
-
-/// Whether a deadline of a typed key had passed at a moment, by the clock of any node.
-fn deadline_passed(oracle: &Oracle, key: Key, at: Micros) -> bool {
-    let latest = NodeClock::default().wall(at).plus(oracle.setting().skew_ms);
-    oracle.writes_of(key.head()).any(|it| matches!(it.kind, WriteKind::End(end) if end <= latest))
 }
 
 /// A write of a session wins over what the session knew, or takes it away.

@@ -13,7 +13,7 @@ use meridian_crdt::Dot;
 use meridian_types::{ConflictPolicy, NodeId};
 
 use super::convergence::{only_the_lost_knew, shown};
-use super::reads::ends;
+use super::reads::{deadline_passed, ends};
 use super::{Invariant, Report, Violation};
 use crate::history::{Final, Key, Mint, Oracle, Sure, VnodeState, WriteKind};
 
@@ -82,7 +82,8 @@ fn check(
                     BTreeSet::from([mint.dot]),
                 ));
             }
-            (false, Sure::No) if lives(oracle, mint) => {
+            // An expired typed entry is dropped without a write. `ends` checks that it had expired.
+            (false, Sure::No) if lives(oracle, mint) && !deadline_passed(oracle, key, end.at) => {
                 return Err(violation("no sibling is lost", BTreeSet::from([mint.dot])));
             }
             (false, Sure::No) => {}
