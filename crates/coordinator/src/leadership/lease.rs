@@ -15,13 +15,17 @@ pub struct Lease {
     until: Millis,
     /// A candidate that was refused. The lease is not renewed while it waits, so it cannot starve.
     successor: Option<NodeId>,
+    /// The node from which this replica took its own lease, and when that node's lease would have
+    /// ended. Until it answers, it may still be evaluating.
+    predecessor: Option<(NodeId, Millis)>,
     /// Counts the changes of the holder.
     term: u64,
 }
 
 impl Lease {
     /// Grants or renews the lease, unless another node holds it. The replica `me` gives up its own
-    /// lease at once, and takes it at once: its own clock covers everything that it has evaluated.
+    /// lease at once, because its clock covers everything that it has evaluated. It also takes it at
+    /// once, but must then hear from its [`Self::predecessor`].
     pub fn request(&mut self, candidate: NodeId, me: NodeId, now: Millis) -> bool {
         self.expire(now);
         match self.holder {
@@ -30,9 +34,24 @@ impl Lease {
                 self.successor.get_or_insert(candidate);
                 return false;
             }
-            _ => self.pass_to(Some(candidate), now),
+            holder => {
+                let predecessor = holder.filter(|_| candidate == me).map(|it| (it, self.until));
+                self.pass_to(Some(candidate), now);
+                self.predecessor = predecessor;
+            }
         }
         true
+    }
+
+    /// The previous leader, if it has not handed over yet and its lease has not ended.
+    #[must_use]
+    pub fn predecessor(&self, now: Millis) -> Option<NodeId> {
+        self.predecessor.filter(|(_, until)| now < *until).map(|(node, _)| node)
+    }
+
+    /// Notes that the predecessor has answered a probe that was sent in this term.
+    pub fn handed_over(&mut self, term: u64) {
+        self.predecessor.take_if(|_| self.term == term);
     }
 
     /// Notes a group from a leader that did not ask this replica first.
@@ -48,6 +67,7 @@ impl Lease {
     /// Ends the lease and the candidacy of a node that has become unreachable.
     pub fn release(&mut self, node: NodeId, now: Millis) {
         self.successor.take_if(|successor| *successor == node);
+        self.predecessor.take_if(|(predecessor, _)| *predecessor == node);
         if self.holder == Some(node) {
             self.pass_to(self.successor, now);
         }
@@ -81,6 +101,7 @@ impl Lease {
     }
 
     fn pass_to(&mut self, holder: Option<NodeId>, from: Millis) {
-        *self = Self { holder, until: from.plus(LEASE_MS), successor: None, term: self.term + 1 };
+        let (until, term) = (from.plus(LEASE_MS), self.term + 1);
+        *self = Self { holder, until, successor: None, predecessor: None, term };
     }
 }

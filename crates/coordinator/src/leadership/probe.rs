@@ -21,6 +21,8 @@ pub struct ProbeRound {
     clocks: Vec<(NodeId, Arc<VnodeClock>)>,
     refusals: Refusals,
     is_contested: bool,
+    /// A replica whose answer is awaited even if the others are enough for the level.
+    wanted: Option<NodeId>,
 }
 
 impl ProbeRound {
@@ -36,7 +38,20 @@ impl ProbeRound {
             }
         }
         let (clocks, refusals) = (Vec::new(), Refusals::default());
-        Self { level: plan.level, replicas, asks, clocks, refusals, is_contested: false }
+        Self {
+            level: plan.level,
+            replicas,
+            asks,
+            clocks,
+            refusals,
+            is_contested: false,
+            wanted: None,
+        }
+    }
+
+    /// Keeps the round pending until this replica answers, if it was asked.
+    pub fn wait_for(&mut self, node: Option<NodeId>) {
+        self.wanted = node;
     }
 
     /// Takes a request to send now: the replica, and the epoch that the request carries.
@@ -77,7 +92,11 @@ impl ProbeRound {
     /// Whether more answers are needed and can still arrive.
     #[must_use]
     pub fn is_pending(&self) -> bool {
-        self.replicas.tally.verdict() == Verdict::Pending
+        match self.replicas.tally.verdict() {
+            Verdict::Pending => true,
+            Verdict::Met => self.wanted.is_some_and(|node| self.replicas.asked_for(node).is_some()),
+            Verdict::Unreachable => false,
+        }
     }
 
     /// Whether a replica refused because another node holds its lease. A later round may succeed.

@@ -139,6 +139,18 @@ fn a_replica_hands_over_its_own_lease_at_once() {
 }
 
 #[test]
+fn a_replica_that_takes_its_lease_back_must_hear_from_the_previous_leader() {
+    let mut lease = Lease::default();
+    assert!(lease.request(B, A, Millis(0)) && lease.request(A, A, Millis(1)));
+    assert_eq!(lease.predecessor(Millis(2)), Some(B));
+    assert_eq!(lease.predecessor(Millis(LEASE_MS)), None);
+    lease.handed_over(lease.term() - 1);
+    assert_eq!(lease.predecessor(Millis(2)), Some(B), "that answer was from an earlier term");
+    lease.handed_over(lease.term());
+    assert_eq!(lease.predecessor(Millis(2)), None);
+}
+
+#[test]
 fn the_lease_of_an_unreachable_holder_ends_at_once() {
     let mut lease = Lease::default();
     lease.heard_from(A, C, Millis(0));

@@ -111,8 +111,14 @@ impl Leadership {
             let peer = self.cluster.peers().get(node);
             peer.is_some_and(|peer| peer.silence.is_stalled() || peer.is_stopping())
         };
-        let doubtful =
-            |node| is_unresponsive(node) || self.replica.is_doubtful(node, keyspace, vnode, class);
+        // Coordinators learn of a rebuild at different times, and would choose different leaders.
+        // Where the leader probes, it refuses by itself while it is rebuilding.
+        let probes = class != ReadClass::One && self.cluster.all_upgraded();
+        let doubtful = |node| {
+            is_unresponsive(node)
+                || self.cluster.is_suspect(node)
+                || !probes && self.replica.is_doubtful(node, keyspace, vnode, class)
+        };
         let (alive, topology) = (|node| self.cluster.is_alive(node), self.cluster.topology());
         let replicas = table.keyspace.placement.replicas(vnode);
         Ok(leaders(level, self.env.dc(), replicas, alive, doubtful, topology)?.into_vec())
@@ -254,17 +260,20 @@ impl Leadership {
         lease_ms: Option<u64>,
     ) -> Result<bool, RequestError> {
         let ((keyspace, vnode), me, started) = (turn.vnode, self.env.id(), self.env.now());
-        let (leads, mut takes_over) = (lease_ms.is_some(), false);
+        let (leads, mut takes_over, mut predecessor) = (lease_ms.is_some(), false, None);
         let term = leads.then(|| {
             self.vnodes.with(turn.vnode, |led| {
                 takes_over = !led.lease.is_held_by(me, started);
                 led.lease.request(me, me, started);
+                predecessor = led.lease.predecessor(started);
                 led.lease.term()
             })
         });
         // The previous leader hands over at once, whereas the others wait for its lease to end.
         let plan = self.read_coordinator.plan_read(table, vnode, read_at)?;
-        let mut round = ProbeRound::start(&plan, |node| takes_over && self.cluster.is_near(node));
+        let also = |node| predecessor == Some(node) || takes_over && self.cluster.is_near(node);
+        let mut round = ProbeRound::start(&plan, also);
+        round.wait_for(predecessor);
         let class = ReadClass::of(read_at);
         let probe = Probe { keyspace, vnode, class, epoch: turn.epoch, leads, needs: None };
         let call = budget.left(started);
@@ -275,11 +284,17 @@ impl Leadership {
             clocks => clocks?,
         };
         clocks.retain(|(node, _)| *node != me);
+        if predecessor.is_some_and(|predecessor| clocks.iter().all(|it| it.0 != predecessor)) {
+            return Ok(false);
+        }
         let deadline = started.plus(millis(call.timeout));
         for (node, clock) in &clocks {
             if !self.catch_up.reach(keyspace, vnode, &writes_of(clock), *node, deadline).await {
                 return Ok(false);
             }
+        }
+        if let Some(term) = predecessor.and(term) {
+            self.vnodes.with(turn.vnode, |led| led.lease.handed_over(term));
         }
         turn.clocks = clocks.into_iter().map(|(_, clock)| clock).collect();
         turn.lease = term.zip(lease_ms.map(|valid| started.plus(valid)));

@@ -66,6 +66,7 @@ impl Prober {
                     Either::Left((answer, _)) => answer,
                     Either::Right(_) => {
                         hedge_at = None;
+                        round.wait_for(None);
                         if self.read_coordinator.may_hedge(round.awaited(), self.env.now()) {
                             round.hedge();
                         }
