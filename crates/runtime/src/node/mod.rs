@@ -171,6 +171,7 @@ impl Node {
         }
         // No reply or timer can reach the waiting requests any more.
         self.subsystems.rpc.in_flight().close();
+        self.subsystems.serial_upkeep.end_rounds();
         self.subsystems.hints.stopped().await;
         self.subsystems.operations.drain().await;
         let store = self.subsystems.store.clone();
@@ -209,6 +210,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         // A task that waits for a request keeps the request table alive, and would wait forever.
         self.subsystems.rpc.in_flight().close();
+        self.subsystems.serial_upkeep.end_rounds();
     }
 }
 

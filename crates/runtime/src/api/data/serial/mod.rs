@@ -67,7 +67,7 @@ impl SerialOps {
         row_reader: Arc<RowReader>,
     ) -> Self {
         Self {
-            queues: queue::Queues::default(),
+            queues: queue::Queues::new(),
             env,
             store,
             cluster,

@@ -2,11 +2,13 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::FutureExt;
+use futures::future::{Either, Shared, select};
 use meridian_crdt::Context;
 use meridian_register::Scope;
 use meridian_service::{CallContext, RequestError};
@@ -63,13 +65,30 @@ impl Job {
 type Name = (TableId, Scope, Bytes);
 
 /// The waiting requests of each key that has a running task. Admission control bounds them.
-#[derive(Default)]
 pub(super) struct Queues {
     waiting: Mutex<BTreeMap<Name, VecDeque<Job>>>,
     numbers: AtomicU64,
+    /// Dropping the sender completes `closed`.
+    open: Mutex<Option<oneshot::Sender<()>>>,
+    closed: Shared<oneshot::Receiver<()>>,
 }
 
 impl Queues {
+    pub(super) fn new() -> Self {
+        let (open, closed) = oneshot::channel();
+        Self {
+            waiting: Mutex::default(),
+            numbers: AtomicU64::default(),
+            open: Mutex::new(Some(open)),
+            closed: closed.shared(),
+        }
+    }
+
+    /// Ends every key's task, now and later. Unsettled dots stay held, as after a crash.
+    pub(super) fn close(&self) {
+        drop(self.open.lock().take());
+    }
+
     /// Returns whether the key needs a task.
     fn push(&self, name: Name, job: Job) -> bool {
         let mut waiting = self.waiting.lock();
@@ -124,7 +143,7 @@ impl SerialOps {
         let job = Job { number, trace: context.id, deadline, write, is_proposed: false, reply };
         if self.queues.push(name.clone(), job) {
             let (name, target) = (name.clone(), target.clone());
-            self.spawn(|this| this.run_rounds(name, target));
+            self.spawn(|this| this.run_until_closed(name, target));
         }
         let answer = match select(answer, self.env.sleep(deadline)).await {
             Either::Left((answer, _)) => answer,
@@ -137,9 +156,16 @@ impl SerialOps {
         answer.unwrap_or_else(|_ended| Err(target.relabel(RequestError::Stopping, writes)))
     }
 
-    async fn run_rounds(self: Arc<Self>, name: Name, mut target: Target) {
+    async fn run_until_closed(self: Arc<Self>, name: Name, target: Target) {
+        let rounds = pin!(self.run_rounds(&name, target));
+        if let Either::Left(_) = select(self.queues.closed.clone(), rounds).await {
+            self.queues.waiting.lock().remove(&name);
+        }
+    }
+
+    async fn run_rounds(self: &Arc<Self>, name: &Name, mut target: Target) {
         let mut batch = Batch::default();
-        while self.queues.fill(&name, &mut batch) {
+        while self.queues.fill(name, &mut batch) {
             let now = self.env.now();
             let first = batch.jobs.iter().min_by_key(|job| job.deadline);
             let (id, deadline) = first.map_or_else(

@@ -46,6 +46,11 @@ impl SerialUpkeep {
         Self { registers, health, reconfiguration, serial, reads }
     }
 
+    /// Ends the running rounds, which would otherwise keep the store open.
+    pub(crate) fn end_rounds(&self) {
+        self.serial.queues.close();
+    }
+
     /// Collects registers for the node's lifetime.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
