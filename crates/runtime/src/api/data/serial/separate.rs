@@ -14,7 +14,7 @@ use super::SerialOps;
 use super::round::corrupt;
 use super::target::Target;
 use crate::env::millis;
-use crate::load::Budget;
+use crate::load::{Budget, Forwarded};
 use crate::paxos::{Cell, DecidedWrite, Edit, Mode, Needs, SerialKey};
 
 /// How long after its start a node waits to learn the versions of its peers.
@@ -37,6 +37,7 @@ impl SerialOps {
         self: &Arc<Self>,
         budget: &Budget,
         target: &Target,
+        forwarded: Forwarded,
     ) -> Result<bool, RequestError> {
         let patience = millis(budget.left(self.env.now()).timeout) / 2;
         let until = self.env.now().plus(patience);
@@ -53,6 +54,11 @@ impl SerialOps {
         let table = target.table.def.id;
         if !target.table.is_typed() {
             return Ok(self.modes.of(table) == Some(Mode::Separate));
+        }
+        // Only requests for the rows are forwarded. One of them is a conversion's copy, whose
+        // separate value still exists.
+        if forwarded == Forwarded::Yes {
+            return Ok(false);
         }
         // A typed key's round does not meet its separate register, so the marks must be complete.
         let separate = self.separate_target(target)?;

@@ -107,7 +107,7 @@ impl SerialOps {
             write_id.get_or_insert_with(|| WriteId(self.env.fresh_uuid()));
         }
         // The table suggests where the value is, and the register's format has the last word.
-        let mut is_separate = self.may_be_separate(budget, target).await?;
+        let mut is_separate = self.may_be_separate(budget, target, forwarded).await?;
         loop {
             let served = match is_separate {
                 true => self.serve_separate(budget, target, request.clone()).await?,
