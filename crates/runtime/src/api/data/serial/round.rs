@@ -17,6 +17,7 @@ use super::SerialOps;
 use super::plan::{Changed, Plan, Step};
 use super::queue::{Answer, Job};
 use super::rows::{Deltas, Snapshot};
+use super::state::State;
 use super::target::Target;
 use crate::load::Budget;
 use crate::paxos::{DecidedWrite, Needs, SerialError};
@@ -33,6 +34,8 @@ pub(super) struct Batch {
     /// The dots of the last decision that this task committed. The context of a read may lack them
     /// if a later write has replaced them.
     committed: Context,
+    /// The key's state after the previous round, if that round answered its requests.
+    latest: Option<State>,
 }
 
 /// A round's evaluated requests.
@@ -82,6 +85,9 @@ impl SerialOps {
         }
         let timeout = std::time::Duration::from_millis(deadline.since(now));
         let context = CallContext { id, timeout };
+        if batch.expects_no_change(self.env.wall()) {
+            return self.answer_at_rest(&context, target, batch).await;
+        }
         let budget = Budget::new(&context, now);
         let cell = OnceLock::new();
         let (id, change) = (WriteId(self.env.fresh_uuid()), Propose(&cell));
@@ -127,6 +133,26 @@ impl SerialOps {
                 Err(self.serial_error(target, error))
             }
         }
+    }
+
+    /// Answers reads and failed conditions without a ballot, which would cost two syncs and send
+    /// concurrent reads into the next round. Leaves the requests in the batch if they need one.
+    async fn answer_at_rest(
+        self: &Arc<Self>,
+        context: &CallContext,
+        target: &Target,
+        batch: &mut Batch,
+    ) -> Result<(), RequestError> {
+        let Some((snapshot, Some(last))) = self.read_at_rest(context, target).await? else {
+            return Ok(());
+        };
+        let mut writes = batch.jobs.iter().filter_map(|job| job.write.as_ref());
+        let has_retry = writes.any(|write| last.stamp_of(write.id).is_some());
+        if !has_retry && let Some(steps) = batch.refusals(snapshot.state.clone(), snapshot.now) {
+            let (snapshot, write) = (Arc::new(snapshot), DecidedWrite::default());
+            batch.answer(&Proposal { snapshot, steps, ids: Vec::new(), write });
+        }
+        Ok(())
     }
 
     /// Continues after a round that decided the register's previous value again.
@@ -208,6 +234,21 @@ impl SerialOps {
 }
 
 impl Batch {
+    /// Whether the previous round's result suggests that no request changes the key. It suggests
+    /// that once, so a ballot follows a wrong guess.
+    fn expects_no_change(&mut self, now: Millis) -> bool {
+        let latest = self.latest.take().filter(|_| self.unsettled.is_empty());
+        latest.is_some_and(|state| self.refusals(state, now).is_some())
+    }
+
+    /// The results of the writes, if none of them changes this state.
+    fn refusals(&self, state: State, now: Millis) -> Option<Vec<Result<Step, RequestError>>> {
+        let mut plan = Plan::new(state, now);
+        let writes = self.jobs.iter().filter_map(|job| job.write.as_ref());
+        let steps = writes.map(|write| plan.step(write, Hlc::ZERO)).collect();
+        (plan.changed == Changed::Nothing).then_some(steps)
+    }
+
     fn leave_unsettled(&mut self, proposal: &Proposal) {
         self.unsettled.push(proposal.write.deltas.clone());
         for job in &mut self.jobs {
@@ -219,7 +260,9 @@ impl Batch {
     /// Answers every request of a round that is committed. Reads come before its writes.
     fn answer(&mut self, proposal: &Proposal) {
         let mut steps = proposal.steps.iter().cloned();
-        let stored = proposal.steps.iter().flatten().last().map(|step| step.after.stamp);
+        let after = proposal.steps.iter().flatten().last().map(|step| &step.after);
+        let stored = after.map(|state| state.stamp);
+        self.latest = Some(after.unwrap_or(&proposal.snapshot.state).clone());
         for job in self.jobs.drain(..) {
             let step = job.write.as_ref().and_then(|_| steps.next());
             let written = |step: Step| {

@@ -134,8 +134,10 @@ impl SerialOps {
         if write.is_none()
             && can_read
             && forwarded == Forwarded::No
-            && let Some(answer) = self.read_at_rest(&budget.left(self.env.now()), target).await?
+            && let Some((snapshot, last)) =
+                self.read_at_rest(&budget.left(self.env.now()), target).await?
         {
+            let answer = last.map_or(Answer::Separate, |_| Answer::Read(Arc::new(snapshot)));
             return self.reply(target, request, answer).await;
         }
         self.propose_somewhere(budget, target, request, write, forwarded).await
@@ -202,12 +204,13 @@ impl SerialOps {
         nodes
     }
 
-    /// Reads without a ballot. `None` means that a write is in flight, so a round is needed.
-    async fn read_at_rest(
+    /// Reads the rows and, unless the value is separate, the last decision without a ballot. `None`
+    /// means that a write is in flight, so a round is needed.
+    pub(super) async fn read_at_rest(
         self: &Arc<Self>,
         context: &CallContext,
         target: &Target,
-    ) -> Result<Option<Answer>, RequestError> {
+    ) -> Result<Option<(Snapshot, Option<DecidedWrite>)>, RequestError> {
         let register = async { Ok(self.proposer.read_at_rest(context, &target.key).await) };
         let both = try_join(register, self.snapshot(context, target)).await;
         let (register, snapshot) = match both {
@@ -216,10 +219,8 @@ impl SerialOps {
             Err(error) => return Err(target.relabel(error, false)),
         };
         let Some((value, revision)) = register else { return Ok(None) };
-        Ok(match DecidedWrite::of(value.as_ref(), revision).map_err(super::round::corrupt)? {
-            None => Some(Answer::Separate),
-            Some(last) => snapshot.covers(&last).then(|| Answer::Read(Arc::new(snapshot))),
-        })
+        let last = DecidedWrite::of(value.as_ref(), revision).map_err(super::round::corrupt)?;
+        Ok(last.as_ref().is_none_or(|last| snapshot.covers(last)).then_some((snapshot, last)))
     }
 
     /// The write that a request asks for; `None` for a read.
