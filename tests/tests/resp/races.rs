@@ -190,8 +190,9 @@ fn readers_see_whole_commands_across_pages(clients: &mut [Client]) {
         let fields: Vec<_> = (0..500).map(|n| format!("f{part}:{n} 0")).collect();
         assert_eq!(clients[0].tell(&format!("HSET pages {}", fields.join(" "))), Integer(500));
     }
-    clients[0].tell("HSET pages a 0 z 0");
-    while_writing(clients, (150, |n| format!("HSET pages a {n} z {n}")), |client| {
+    // Fields are ordered by the length of their names, so these two are on different pages.
+    clients[0].tell("HSET pages a 0 the-last-field 0");
+    while_writing(clients, (150, |n| format!("HSET pages a {n} the-last-field {n}")), |client| {
         let reply = client.tell("HVALS pages");
         let values = reply.items();
         assert_eq!((values.len(), &values[0]), (10_502, &values[10_501]));
