@@ -72,7 +72,12 @@ impl SlotCalls<'_> {
                     Err(error) if is_fault(&error) => return Err(error),
                     result => result,
                 };
-                (has_written, idle) = (has_written || writes && result.is_ok(), 0);
+                // A pop from an empty key, or a change whose condition failed, ran no steps.
+                let had_effect = match &result {
+                    Ok(Outcome::Changed(done)) => !done.steps.is_empty(),
+                    other => other.is_ok(),
+                };
+                (has_written, idle) = (has_written || writes && had_effect, 0);
                 // The command drops a read whose result it no longer needs.
                 let _ = sender.send(result);
             }
@@ -242,6 +247,13 @@ mod tests {
         let replies = run(&["SADD a m", "FLUSHDB", "SADD b m"], answers).unwrap();
         assert!(replies[0].starts_with(b"-WRONGTYPE") && replies[1].starts_with(b"-ERR"));
         assert_eq!(replies[2], ":1\r\n");
+    }
+
+    #[test]
+    fn a_command_that_fails_after_an_empty_pop_is_a_reply() {
+        let nothing = Ok(Outcome::Changed(ChangeOutcome::default()));
+        let replies = run(&["ZMPOP 2 a b MIN"], vec![nothing, Err(Mistyped::OtherKind.into())]);
+        assert!(replies.unwrap()[0].starts_with(b"-WRONGTYPE"));
     }
 
     #[test]

@@ -46,6 +46,10 @@ pub(super) fn hincrby(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
 
 pub(super) fn hincrbyfloat(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let by = float(args.get(3)).ok_or(CommandError::NotAFloat)?;
+    // Unlike `INCRBYFLOAT`, Redis checks this before the type of the key.
+    if by.is_infinite() {
+        return Err(CommandError::Refused("value is NaN or Infinity".to_owned()));
+    }
     edit(desk, args.bytes(1), Some(args.bytes(2)), Edit::Add(by))
 }
 
