@@ -35,7 +35,8 @@ impl Keys {
 
     fn collecting(replicas: u8) -> Self {
         let (dcs, replication) = ([(DcId(1), "dc", 3)], [("dc", replicas)]);
-        let mut cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::default());
+        // Only durable writes are collected, and this world has no thread for the periodic sync.
+        let mut cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::Always);
         create(&cluster);
         cluster.world.pass(30_000);
         cluster.collects = true;
