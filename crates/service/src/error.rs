@@ -270,7 +270,22 @@ impl ErrorCode {
     ];
 }
 
+/// The end of the message of [`RequestError::not_upgraded`].
+const NOT_UPGRADED: &str = " must be upgraded to run transactions";
+
 impl RequestError {
+    /// The refusal of a transaction whose replica still runs the first release. It has no effect.
+    #[must_use]
+    pub fn not_upgraded(level: ConsistencyLevel, node: &dyn fmt::Display) -> Self {
+        Self::Failed { level, acks: Vec::new(), why: format!("{node}{NOT_UPGRADED}"), write: false }
+    }
+
+    /// Whether this is [`Self::not_upgraded`]. The replica still serves single requests.
+    #[must_use]
+    pub fn is_not_upgraded(&self) -> bool {
+        matches!(self, Self::Failed { why, write: false, .. } if why.ends_with(NOT_UPGRADED))
+    }
+
     /// The error's stable code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {

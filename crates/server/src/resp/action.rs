@@ -53,8 +53,9 @@ pub(super) enum Work {
     Watch(Vec<Arc<Watched>>),
     /// The commands between `MULTI` and `EXEC`.
     Exec(Box<Exec>),
-    /// Consecutive writes of a pipeline to these keys of one slot. They travel as one transaction.
-    Series(Vec<Said>, Vec<Bytes>),
+    /// Consecutive writes of a pipeline to these keys of one slot. They travel as one transaction,
+    /// or their work runs separately if the slot has no upgraded replica.
+    Series(Vec<Said>, Vec<Bytes>, Vec<Self>),
     /// Changes an expiry if the present one allows it.
     TouchIf(Touch, TouchRule),
     /// A page of keys.
@@ -236,7 +237,7 @@ impl Work {
             Self::Exec(exec) => exec.each_key(&mut see),
             Self::Swap(put) => see(&put.item.key),
             Self::Watch(watched) => watched.iter().for_each(|watched| see(&watched.key)),
-            Self::Delete { keys, .. } | Self::Series(_, keys) => keys.iter().for_each(see),
+            Self::Delete { keys, .. } | Self::Series(_, keys, _) => keys.iter().for_each(see),
             Self::TouchIf(touch, _) => see(&touch.key),
             Self::Scan(..)
             | Self::Keys(..)

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::action::is_write;
 use super::error::CommandError;
 use super::interpreter::SlotCalls;
 use super::keys::Place;
@@ -130,6 +131,37 @@ pub(super) struct Caller<'a> {
     pub(super) is_pinned: bool,
 }
 
+impl Caller<'_> {
+    async fn call(&self, request: Request) -> Result<Outcome, RequestError> {
+        match self.session {
+            Some(session) if request.may_be_in_session() => {
+                let call = |tokens| async move {
+                    let inside = in_session(Some(tokens), request);
+                    self.front.call(self.context, inside).await.map(apart)
+                };
+                Box::pin(session.around(call)).await
+            }
+            _ => self.front.call(self.context, request).await,
+        }
+    }
+
+    async fn transact(
+        &self,
+        mut transaction: Transaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let Self { front, context, session, is_pinned } = *self;
+        transaction.with_versions |= is_pinned && transaction.read_only;
+        let Some(session) = session else { return front.transact(context, transaction).await };
+        let call = |tokens| async move {
+            transaction.session = Some(tokens);
+            let mut outcome = front.transact(context, transaction).await?;
+            let token = outcome.session.take();
+            Ok((outcome, token))
+        };
+        Box::pin(session.around(call)).await
+    }
+}
+
 /// See the module.
 #[derive(Clone, Copy)]
 pub(super) enum Asking<'a> {
@@ -204,16 +236,7 @@ impl<'a> Asking<'a> {
         {
             return Box::pin(self.read_in_transaction(&place, key, request)).await;
         }
-        match caller.session {
-            Some(session) if request.may_be_in_session() => {
-                let call = |tokens| async move {
-                    let inside = in_session(Some(tokens), request);
-                    caller.front.call(caller.context, inside).await.map(apart)
-                };
-                Box::pin(session.around(call)).await
-            }
-            _ => caller.front.call(caller.context, request).await,
-        }
+        caller.call(request).await
     }
 
     async fn read_in_transaction(
@@ -240,21 +263,37 @@ impl<'a> Asking<'a> {
         }
     }
 
-    /// Runs one transaction.
+    /// Runs one transaction. If its keys have no upgraded replica, requests that depend on no key
+    /// version run one by one.
     pub(super) async fn transact(
         &self,
-        mut transaction: Transaction,
+        transaction: Transaction,
     ) -> Result<TransactionOutcome, RequestError> {
-        let Caller { front, context, session, is_pinned } = *self.caller()?;
-        transaction.with_versions |= is_pinned && transaction.read_only;
-        let Some(session) = session else { return front.transact(context, transaction).await };
-        let call = |tokens| async move {
-            transaction.session = Some(tokens);
-            let mut outcome = front.transact(context, transaction).await?;
-            let token = outcome.session.take();
-            Ok((outcome, token))
+        let (caller, level) = (self.caller()?, transaction.consistency);
+        let uses_versions = transaction.with_versions || !transaction.watched.is_empty();
+        let requests = match &transaction.program {
+            Program::Requests(requests) if !uses_versions => Some(requests.clone()),
+            _ => None,
         };
-        Box::pin(session.around(call)).await
+        let requests = match (caller.transact(transaction).await, requests) {
+            (Err(error), Some(requests)) if error.is_not_upgraded() => requests,
+            (result, _) => return result,
+        };
+        let (mut outcomes, mut has_written) = (Vec::with_capacity(requests.len()), false);
+        for request in requests {
+            let writes = is_write(&request);
+            match Box::pin(caller.call(request)).await {
+                Ok(outcome) => outcomes.push(outcome),
+                Err(error) if has_written => {
+                    let (acks, why) = (Vec::new(), error.to_string());
+                    return Err(RequestError::Failed { level, acks, why, write: true });
+                }
+                Err(error) => return Err(error),
+            }
+            has_written |= writes;
+        }
+        let results = Some(Results::Outcomes(outcomes));
+        Ok(TransactionOutcome { results, ..TransactionOutcome::default() })
     }
 
     /// Runs transactions on several slots, all or none.

@@ -468,22 +468,24 @@ impl<'a> Connection<'a> {
             return;
         }
         let Some(mut series) = Series::begin(&executor.front, asked) else { return };
+        let mut following = Vec::new();
         while self.is_write_next()
             && let Some(frame) = self.batch.frames.pop_front()
         {
             // A write cannot change the connection's table, level or session.
             match self.understand(&frame) {
                 Some(Next::Work(next))
-                    if next.envelope == order.envelope && series.add(&next.asked) => {}
+                    if next.envelope == order.envelope && series.add(&next.asked) =>
+                {
+                    following.push(next.asked.work);
+                }
                 next => {
                     self.waiting = next;
                     break;
                 }
             }
         }
-        if let Some(work) = series.finish() {
-            asked.work = work;
-        }
+        series.finish(&mut asked.work, following);
     }
 
     fn is_write_next(&self) -> bool {

@@ -89,7 +89,7 @@ impl Executor {
         let by = &Asking::Service(Caller { front, context, session, is_pinned: is_watching });
         let setting = Setting { by, place: &place, protocol };
         let commands = match &work {
-            Work::Series(commands, _) => commands.len(),
+            Work::Series(commands, ..) => commands.len(),
             _ => 1,
         };
         let mut work = pin!(async {
@@ -127,13 +127,13 @@ impl Executor {
     async fn carry_out(&self, setting: Setting<'_>, work: Work, said: &Said) -> Replied {
         let Setting { by, place, protocol } = setting;
         if let Some(keys) = by.keys_for_transaction(place, &work) {
-            let (keys, command) = ((keys, work.writes()), std::slice::from_ref(said));
+            let command = (std::slice::from_ref(said), vec![work]);
             let mut replies = Box::pin(by.run_commands((place, protocol), keys, command)).await?;
             return replies.pop().ok_or(CommandError::OtherOutcome);
         }
         match work {
-            Work::Series(commands, keys) => {
-                let run = by.run_commands((place, protocol), (keys, true), &commands);
+            Work::Series(commands, keys, works) => {
+                let run = by.run_commands((place, protocol), keys, (&commands, works));
                 Box::pin(run).await.map(Reply::Each)
             }
             Work::ShowSession => {

@@ -48,7 +48,11 @@ impl Asking<'_> {
             Support::Programs | Support::Versions => {
                 let mut probe = place.probe(key.clone());
                 probe.with_versions = true;
-                let version = self.transact(probe).await?.versions.pop();
+                let version = match self.transact(probe).await {
+                    // A replica of the first release issues no versions.
+                    Err(error) if error.is_not_upgraded() => return Ok(Guard::None),
+                    outcome => outcome?.versions.pop(),
+                };
                 version.map(Guard::Version).ok_or(CommandError::OtherOutcome)
             }
         }

@@ -27,17 +27,28 @@ impl Asking<'_> {
     }
 
     /// Runs commands on keys of one slot as one transaction, and returns a reply for each.
+    /// If the slot has no upgraded replica, this node sends their requests, without atomicity.
     pub(super) async fn run_commands(
         &self,
         (place, protocol): (&Place, Protocol),
-        (keys, writes): (Vec<Bytes>, bool),
-        commands: &[Said],
+        keys: Vec<Bytes>,
+        (commands, works): (&[Said], Vec<Work>),
     ) -> Result<Vec<Reply>, CommandError> {
         let mut writer = Writer::new(Job::Commands(protocol), self.seed());
         commands.iter().for_each(|command| writer.push(&command.words()));
         let mut transaction = place.transaction(keys, writer.finish());
-        transaction.read_only = !writes;
-        match program::output(self.transact(transaction).await?)? {
+        transaction.read_only = !works.iter().any(Work::writes);
+        let outcome = match self.transact(transaction).await {
+            Err(error) if error.is_not_upgraded() => {
+                let mut replies = Vec::with_capacity(works.len());
+                for work in works {
+                    replies.push(Box::pin(self.perform(work)).await.unwrap_or_else(Reply::from));
+                }
+                return Ok(replies);
+            }
+            outcome => outcome?,
+        };
+        match program::output(outcome)? {
             Some(replies) if replies.len() == commands.len() => {
                 Ok(replies.into_iter().map(Reply::Encoded).collect())
             }

@@ -53,8 +53,14 @@ impl<'a> Series<'a> {
         true
     }
 
-    /// The work of the whole series; `None` if it has only its first command.
-    pub(super) fn finish(self) -> Option<Work> {
-        (self.commands.len() > 1).then_some(Work::Series(self.commands, self.keys))
+    /// Replaces the work of the first command with that of the whole series, if others follow it.
+    pub(super) fn finish(self, work: &mut Work, following: Vec<Work>) {
+        if following.is_empty() {
+            return;
+        }
+        let first = std::mem::replace(work, Work::Series(self.commands, self.keys, following));
+        if let Work::Series(.., works) = work {
+            works.insert(0, first);
+        }
     }
 }

@@ -78,8 +78,10 @@ impl Asking<'_> {
     async fn watch_key(&self, watched: &Watched) -> Result<(), CommandError> {
         let guard = self.guard(&watched.place, &watched.key).await?;
         if guard == Guard::None {
-            let why =
-                format!("table `{}` does not exist or cannot be watched", watched.place.table);
+            let why = format!(
+                "cannot watch the key: table `{}` does not exist, or the key has no upgraded replica",
+                watched.place.table
+            );
             return Err(CommandError::Refused(why));
         }
         watched.guard.get_or_init(|| guard);

@@ -28,10 +28,10 @@ impl Asking<'_> {
         let mut found = self.page(place, &key, None).await?;
         check(&found)?;
         if found.next.is_some() {
-            found = match self.support(place) {
-                // Another page would come from another moment.
-                Support::Programs => self.dump(place, &key).await?,
-                _ => self.remaining_pages(place, &key, found).await?,
+            // Another page would come from another moment.
+            found = match self.dump(place, &key).await? {
+                Some(all) => all,
+                None => self.remaining_pages(place, &key, found).await?,
             };
             check(&found)?;
         }
@@ -44,8 +44,8 @@ impl Asking<'_> {
         place: &Place,
         key: &Bytes,
     ) -> Result<KeyOutcome, CommandError> {
-        if self.support(place) == Support::Programs {
-            return self.dump(place, key).await;
+        if let Some(all) = self.dump(place, key).await? {
+            return Ok(all);
         }
         let found = self.read_key(place.read(key.clone(), KeyPart::Kind)).await?;
         match found.kind {
@@ -91,17 +91,22 @@ impl Asking<'_> {
         Ok(all)
     }
 
-    async fn dump(&self, place: &Place, key: &Bytes) -> Result<KeyOutcome, CommandError> {
+    /// Reads a key in one transaction; `None` if no replica can run that.
+    async fn dump(&self, place: &Place, key: &Bytes) -> Result<Option<KeyOutcome>, CommandError> {
+        if self.support(place) != Support::Programs {
+            return Ok(None);
+        }
         let mut writer = Writer::new(Job::Dump, 0);
         writer.push(&std::iter::once(key).chain(place.field.as_deref()).collect::<Vec<_>>());
         let mut transaction = place.transaction(vec![key.clone()], writer.finish());
         transaction.read_only = true;
-        let outcome = self.transact(transaction).await.map_err(|error| match error {
-            RequestError::AnswerFull { .. } => CommandError::TooLarge,
-            other => other.into(),
-        })?;
+        let outcome = match self.transact(transaction).await {
+            Err(RequestError::AnswerFull { .. }) => return Err(CommandError::TooLarge),
+            Err(error) if error.is_not_upgraded() => return Ok(None),
+            outcome => outcome?,
+        };
         let contents = program::output(outcome)?.and_then(|mut words| words.pop());
-        contents.and_then(program::decode_contents).ok_or(CommandError::OtherOutcome)
+        contents.and_then(program::decode_contents).map(Some).ok_or(CommandError::OtherOutcome)
     }
 
     /// Replaces a key, whatever it was; `false` if it has changed since the guard was taken.
@@ -128,11 +133,13 @@ impl Asking<'_> {
         contents: KeyOutcome,
         only_new: bool,
     ) -> Result<bool, CommandError> {
-        if self.support(place) != Support::Programs {
-            return self.write_contents(place, key, contents, only_new).await;
+        if self.support(place) == Support::Programs {
+            match self.transact(restoring(place, key, contents.clone(), only_new)).await {
+                Err(error) if error.is_not_upgraded() => {}
+                outcome => return Ok(program::output(outcome?)?.is_some_and(|it| it == ["1"])),
+            }
         }
-        let outcome = self.transact(restoring(place, key, contents, only_new)).await?;
-        Ok(program::output(outcome)?.is_some_and(|words| words == ["1"]))
+        self.write_contents(place, key, contents, only_new).await
     }
 
     /// Gives a key these contents, unless it has changed since the guard was taken.

@@ -195,13 +195,7 @@ impl Transactions {
                 Request::Put(Put { item: PutItem { write_id, ..put.item }, ..put })
             }
             Some(touch @ Request::Touch(_)) => touch,
-            _ => {
-                let name = self.cluster.name_of(node);
-                return Err(no_effect(
-                    level,
-                    &format!("{name} must be upgraded to run transactions"),
-                ));
-            }
+            _ => return Err(RequestError::not_upgraded(level, &self.cluster.name_of(node))),
         };
         if let Some(tokens) = transaction.session {
             request = Request::InSession(InSession { tokens, request: Box::new(request) });
