@@ -13,9 +13,10 @@ use meridian_crdt::Dot;
 use meridian_types::{ConflictPolicy, NodeId};
 
 use super::convergence::{only_the_lost_knew, shown};
-use super::reads::{deadline_passed, ends};
+use super::reads::ends;
 use super::{Invariant, Report, Violation};
 use crate::history::{Final, Key, Mint, Oracle, Sure, VnodeState, WriteKind};
+use crate::sim::NodeClock;
 
 const NAME: &str = "siblings";
 
@@ -82,14 +83,25 @@ fn check(
                     BTreeSet::from([mint.dot]),
                 ));
             }
-            // An expired typed entry is dropped without a write. `ends` checks that it had expired.
-            (false, Sure::No) if lives(oracle, mint) && !deadline_passed(oracle, key, end.at) => {
+            (false, Sure::No) if lives(oracle, mint) && !may_have_expired(oracle, mint, end) => {
                 return Err(violation("no sibling is lost", BTreeSet::from([mint.dot])));
             }
             (false, Sure::No) => {}
         }
     }
     Ok(())
+}
+
+/// Whether a deadline of a typed key has passed since a write began. The collector drops an expired
+/// entry without a write; `ends` checks that the deadline applied to it.
+fn may_have_expired(oracle: &Oracle, mint: &Mint, end: &Final) -> bool {
+    let Some(write) = mint.write.and_then(|name| oracle.write(name)) else { return false };
+    let (clock, skew) = (NodeClock::default(), oracle.setting().skew_ms);
+    let (began, latest) = (clock.wall(write.invoked()), clock.wall(end.at).plus(skew));
+    oracle.writes_of(mint.key.head()).any(|other| match other.kind {
+        WriteKind::End(at) => began <= at.plus(skew) && at <= latest,
+        _ => false,
+    })
 }
 
 /// Whether a write's value does not end by itself.
