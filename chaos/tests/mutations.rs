@@ -55,6 +55,7 @@ const RETRIES: &str = aimed!("retries");
 const SYNCED: &str = aimed!("synced");
 const TAIL: &str = aimed!("tail");
 const TYPES: &str = aimed!("types");
+const VOTES: &str = aimed!("votes");
 
 /// Scenarios that the program ships are aimed too.
 macro_rules! shipped {
@@ -71,7 +72,6 @@ const GLOBAL: &str = shipped!("read-after-crash-global");
 const KILL_ALL: &str = shipped!("kill-all");
 const ONE_DOWN: &str = shipped!("kill-one-down");
 const PENDING: &str = shipped!("power-cut-pending");
-const SERIAL: &str = shipped!("power-cut-serial");
 
 fn judged(scenario: &Scenario, seed: u64) -> Verdict {
     let case = Case::whole(Arc::new(scenario.clone()), &scenario.name, seed);
@@ -169,7 +169,7 @@ caught! {
     skip_new_life: SkipNewLife in ENDS within 10 by Ends;
     skip_verification: SkipVerification in LOST_ROWS within 5 by Convergence;
     sled_only_loses_any_writes: SledOnly in PENDING within 5 by Acknowledged;
-    sled_only_loses_votes: SledOnly in SERIAL within 5 by Registers;
+    sled_only_loses_votes: SledOnly in VOTES within 15 by Registers;
     strip_to_highest: StripToHighest in ORDER within 15 by Convergence;
     success_without_quorum: SuccessWithoutQuorum in RETRIES within 5 by Answers;
     token_without_row_context: TokenWithoutRowContext in ORDER within 30 by Regular;
