@@ -276,6 +276,16 @@ fn a_decided_write_survives_its_proposer_and_a_power_cut() {
 }
 
 #[test]
+fn a_value_that_was_read_does_not_depend_on_its_proposers_disk() {
+    let mut cluster = Cluster::of(3);
+    cluster.put(1, "a", "read", Serial);
+    assert_eq!(cluster.get(2, "a", Serial), ["read"]);
+    cluster.world.cut.store(true, std::sync::atomic::Ordering::Relaxed);
+    (1..=3).for_each(|node| cluster.cut(NodeId(node), 1));
+    assert!(cluster.stored("a").len() >= 2, "{:?}", cluster.stored("a"));
+}
+
+#[test]
 fn registers_of_idle_keys_and_dropped_tables_are_removed() {
     let cluster = Cluster::of(3);
     let [lww, siblings, _, typed] = cluster.table_of_each_policy();

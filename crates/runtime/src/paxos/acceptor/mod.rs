@@ -8,14 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
 use meridian_register::{
-    ChainRequest, FoundingRequest, KeyRequest, RegisterReply, RegisterRequest, Request,
-    answer_above_floor, answer_for_vnode,
+    ChainRequest, FoundingRequest, KeyReply, KeyRequest, KeyState, RegisterReply, RegisterRequest,
+    Request, answer_above_floor, answer_for_vnode,
 };
 use meridian_store::{RegisterError, Registers, Store};
 use meridian_transport::Class;
-use meridian_types::{Millis, NodeId, RequestId};
+use meridian_types::{Millis, NodeId, RequestId, RowKey};
 use meridian_wire::replica::PeerBody;
 
+use super::decision::DecidedWrite;
 use super::key::RegisterGroup;
 use super::learner::LayoutLearner;
 use super::modes::TableModes;
@@ -117,7 +118,11 @@ impl Acceptor {
                     let floor = self.registers.floor();
                     answer_above_floor(floor, membership.as_ref(), votes.as_ref(), &among, request)
                 };
-                self.registers.answer(&row, scope as u8, answer).map(RegisterReply::Key)
+                let mut reply = self.registers.answer(&row, scope as u8, answer)?;
+                if let KeyReply::Seen { vote: Some(vote), at_rest } = &mut reply {
+                    *at_rest = *at_rest && self.sync_rows(&row, &vote.value);
+                }
+                Ok(RegisterReply::Key(reply))
             }
             RegisterRequest::Vnode { keyspace, vnode, scope, request } => {
                 let of = RegisterGroup { keyspace, vnode, scope };
@@ -155,6 +160,16 @@ impl Acceptor {
                 self.learner.answer_about_beginning(&chain, request)
             }
         }
+    }
+
+    /// Whether this replica's rows hold a decision durably, after a sync if necessary. A read must
+    /// not return a write that a power cut could still make void.
+    fn sync_rows(&self, row: &RowKey, state: &KeyState) -> bool {
+        let Ok(Some(write)) = DecidedWrite::of(state.value.as_ref(), state.lineage.length()) else {
+            return true;
+        };
+        let dots: Vec<_> = write.dots().map(|dot| (row.keyspace, row.vnode, dot)).collect();
+        self.store.holds(&dots).is_ok_and(|held| held.into_iter().all(|it| it))
     }
 
     /// Asks an acceptor, which may be this node. `None` means that it will not answer.

@@ -179,8 +179,12 @@ impl SerialOps {
             return Ok(());
         }
         self.settle(target, batch, snapshot);
-        if batch.jobs.iter().any(|job| stamp_of(job).is_some()) {
+        // The answers depend on the last decision, whose own proposer may not have synced it.
+        if !last.deltas.is_empty() {
+            self.apply_here(target, &last.deltas);
             self.make_durable(target, &last.deltas).await?;
+        }
+        if batch.jobs.iter().any(|job| stamp_of(job).is_some()) {
             for job in batch.jobs.extract_if(.., |job| stamp_of(job).is_some()) {
                 let stamp = stamp_of(&job).unwrap_or_default();
                 job.answer(Ok(Answer::Repeated(stamp, Arc::clone(snapshot))));
