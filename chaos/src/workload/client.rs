@@ -402,6 +402,11 @@ impl Client {
             id: RequestId::from_bytes(id),
             timeout: Duration::from_micros(self.workload.deadline.0),
         };
+        if let Doing::Write(wanted) = doing
+            && wanted.key.row != KeyRow::Only
+        {
+            self.all.record.begin_typed(context.id, wanted.write);
+        }
         let (sender, answer) = oneshot::channel();
         let doors = Arc::clone(&self.all.doors);
         self.all.spawner.spawn(owner, async move {

@@ -9,7 +9,7 @@ use meridian_coordinator::message::{
 };
 use meridian_crdt::typed::Head;
 use meridian_crdt::{Context, Delta, Dot, Entry, VnodeClock};
-use meridian_types::{KeyspaceId, NodeId, VnodeId, WriteId};
+use meridian_types::{KeyspaceId, NodeId, RequestId, VnodeId, WriteId};
 use meridian_wire::replica::{PeerBody, PeerMessage};
 use parking_lot::Mutex;
 
@@ -41,6 +41,9 @@ struct Inner {
     oldest: VecDeque<(NodeId, u64)>,
     /// Writes of atomic batches that are under way, and the dots that they got.
     atomic: BTreeMap<WriteName, BTreeMap<VnodeDot, Named>>,
+    /// The typed write of each request. A node that has not met every other one yet sends some
+    /// deltas without their write ID, as in a rolling upgrade.
+    requests: BTreeMap<RequestId, WriteName>,
 }
 
 /// What was seen of a write of an atomic batch under one of its dots.
@@ -94,6 +97,11 @@ impl Record {
 
     pub(crate) fn with_trace<T>(&self, ask: impl FnOnce(&mut Trace) -> T) -> T {
         ask(&mut self.inner.lock().trace)
+    }
+
+    /// Notes the request that carries a write to a typed key.
+    pub(crate) fn begin_typed(&self, request: RequestId, write: WriteName) {
+        self.inner.lock().requests.insert(request, write);
     }
 
     /// An atomic batch with these writes is asked for.
@@ -165,7 +173,14 @@ impl Inner {
     }
 
     /// Notes a delta, or a group that ends with it.
-    fn saw_write(&mut self, at: Micros, call: u64, earlier: &[(Bytes, Delta)], write: &WriteDelta) {
+    fn saw_write(
+        &mut self,
+        at: Micros,
+        (call, request): (u64, Option<RequestId>),
+        earlier: &[(Bytes, Delta)],
+        write: &WriteDelta,
+    ) {
+        let requested = request.and_then(|request| self.requests.get(&request).copied());
         let WriteDelta { row, delta, write_id, reply_to, hinted, .. } = write;
         let mut rows = Vec::new();
         for (name, delta) in
@@ -174,7 +189,10 @@ impl Inner {
             let Some(key) = Key::parse(row.table, name) else { continue };
             rows.push((key, delta.entry.dot));
             let name = name_of(*write_id, delta.entry.value.as_deref());
-            let name = if key.row == KeyRow::Only { name } else { name.map(WriteName::whole) };
+            let name = match key.row {
+                KeyRow::Only => name,
+                _ => name.or(requested).map(WriteName::whole),
+            };
             let context = Some(delta.context.clone());
             self.mint(at, (row.keyspace, row.vnode), key, name, &delta.entry, context);
         }
@@ -205,10 +223,10 @@ impl Inner {
                 batch.writes.into_iter().for_each(|write| self.saw_kept(write));
             }
             PeerBody::Request(ReplicaRequest::Write(write)) => {
-                self.saw_write(at, message.call, &[], &write);
+                self.saw_write(at, (message.call, message.trace), &[], &write);
             }
             PeerBody::Request(ReplicaRequest::WriteGroup(group)) => {
-                self.saw_write(at, message.call, &group.earlier, &group.last);
+                self.saw_write(at, (message.call, message.trace), &group.earlier, &group.last);
             }
             PeerBody::Reply(ReplicaReply::Written(Written { known, .. })) => {
                 let (holder, target) = (stream.to, stream.from);
