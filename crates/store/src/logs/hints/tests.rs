@@ -384,7 +384,7 @@ fn the_deltas_of_a_transaction_are_stored_and_delivered_as_one_hint() {
     assert_eq!(
         hex(&group.to_bytes()),
         format!(
-            "0201016124{}000000000000000576616c7565\
+            "0201016125{}000000000000000576616c7565\
              010101ac0207036b6579c801abababababababababababababababab{}000000000000000576616c7565",
             delta("203"),
             delta("204"),
