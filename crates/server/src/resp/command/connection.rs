@@ -68,15 +68,14 @@ fn version(protocol: Protocol) -> u8 {
 }
 
 fn sign_in(desk: &Desk<'_>, user: &[u8], password: &[u8]) -> Result<(), CommandError> {
-    match &desk.options.password {
-        None => Err(CommandError::NoPassword),
-        Some(wanted) if user == b"default" && wanted.accepts(password) => Ok(()),
-        Some(_) => Err(CommandError::WrongPassword),
-    }
+    // As in Redis, a user who has no password may give any.
+    let matches = desk.options.password.as_ref().is_none_or(|wanted| wanted.accepts(password));
+    if user == b"default" && matches { Ok(()) } else { Err(CommandError::WrongPassword) }
 }
 
 pub(super) fn auth(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     match args.len() {
+        2 if desk.options.password.is_none() => return Err(CommandError::NoPassword),
         2 => sign_in(desk, b"default", args.get(1))?,
         3 => sign_in(desk, args.get(1), args.get(2))?,
         _ => return Err(CommandError::Syntax),

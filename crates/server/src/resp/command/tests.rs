@@ -277,6 +277,8 @@ fn nothing_is_done_before_the_password() {
     assert_eq!(bench.reply("AUTH default secret"), Reply::OK);
     let mut open = Bench::new(None);
     assert!(open.error("AUTH x").starts_with("ERR AUTH <password> called without any password"));
+    assert_eq!(open.reply("AUTH default x"), Reply::OK);
+    assert_eq!(open.error("AUTH other x"), wrong);
 }
 
 #[test]
