@@ -71,8 +71,9 @@ impl Reader<'_> {
             (Doing::Write(wanted), Ok(Outcome::Changed(done))) => {
                 // A retry finds what the first try did.
                 let changed = done.steps.iter().any(|step| step.changed);
-                let applied = changed || !typed::may_change_nothing(wanted);
+                // An `EXPIRE` that repeats a collection's deadline changes nothing, but is written.
                 let stamp = done.stamp;
+                let applied = changed || stamp != Hlc::ZERO || !typed::may_change_nothing(wanted);
                 Answer::Written(vec![WriteAnswer::Done { applied, stamp, context: None }])
             }
             (Doing::Elements(key), Ok(Outcome::Key(page))) => {
