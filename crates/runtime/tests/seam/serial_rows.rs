@@ -280,7 +280,7 @@ fn a_value_that_was_read_does_not_depend_on_its_proposers_disk() {
     let mut cluster = Cluster::of(3);
     cluster.put(1, "a", "read", Serial);
     assert_eq!(cluster.get(2, "a", Serial), ["read"]);
-    cluster.world.cut.store(true, std::sync::atomic::Ordering::Relaxed);
+    cluster.world.cut.store(true, Ordering::Relaxed);
     (1..=3).for_each(|node| cluster.cut(NodeId(node), 1));
     assert!(cluster.stored("a").len() >= 2, "{:?}", cluster.stored("a"));
 }
