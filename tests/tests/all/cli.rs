@@ -163,9 +163,11 @@ async fn layout_and_serial_errors_name_the_obstacle() {
     let (_, text) = run(&["layout", "decommission", "local-3", "--address", &grpc]);
     assert!(text.contains("`local` could hold at most 2 replicas"), "{text}");
     cluster.meridian(&["dev", "kill", "local-3"]).unwrap();
-    let (_, text) =
-        run(&["put", "shop.locks", "k", "v", "--consistency=serial", "--address", &grpc]);
-    assert!(text.contains("local-3 is not responding"), "{text}");
+    let put = || run(&["put", "shop.locks", "k", "v", "--consistency=serial", "--address", &grpc]);
+    eventually("a majority accepts the write", || async { put().0 == 0 }).await.unwrap();
+    cluster.meridian(&["dev", "kill", "local-2"]).unwrap();
+    let names_shortfall = || async { put().1.contains("needs 2 of 3 replicas, 1 alive") };
+    eventually("the error counts the live replicas", names_shortfall).await.unwrap();
 }
 
 #[tokio::test]
