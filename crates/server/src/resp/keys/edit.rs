@@ -1,10 +1,11 @@
-//! Commands that compute a new value from the old one. They always run inside a transaction.
+//! Commands that compute a new value from the old one. They run inside a transaction, unless the
+//! key has no upgraded replica.
 
 use bytes::{Bytes, BytesMut};
 use meridian_crdt::typed::{Element, Kind, Operation};
-use meridian_service::{Change, KeyPart, Mistyped, RequestError, Shows, Step};
+use meridian_service::{Change, KeyPart, Mistyped, Only, RequestError, Shows, Step};
 
-use super::Place;
+use super::{Place, score_text};
 use crate::resp::asking::Asking;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
@@ -61,8 +62,8 @@ async fn add(
     field: Option<Bytes>,
     amount: f64,
 ) -> Result<Reply, CommandError> {
-    let step = Step { field, ..Step::new(Operation::AddFloat(amount)) };
-    match by.change(Change { shows: Shows::After, ..place.change(key, vec![step]) }).await {
+    let step = Step { field: field.clone(), ..Step::new(Operation::AddFloat(amount)) };
+    match by.change(Change { shows: Shows::After, ..place.change(key.clone(), vec![step]) }).await {
         Ok(mut done) => {
             let sum = text(done.steps.pop().and_then(|step| step.element))?;
             sum.map(Reply::Bulk).ok_or(CommandError::OtherOutcome)
@@ -70,11 +71,45 @@ async fn add(
         Err(CommandError::Request(RequestError::Mistyped(Mistyped::NotANumber))) => {
             Err(CommandError::NotAFloat)
         }
-        Err(CommandError::Request(RequestError::Mistyped(Mistyped::Overflow))) => {
-            Err(CommandError::Refused("increment would produce NaN or Infinity".to_owned()))
+        Err(CommandError::Request(RequestError::Mistyped(Mistyped::Overflow))) => Err(not_finite()),
+        Err(CommandError::Request(error)) if error.is_not_upgraded() => {
+            Box::pin(add_by_rewriting(by, place, key, field, amount)).await
         }
         Err(error) => Err(error),
     }
+}
+
+/// Adds with a conditional write, because a replica of the first release has no float increments.
+async fn add_by_rewriting(
+    by: &Asking<'_>,
+    place: &Place,
+    key: Bytes,
+    field: Option<Bytes>,
+    amount: f64,
+) -> Result<Reply, CommandError> {
+    let kind = if field.is_some() { Kind::Map } else { Kind::Value };
+    let read = place.read(key.clone(), KeyPart::Members(kind, field.iter().cloned().collect()));
+    let mut old = text(by.read_key(read).await?.elements.pop().map(|it| it.element))?;
+    let mut attempts = 0;
+    loop {
+        let sum = old.as_deref().map_or(Some(0.0), float).ok_or(CommandError::NotAFloat)? + amount;
+        if !sum.is_finite() {
+            return Err(not_finite());
+        }
+        let (new, only) = (Bytes::from(score_text(sum)), old.map_or(Only::Absent, Only::Value));
+        let step = Step { field: field.clone(), only, ..Step::new(Operation::Set(new.clone())) };
+        let change = Change { shows: Shows::Before, ..place.change(key.clone(), vec![step]) };
+        let step = by.change(change).await?.steps.pop().unwrap_or_default();
+        if step.applied {
+            return Ok(Reply::Bulk(new));
+        }
+        old = text(step.element)?;
+        by.back_off(&mut attempts).await?;
+    }
+}
+
+fn not_finite() -> CommandError {
+    CommandError::Refused("increment would produce NaN or Infinity".to_owned())
 }
 
 /// Refuses what a field may hold besides.

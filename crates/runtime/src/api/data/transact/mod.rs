@@ -5,6 +5,7 @@ mod executor;
 use std::sync::Arc;
 
 use meridian_coordinator::leadership::ForwardedTransaction;
+use meridian_crdt::typed::Operation;
 use meridian_service::{
     CallContext, Change, Effect, InSession, Outcome, Program, Put, PutItem, Request, RequestError,
     Results, SessionOutcome, Transaction, TransactionOutcome,
@@ -190,7 +191,9 @@ impl Transactions {
             _ => None,
         };
         let mut request = match single {
-            Some(Request::Change(change)) => Request::Change(Change { write_id, ..change }),
+            Some(Request::Change(change)) if !adds_float(&change) => {
+                Request::Change(Change { write_id, ..change })
+            }
             Some(Request::Put(put)) => {
                 Request::Put(Put { item: PutItem { write_id, ..put.item }, ..put })
             }
@@ -207,6 +210,11 @@ impl Transactions {
         let results = Some(Results::Outcomes(vec![outcome]));
         Ok(TransactionOutcome { results, session, ..TransactionOutcome::default() })
     }
+}
+
+/// Whether a change has the one operation that protocol 2 cannot decode.
+fn adds_float(change: &Change) -> bool {
+    change.steps.iter().any(|step| matches!(step.operation, Operation::AddFloat(_)))
 }
 
 fn no_effect(level: ConsistencyLevel, cause: &dyn std::fmt::Display) -> RequestError {
