@@ -2,12 +2,15 @@
 
 use anyhow::{Context, Result};
 use meridian_tests::sockets::{Resp, http};
-use meridian_tests::{Cluster, Node, PATIENCE};
+use meridian_tests::{Cluster, Node};
 
 /// The tables of the keyspace `redis` and their policies. `db0` is typed.
 const TABLES: [(&str, &str); 3] =
     [("lww", "lww"), ("siblings", "siblings"), ("merged", "merge:union-json")];
 const LEVELS: [&str; 2] = ["LOCAL_QUORUM", "LOCAL_SERIAL"];
+
+/// How often a request is repeated while its node is overloaded.
+const MAX_REFUSALS: u32 = 10_000;
 
 async fn cluster() -> Result<(Cluster, Vec<Node>)> {
     let cluster = Cluster::start("three-node").await?;
@@ -34,13 +37,14 @@ impl Key {
     /// Returns the status, the entity tag and the body.
     fn ask(&self, method: &str, headers: &str, body: &str) -> Result<(u16, String, String)> {
         let request = format!("{method} {}\r\n{headers}", self.path);
-        let started = std::time::Instant::now();
+        let mut refusals = 0;
         let (status, head, body) = loop {
             let response = http(&self.address, &request, body)?;
             // An overloaded node has applied nothing.
-            if response.0 != 429 || started.elapsed() > PATIENCE {
+            if response.0 != 429 || refusals == MAX_REFUSALS {
                 break response;
             }
+            refusals += 1;
         };
         let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap_or_default();
         Ok((status, tag.to_owned(), body))

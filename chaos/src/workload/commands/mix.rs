@@ -82,19 +82,8 @@ impl Choice {
             }
             OpKind::SerialMixed => string(any(&[set, set, Op::Delete])),
             _ if is_typed => {
-                let add = Op::Add(0, by);
-                string(any(&[
-                    add,
-                    add,
-                    add,
-                    add,
-                    set,
-                    Op::Swap(value),
-                    set_nx,
-                    set_nx,
-                    Op::Delete,
-                    Op::Delete,
-                ]))
+                let (add, swap, delete) = (Op::Add(0, by), Op::Swap(value), Op::Delete);
+                string(any(&[add, add, add, add, set, swap, set_nx, set_nx, delete, delete]))
             }
             _ if self.is_local => string(any(&[set_nx, set_nx, Op::Delete])),
             _ => string(any(&[set, set_nx, Op::Delete])),
