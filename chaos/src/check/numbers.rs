@@ -51,7 +51,9 @@ impl Invariant for Numbers {
             for row in key.rows().filter(|row| row.is_number()) {
                 report.checked += 1;
                 let Some(sums) = known.entry(row).or_insert_with(|| sums(oracle, row)) else {
-                    report.excuse("the causal context of an update was never observed");
+                    report.excuse(
+                        "the causal context of an update was never observed, or a clear was lost",
+                    );
                     continue;
                 };
                 let number = number(shown, row);

@@ -164,8 +164,10 @@ pub(super) fn may_have_ended(oracle: &Oracle, write: &Write, at: Micros) -> bool
     ends(oracle, write).is_some_and(|ends| ends <= latest)
 }
 
-/// Whether a deadline of a typed key had passed at a moment, by the clock of any node.
-pub(super) fn deadline_passed(oracle: &Oracle, key: Key, at: Micros) -> bool {
-    let latest = NodeClock::default().wall(at).plus(oracle.setting().skew_ms);
-    oracle.writes_of(key.head()).any(|it| matches!(it.kind, WriteKind::End(end) if end <= latest))
+/// Whether a deadline of a typed key passed between `since` and `at`, by the clock of any node.
+pub(super) fn deadline_passed(oracle: &Oracle, key: Key, since: Millis, at: Micros) -> bool {
+    let skew = oracle.setting().skew_ms;
+    let latest = NodeClock::default().wall(at).plus(skew);
+    let passed = |end: Millis| since <= end.plus(skew) && end <= latest;
+    oracle.writes_of(key.head()).any(|it| matches!(it.kind, WriteKind::End(end) if passed(end)))
 }

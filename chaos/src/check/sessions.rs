@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 use meridian_crdt::typed::Kind;
-use meridian_types::{ConflictPolicy, Hlc};
+use meridian_types::{ConflictPolicy, Hlc, Millis};
 
 use super::reads::{Read, Reads, Sight, deadline_passed, may_have_ended, sight};
 use super::{Invariant, Report, Violation};
@@ -257,7 +257,8 @@ fn comes_after(
             // An increment leaves expired entries in its row, which a late renewal can revive.
             let accumulates = matches!(write.kind, WriteKind::Add(_))
                 || later.key.row != KeyRow::Only && later.key.kind() == Kind::HyperLogLog;
-            let is_spared = accumulates && deadline_passed(oracle, later.key, later.returned);
+            let is_spared =
+                accumulates && deadline_passed(oracle, later.key, Millis(0), later.returned);
             if !old.dots.is_empty() && left && !is_spared {
                 return wrong("the delete does not cover the earlier write".to_owned());
             }

@@ -13,7 +13,7 @@ use meridian_crdt::Dot;
 use meridian_types::{ConflictPolicy, NodeId};
 
 use super::convergence::{only_the_lost_knew, shown};
-use super::reads::ends;
+use super::reads::{deadline_passed, ends};
 use super::{Invariant, Report, Violation};
 use crate::history::{Final, Key, Mint, Oracle, Sure, VnodeState, WriteKind};
 use crate::sim::NodeClock;
@@ -96,12 +96,7 @@ fn check(
 /// entry without a write; `ends` checks that the deadline applied to it.
 fn may_have_expired(oracle: &Oracle, mint: &Mint, end: &Final) -> bool {
     let Some(write) = mint.write.and_then(|name| oracle.write(name)) else { return false };
-    let (clock, skew) = (NodeClock::default(), oracle.setting().skew_ms);
-    let (began, latest) = (clock.wall(write.invoked()), clock.wall(end.at).plus(skew));
-    oracle.writes_of(mint.key.head()).any(|other| match other.kind {
-        WriteKind::End(at) => began <= at.plus(skew) && at <= latest,
-        _ => false,
-    })
+    deadline_passed(oracle, mint.key, NodeClock::default().wall(write.invoked()), end.at)
 }
 
 /// Whether a write's value does not end by itself.

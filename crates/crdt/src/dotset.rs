@@ -188,6 +188,13 @@ impl DotSet {
         })
     }
 
+    /// The dots of this set that `other` has too. The order of the operands matters only if one of
+    /// them has retired an incarnation; see [`Self::difference`].
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.difference(&self.difference(other))
+    }
+
     /// What is in this set and not in `other`. Where this set has all of a life and the other one
     /// not, the whole life and all before it.
     #[must_use]

@@ -328,10 +328,7 @@ pub(crate) fn check(limits: &DoorLimits, request: &Request) -> Result<(), Reques
             check_context(delete.context.as_deref())?;
         }
         Request::Touch(touch) => data.check_key(&touch.key)?,
-        Request::MultiGet(get) => {
-            check_count(data.batch_keys, get.keys.len())?;
-            get.keys.iter().try_for_each(|key| data.check_key(key))?;
-        }
+        Request::MultiGet(get) => check_keys(limits, &get.keys)?,
         Request::Batch(batch) => {
             check_count(data.batch_keys, batch.items.len())?;
             batch.items.iter().try_for_each(|item| check_item(limits, item))?;
@@ -391,9 +388,14 @@ pub(crate) fn check(limits: &DoorLimits, request: &Request) -> Result<(), Reques
     Ok(())
 }
 
+/// Refuses all keys of a request if there are too many or one is invalid.
+pub(crate) fn check_keys(limits: &DoorLimits, keys: &[Bytes]) -> Result<(), RequestError> {
+    check_count(limits.data.batch_keys, keys.len())?;
+    Ok(keys.iter().try_for_each(|key| limits.data.check_key(key))?)
+}
+
 fn check_transaction(limits: &DoorLimits, transaction: &Transaction) -> Result<(), RequestError> {
-    check_count(limits.data.batch_keys, transaction.keys.len())?;
-    transaction.keys.iter().try_for_each(|key| limits.data.check_key(key))?;
+    check_keys(limits, &transaction.keys)?;
     match &transaction.program {
         Program::Requests(requests) => requests.iter().try_for_each(|it| check(limits, it)),
         // The interpreter checks each request that the commands make.
@@ -415,7 +417,7 @@ fn check_shown(limit: u32) -> Result<(), RequestError> {
     Err(invalid("limit", format!("{limit} is out of range; use 1 to {MAX_SHOWN}")))
 }
 
-pub(crate) fn check_count(limit: usize, count: usize) -> Result<(), RequestError> {
+fn check_count(limit: usize, count: usize) -> Result<(), RequestError> {
     if count == 0 || count > limit {
         return Err(invalid("keys", format!("{count} in one request; 1 to {limit} are allowed")));
     }

@@ -13,7 +13,7 @@ use meridian_tests::{Node, binary, eventually};
 use serde_json::Value;
 
 /// Unpacks the fixture; also returns what the generator's client saved.
-fn unpack(settings: &str, clock: Option<FakeClock>) -> Result<(Servers, Value)> {
+pub(crate) fn unpack(settings: &str, clock: Option<FakeClock>) -> Result<(Servers, Value)> {
     let servers = Servers::configure(settings, clock)?;
     let mut tar = Command::new("tar");
     tar.arg("-xzf").arg(frozen("data.tar.gz")).current_dir(servers.folder());

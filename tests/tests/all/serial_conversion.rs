@@ -3,9 +3,11 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use meridian_tests::release::{Servers, frozen, rest, values};
+use meridian_tests::release::{rest, values};
 use meridian_tests::{Node, binary};
 use serde_json::{Value, json};
+
+use crate::release_data::unpack;
 
 /// Returns whether the conversion succeeded, and its report.
 fn convert(node: &Node, table: &str, options: &[&str]) -> Result<(bool, Value)> {
@@ -19,10 +21,7 @@ fn convert(node: &Node, table: &str, options: &[&str]) -> Result<(bool, Value)> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_of_the_release_keeps_two_values_until_it_is_converted() -> Result<()> {
-    let mut servers = Servers::configure("", None)?;
-    let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(frozen("data.tar.gz")).current_dir(servers.folder());
-    ensure!(tar.status()?.success(), "cannot unpack the fixture");
+    let (mut servers, _) = unpack("", None)?;
     servers.start(&binary()?).await?;
     let node = servers.nodes[0].clone();
     let path = |key: &str, level: &str| format!("/v1/kv/rf3/serial/{key}?consistency={level}");

@@ -22,7 +22,7 @@ pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadli
 pub(crate) use functions::Merger;
 pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};
-pub(crate) use leadership::{Follower, Leadership, LedVnodes, Prober, Turn};
+pub(crate) use leadership::{Follower, LeaderPermit, Leadership, LedVnodes, Prober};
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::WriteCoordinator;
 pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};

@@ -379,7 +379,8 @@ impl WriteCoordinator {
                 match action {
                     PutAction::Mint | PutAction::Done => {}
                     PutAction::Send { to, write } => {
-                        let copy = copies.of(write, put.group.as_ref(), self.cluster.is_near(to));
+                        let is_local = put.group.is_some() && self.cluster.is_near(to);
+                        let copy = copies.of(write, put.group.as_ref(), is_local);
                         if self.rpc.send(to, Class::Foreground, copy).is_err() {
                             put.run.machine.step(PutEvent::SendRefused { to }, now, &mut next);
                         }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use futures::future::{Either, select};
 use meridian_coordinator::message::PageRequest;
 use meridian_crdt::Context;
+use meridian_service::RequestError;
 use meridian_store::Awaited;
-use meridian_types::{KeyspaceId, Millis, VnodeId};
+use meridian_types::{ConsistencyLevel, KeyspaceId, Millis, VnodeId};
 use tokio::sync::oneshot;
 
 use super::Replica;
@@ -46,6 +47,17 @@ impl Replica {
                 is_there
             }
         }
+    }
+
+    /// Waits for a session's writes before a write at `level`, and refuses that write without them.
+    pub(crate) async fn require_seen(
+        self: &Arc<Self>,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        seen: &Context,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
+        let has_all = self.wait_for_seen(keyspace, vnode, seen, self.session_wait()).await;
+        if has_all { Ok(()) } else { Err(RequestError::SessionBehind { level }) }
     }
 
     /// As [`Self::wait_for_seen`], for all vnodes of a page.

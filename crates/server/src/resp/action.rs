@@ -221,7 +221,7 @@ impl Work {
         matches!(self, Self::ShowSession | Self::Wait(_) | Self::Publish(_))
     }
 
-    /// Shows every key that it reads or writes. A scan has none.
+    /// Visits every key that the command reads or writes. A scan has none.
     pub(super) fn each_key(&self, mut see: impl FnMut(&Bytes)) {
         match self {
             Self::Ask(request, _) => match request {

@@ -15,7 +15,7 @@ use super::error::CommandError;
 use super::keys::{MAX_COLLECTION_BYTES, Place};
 use super::reply::Reply;
 use super::shape::whole;
-use crate::front::{check, check_count};
+use crate::front::{check, check_keys};
 
 /// Slots of one command that are in flight at the same time.
 const SLOTS_AT_ONCE: usize = 64;
@@ -92,7 +92,7 @@ impl Asking<'_> {
         if groups.len() == get.keys.len() && !self.is_pinned() {
             return Ok(self.call(Request::MultiGet(get)).await?);
         }
-        self.check_keys(&get.keys)?;
+        check_keys(self.limits(), &get.keys)?;
         // A multi-get reports a key of another type without failing its transaction.
         let one = |n: usize| {
             let (table, keys) = (get.table.clone(), vec![get.keys[n].clone()]);
@@ -142,7 +142,7 @@ impl Asking<'_> {
         if let [key] = &keys[..] {
             return existed(self.call(place.delete(key.clone())).await?).map(Reply::count);
         }
-        self.check_keys(&keys)?;
+        check_keys(self.limits(), &keys)?;
         // A repeated key counts once.
         keys.sort_unstable();
         keys.dedup();
@@ -167,13 +167,6 @@ impl Asking<'_> {
             };
         }
         Ok(Reply::count(count))
-    }
-
-    /// Refuses all keys of a command if one is invalid, before the first is written.
-    fn check_keys(&self, keys: &[Bytes]) -> Result<(), RequestError> {
-        let limits = &self.limits().data;
-        check_count(limits.batch_keys, keys.len())?;
-        Ok(keys.iter().try_for_each(|key| limits.check_key(key))?)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Runs the work of a command on keys, and decides whether that needs a transaction.
 
 use bytes::Bytes;
-use meridian_service::{Condition, Expiry, Get, KeyPart, Outcome, Put, Request, Touch};
+use meridian_service::{Expiry, Get, KeyPart, Outcome, Put, Request, Touch};
 
 use super::action::{Shape, TouchRule, Work};
 use super::asking::{Asking, Support};
@@ -88,11 +88,7 @@ impl Asking<'_> {
                 return Err(CommandError::OtherOutcome);
             };
             let old = single(got)?;
-            let is_refused = match put.condition {
-                Some(Condition::Absent) => old.is_some(),
-                Some(Condition::Present) => old.is_none(),
-                None => false,
-            };
+            let is_refused = put.condition.is_some_and(|it| !it.holds(old.is_some()));
             let write = vec![Request::Put(put.clone())];
             if is_refused || self.write_if_unchanged(&place, (key, guard), write).await?.is_some() {
                 return Ok(value(old));

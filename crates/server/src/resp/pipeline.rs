@@ -173,7 +173,9 @@ impl<'a> Pipeline<'a> {
         if self.is_ordered && writes || keys.len() > KEYS_BESIDE_OTHERS {
             self.alone = Some(number);
         }
-        self.held.extend(keys.iter().map(|&key| Held { by: number, key, writes }));
+        if !self.is_ordered {
+            self.held.extend(keys.iter().map(|&key| Held { by: number, key, writes }));
+        }
         self.slots.push_back(Slot { envelope, reply: None });
         self.running.push(Running { number, work: Some(boxed) });
     }

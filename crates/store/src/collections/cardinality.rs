@@ -2,12 +2,14 @@
 //!
 //! Each kind has a sum of its own, because a key that became two things shows one of them alone.
 
+use std::cell::OnceCell;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Kind, Mask, Part, Selected, Subkey, Tally};
 use meridian_crdt::{DecodeError, Dot, Row, VnodeClock};
+use meridian_lsm::Snapshot;
 use meridian_types::{Millis, Mutation, RowName, TableDef, broken};
 
 use super::lookup::Look;
@@ -272,10 +274,10 @@ impl Inner {
         if vnode.tallies.is_empty() && !vnode.has_orders {
             return;
         }
-        let mut cleared = Cleared::new(|_| true);
+        let (mut cleared, snapshot) = (Cleared::new(|_| true), OnceCell::new());
         for row in rows {
             // The group is stored. The next reader of a corrupt row reports the error.
-            if self.update_caches_of_row(vnode, row, &mut cleared).is_err() {
+            if self.update_caches_of_row(vnode, row, &mut cleared, &snapshot).is_err() {
                 return self.count_anew(vnode);
             }
         }
@@ -286,6 +288,7 @@ impl Inner {
         vnode: &mut Vnode,
         row: &StagedRow,
         cleared: &mut Cleared<impl Fn(Dot) -> bool>,
+        snapshot: &OnceCell<Snapshot>,
     ) -> Result<(), StoreError> {
         let StagedRow { place, before: Some(before), after, .. } = row else { return Ok(()) };
         let table = &*place.table;
@@ -311,7 +314,7 @@ impl Inner {
         // A field's head row can hide any number of rows, so the map is counted again.
         let Some(mut known) = known.filter(|_| subkey.part != Part::Head) else { return Ok(()) };
         let stored = Bytes::copy_from_slice(&place.key);
-        cleared.go_to(table, &stored, &self.db.snapshot())?;
+        cleared.go_to(table, &stored, snapshot.get_or_init(|| self.db.snapshot()))?;
         // If the group emptied the caches, the new mask also hides all of `before`.
         let view = (&*cleared, &vnode.expired_in_caches(table.def.id, head));
         let before = table.cached_view(view, &stored, proven(before.clone(), vnode.clock()))?;

@@ -1,4 +1,4 @@
-//! Reserved dots for a group that is logged before it is stored (rule 14).
+//! Reserved dots for a group that is logged before it is stored.
 
 use bytes::Bytes;
 use meridian_crdt::{Delta, Dot};

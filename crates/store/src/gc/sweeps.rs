@@ -78,7 +78,7 @@ impl Inner {
                 && writers.chain(told.promises.keys().copied()).all(has_all)
         };
         // This replica needs no report: it purges a head's rows before it looks at the head.
-        let common = |all: DotSet, it: &Evidence| all.difference(&all.difference(it.clock.dots()));
+        let common = |all: DotSet, it: &Evidence| all.intersection(it.clock.dots());
         (reports.len() + 1 == told.len() && told.iter().all(is_caught_up)).then(|| {
             Horizon::new(agreed.dots().clone(), reports.iter().fold(agreed.dots().clone(), common))
         })

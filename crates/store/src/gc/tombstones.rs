@@ -249,8 +249,7 @@ impl Inner {
         let stable = Evidence::stable_stamp(told.iter().map(|told| &**told), parted.copied());
         let mut clocks = told.iter().map(|told| told.clock.dots());
         let first = clocks.next().cloned().unwrap_or_default();
-        let agreed: VnodeClock =
-            clocks.fold(first, |all, clock| all.difference(&all.difference(clock))).into();
+        let agreed: VnodeClock = clocks.fold(first, |all, clock| all.intersection(clock)).into();
         let clock = vnodes.clock(part.vnode);
         let reported = Evidence::closed_until(told.iter().map(|told| &**told), &clock);
         let (now, max_skew_ms) = (part.now, part.max_skew_ms);
@@ -347,7 +346,7 @@ impl Inner {
         cleared: &Cleared<impl Fn(Dot) -> bool>,
         done: &mut Collected,
     ) -> Result<Outcome, StoreError> {
-        // What somebody does not know yet is looked at again.
+        // Revisit a row whose clear some replica lacks.
         let waits = |entry: &Entry| cleared.hides(entry) && !cleared.removes(entry);
         done.left += u64::from(cleared.waits() || row.entries().iter().any(waits));
         if !is_debris(row) && !row.entries().iter().any(|entry| cleared.hides(entry)) {

@@ -1,4 +1,4 @@
-//! Groups of deltas: one WAL batch, retries by write id(), and the versions of watched keys.
+//! Groups of deltas: one WAL batch, retries by write ID, and the versions of watched keys.
 
 use meridian_crdt::{Delta, Dot, Entry};
 use meridian_store::{KnownWrite, SlotTransaction, SlotWrite};

@@ -51,6 +51,6 @@ pub fn consistency(level: ConsistencyLevel) -> v1::Consistency {
     v1::Consistency::try_from(i32::from(level as u8)).unwrap_or(v1::Consistency::Unspecified)
 }
 
-fn level_of(number: i32) -> Option<ConsistencyLevel> {
+pub(crate) fn level_of(number: i32) -> Option<ConsistencyLevel> {
     u8::try_from(number).ok().and_then(ConsistencyLevel::from_number)
 }

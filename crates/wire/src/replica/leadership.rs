@@ -10,7 +10,7 @@ use meridian_types::{ConsistencyLevel, Epoch, Hlc, KeyspaceId, VnodeId};
 
 use super::WireFault;
 use super::parts::{clock, context, delta, required};
-use crate::client::consistency;
+use crate::client::{consistency, level_of};
 use crate::v1;
 use crate::v1::group_write::Basis as WireBasis;
 use crate::v1::transaction::Program as WireProgram;
@@ -193,8 +193,7 @@ fn successful(outcome: v1::ClientOutcome) -> Result<Outcome, WireFault> {
 }
 
 fn level(number: i32) -> Result<ConsistencyLevel, WireFault> {
-    let level = u8::try_from(number).ok().and_then(ConsistencyLevel::from_number);
-    level.ok_or(WireFault::Missing("consistency level"))
+    level_of(number).ok_or(WireFault::Missing("consistency level"))
 }
 
 #[cfg(test)]

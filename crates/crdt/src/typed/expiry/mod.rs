@@ -68,7 +68,7 @@ impl Pending {
         let mut left = expired.difference(&observed);
         // The intersection, whichever side has retired an incarnation.
         for (one, other) in [(expired, &self.excluded), (&self.excluded, expired)] {
-            left.union_with(&one.difference(&one.difference(other)));
+            left.union_with(&one.intersection(other));
         }
         left
     }

@@ -30,7 +30,7 @@ pub(super) struct Replica {
 
 fn common<'a>(mut sets: impl Iterator<Item = &'a DotSet>) -> DotSet {
     let first = sets.next().cloned().unwrap_or_default();
-    sets.fold(first, |all, set| all.difference(&all.difference(set)))
+    sets.fold(first, |all, set| all.intersection(set))
 }
 
 impl Replica {

@@ -27,7 +27,7 @@ const RETRY_PAUSE_MS: u64 = 4;
 
 /// A replica's permission to evaluate one transaction: it has every write that a read would have
 /// seen when [`Leadership::prepare`] was called.
-pub(crate) struct Turn {
+pub(crate) struct LeaderPermit {
     vnode: (KeyspaceId, VnodeId),
     /// Planned before the probe, so that its epochs are no newer than the probe's.
     plan: WritePlan,
@@ -39,7 +39,7 @@ pub(crate) struct Turn {
     clocks: Vec<Arc<VnodeClock>>,
 }
 
-impl Turn {
+impl LeaderPermit {
     /// The epoch under which the store must admit the transaction's writes.
     pub(crate) const fn epoch(&self) -> Epoch {
         self.epoch
@@ -133,16 +133,17 @@ impl Leadership {
         vnode: VnodeId,
         (level, read_at): (ConsistencyLevel, ConsistencyLevel),
         leads: bool,
-    ) -> Result<Turn, RequestError> {
+    ) -> Result<LeaderPermit, RequestError> {
         let (me, dc, topology) = (self.env.id(), self.env.dc(), self.cluster.topology());
         let (replicas, alive) =
             (table.keyspace.placement.replicas(vnode), |node| self.cluster.is_alive(node));
         let plan = WritePlan::new(level, dc, me, replicas, alive, topology)?;
         let (place, epoch) = ((table.keyspace.def.id, vnode), plan.epochs.of(dc));
-        let mut turn = Turn { vnode: place, plan, epoch, lease: None, clocks: Vec::new() };
-        let is_alone = ReadClass::of(read_at) == ReadClass::One || turn.plan.replicas.len() == 1;
+        let mut permit =
+            LeaderPermit { vnode: place, plan, epoch, lease: None, clocks: Vec::new() };
+        let is_alone = ReadClass::of(read_at) == ReadClass::One || permit.plan.replicas.len() == 1;
         if is_alone || !self.cluster.all_upgraded() {
-            return Ok(turn);
+            return Ok(permit);
         }
         self.check_intact(table, vnode, read_at)?;
         let leads = leads && is_ordered(level);
@@ -151,11 +152,11 @@ impl Leadership {
             let started = self.env.now();
             self.load.check_time(&budget.left(started), level)?;
             let round =
-                self.try_prepare(budget, table, &mut turn, read_at, leads.then_some(valid_ms));
+                self.try_prepare(budget, table, &mut permit, read_at, leads.then_some(valid_ms));
             if !Box::pin(round).await? {
                 self.back_off().await;
-            } else if turn.lease.is_none_or(|(_, until)| self.env.now() < until) {
-                return Ok(turn);
+            } else if permit.lease.is_none_or(|(_, until)| self.env.now() < until) {
+                return Ok(permit);
             } else {
                 // This process may have been paused, and another replica may have led meanwhile.
                 // If every round is this slow, the next one is accepted.
@@ -174,12 +175,12 @@ impl Leadership {
     /// lost the lease, and must prepare again.
     pub(crate) fn exclusively<T>(
         &self,
-        turn: &Turn,
+        permit: &LeaderPermit,
         evaluate: impl FnOnce() -> T,
         group_of: impl FnOnce(&T) -> Option<(Vec<Dot>, &VnodeClock)>,
     ) -> Option<T> {
-        let Some((term, until)) = turn.lease else { return Some(evaluate()) };
-        self.vnodes.with(turn.vnode, |led| {
+        let Some((term, until)) = permit.lease else { return Some(evaluate()) };
+        self.vnodes.with(permit.vnode, |led| {
             if led.lease.term() != term || self.env.now() >= until {
                 return None;
             }
@@ -198,13 +199,13 @@ impl Leadership {
     pub(crate) async fn replicate(
         &self,
         budget: &Budget,
-        turn: Turn,
+        permit: LeaderPermit,
         group: &Group,
         commit: Commit,
     ) -> Result<(), RequestError> {
-        let (level, call) = (turn.plan.level, budget.left(self.env.now()));
+        let (level, call) = (permit.plan.level, budget.left(self.env.now()));
         let mut result =
-            self.write_coordinator.replicate_group(&call, turn.plan, group, Some(commit)).await;
+            self.write_coordinator.replicate_group(&call, permit.plan, group, Some(commit)).await;
         let mut pause = RETRY_PAUSE_MS;
         while matches!(result, Err(RequestError::OwnersChanged { .. }))
             && millis(budget.left(self.env.now()).timeout) > pause
@@ -227,42 +228,42 @@ impl Leadership {
         &self,
         budget: &Budget,
         table: &TableRef,
-        turn: &Turn,
+        permit: &LeaderPermit,
         seen: &VnodeClock,
     ) -> Result<(), RequestError> {
-        let (level, (keyspace, vnode)) = (read_level(turn.plan.level), turn.vnode);
-        if self.replica.check_epoch(keyspace, vnode, turn.epoch).is_err() {
+        let (level, (keyspace, vnode)) = (read_level(permit.plan.level), permit.vnode);
+        if self.replica.check_epoch(keyspace, vnode, permit.epoch).is_err() {
             return Err(RequestError::OwnersChanged { level, write: false });
         }
-        if turn.clocks.is_empty() || ReadClass::of(level) == ReadClass::One {
+        if permit.clocks.is_empty() || ReadClass::of(level) == ReadClass::One {
             return Ok(());
         }
         let needs = writes_of(seen);
-        if turn.clocks.iter().all(|clock| clock.has_all(&needs)) {
+        if permit.clocks.iter().all(|clock| clock.has_all(&needs)) {
             return Ok(());
         }
         let mut round =
             ProbeRound::start(&self.read_coordinator.plan_read(table, vnode, level)?, |_| false);
         let (class, needs) = (ReadClass::of(level), Some(needs));
-        let probe = Probe { keyspace, vnode, class, epoch: turn.epoch, leads: false, needs };
+        let probe = Probe { keyspace, vnode, class, epoch: permit.epoch, leads: false, needs };
         Box::pin(self.prober.run(&budget.left(self.env.now()), &mut round, &probe)).await;
         self.finish(table, vnode, round).map(drop)
     }
 
     /// One round and the pulls that it calls for. Returns `false` if another attempt may succeed.
-    /// With `lease_ms`, the round takes the leases and the turn is valid for that long.
+    /// With `lease_ms`, the round takes the leases and the permit is valid for that long.
     async fn try_prepare(
         &self,
         budget: &Budget,
         table: &TableRef,
-        turn: &mut Turn,
+        permit: &mut LeaderPermit,
         read_at: ConsistencyLevel,
         lease_ms: Option<u64>,
     ) -> Result<bool, RequestError> {
-        let ((keyspace, vnode), me, started) = (turn.vnode, self.env.id(), self.env.now());
+        let ((keyspace, vnode), me, started) = (permit.vnode, self.env.id(), self.env.now());
         let (leads, mut takes_over, mut predecessor) = (lease_ms.is_some(), false, None);
         let term = leads.then(|| {
-            self.vnodes.with(turn.vnode, |led| {
+            self.vnodes.with(permit.vnode, |led| {
                 takes_over = !led.lease.is_held_by(me, started);
                 led.lease.request(me, me, started);
                 predecessor = led.lease.predecessor(started);
@@ -275,7 +276,7 @@ impl Leadership {
         let mut round = ProbeRound::start(&plan, also);
         round.wait_for(predecessor);
         let class = ReadClass::of(read_at);
-        let probe = Probe { keyspace, vnode, class, epoch: turn.epoch, leads, needs: None };
+        let probe = Probe { keyspace, vnode, class, epoch: permit.epoch, leads, needs: None };
         let call = budget.left(started);
         self.prober.run(&call, &mut round, &probe).await;
         let is_contested = round.is_contested();
@@ -294,10 +295,10 @@ impl Leadership {
             }
         }
         if let Some(term) = predecessor.and(term) {
-            self.vnodes.with(turn.vnode, |led| led.lease.handed_over(term));
+            self.vnodes.with(permit.vnode, |led| led.lease.handed_over(term));
         }
-        turn.clocks = clocks.into_iter().map(|(_, clock)| clock).collect();
-        turn.lease = term.zip(lease_ms.map(|valid| started.plus(valid)));
+        permit.clocks = clocks.into_iter().map(|(_, clock)| clock).collect();
+        permit.lease = term.zip(lease_ms.map(|valid| started.plus(valid)));
         Ok(true)
     }
 

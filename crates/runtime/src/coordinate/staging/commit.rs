@@ -12,7 +12,7 @@ use meridian_store::{Commit, StoreError};
 
 use super::stager::{Announced, Part, Stager};
 use super::unknown;
-use crate::coordinate::Turn;
+use crate::coordinate::LeaderPermit;
 use crate::env::Spawner;
 use crate::load::Budget;
 
@@ -56,37 +56,37 @@ impl Stager {
     }
 
     async fn commit_part(&self, budget: &Budget, mut part: Box<Part>) -> Result<(), RequestError> {
-        let (Some(turn), level) = (part.turn.take(), part.level) else { return Ok(()) };
-        let (turn, stored) = self.store_as_leader(budget, &part, turn).await;
+        let (Some(permit), level) = (part.permit.take(), part.level) else { return Ok(()) };
+        let (permit, stored) = self.store_as_leader(budget, &part, permit).await;
         let (commit, clock) =
             stored.map_err(|error| unknown(level, self.replica.refusal(&error)))?;
         part.hold.is_in_doubt = false;
         let (keyspace, vnode) = (part.table.keyspace.def.id, part.vnode);
-        let turn = turn.filter(|turn| {
-            turn.basis(&clock).is_none() || part.retried || self.is_undisturbed(&part, &clock)
+        let permit = permit.filter(|permit| {
+            permit.basis(&clock).is_none() || part.retried || self.is_undisturbed(&part, &clock)
         });
         let Part { hold, mut group, retried, .. } = *part;
         drop(hold);
-        let Some(turn) = turn else {
+        let Some(permit) = permit else {
             self.write_coordinator.put_group(&budget.left(self.env.now()), &group, level).await?;
             return Err(unknown(level, "another replica led a concurrent command"));
         };
-        group.basis = if retried { turn.basis_of_retry() } else { turn.basis(&clock) };
-        if self.replica.check_epoch(keyspace, vnode, turn.epoch()).is_err() {
+        group.basis = if retried { permit.basis_of_retry() } else { permit.basis(&clock) };
+        if self.replica.check_epoch(keyspace, vnode, permit.epoch()).is_err() {
             let call = budget.left(self.env.now());
             return self.write_coordinator.put_group(&call, &group, level).await;
         }
-        self.leadership.replicate(budget, turn, &group, commit).await
+        self.leadership.replicate(budget, permit, &group, commit).await
     }
 
-    /// Stores the group in any case, because it may be logged. Returns the turn under which it did,
+    /// Stores the group in any case, because it may be logged. Returns the permit under which it did,
     /// unless this replica can no longer lead.
     async fn store_as_leader(
         &self,
         budget: &Budget,
         part: &Part,
-        mut turn: Turn,
-    ) -> (Option<Turn>, Stored) {
+        mut permit: LeaderPermit,
+    ) -> (Option<LeaderPermit>, Stored) {
         let store = || -> Stored {
             let (group, keyspace) = (&part.group, part.table.keyspace.def.id);
             let applied = self.store.apply_group(&group.writes, group.write_id, self.env.wall())?;
@@ -94,15 +94,15 @@ impl Stager {
         };
         let dots: Vec<Dot> = if part.retried { Vec::new() } else { part.dots() };
         loop {
-            let stored = self.leadership.exclusively(&turn, store, |stored| {
+            let stored = self.leadership.exclusively(&permit, store, |stored| {
                 stored.as_ref().ok().map(|(_, clock)| (dots.clone(), &**clock))
             });
             if let Some(stored) = stored {
-                return (Some(turn), stored);
+                return (Some(permit), stored);
             }
             let levels = (part.level, part.level);
             match self.leadership.prepare(budget, &part.table, part.vnode, levels, true).await {
-                Ok(next) => turn = next,
+                Ok(next) => permit = next,
                 Err(_) => return (None, store()),
             }
         }

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::not_applied;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Group, Leadership, PendingWrites, Turn, WriteCoordinator};
+use crate::coordinate::{Group, LeaderPermit, Leadership, PendingWrites, WriteCoordinator};
 use crate::env::{Env, Health, Host, Spawner};
 use crate::load::{Budget, Forwarded, Load};
 use crate::replica::{Attempt, Evaluated, Evaluator, Hold, Replica};
@@ -37,8 +37,8 @@ pub(super) struct Part {
     pub(super) table: Arc<TableRef>,
     pub(super) vnode: VnodeId,
     pub(super) level: ConsistencyLevel,
-    /// The turn in which the program ran.
-    pub(super) turn: Option<Turn>,
+    /// The permit in which the program ran.
+    pub(super) permit: Option<LeaderPermit>,
     pub(super) clock: Arc<VnodeClock>,
     pub(super) group: Group,
     /// Whether an earlier attempt has already stored the group.
@@ -161,7 +161,7 @@ impl Stager {
             table,
             vnode,
             level,
-            turn: None,
+            permit: None,
             clock: Arc::default(),
             group,
             retried: false,
@@ -210,7 +210,7 @@ impl Stager {
         part: &mut Part,
         request: &StageRequest,
     ) -> Result<StagedPart, RequestError> {
-        let (turn, evaluated) = self.lead(budget, part, request).await?;
+        let (permit, evaluated) = self.lead(budget, part, request).await?;
         let Evaluated { outcome, group, commit, clock, retried } = evaluated;
         (part.group.writes, part.clock, part.retried) = (group.clone(), clock.clone(), retried);
         let staged = StagedPart { outcome: outcome?, group, clock };
@@ -220,9 +220,9 @@ impl Stager {
             effect: Effect::NotApplied,
         })?;
         if staged.group.is_empty() {
-            self.leadership.confirm(budget, &part.table, &turn, &staged.clock).await?;
+            self.leadership.confirm(budget, &part.table, &permit, &staged.clock).await?;
         }
-        part.turn = Some(turn);
+        part.permit = Some(permit);
         let values = staged.group.iter().filter_map(|(_, delta)| delta.entry.value.as_ref());
         let bytes = request.transaction.bytes() + values.map(|value| value.len()).sum::<usize>();
         let kib = u32::try_from(1 + (bytes >> 10)).unwrap_or(u32::MAX);
@@ -237,7 +237,7 @@ impl Stager {
         budget: &Budget,
         part: &mut Part,
         request: &StageRequest,
-    ) -> Result<(Turn, Evaluated), RequestError> {
+    ) -> Result<(LeaderPermit, Evaluated), RequestError> {
         let Part { table, vnode, level, hold, coordinator, batch, holders, .. } = part;
         let (level, staged) =
             (*level, StagedFor { batch: *batch, coordinator: *coordinator, holders });
@@ -245,17 +245,14 @@ impl Stager {
         loop {
             self.load.check_time(&budget.left(self.env.now()), level)?;
             let levels = (level, request.read_at);
-            let turn = self.leadership.prepare(budget, table, *vnode, levels, true).await?;
-            let (keyspace, until) = (table.keyspace.def.id, self.replica.session_wait());
-            if let Some(seen) = &request.seen
-                && !self.replica.wait_for_seen(keyspace, *vnode, seen, until).await
-            {
-                return Err(RequestError::SessionBehind { level });
+            let permit = self.leadership.prepare(budget, table, *vnode, levels, true).await?;
+            if let Some(seen) = &request.seen {
+                self.replica.require_seen((table.keyspace.def.id, *vnode), seen, level).await?;
             }
-            let place = (turn.epoch(), staged);
+            let place = (permit.epoch(), staged);
             let stage = || self.evaluator.stage(table, &request.transaction, place, hold);
-            match self.leadership.exclusively(&turn, stage, |_| None).transpose()? {
-                Some(Attempt::Done(evaluated)) => return Ok((turn, evaluated)),
+            match self.leadership.exclusively(&permit, stage, |_| None).transpose()? {
+                Some(Attempt::Done(evaluated)) => return Ok((permit, evaluated)),
                 Some(Attempt::NeedsIndex(preparation)) => {
                     self.evaluator.prepare(table, preparation, preparations).await?;
                     preparations += 1;

@@ -40,7 +40,7 @@ pub(crate) struct Acceptor {
     load: Arc<Load>,
     learner: Arc<LayoutLearner>,
     modes: Arc<TableModes>,
-    /// Whether this node has joined a group that lacks incarnations since the last look.
+    /// Whether this node has joined a group that lacks incarnations since the last check.
     joined_unnamed: AtomicBool,
 }
 

@@ -38,7 +38,7 @@ impl Asking<'_> {
         Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)))
     }
 
-    /// Adds what others have counted.
+    /// Merges the source HyperLogLogs into the key.
     pub(super) async fn merge_sketches(
         &self,
         place: &Place,

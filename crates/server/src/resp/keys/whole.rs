@@ -236,7 +236,7 @@ fn random(mut all: Vec<(Bytes, Reply)>, count: Option<i64>, with_values: bool, s
     Reply::Array(all.map(|(name, _)| name).collect())
 }
 
-/// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`. They always run inside a transaction.
+/// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`.
 pub(super) async fn remove_range(
     by: &Asking<'_>,
     place: &Place,

@@ -197,7 +197,7 @@ pub(super) async fn run(
     replies.map(Attempt::Done).ok_or(CommandError::OtherOutcome)
 }
 
-/// Runs the parts. Only writes beside another slot need the batchlog.
+/// Runs the parts. Only a block that writes and spans several slots needs the batchlog.
 async fn commit(
     by: &Asking<'_>,
     parts: Vec<Transaction>,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Context, Coverage, Entry, Row, RowVersion, VnodeClock};
+use meridian_crdt::{Context, Coverage, DotSet, Entry, Row, RowVersion, VnodeClock};
 use meridian_types::{RowKey, TableId, VnodeId};
 
 use crate::store::{Inner, Store};
@@ -75,7 +75,8 @@ impl Inner {
             return;
         }
         let cut = self.stamps.last().millis();
-        dropped.retain(|entry| before.live(cut).any(|live| live.dot == entry.dot));
+        let live: DotSet = before.live(cut).map(|entry| entry.dot).collect();
+        dropped.retain(|entry| live.contains(entry.dot));
         if let Some(clock) = source.clock() {
             let own = RowVersion { row: before.clone(), clock: vnode.clock().clone() };
             let peer = RowVersion { row: other.clone(), clock: Arc::new(clock) };

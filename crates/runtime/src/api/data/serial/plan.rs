@@ -50,11 +50,7 @@ impl Plan {
     /// Evaluates the next write. `stamp` must differ from that of every other write to the key.
     pub(super) fn step(&mut self, write: &Write, stamp: Hlc) -> Result<Step, RequestError> {
         let existed = self.state.exists();
-        let holds = match write.condition {
-            None => true,
-            Some(Condition::Absent) => !existed,
-            Some(Condition::Present) => existed,
-        };
+        let holds = write.condition.is_none_or(|it| it.holds(existed));
         let is_expected = write.expected.as_ref().is_none_or(|it| self.state.is(it));
         let applied = holds && is_expected && self.apply(&write.make, stamp)?;
         Ok(Step { applied, existed, after: self.state.clone() })

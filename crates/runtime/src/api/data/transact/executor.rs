@@ -10,12 +10,12 @@ use meridian_service::{
     CallContext, Effect, Only, Program, Request, RequestError, Shows, Transaction,
     TransactionOutcome,
 };
-use meridian_types::{ConsistencyLevel, VnodeId};
+use meridian_types::VnodeId;
 
 use crate::api::data::PlainEvaluator;
 use crate::api::data::rows::raised_read_error;
 use crate::cluster::TableRef;
-use crate::coordinate::{Group, Leadership, MaybeSession, Need, OpenSession, Turn, read_level};
+use crate::coordinate::{Group, LeaderPermit, Leadership, MaybeSession, Need, read_level};
 use crate::env::{Env, millis};
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
@@ -97,14 +97,14 @@ impl Executor {
         let _running = Running(&self.running);
         let (transaction, budget) = (&request.transaction, Budget::new(context, self.env.now()));
         let (keyspace, level) = (table.keyspace.def.id, transaction.consistency);
-        let (turn, evaluated) = self.evaluate(&budget, (table, vnode), request, session).await?;
+        let (permit, evaluated) = self.evaluate(&budget, (table, vnode), request, session).await?;
         let Evaluated { outcome, group, commit, clock, retried } = evaluated;
         if group.is_empty() {
             self.replica.committed(&commit).await.map_err(|refusal| RequestError::Storage {
                 why: refusal.to_string(),
                 effect: Effect::NotApplied,
             })?;
-            self.leadership.confirm(&budget, table, &turn, &clock).await?;
+            self.leadership.confirm(&budget, table, &permit, &clock).await?;
             if let Some(session) = session {
                 session.note_clock(keyspace, vnode, &clock, read_level(level));
             }
@@ -114,11 +114,11 @@ impl Executor {
             return outcome;
         }
         let basis = match retried {
-            false => turn.basis(&clock),
-            true => turn.basis_of_retry().filter(|_| depends_on_state(transaction)),
+            false => permit.basis(&clock),
+            true => permit.basis_of_retry().filter(|_| depends_on_state(transaction)),
         };
         let group = Group { writes: group, write_id: transaction.write_id, basis };
-        self.leadership.replicate(&budget, turn, &group, commit).await?;
+        self.leadership.replicate(&budget, permit, &group, commit).await?;
         if let Some(session) = session {
             for (_, delta) in &group.writes {
                 session.note_written(keyspace, vnode, delta.entry.dot, level);
@@ -134,26 +134,26 @@ impl Executor {
         (table, vnode): (&TableRef, VnodeId),
         ForwardedTransaction { transaction, read_at }: &ForwardedTransaction,
         session: MaybeSession<'_>,
-    ) -> Result<(Turn, Evaluated), RequestError> {
+    ) -> Result<(LeaderPermit, Evaluated), RequestError> {
         let (level, leads) = (transaction.consistency, !transaction.read_only);
-        let mut preparations = 0;
+        let (keyspace, mut preparations) = (table.keyspace.def.id, 0);
         let plain = match table.is_typed() {
             true => None,
             false => Some(Box::pin(self.plain.prepare(table, transaction)).await?),
         };
         loop {
-            let turn =
+            let permit =
                 self.leadership.prepare(budget, table, vnode, (level, *read_at), leads).await;
-            let turn = turn.map_err(|error| match *read_at == read_level(level) {
+            let permit = permit.map_err(|error| match *read_at == read_level(level) {
                 true => error,
                 false => raised_read_error(level, *read_at, error),
             })?;
-            if let Some(session) = session {
-                Box::pin(self.wait_for_session(session, table, vnode, level)).await?;
+            if let Some(Need::Dots(seen)) = session.map(|it| it.need(keyspace, vnode)) {
+                Box::pin(self.replica.require_seen((keyspace, vnode), &seen, level)).await?;
             }
             self.load.check_time(&budget.left(self.env.now()), level)?;
             self.rpc.check_room()?;
-            let epoch = Some(turn.epoch());
+            let epoch = Some(permit.epoch());
             let evaluate = || match &plain {
                 None => self.evaluator.evaluate(table, transaction, epoch),
                 Some(plain) => {
@@ -161,40 +161,22 @@ impl Executor {
                 }
             };
             let mut attempt =
-                self.leadership.exclusively(&turn, evaluate, new_group).transpose()?;
+                self.leadership.exclusively(&permit, evaluate, new_group).transpose()?;
             // A new probe would let the next staged part take the keys first.
             while let Some(Attempt::Held(release)) = attempt {
                 let left = millis(budget.left(self.env.now()).timeout);
                 select(Box::pin(release.wait()), self.env.sleep(self.env.now().plus(left))).await;
                 self.load.check_time(&budget.left(self.env.now()), level)?;
-                attempt = self.leadership.exclusively(&turn, evaluate, new_group).transpose()?;
+                attempt = self.leadership.exclusively(&permit, evaluate, new_group).transpose()?;
             }
             match attempt {
-                Some(Attempt::Done(evaluated)) => return Ok((turn, evaluated)),
+                Some(Attempt::Done(evaluated)) => return Ok((permit, evaluated)),
                 Some(Attempt::NeedsIndex(index)) => {
                     Box::pin(self.evaluator.prepare(table, index, preparations)).await?;
                     preparations += 1;
                 }
                 Some(Attempt::Held(_)) | None => self.leadership.back_off().await,
             }
-        }
-    }
-
-    async fn wait_for_session(
-        &self,
-        session: &OpenSession,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
-    ) -> Result<(), RequestError> {
-        let (keyspace, until) = (table.keyspace.def.id, self.replica.session_wait());
-        match session.need(keyspace, vnode) {
-            Need::Dots(seen)
-                if !self.replica.wait_for_seen(keyspace, vnode, &seen, until).await =>
-            {
-                Err(RequestError::SessionBehind { level })
-            }
-            _ => Ok(()),
         }
     }
 }

@@ -4,6 +4,7 @@ mod executor;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::typed::Operation;
 use meridian_service::{
@@ -11,7 +12,7 @@ use meridian_service::{
     Results, SessionOutcome, Transaction, TransactionOutcome,
 };
 use meridian_store::Store;
-use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
+use meridian_types::{ConsistencyLevel, NodeId, TableName, VnodeId, WriteId};
 
 use super::another_replica_may_lead;
 use super::resolve::Resolver;
@@ -73,6 +74,20 @@ impl Transactions {
         let result = self.run_at_any(&budget, (&table, vnode), request, Some(&part)).await;
         session.merge(part);
         result
+    }
+
+    /// Runs a transaction of one request, and returns that request's outcome.
+    pub(crate) async fn run_single(
+        &self,
+        context: &CallContext,
+        transaction: Transaction,
+        forwarded: Forwarded,
+        session: MaybeSession<'_>,
+    ) -> Result<Option<Outcome>, RequestError> {
+        Ok(match self.run(context, transaction, forwarded, session).await?.results {
+            Some(Results::Outcomes(mut outcomes)) => outcomes.pop(),
+            Some(Results::Replies(_)) | None => None,
+        })
     }
 
     /// Runs a transaction that another node has forwarded.
@@ -186,11 +201,11 @@ impl Transactions {
     ) -> Result<TransactionOutcome, RequestError> {
         let (level, write_id) = (transaction.consistency, transaction.write_id);
         let is_plain = transaction.watched.is_empty() && !transaction.with_versions;
-        let single = match transaction.program {
+        let only = match transaction.program {
             Program::Requests(mut requests) if is_plain && requests.len() == 1 => requests.pop(),
             _ => None,
         };
-        let mut request = match single {
+        let mut request = match only {
             Some(Request::Change(change)) if !adds_float(&change) => {
                 Request::Change(Change { write_id, ..change })
             }
@@ -210,6 +225,19 @@ impl Transactions {
         let results = Some(Results::Outcomes(vec![outcome]));
         Ok(TransactionOutcome { results, session, ..TransactionOutcome::default() })
     }
+}
+
+/// A transaction of one request on one key.
+pub(super) fn single(
+    (table, key): (TableName, Bytes),
+    request: Request,
+    level: ConsistencyLevel,
+    write_id: Option<WriteId>,
+) -> Transaction {
+    let mut transaction =
+        Transaction::new(table, vec![key], Program::Requests(vec![request]), level);
+    transaction.write_id = write_id;
+    transaction
 }
 
 /// Whether a change has the one operation that protocol 2 cannot decode.

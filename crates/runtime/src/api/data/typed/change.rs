@@ -1,15 +1,14 @@
 //! Runs a write to one key of a typed table as a transaction.
 
-use bytes::Bytes;
 use meridian_crdt::{ContextToken, TokenScope};
 use meridian_evaluator::check_change;
 use meridian_service::{
-    CallContext, Change, ChangeOutcome, Effect, Outcome, Program, Put, PutOutcome, Request,
-    RequestError, Results, Touch, TouchOutcome, Transaction,
+    CallContext, Change, ChangeOutcome, Effect, Outcome, Put, PutOutcome, Request, RequestError,
+    Touch, TouchOutcome,
 };
-use meridian_types::{ConsistencyLevel, TableName, WriteId};
 
 use super::TypedWrites;
+use crate::api::data::transact::single;
 use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
 use crate::load::Forwarded;
@@ -27,7 +26,7 @@ impl TypedWrites {
         change.kind = check_change(&change, &self.env.options().limits)?;
         let key = (change.table.clone(), change.key.clone());
         let transaction = single(key, Request::Change(change), level, write_id);
-        match self.run(context, transaction, forwarded, session).await? {
+        match self.transactions.run_single(context, transaction, forwarded, session).await? {
             Some(Outcome::Changed(changed)) => Ok(changed),
             _ => Err(unexpected_reply()),
         }
@@ -51,7 +50,7 @@ impl TypedWrites {
         let (level, write_id) = (put.consistency, put.item.write_id.take());
         let key = (put.table.clone(), put.item.key.clone());
         let transaction = single(key, Request::Put(put), level, write_id);
-        match self.run(context, transaction, forwarded, session).await? {
+        match self.transactions.run_single(context, transaction, forwarded, session).await? {
             Some(Outcome::Put(written)) => Ok(PutOutcome { context: next, ..written }),
             _ => Err(unexpected_reply()),
         }
@@ -66,37 +65,11 @@ impl TypedWrites {
     ) -> Result<TouchOutcome, RequestError> {
         let (key, level) = ((touch.table.clone(), touch.key.clone()), touch.consistency);
         let transaction = single(key, Request::Touch(touch), level, None);
-        match self.run(context, transaction, forwarded, session).await? {
+        match self.transactions.run_single(context, transaction, forwarded, session).await? {
             Some(Outcome::Touched(touched)) => Ok(touched),
             _ => Err(unexpected_reply()),
         }
     }
-
-    /// Runs a transaction of one request, and returns that request's outcome.
-    async fn run(
-        &self,
-        context: &CallContext,
-        transaction: Transaction,
-        forwarded: Forwarded,
-        session: MaybeSession<'_>,
-    ) -> Result<Option<Outcome>, RequestError> {
-        Ok(match self.transactions.run(context, transaction, forwarded, session).await?.results {
-            Some(Results::Outcomes(mut outcomes)) => outcomes.pop(),
-            _ => None,
-        })
-    }
-}
-
-fn single(
-    (table, key): (TableName, Bytes),
-    request: Request,
-    level: ConsistencyLevel,
-    write_id: Option<WriteId>,
-) -> Transaction {
-    let mut transaction =
-        Transaction::new(table, vec![key], Program::Requests(vec![request]), level);
-    transaction.write_id = write_id;
-    transaction
 }
 
 fn unexpected_reply() -> RequestError {

@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use meridian_service::{
-    CallContext, Effect, Outcome, Program, Put, Request, RequestError, Results, Transaction,
-};
+use meridian_service::{CallContext, Effect, Outcome, Put, Request, RequestError};
 
 use super::Writes;
+use crate::api::data::transact::single;
 use crate::coordinate::MaybeSession;
 use crate::load::Forwarded;
 
@@ -19,16 +18,11 @@ impl Writes {
         forwarded: Forwarded,
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
-        let (table, keys) = (put.table.clone(), vec![put.item.key.clone()]);
+        let key = (put.table.clone(), put.item.key.clone());
         let (level, write_id) = (put.consistency, put.item.write_id);
-        let program = Program::Requests(vec![Request::Put(put)]);
-        let mut transaction = Transaction::new(table, keys, program, level);
-        transaction.write_id = write_id;
-        let done = self.transactions.run(context, transaction, forwarded, session).await?;
-        let outcome = match done.results {
-            Some(Results::Outcomes(mut outcomes)) => outcomes.pop(),
-            Some(Results::Replies(_)) | None => None,
-        };
+        let transaction = single(key, Request::Put(put), level, write_id);
+        let outcome =
+            self.transactions.run_single(context, transaction, forwarded, session).await?;
         outcome.ok_or_else(|| RequestError::Storage {
             why: "the leading replica sent no outcome".to_owned(),
             effect: Effect::Unknown,

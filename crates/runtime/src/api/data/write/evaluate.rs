@@ -125,13 +125,13 @@ impl PlainEvaluator {
         let (mut found, mut commit) = (read.version, read.commit);
         let write_id = transaction.write_id;
         let earlier = write_id.and_then(|id| self.store.earlier_delta(&name, id, now));
-        let version = version_of(&found.row, now);
+        let has_changed = |(_, seen): &(_, KeyVersion)| *seen != version_of(&found.row, now);
         let (mut outcomes, minted) = match program.replay().zip(earlier) {
             Some((outcome, delta)) => {
                 let commit = self.store.apply(&name, &delta, None, now).map_err(refused)?.commit;
                 (Some(vec![outcome]), Some(Minted { delta, retried: true, commit }))
             }
-            None if transaction.watched.iter().any(|(_, seen)| *seen != version) => (None, None),
+            None if transaction.watched.iter().any(has_changed) => (None, None),
             None => {
                 let (outcome, write) = self.run(table, key, program, &found, now)?;
                 let mint = |write| {

@@ -128,10 +128,7 @@ impl Writes {
     ) -> Result<PutOutcome, RequestError> {
         let (keyspace, vnode) = (table.keyspace.def.id, self.store.vnode_of(&put.item.key));
         if let Need::Dots(seen) = session.need(keyspace, vnode) {
-            let until = self.replica.session_wait();
-            if !self.replica.wait_for_seen(keyspace, vnode, &seen, until).await {
-                return Err(RequestError::SessionBehind { level: put.consistency });
-            }
+            self.replica.require_seen((keyspace, vnode), &seen, put.consistency).await?;
         }
         self.put_here(context, table, put, Some(session)).await
     }
