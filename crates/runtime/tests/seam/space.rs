@@ -116,6 +116,8 @@ impl Keys {
                 break;
             }
             self.0.world.pass(MINUTE_MS);
+            // A deadline becomes final through promises, which only the periodic sync makes durable.
+            self.0.nodes.values().for_each(|node| node.store().sync().unwrap());
             meanwhile();
         }
         assert_eq!(self.rows(), rows);
