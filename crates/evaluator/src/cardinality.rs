@@ -9,9 +9,6 @@ use meridian_crdt::typed::{Element, Kind, Part, Reading, Selected, Selection, Sp
 use crate::overlay::{KeyId, Overlay, Range};
 use crate::{Preparation, Snapshot, Stop};
 
-/// A collection with more rows than this is counted outside the evaluation, and then cached.
-const INLINE_ROWS: usize = 1_024;
-
 impl<S: Snapshot> Overlay<'_, S> {
     /// Whether the snapshot's count of the stored rows can be a base for the current count.
     fn may_use_cache(&self, key: KeyId, kind: Kind) -> bool {
@@ -46,7 +43,8 @@ impl<S: Snapshot> Overlay<'_, S> {
         let state = &self.keys[key];
         let is_cached = self.snapshot.cached_count(&state.located, kind).is_some();
         let should_cache = !is_cached && self.may_use_cache(key, kind);
-        let most = if should_cache { INLINE_ROWS + state.cached_rows() } else { usize::MAX };
+        let inline = self.settings.uncached_rows.saturating_add(state.cached_rows());
+        let most = if should_cache { inline } else { usize::MAX };
         let (mut count, mut examined, mut has_nested, mut last) = (0, 0, false, None);
         let stopped = self.scan(key, &Range::of_kind(kind), |row| {
             if row.visible.is_some() {

@@ -31,6 +31,8 @@ pub struct Settings<'a> {
     pub read_only: bool,
     /// The stored formats that every node can read.
     pub format: Format,
+    /// A collection with more rows than this is counted outside the evaluation, and then cached.
+    pub uncached_rows: usize,
 }
 
 impl<'a> Settings<'a> {
@@ -44,6 +46,7 @@ impl<'a> Settings<'a> {
             limits: Limits::DEFAULT,
             read_only: false,
             format: Format::Current,
+            uncached_rows: 1_024,
         }
     }
 }

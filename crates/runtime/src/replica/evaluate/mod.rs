@@ -216,6 +216,8 @@ impl Evaluator {
     fn settings<'a>(&self, table: &TableRef, name: &'a TableName, now: Millis) -> Settings<'a> {
         let mut settings = Settings::new(name, now);
         settings.limits = self.env.options().limits;
+        let uncached_rows = self.env.options().store.counted_anew;
+        settings.uncached_rows = usize::try_from(uncached_rows).unwrap_or(usize::MAX);
         if !self.replica.cluster.all_upgraded() {
             settings.format = Format::Release;
         }
