@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use std::borrow::Borrow;
+use std::collections::BTreeMap;
 use std::convert::identity;
 
 use bytes::Bytes;
-use meridian_types::{ConflictPolicy, Hlc, Millis, Mutation, broken};
+use meridian_types::{ConflictPolicy, Hlc, Millis, Mutation, NodeId, broken};
 use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -170,7 +171,7 @@ impl Row {
 
     /// What a reader at `now` sees: live entries by dot, equal bytes once (rule 11).
     ///
-    /// Under [`ConflictPolicy::Lww`] there is at most one value, and at most one renewal beside it.
+    /// Under [`ConflictPolicy::Lww`] there is at most one value, and beside it one renewal per node.
     pub fn visible(&self, now: Millis) -> impl Iterator<Item = &Entry> {
         let renewals = Renewals::of(self);
         self.entries.iter().enumerate().filter_map(move |(at, entry)| {
@@ -347,9 +348,12 @@ impl Row {
 
     fn sweep_lww(&mut self, clock: &mut VnodeClock, peer: &Self, peer_clock: &VnodeClock) {
         let mut mine = Winners::of(self.entries.drain(..));
-        let theirs = Winners::of(peer.entries.iter().cloned());
+        let mut theirs = Winners::of(peer.entries.iter().cloned());
         sweep_place(&mut mine.value, clock, theirs.value, peer_clock);
-        sweep_place(&mut mine.renewal, clock, theirs.renewal, peer_clock);
+        theirs.renewals.keys().for_each(|node| _ = mine.renewals.entry(*node).or_default());
+        for (node, place) in &mut mine.renewals {
+            sweep_place(place, clock, theirs.renewals.remove(node).flatten(), peer_clock);
+        }
         self.entries = mine.into_entries();
     }
 
@@ -401,11 +405,12 @@ impl Row {
     }
 }
 
-/// The two places of an LWW row: the last write, and the last renewal of the newest version.
+/// The places of an LWW row: the last write, and the last renewal that each node made. Renewals of
+/// different nodes may be concurrent, and readers apply the longest.
 #[derive(Default)]
 struct Winners {
     value: Option<Entry>,
-    renewal: Option<Entry>,
+    renewals: BTreeMap<NodeId, Option<Entry>>,
 }
 
 impl Winners {
@@ -421,17 +426,19 @@ impl Winners {
 
     /// The place that `entry` wins, if any.
     fn place_for(&mut self, entry: &Entry) -> Option<&mut Option<Entry>> {
-        let place = if entry.is_renewal() { &mut self.renewal } else { &mut self.value };
+        let place = match entry.is_renewal() {
+            true => self.renewals.entry(entry.dot.actor.node).or_default(),
+            false => &mut self.value,
+        };
         place.as_ref().is_none_or(|mine| mine.precedence() < entry.precedence()).then_some(place)
     }
 
-    /// Drops the renewal of a version that has lost. One whose version has yet to arrive stays.
+    /// Drops the renewals of a version that has lost. One whose version has yet to arrive stays.
     fn into_entries(self) -> SmallVec<[Entry; 1]> {
-        let Self { value, renewal } = self;
-        let has_lost =
-            |renewal: &Entry| value.as_ref().is_some_and(|it| renewal.precedence().0.0 < it.stamp);
-        let renewal = renewal.filter(|renewal| !has_lost(renewal));
-        let mut entries: SmallVec<[Entry; 1]> = value.into_iter().chain(renewal).collect();
+        let Self { value, renewals } = self;
+        let newest = value.as_ref().map_or(Hlc::ZERO, |value| value.stamp);
+        let renewals = renewals.into_values().flatten().filter(|it| it.precedence().0.0 >= newest);
+        let mut entries: SmallVec<[Entry; 1]> = value.into_iter().chain(renewals).collect();
         entries.sort_by_key(|entry| entry.dot);
         entries
     }

@@ -80,6 +80,26 @@ fn the_longer_of_two_renewals_wins_and_a_concurrent_sibling_keeps_its_own_ttl() 
 }
 
 #[test]
+fn the_longer_of_concurrent_renewals_wins_on_an_lww_table() {
+    let policy = ConflictPolicy::Lww;
+    let pair = Pair::new(TableOptions { policy, ..TableOptions::default() });
+    pair.set(US, "key", "value", Expiry::Never);
+    pair.partition();
+    let longer = Some(pair.after(HOUR));
+    pair.expire(US, "key", longer);
+    pair.pass(100);
+    pair.expire(EU, "key", Some(pair.after(3_000)));
+    pair.expire(EU, "key", Some(pair.after(2_000)));
+    pair.pass(3_000);
+    pair.heal();
+    pair.shows("key", &[("value", longer)]);
+    let shorter = Some(pair.after(5_000));
+    pair.expire(EU, "key", shorter);
+    pair.pass(100);
+    pair.shows("key", &[("value", shorter)]);
+}
+
+#[test]
 fn a_merged_value_is_renewed_with_all_its_siblings() {
     let pair = Pair::new(merging());
     pair.partition();
