@@ -5,10 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
-use meridian_types::NodeId;
+use meridian_types::{Millis, NodeId};
 use meridian_wire::replica::PROTOCOL;
 
 use super::ClusterView;
+
+/// How long after its start an existing node waits to learn the versions of its peers.
+const FIRST_LINKS_MS: u64 = 3_000;
+
+/// The polling interval of that wait.
+const POLL_MS: u64 = 10;
 
 /// What this node knows about the protocol versions of the others.
 #[derive(Default)]
@@ -18,6 +24,8 @@ pub(super) struct Upgrade {
     /// Whether every member was once seen with the current version. This is never reset, so that a
     /// node that restarts during a partition keeps writing the current formats.
     finished: AtomicBool,
+    /// Whether this version created the node, and the node has never met an older one.
+    is_new_member: AtomicBool,
 }
 
 impl ClusterView {
@@ -39,6 +47,29 @@ impl ClusterView {
     pub(crate) fn has_old_peer(&self) -> bool {
         let protocols = self.upgrade.protocols.load();
         self.others().any(|peer| protocols.get(&peer.id).is_some_and(|it| *it < PROTOCOL))
+    }
+
+    /// Whether this node probably belongs to a new cluster whose nodes have not all met yet. There
+    /// is then no reason to fall back to the weaker guarantees of a rolling upgrade.
+    pub(crate) fn is_forming(&self) -> bool {
+        !self.all_upgraded() && self.upgrade.is_new_member.load(Ordering::Relaxed)
+    }
+
+    /// Waits until all members are known to be upgraded or one is known not to be, at most until
+    /// `limit`. An existing node waits only just after its start.
+    pub(crate) async fn await_versions(&self, limit: Millis) {
+        let first_links = limit.min(self.env.started().plus(FIRST_LINKS_MS));
+        while !self.all_upgraded()
+            && !self.has_old_peer()
+            && self.env.now() < if self.is_forming() { limit } else { first_links }
+        {
+            self.env.pause(POLL_MS).await;
+        }
+    }
+
+    /// Records whether this node is a new member, and returns the previous value.
+    pub(crate) fn set_new_member(&self, is_new: bool) -> bool {
+        self.upgrade.is_new_member.swap(is_new, Ordering::Relaxed)
     }
 
     /// Records the version that a new link negotiated. Only the control plane calls this.

@@ -29,8 +29,13 @@ impl UpgradeWatch {
         store: Store,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
+        is_first_start: bool,
     ) -> Self {
         let this = Self { env, store, cluster, rpc };
+        if is_first_start {
+            this.record_new_member(true);
+        }
+        this.cluster.set_new_member(is_first_start || this.store.is_new_member().unwrap_or(false));
         // If the record cannot be read, the links and gossip supply the same knowledge.
         if this.store.has_cluster_protocol(PROTOCOL).unwrap_or(false) {
             this.announce();
@@ -46,6 +51,14 @@ impl UpgradeWatch {
         self.cluster.note_protocol(node, negotiated.unwrap_or(PROTOCOL));
         if self.cluster.all_upgraded() {
             self.finish();
+        } else if self.cluster.has_old_peer() && self.cluster.set_new_member(false) {
+            self.block(|this| this.record_new_member(false));
+        }
+    }
+
+    fn record_new_member(&self, is_new: bool) {
+        if let Err(error) = self.store.record_new_member(is_new) {
+            tracing::warn!(%error, "cannot record whether the cluster has nodes of an older version");
         }
     }
 

@@ -117,7 +117,7 @@ impl Subsystems {
         let rpc = build!(Rpc: env store cluster);
         let pubsub = build!(PubSub: cluster rpc);
         let gossiper = build!(Gossiper: env store cluster rpc);
-        let upgrade = build!(UpgradeWatch: env store cluster rpc);
+        let upgrade = build!(UpgradeWatch: env store cluster rpc; opened.first);
         let clock_poller = build!(ClockPoller: env store health cluster rpc);
         let identity_check = build!(IdentityCheck: env store cluster rpc; opened.first);
 

@@ -158,3 +158,25 @@ fn a_command_travels_as_one_message_and_one_hint() {
     let table = store.catalog().table(&sets()).cloned().unwrap();
     assert_eq!(store.key_page(&table, b"set", None, 10).unwrap().rows.len(), 3);
 }
+
+#[test]
+fn a_new_cluster_evaluates_no_condition_before_its_nodes_have_met() {
+    let mut cluster = Cluster::of(3);
+    for node in (1..=3).map(NodeId) {
+        cluster.stop(node);
+        cluster.disks.insert(node, Default::default());
+    }
+    (1..=2).for_each(|node| cluster.start(NodeId(node), 1));
+    cluster.world.pass(10_000);
+    let if_absent = |cluster: &Cluster| {
+        let Request::Put(put) = put("key", "value", LEVEL) else { panic!("a put is built") };
+        let condition = Some(meridian_service::Condition::Absent);
+        cluster.world.run(cluster.call(1, Request::Put(Put { condition, ..put })))
+    };
+    let refusal = if_absent(&cluster).unwrap_err();
+    assert_eq!(refusal.effect(), Effect::NotApplied);
+    assert!(refusal.to_string().contains("n-3 has not connected yet"), "{refusal}");
+    cluster.start(NodeId(3), 1);
+    cluster.world.pass(10_000);
+    assert!(matches!(if_absent(&cluster), Ok(Outcome::Put(done)) if done.applied));
+}

@@ -142,7 +142,9 @@ impl Leadership {
         let mut permit =
             LeaderPermit { vnode: place, plan, epoch, lease: None, clocks: Vec::new() };
         let is_alone = ReadClass::of(read_at) == ReadClass::One || permit.plan.replicas.len() == 1;
-        if is_alone || !self.cluster.all_upgraded() {
+        if is_alone
+            || !self.cluster.all_upgraded() && !Box::pin(self.may_probe(budget, level)).await?
+        {
             return Ok(permit);
         }
         self.check_intact(table, vnode, read_at)?;
@@ -163,6 +165,24 @@ impl Leadership {
                 valid_ms = 2 * self.env.now().since(started);
             }
         }
+    }
+
+    /// Whether every node turns out to be upgraded. A new cluster refuses the transaction until then.
+    async fn may_probe(
+        &self,
+        budget: &Budget,
+        level: ConsistencyLevel,
+    ) -> Result<bool, RequestError> {
+        let now = self.env.now();
+        self.cluster.await_versions(now.plus(millis(budget.left(now).timeout) / 2)).await;
+        if !self.cluster.is_forming() {
+            return Ok(self.cluster.all_upgraded());
+        }
+        let unmet = self.cluster.others().find(|peer| !self.cluster.is_upgraded(peer.id));
+        let name = unmet.map(|peer| self.cluster.name_of(peer.id).to_string()).unwrap_or_default();
+        let why =
+            format!("a new cluster needs all its nodes once, and {name} has not connected yet");
+        Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
     }
 
     /// Pauses briefly before another attempt to lead.

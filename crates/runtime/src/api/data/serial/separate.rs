@@ -17,10 +17,7 @@ use crate::env::millis;
 use crate::load::{Budget, Forwarded};
 use crate::paxos::{Cell, DecidedWrite, Edit, Mode, Needs, SerialKey};
 
-/// How long after its start a node waits to learn the versions of its peers.
-const FIRST_LINKS_MS: u64 = 3_000;
-
-/// The polling interval of that wait.
+/// The polling interval while a node waits for the marks of its peers.
 const LOOK_MS: u64 = 10;
 
 /// A register after an operation.
@@ -41,15 +38,9 @@ impl SerialOps {
     ) -> Result<bool, RequestError> {
         let patience = millis(budget.left(self.env.now()).timeout) / 2;
         let until = self.env.now().plus(patience);
-        let first_links = until.min(self.env.started().plus(FIRST_LINKS_MS));
-        while !self.cluster.all_upgraded() {
-            if self.cluster.has_old_peer() {
-                return Ok(true);
-            }
-            if self.env.now() >= first_links {
-                break;
-            }
-            self.env.pause(LOOK_MS).await;
+        self.cluster.await_versions(until).await;
+        if !self.cluster.all_upgraded() && self.cluster.has_old_peer() {
+            return Ok(true);
         }
         let table = target.table.def.id;
         if !target.table.is_typed() {

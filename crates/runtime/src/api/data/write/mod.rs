@@ -103,7 +103,7 @@ impl Writes {
         if put.condition.is_some() {
             // A write at ANY may be logged on a node that cannot check its condition.
             put.consistency = read_level(put.consistency);
-            if self.cluster.all_upgraded() {
+            if self.cluster.all_upgraded() || self.cluster.is_forming() {
                 return Box::pin(self.put_conditionally(context, put, forwarded, session)).await;
             }
         }
