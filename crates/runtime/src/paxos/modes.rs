@@ -4,7 +4,6 @@
 //! keys whose register is unused: a used register's format shows how its key is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 use std::sync::Arc;
 
 use meridian_gossip::Gossip;
@@ -18,8 +17,20 @@ use super::key::OF_THE_VNODE;
 use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
 
-/// The gossip key. Its value has eight hexadecimal digits of a table ID and one of a mode per mark.
-const FACT: &str = "serial-tables";
+/// The gossip keys, enough for the most tables that a cluster can have. A value has eight hexadecimal
+/// digits of a table ID and one of a mode per mark. The first key is always published, and last.
+const FACTS: [&str; 10] = [
+    "serial-tables",
+    "serial-tables-1",
+    "serial-tables-2",
+    "serial-tables-3",
+    "serial-tables-4",
+    "serial-tables-5",
+    "serial-tables-6",
+    "serial-tables-7",
+    "serial-tables-8",
+    "serial-tables-9",
+];
 
 const MARK_CHARS: usize = 9;
 
@@ -129,9 +140,11 @@ impl TableModes {
 
     /// Adopts the marks of other nodes.
     pub(crate) fn gossip_changed(self: &Arc<Self>, gossip: &Gossip) {
-        let fact = |node| Some((node, gossip.fact(node, FACT)?));
-        let facts: Vec<_> = self.cluster.others().filter_map(|peer| fact(peer.id)).collect();
-        let marks = facts.iter().flat_map(|(_, fact)| fact.chunks(MARK_CHARS).filter_map(parse));
+        let peers = self.cluster.others().map(|peer| peer.id);
+        let peers: Vec<_> = peers.filter(|node| gossip.fact(*node, FACTS[0]).is_some()).collect();
+        let facts =
+            peers.iter().flat_map(|node| FACTS.iter().map_while(|it| gossip.fact(*node, it)));
+        let marks = facts.flat_map(|fact| fact.chunks(MARK_CHARS).filter_map(parse));
         let news: Vec<_> = marks.filter(|(table, mode)| self.is_news(*table, *mode)).collect();
         if !news.is_empty() {
             self.adopt(&news);
@@ -143,7 +156,7 @@ impl TableModes {
                 }
             });
         }
-        self.heard.write().extend(facts.iter().map(|(node, _)| *node));
+        self.heard.write().extend(peers);
     }
 
     fn adopt(&self, news: &[(TableId, Mode)]) {
@@ -162,13 +175,22 @@ impl TableModes {
     fn publish(&self) {
         // The lock orders concurrent publications.
         let marks = self.marks.write();
-        let mut value = String::new();
-        for (table, mode) in marks.iter().filter(|it| *it.0 != OF_THE_VNODE).take(GOSSIPED_MARKS) {
-            // Writing to a string cannot fail.
-            write!(value, "{:08x}{}", table.0, *mode as u8).unwrap_or_default();
+        let marks = marks.iter().filter(|(table, _)| **table != OF_THE_VNODE);
+        for (fact, value) in facts_of(marks.map(|(table, mode)| (*table, *mode))) {
+            self.env.control().tell(ControlEvent::Tell { fact, value });
         }
-        self.env.control().tell(ControlEvent::Tell { fact: FACT, value });
     }
+}
+
+/// The gossip keys and values for these marks, in the order of their publication.
+fn facts_of(marks: impl Iterator<Item = (TableId, Mode)>) -> Vec<(&'static str, String)> {
+    let marks: Vec<_> =
+        marks.map(|(table, mode)| format!("{:08x}{}", table.0, mode as u8)).collect();
+    let values = marks.chunks(GOSSIPED_MARKS).map(<[String]>::concat);
+    let values = values.chain(marks.is_empty().then(String::new));
+    let mut facts: Vec<_> = FACTS.into_iter().zip(values).collect();
+    facts.reverse();
+    facts
 }
 
 fn parse(mark: &[u8]) -> Option<(TableId, Mode)> {
@@ -180,5 +202,20 @@ fn parse(mark: &[u8]) -> Option<(TableId, Mode)> {
 impl Spawner for TableModes {
     fn host(&self) -> &dyn Host {
         self.env.host().as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_marks_of_a_thousand_tables_fit_into_gossip() {
+        let marks: Vec<_> = (1..=1_000).map(|n| (TableId(n), Mode::Converting)).collect();
+        let facts = facts_of(marks.iter().copied());
+        assert!(facts.iter().all(|(_, value)| value.len() <= 1_000));
+        let chunks = facts.iter().rev().flat_map(|(_, value)| value.as_bytes().chunks(MARK_CHARS));
+        assert_eq!(chunks.filter_map(parse).collect::<Vec<_>>(), marks);
+        assert_eq!(facts_of([].into_iter()), [(FACTS[0], String::new())]);
     }
 }

@@ -231,7 +231,9 @@ impl Reconfiguration {
         loop {
             self.env.pause(AGAIN_MS).await;
             if std::mem::take(&mut look) | self.acceptor.has_joined_unnamed() {
-                let groups = self.groups().await.into_iter();
+                let groups = self.groups().await;
+                look = groups.is_none();
+                let groups = groups.into_iter().flatten();
                 unnamed = groups.filter(|it| !it.1.is_fully_named()).map(|it| it.0).collect();
                 // Other members do the same, and would outbid this node if all began at one group.
                 let start = usize::try_from(self.env.id().0).unwrap_or(0).wrapping_mul(89);
@@ -248,21 +250,22 @@ impl Reconfiguration {
         }
     }
 
-    /// The groups that this node knows of.
-    pub(crate) async fn groups(self: &Arc<Self>) -> Vec<(RegisterGroup, Founding)> {
-        let seats = self.off_thread(|this| this.registers.seats()).await;
+    /// The groups that this node knows of; `None` if the disk cannot be read.
+    pub(crate) async fn groups(self: &Arc<Self>) -> Option<Vec<(RegisterGroup, Founding)>> {
+        let seats = self.off_thread(|this| this.registers.seats()).await.ok()?.ok()?;
         let group = |(of, seat): (VnodeRegisters, Bytes)| {
             let VnodeRegisters { keyspace, vnode, scope } = of;
             let scope = Scope::from_number(scope.into())?;
             let founding = Membership::from_bytes(&seat).ok()?.founding?;
             Some((RegisterGroup { keyspace, vnode, scope }, founding))
         };
-        seats.ok().and_then(Result::ok).unwrap_or_default().into_iter().filter_map(group).collect()
+        Some(seats.into_iter().filter_map(group).collect())
     }
 
     async fn reconfigure_all(self: &Arc<Self>) -> bool {
+        let Some(groups) = self.groups().await else { return false };
         let mut all_settled = true;
-        for (of, founding) in self.groups().await {
+        for (of, founding) in groups {
             let owners = self.proposer.acceptors_of(of);
             let first = owners.iter().find(|node| self.cluster.is_alive(**node));
             if !founding.acceptors.is_of(&owners) && first == Some(&self.env.id()) {

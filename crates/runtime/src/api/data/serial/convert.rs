@@ -111,7 +111,11 @@ impl SerialUpkeep {
         after: Position,
     ) -> Result<Vec<Position>, RequestError> {
         let mut keys = Vec::new();
-        for (of, _) in self.reconfiguration.groups().await {
+        let groups = self.reconfiguration.groups().await.ok_or_else(|| RequestError::Storage {
+            why: "cannot read the Paxos groups".to_owned(),
+            effect: meridian_service::Effect::NotApplied,
+        })?;
+        for (of, _) in groups {
             let (group, start) = ((of.vnode.0, of.scope as u8), (after.0, after.1));
             if of.keyspace != table.def.keyspace || group < start {
                 continue;

@@ -55,7 +55,7 @@ impl SerialUpkeep {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.serial.env.pause(EVERY_MS).await;
-            for (of, group) in self.reconfiguration.groups().await {
+            for (of, group) in self.reconfiguration.groups().await.unwrap_or_default() {
                 if let Err(error) = self.collect(of, &group).await {
                     tracing::debug!(%error, vnode = %of.vnode, "cannot collect Paxos registers");
                 }
