@@ -247,6 +247,23 @@ fn watch_loses_no_update(clients: &mut [Client]) {
     }
 }
 
+fn watch_loses_no_update_on_an_lww_table_at_one(clients: &mut [Client]) {
+    // Several keys, so that for some of them a client's node is not the leading replica.
+    both(clients, |client, _| {
+        let prepared = client.pipeline("SELECT redis.plain;CONSISTENCY ONE");
+        assert!(prepared.iter().all(Value::is_ok), "{prepared:?}");
+        let mut done = 0;
+        while done < 120 {
+            let key = format!("watched:{}", done / 30);
+            let next = client.pipeline(&format!("WATCH {key};GET {key}"))[1].number() + 1;
+            done += usize::from(!client.tell(&format!("MULTI;SET {key} {next};EXEC")).is_null());
+        }
+    });
+    let end = clients[2]
+        .tell("SELECT redis.plain;CONSISTENCY ALL;MGET watched:0 watched:1 watched:2 watched:3");
+    assert_eq!(end.items().iter().map(Value::number).collect::<Vec<_>>(), [60; 4]);
+}
+
 fn a_refused_command_changes_nothing(clients: &mut [Client]) {
     let member = "m".repeat(100_000);
     let replies = clients[0].pipeline(&format!("SADD refused a {member} b;EXISTS refused"));
@@ -275,6 +292,7 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
         ($($case:ident),*) => { [$((stringify!($case), $case as fn(&mut [Client]))),*] };
     }
     let cluster = Cluster::start("three-node").await?;
+    cluster.meridian(&["table", "create", "redis.plain", "--policy", "lww"])?;
     let cases = named![
         readers_see_whole_commands,
         readers_see_whole_commands_across_pages,
@@ -282,6 +300,7 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
         a_later_write_implies_the_earlier_ones,
         a_pipelined_unlock_follows_the_write,
         watch_loses_no_update,
+        watch_loses_no_update_on_an_lww_table_at_one,
         a_refused_command_changes_nothing
     ];
     // The cases share a cluster, and one failure must not hide the others.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_service::{
-    CallContext, InSession, Outcome, Program, Request, RequestError, Results, SessionTokens,
+    CallContext, Get, InSession, Outcome, Program, Request, RequestError, Results, SessionTokens,
     Transaction, TransactionOutcome,
 };
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableName};
@@ -232,9 +232,24 @@ impl<'a> Asking<'a> {
         };
         if caller.is_pinned
             && let Some((place, key)) = single_read(&request)
-            && self.support(&place) == Support::Programs
         {
-            return Box::pin(self.read_in_transaction(&place, key, request)).await;
+            match (self.support(&place), &request) {
+                (Support::Programs, _) | (Support::Versions, Request::Get(_)) => {
+                    return Box::pin(self.read_in_transaction(&place, key, request)).await;
+                }
+                // A transaction on such a table reads only with a plain get.
+                (Support::Versions, Request::MultiGet(many)) => {
+                    let (table, consistency) = (place.table.clone(), place.level);
+                    let with_context = many.with_context;
+                    let get =
+                        Request::Get(Get { table, key: key.clone(), consistency, with_context });
+                    return match Box::pin(self.read_in_transaction(&place, key, get)).await? {
+                        Outcome::Got(got) => Ok(Outcome::MultiGot(vec![Ok(got)])),
+                        _ => Err(no_outcome()),
+                    };
+                }
+                _ => {}
+            }
         }
         caller.call(request).await
     }

@@ -45,7 +45,7 @@ impl Watches {
         self.0.values().map(|watched| &**watched)
     }
 
-    /// Adds keys, up to `limit` in all, and returns those that were not watched yet.
+    /// Adds keys, up to `limit` in all, and returns those that have no guard yet.
     pub(super) fn add(
         &mut self,
         place: &Place,
@@ -57,12 +57,13 @@ impl Watches {
         }
         let mut added = Vec::new();
         for key in keys {
-            self.0.entry((place.table.clone(), key.clone())).or_insert_with(|| {
-                let watched =
-                    Arc::new(Watched { place: place.clone(), key, guard: OnceLock::new() });
-                added.push(watched.clone());
-                watched
+            let watched = self.0.entry((place.table.clone(), key.clone())).or_insert_with(|| {
+                Arc::new(Watched { place: place.clone(), key, guard: OnceLock::new() })
             });
+            // An earlier `WATCH` of the key may have failed.
+            if watched.guard.get().is_none() {
+                added.push(Arc::clone(watched));
+            }
         }
         Ok(added)
     }
