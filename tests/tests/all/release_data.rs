@@ -1,6 +1,7 @@
 //! This build opens the data directories that the release wrote (`tests/release/README.md`).
 
 use std::io::Write;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -14,9 +15,17 @@ use serde_json::Value;
 
 /// Unpacks the fixture; also returns what the generator's client saved.
 pub(crate) fn unpack(settings: &str, clock: Option<FakeClock>) -> Result<(Servers, Value)> {
+    unpack_from(&frozen("data.tar.gz"), settings, clock)
+}
+
+fn unpack_from(
+    archive: &Path,
+    settings: &str,
+    clock: Option<FakeClock>,
+) -> Result<(Servers, Value)> {
     let servers = Servers::configure(settings, clock)?;
     let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(frozen("data.tar.gz")).current_dir(servers.folder());
+    tar.arg("-xzf").arg(archive).current_dir(servers.folder());
     ensure!(tar.status()?.success(), "cannot unpack the fixture");
     let saved = serde_json::from_slice(&std::fs::read(servers.folder().join("saved.json"))?)?;
     Ok((servers, saved))
@@ -83,7 +92,16 @@ fn use_saved_tokens(node: &Node, saved: &Value) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_and_tokens_of_the_release_survive_an_upgrade_and_a_restart() -> Result<()> {
-    let (mut servers, saved) = unpack("", None)?;
+    survives(&frozen("data.tar.gz")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_and_tokens_in_the_formats_of_protocol_3_survive_a_restart() -> Result<()> {
+    survives(&Path::new(env!("CARGO_MANIFEST_DIR")).join("release/protocol-3/data.tar.gz")).await
+}
+
+async fn survives(archive: &Path) -> Result<()> {
+    let (mut servers, saved) = unpack_from(archive, "", None)?;
     servers.start(&binary()?).await?;
     let nodes = servers.nodes.clone();
     check_data(&nodes, &saved).await.with_context(|| servers.logs())?;
