@@ -297,6 +297,21 @@ impl Cell {
         self.counts.add(amount, own, lane);
     }
 
+    /// See [`Counts::may_be_thinned`].
+    pub(super) fn may_be_thinned(&self) -> bool {
+        self.counts.may_be_thinned()
+    }
+
+    /// The cell with nothing but its increments in the current format.
+    pub(super) fn into_increments(self) -> Self {
+        Self { counts: self.counts, ..Self::default() }
+    }
+
+    /// See [`Counts::detach`].
+    pub(super) fn detach(&mut self, void: Dot) -> Option<bool> {
+        self.counts.detach(void)
+    }
+
     /// Adds an increment in the release format; see [`Slots::count`].
     pub(super) fn count(&mut self, by: &Amount, own: Dot, hidden: u64) -> Result<(), Refused> {
         self.slots.count(by, own, hidden)

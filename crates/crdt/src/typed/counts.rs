@@ -14,6 +14,9 @@ use crate::{Actor, Dot};
 const MAX_STEPS: usize = 16;
 /// How many of the newest steps are never merged.
 const EXACT_STEPS: usize = 8;
+/// The lane of an increment that is replayed after its incarnation was retired. It is never folded,
+/// because a folded sum does not include it.
+const LATE_LANE: u64 = u64::MAX;
 const WHAT: &str = "increments of a cell";
 
 /// An amount, and the dot counter of the last increment in it.
@@ -43,6 +46,11 @@ impl Run {
 
     fn sum(&self) -> Decimal {
         self.steps.iter().fold(Decimal::default(), |sum, step| sum.plus(&step.amount))
+    }
+
+    /// The actor, if the run may be folded with that actor's others.
+    fn foldable_actor(&self) -> Option<Actor> {
+        (self.lane != LATE_LANE).then_some(self.opened.actor)
     }
 
     /// Resets the first `count` steps.
@@ -142,7 +150,7 @@ impl Folded {
 /// All increments of a number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
-    // INVARIANT: sorted by opening dot; none is covered by `folded`.
+    // INVARIANT: sorted by opening dot; only late ones are covered by `folded`.
     runs: Vec<Run>,
     // INVARIANT: sorted, one per node.
     folded: Vec<Folded>,
@@ -166,9 +174,27 @@ impl Counts {
         runs.chain(folded).reduce(|sum, part| sum.plus(&part))
     }
 
-    /// The actors that have a run.
+    /// The actors that have a run which may be folded.
     pub(super) fn actors(&self) -> impl Iterator<Item = Actor> {
-        self.runs.iter().map(|run| run.opened.actor)
+        self.runs.iter().filter_map(Run::foldable_actor)
+    }
+
+    /// Whether a step may stand for several increments.
+    pub(super) fn may_be_thinned(&self) -> bool {
+        self.runs.iter().any(|run| run.steps.len() > EXACT_STEPS)
+    }
+
+    /// Moves the increment of a void write into a run of its own; `None` if there is none. The
+    /// actor's other increments may be void too. They are dropped, and the result says if there were any.
+    pub(super) fn detach(&mut self, void: Dot) -> Option<bool> {
+        let step = self.runs.iter_mut().find(|run| run.last() == void)?.steps.pop()?;
+        let mut had_others = false;
+        for run in self.runs.iter_mut().filter(|run| run.foldable_actor() == Some(void.actor)) {
+            had_others |= !std::mem::take(&mut run.steps).is_empty();
+        }
+        self.runs.retain(|run| run.last() >= run.opened);
+        self.add(step.amount, void, LATE_LANE);
+        Some(had_others)
     }
 
     pub(super) fn has_folded(&self, node: NodeId) -> bool {
@@ -238,7 +264,7 @@ impl Counts {
         }
         let mut runs = std::mem::take(&mut self.runs);
         self.reset_folded(|dot| runs.iter().any(|run| run.steps.is_empty() && run.last() == dot));
-        runs.retain(|run| !self.is_folded(run.opened.actor));
+        runs.retain(|run| !run.foldable_actor().is_some_and(|actor| self.is_folded(actor)));
         self.runs = runs;
     }
 
@@ -247,7 +273,8 @@ impl Counts {
     pub(super) fn fold(&mut self, through: Actor, others: Vec<(Dot, Decimal)>) {
         let mut folded = Folded { through, live: None };
         let mut parts = others;
-        let runs = self.runs.extract_if(.., |run| folded.covers(run.opened.actor));
+        let is_covered = |run: &mut Run| run.foldable_actor().is_some_and(|it| folded.covers(it));
+        let runs = self.runs.extract_if(.., is_covered);
         parts.extend(runs.filter(|run| !run.steps.is_empty()).map(|run| (run.last(), run.sum())));
         let before = self.folded.extract_if(.., |it| it.through.node == through.node).next();
         if let Some(before) = before {
@@ -292,5 +319,38 @@ impl Counts {
             && counts.folded.iter().all(is_own)
             && !counts.actors().any(|actor| counts.is_folded(actor));
         if is_sound { Ok(counts) } else { Err(reader.invalid(WHAT)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_types::Incarnation;
+
+    use super::*;
+
+    #[test]
+    fn a_void_increment_counts_once_after_its_incarnation_was_folded() {
+        let actor = Actor { node: NodeId(1), incarnation: Incarnation(1) };
+        let mut stored = Counts::default();
+        stored.add(Decimal::from(100_i128), Dot::new(actor, 1), 1);
+        // Two logged parts that no replica stored. The second repeats the first.
+        let mut first = stored.clone();
+        first.add(Decimal::from(20_i128), Dot::new(actor, 2), 1);
+        let mut second = first.clone();
+        second.add(Decimal::from(3_i128), Dot::new(actor, 3), 1);
+        stored.fold(actor, Vec::new());
+
+        let mut unchanged = stored.clone();
+        unchanged.join(second.clone());
+        assert_eq!(unchanged.sum(), Some(Decimal::from(100_i128)), "the fold hides the run");
+
+        assert_eq!(first.detach(Dot::new(actor, 2)), Some(true));
+        assert_eq!(second.detach(Dot::new(actor, 3)), Some(true));
+        [&second, &first, &second].into_iter().for_each(|replay| stored.join(replay.clone()));
+        stored.fold(actor, Vec::new());
+        assert_eq!(stored.sum(), Some(Decimal::from(123_i128)));
+        let mut bytes = Vec::new();
+        stored.encode(&mut bytes);
+        assert_eq!(Counts::decode(&mut Reader::new(&bytes)), Ok(stored));
     }
 }

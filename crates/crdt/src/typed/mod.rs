@@ -13,6 +13,7 @@
 //! those of the model `cleared`; `docs/data-types.md` has them, and what every two operations at the
 //! same time give.
 
+mod boundary;
 mod cell;
 mod counts;
 mod decimal;
@@ -29,6 +30,7 @@ mod slots;
 mod subkey;
 mod tally;
 
+pub use boundary::{Boundary, may_lose_boundary};
 pub use cell::{Cell, Refused};
 pub use element::{Element, Reading};
 #[cfg(any(test, fuzzing))]
@@ -36,7 +38,7 @@ pub(crate) use expiry::fuzz_lifetime;
 pub use expiry::{Expired, Expiry};
 pub use head::Head;
 pub use mask::{Hiding, Mask, Purge};
-pub use number::{Format, TOMBSTONE_EXPIRY, needs_reset, reset_cleared};
+pub use number::{Format, TOMBSTONE_EXPIRY, detach_increment, needs_reset, reset_cleared};
 pub use operation::{Operation, Seen};
 pub use reclaim::{Horizon, Reclaim, Rewrite, goes_with_row, is_tombstone};
 pub use selection::{Selected, Selection, Span};

@@ -7,7 +7,7 @@ use super::cell::{self, Writer};
 use super::decimal::Decimal;
 use super::slots::Amount;
 use crate::typed::{Cell, Kind, Part, Refused, Seen, Subkey};
-use crate::{Delta, Dot, Entry, Row};
+use crate::{Context, Delta, Dot, Entry, Row};
 
 /// The expiry of a tombstone that has a payload: a deleted number or a retired head. Readers decode
 /// such an entry, while repair and verification treat it like any other tombstone.
@@ -51,6 +51,27 @@ pub fn reset_cleared(subkey: &Subkey, seen: &Seen<'_>) -> Result<Option<Delta>, 
     let mut entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value };
     write.mark_deleted(&mut entry);
     Ok(Some(Delta { entry, context: seen.row.reader_context(seen.clock) }))
+}
+
+/// Prepares a logged increment whose dot is void for a new dot; `None` for any other write.
+///
+/// The run that it extended may have been folded without it. The result holds the amount in a
+/// separate run. That run is named by the void dot, so several replays count once.
+///
+/// # Errors
+/// A value that the row cannot have.
+pub fn detach_increment(subkey: &Subkey, void: &Delta) -> Result<Option<Delta>, Refused> {
+    let entry = &void.entry;
+    if !subkey.is_cell() {
+        return Ok(None);
+    }
+    let mut cell = Cell::of([entry])?;
+    Ok(cell.detach(entry.dot).map(|dropped_others| {
+        let value = Some(cell.to_bytes((entry.stamp, entry.dot)));
+        // The stored entries must stay if only they hold the actor's earlier increments.
+        let context = if dropped_others { Context::default() } else { void.context.clone() };
+        Delta { entry: Entry { value, ..*entry }, context }
+    }))
 }
 
 /// The new entry's value: `None` to write nothing, `Some(None)` for a plain tombstone.

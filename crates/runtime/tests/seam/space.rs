@@ -1,5 +1,6 @@
 //! Counters across datacenters, and the space of deleted and expired keys, at default intervals.
 
+use meridian_coordinator::message::ReplicaRequest;
 use meridian_crdt::typed::{Element, Operation};
 use meridian_service::{Change, KeyPart, ReadKey, Shows, Step};
 use meridian_store::Verifying;
@@ -163,6 +164,57 @@ fn a_deletion_removes_exactly_the_increments_that_it_has_seen() {
     keys.0.world.pass(MINUTE_MS);
     let shown = ["assigned", "counted", "score", "float"].map(|key| keys.shown(key));
     assert_eq!(shown, ["2", "40", "20", "4"]);
+}
+
+/// Increments a field, a score and a string in the second datacenter.
+fn count_far(keys: &Keys, times: usize) {
+    for _ in 0..times {
+        keys.run(FAR, "hash", [of_field("z", Operation::Add(1))]);
+        keys.run(FAR, "scores", [of_key(Operation::Raise("z".into(), 1.0))]);
+        keys.run(FAR, "string", [of_key(Operation::Add(1))]);
+    }
+}
+
+/// Runs `end` on three busy counters during a partition in which they get 200 more increments.
+fn concurrent_increments_after(keys: &Keys, end: Operation) -> [String; 3] {
+    const NAMES: [&str; 3] = ["hash", "scores", "string"];
+    keys.run(FAR, "hash", [of_field("z", Operation::Set("1000".into()))]);
+    count_far(keys, 37);
+    keys.0.world.pass(1_000);
+    *keys.0.world.island.lock() = [NodeId(FAR)].into();
+    NAMES.iter().for_each(|key| keys.run(1, key, [of_key(end.clone())]));
+    count_far(keys, 200);
+    keys.0.world.island.lock().clear();
+    keys.0.world.pass(2 * MINUTE_MS);
+    NAMES.map(|key| keys.shown(key))
+}
+
+#[test]
+fn deleting_a_large_collection_keeps_exactly_the_concurrent_increments() {
+    let keys = Keys::in_two_dcs();
+    for batch in 0..11 {
+        let names = || (0..100).map(|n| Bytes::from(format!("{batch}-{n}")));
+        keys.run(1, "hash", names().map(|it| Step::of_field(it, Operation::Set("x".into()))));
+        keys.run(1, "scores", names().map(|it| of_key(Operation::Raise(it, 1.0))));
+    }
+    assert_eq!(concurrent_increments_after(&keys, Operation::Clear), ["200"; 3]);
+    count_far(&keys, 30);
+    assert_eq!(keys.shown("hash"), "230");
+}
+
+#[test]
+fn expiry_keeps_exactly_the_concurrent_increments() {
+    let keys = Keys::in_two_dcs();
+    // Without hints, a pull brings only the last of the increments.
+    *keys.0.world.lost.lock() = Some(|body| match body {
+        PeerBody::Request(ReplicaRequest::WriteGroup(group)) => group.last.hinted,
+        PeerBody::Request(ReplicaRequest::Write(write)) => write.hinted,
+        _ => false,
+    });
+    let deadline = Some(keys.0.world.wall().plus(MINUTE_MS));
+    assert_eq!(concurrent_increments_after(&keys, Operation::Expire(deadline)), ["200"; 3]);
+    count_far(&keys, 30);
+    assert_eq!(["hash", "string"].map(|key| keys.shown(key)), ["230"; 2]);
 }
 
 #[test]

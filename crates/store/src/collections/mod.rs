@@ -7,11 +7,13 @@
 //! - `lookup`: the local state of a key, for the replica that leads a change.
 //! - `skip_cleared`: iteration that skips cleared elements.
 //! - `cardinality`: counting elements and updating the cardinality cache.
+//! - `boundaries`: keeping the increments that a clear or an `EXPIRE` observed apart from others.
 //! - `changes`: the rows of a key that recent dots wrote.
 //! - `index_build`: building a key's member index from its rows.
 //! - `generation`: the elements that survive when an expired key is written again.
 //! - `persisted_counts`: the cardinality cache across a clean shutdown.
 
+mod boundaries;
 pub(crate) mod cardinality;
 mod changes;
 mod expired;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
+use meridian_crdt::typed::may_lose_boundary;
 use meridian_crdt::{Delta, DotSet, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, Millis, RowKey, TableId, WriteId};
@@ -131,7 +132,7 @@ impl Store {
 }
 
 impl Inner {
-    fn apply_locked(
+    pub(super) fn apply_locked(
         &self,
         vnode: &mut Vnode,
         deltas: Vec<(Place, &Delta)>,
@@ -139,7 +140,7 @@ impl Inner {
     ) -> Result<Applied, StoreError> {
         let (keyspace, id) = vnode.id();
         let (mut staged, mut carried) = (StagedGroup::default(), Carried::default());
-        let mut own = Vec::new();
+        let (mut own, mut thinned) = (Vec::new(), Vec::new());
         for (place, delta) in deltas {
             let dot = delta.entry.dot;
             if vnode.clock().contains(dot) || staged.dots.contains(dot) {
@@ -152,17 +153,40 @@ impl Inner {
             refuse_behind_pull(vnode, &place, dot, None)?;
             carried = carried.max(self.admit_stamp(&place, vnode, delta.entry.stamp, now)?);
             own.extend((dot.actor == self.actor).then_some(dot.counter));
+            if place.table.is_typed() && may_lose_boundary(&delta.entry) {
+                thinned.push(place.clone());
+            }
             staged.add(vnode, place, delta.clone(), None)?;
         }
         if staged.dots.is_empty() {
             return Ok(Applied { new: false, commit: vnode.commit() });
         }
         self.refuse_fenced(vnode, &staged.dots)?;
+        for place in thinned {
+            self.stage_boundaries(vnode, &place, &mut staged, &mut carried)?;
+        }
         let commit = self.store_group(vnode, staged, carried)?;
         for counter in own {
             self.reservations.remove((keyspace, id, counter));
         }
         Ok(Applied { new: true, commit })
+    }
+
+    /// Adds what [`Self::keep_boundaries`] mints for one row of the group.
+    fn stage_boundaries(
+        &self,
+        vnode: &Vnode,
+        place: &Place,
+        staged: &mut StagedGroup,
+        carried: &mut Carried,
+    ) -> Result<(), StoreError> {
+        let Some(row) = staged.rows.get(&(place.table.def.id, place.key.clone())) else {
+            return Ok(());
+        };
+        let mut clock = VnodeClock::clone(vnode.clock());
+        clock.join(&staged.dots.clone().into());
+        let copies = self.keep_boundaries((place, vnode), &row.after, (&mut clock, carried))?;
+        copies.into_iter().try_for_each(|copy| staged.add(vnode, place.clone(), copy, None))
     }
 
     /// Writes the rows and their dots in one batch, then updates the vnode's clock and caches.

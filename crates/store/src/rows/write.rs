@@ -6,6 +6,7 @@
 //! into one batch, so a power cut takes all of them or none.
 
 use bytes::Bytes;
+use meridian_crdt::typed::may_lose_boundary;
 use meridian_crdt::{ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{
@@ -162,7 +163,11 @@ impl Inner {
             self.refuse_fenced(&vnode, &[delta.entry.dot].into_iter().collect())?;
         }
         let carried = self.admit_stamp(&place, &vnode, delta.entry.stamp, now)?;
-        let commit = self.store_delta(&place, &mut vnode, delta, None, carried)?;
+        let commit = if place.table.is_typed() && may_lose_boundary(&delta.entry) {
+            self.apply_locked(&mut vnode, vec![(place.clone(), delta)], now)?.commit
+        } else {
+            self.store_delta(&place, &mut vnode, delta, None, carried)?
+        };
         if delta.entry.dot.actor == self.actor {
             self.reservations.remove((row.keyspace, row.vnode, delta.entry.dot.counter));
         }

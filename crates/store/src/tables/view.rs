@@ -38,6 +38,7 @@ pub(crate) struct Table {
 }
 
 /// Where a row is.
+#[derive(Clone)]
 pub(crate) struct Place {
     pub(crate) table: Arc<Table>,
     pub(crate) vnode: VnodeId,

@@ -151,6 +151,11 @@ impl Expiry {
         self.now
     }
 
+    /// The deadlines of the rules that have not ended.
+    pub(super) fn pending_deadlines(&self) -> impl Iterator<Item = Millis> {
+        self.pending.iter().filter_map(|rule| rule.until)
+    }
+
     /// The elements that have expired.
     #[must_use]
     pub const fn expired(&self) -> &Expired {

@@ -20,10 +20,11 @@ use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta,
 };
+use meridian_crdt::typed::{Subkey, detach_increment};
 use meridian_crdt::{Delta, Entry};
 use meridian_store::{ReservedDot, Store};
 use meridian_transport::Class;
-use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, WriteId};
+use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, RowName, WriteId};
 use meridian_wire::replica::PeerBody;
 
 use super::batchlog::Batchlog;
@@ -182,7 +183,7 @@ impl PendingWrites {
             over_what_is_here: false,
             seen: None,
         });
-        let Delta { entry, context } = write.delta.clone();
+        let Delta { entry, context } = self.detached(write).unwrap_or_else(|| write.delta.clone());
         match self.ask_about_pending(replica, Class::Background, request).await {
             Ok(ReplicaReply::Reserved { dot, context: _, not_below }) => {
                 let stamp = entry.stamp.max(not_below);
@@ -191,6 +192,14 @@ impl PendingWrites {
             Ok(ReplicaReply::Named(delta)) => Some(delta),
             Ok(_) | Err(_) => None,
         }
+    }
+
+    /// The write as [`detach_increment`] changes it, if it is an increment.
+    fn detached(&self, write: &NamedWrite) -> Option<Delta> {
+        let table = self.store.table(write.row.table)?;
+        let is_typed = table.options.policy == ConflictPolicy::Typed;
+        let (_, subkey) = RowName::split(&write.row.key).filter(|_| is_typed)?;
+        detach_increment(&Subkey::from_bytes(&subkey).ok()?, &write.delta).ok()?
     }
 
     /// The ranges of writes that a replica must apply atomically. On a typed table, a write without

@@ -3,6 +3,7 @@
 
 mod loss;
 
+use meridian_crdt::typed::may_lose_boundary;
 use meridian_crdt::{ConflictPolicy, Context, Dot, DotSet, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, VnodeId};
@@ -163,7 +164,18 @@ impl<'a> Joining<'a> {
         let mut after = before.clone();
         join(place.table.policy(), &mut after, clock);
         inner.keep_unreplaced((&place, &**vnode), (other, source), &before, &mut after);
-        let known = before.entries().iter().map(|entry| entry.dot);
+        let mut known: Vec<Dot> = before.entries().iter().map(|entry| entry.dot).collect();
+        if place.table.is_typed()
+            && after != before
+            && after.entries().iter().any(may_lose_boundary)
+        {
+            let minting = (&mut *clock, &mut self.carried);
+            for copy in inner.keep_boundaries((&place, &**vnode), &after, minting)? {
+                known.push(copy.entry.dot);
+                self.top = self.top.max(copy.entry.stamp);
+                after.apply(ConflictPolicy::Typed, copy);
+            }
+        }
         let is_new = |dot: &Dot| clock.contains(*dot) && !vnode.clock().contains(*dot);
         let news: DotSet = dots().chain(known).filter(is_new).collect();
         let has_dots = !news.is_empty();
