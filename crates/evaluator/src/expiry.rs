@@ -38,7 +38,7 @@ impl<S: Snapshot> Changing<'_, '_, S> {
 
     /// Sets or removes the expiry. A deadline that has passed deletes the key.
     pub(crate) fn expire(&mut self, at: Option<Millis>, only: &Only) -> Result<StepOutcome, Stop> {
-        let before = self.kind.map(|kind| self.overlay.reported_deadline(self.key, kind));
+        let before = self.kind.map(|kind| self.overlay.deadline(self.key, kind));
         let (existed, before) = (self.kind.is_some(), before.transpose()?.flatten());
         let applied = existed && holds(only, before, at);
         // Even an unchanged deadline must be written for a collection: a concurrent write may have

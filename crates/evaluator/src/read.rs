@@ -50,9 +50,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         if let Some(kind) = outcome.kind {
             outcome.expires = match (field, part) {
                 (Some(_), _) => self.deadline(key, Kind::Map)?,
-                (None, KeyPart::Kind | KeyPart::Page { .. }) => {
-                    self.reported_deadline(key, kind)?
-                }
+                (None, KeyPart::Kind | KeyPart::Page { .. }) => self.deadline(key, kind)?,
                 (None, _) => self.deadline(key, kind)?,
             };
         } else if field.is_some() && self.kind(key, None)?.is_some_and(|kind| kind != Kind::Map) {

@@ -11,26 +11,18 @@ use super::{KeyId, Overlay, Range, single_row};
 use crate::{Snapshot, Stop};
 
 impl<S: Snapshot> Overlay<'_, S> {
-    /// The deadline that a write to a key of this kind inherits.
+    /// The deadline that `TTL` reports and that a write to the key inherits. A collection also gets it
+    /// from an element that has outlived the `EXPIRE` under which it was written.
     pub(crate) fn deadline(&mut self, key: KeyId, kind: Kind) -> Result<Option<Millis>, Stop> {
-        if kind != Kind::Value {
-            return Ok(self.keys[key].expiry.collection_deadline());
+        if kind == Kind::Value {
+            let string = single_row(None, kind);
+            let encoded = self.load(key, &string)?;
+            let state = &self.keys[key];
+            let row = state.cached(&encoded).current();
+            return Ok(state.expiry.deadline(&state.mask, &string, row)?);
         }
-        let string = single_row(None, kind);
-        let encoded = self.load(key, &string)?;
-        let state = &self.keys[key];
-        Ok(state.expiry.deadline(&state.mask, &string, state.cached(&encoded).current())?)
-    }
-
-    /// The deadline that `TTL` reports. It also looks for an element that has outlived the `EXPIRE`
-    /// under which it was written.
-    pub(crate) fn reported_deadline(
-        &mut self,
-        key: KeyId,
-        kind: Kind,
-    ) -> Result<Option<Millis>, Stop> {
-        if kind == Kind::Value || !self.keys[key].expiry.may_have_stragglers() {
-            return self.deadline(key, kind);
+        if !self.keys[key].expiry.may_have_stragglers() {
+            return Ok(self.keys[key].expiry.collection_deadline());
         }
         let first = self.scan(key, &Range::of_kind(kind), |row| match row.visible {
             Some(visible) => ControlFlow::Break(visible.expires),

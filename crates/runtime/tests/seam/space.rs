@@ -218,6 +218,30 @@ fn expiry_keeps_exactly_the_concurrent_increments() {
 }
 
 #[test]
+fn a_collection_that_survives_a_concurrent_deletion_keeps_its_ttl() {
+    let keys = Keys::in_two_dcs();
+    let write = |node, member: &'static str| {
+        keys.run(node, "hash", [of_field("n", Operation::Add(1))]);
+        keys.run(node, "set", [of_key(Operation::Insert(member.into()))]);
+    };
+    let both = |operation: Operation| {
+        ["hash", "set"].iter().for_each(|key| keys.run(1, key, [of_key(operation.clone())]));
+    };
+    write(1, "a");
+    both(Operation::Expire(Some(keys.0.world.wall().plus(2 * MINUTE_MS))));
+    keys.0.world.pass(1_000);
+    *keys.0.world.island.lock() = [NodeId(FAR)].into();
+    both(Operation::Clear);
+    write(FAR, "b");
+    keys.0.world.island.lock().clear();
+    keys.0.world.pass(MINUTE_MS);
+    write(1, "c");
+    assert_eq!(["hash", "set"].map(|key| keys.shown(key)), ["2", "b c"]);
+    keys.0.world.pass(MINUTE_MS);
+    assert_eq!(["hash", "set"].map(|key| keys.shown(key)), ["", ""]);
+}
+
+#[test]
 fn the_steps_of_one_change_reset_each_other() {
     let keys = Keys::in_two_dcs();
     let set = |text: &'static str| Operation::Set(text.into());
