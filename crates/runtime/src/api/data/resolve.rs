@@ -72,7 +72,7 @@ impl Resolver {
             return Err(RequestError::InvalidArgument { what: "table", why });
         }
         if scope_of(level).is_some() {
-            let why = "is not supported on typed tables";
+            let why = "is not supported on typed tables, except to get, put and delete strings";
             return Err(RequestError::Level { level, why });
         }
         Ok(table)
