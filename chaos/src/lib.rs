@@ -21,6 +21,7 @@ pub mod figures;
 pub mod history;
 pub mod parallel;
 mod proxy;
+pub mod report;
 pub mod run;
 pub mod scenario;
 pub mod schedule;

@@ -66,7 +66,7 @@ fn calls_of(oracle: &Oracle, end: &Final, write: &Write, is_lost: bool) -> Vec<C
         // A retry may only acknowledge what an earlier attempt did.
         let (id, object, began) = (attempt.attempt.op, object(write.key), write.invoked());
         let commands = vec![Command { key: 0, data: DataType::Set, op }];
-        Some(Call { id, object, node, dc, level, is_final: false, began, ended, commands, result })
+        Some(Call { ended, result, ..Call::new(id, object, (node, dc), level, began, commands) })
     };
     write.tries.iter().filter_map(call).collect()
 }
@@ -83,6 +83,7 @@ fn final_reads<'a>(oracle: &'a Oracle, end: &'a Final, key: Key) -> impl Iterato
             node,
             dc: *oracle.setting().nodes.get(&node)?,
             level: ConsistencyLevel::One,
+            session: None,
             is_final: true,
             began: end.at,
             ended: end.at,

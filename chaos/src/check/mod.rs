@@ -19,6 +19,7 @@ mod deletes;
 mod elements;
 mod ends;
 mod hints;
+mod history;
 mod judge;
 mod liveness;
 mod lives;
@@ -53,6 +54,8 @@ pub use counts::Counts;
 pub use deletes::Deletes;
 pub use ends::Ends;
 pub use hints::Hints;
+pub use history::{CheckResult, Judgement, ProofLine, judge};
+pub(crate) use history::{percentile, unmet_expectation};
 pub use judge::Invariants;
 pub use liveness::Liveness;
 pub use lives::Lives;
@@ -157,6 +160,8 @@ impl Checks {
             Box::new(Commands::new(Contract::Visibility)),
             Box::new(Commands::new(Contract::Atomicity)),
             Box::new(Commands::new(Contract::Order)),
+            Box::new(Commands::new(Contract::Registers)),
+            Box::new(Commands::new(Contract::Agreement)),
         ];
         let invariants = all.into_iter().filter(|one| wanted(one.name())).collect();
         Self { oracle: Oracle::new(setting), invariants }

@@ -39,7 +39,7 @@ pub struct Registers {
 
 /// An operation with all its tries.
 #[derive(Clone, Debug)]
-struct Call {
+pub(super) struct Call {
     change: Option<RegisterChange>,
     began: Micros,
     /// When a try ended last.
@@ -61,7 +61,23 @@ struct Search<'a> {
     stuck: (usize, usize, Option<WriteName>),
 }
 
+/// Searches for a linearization of one register's calls, and adds what was checked to `report`.
+/// Returns the first call that no order explains.
+pub(super) fn unexplained(calls: &BTreeMap<OpId, Call>, report: &mut Report) -> Option<OpId> {
+    let mut search = Search::of(calls);
+    if search.passes(report) { None } else { Some(search.calls[search.stuck.1].0) }
+}
+
 impl Call {
+    /// A call that was sent once. Without a reply it may take effect at any later time.
+    pub(super) fn once(
+        change: Option<RegisterChange>,
+        (began, ended): (Micros, Micros),
+        told: Option<RegisterAnswer>,
+    ) -> Self {
+        Self { change, began, ended, told, unknown: told.is_none(), lost: told.is_none() }
+    }
+
     /// By when it took effect, if it did; `None`: at any time.
     fn until(&self) -> Option<Micros> {
         (self.told.is_some() || !self.lost).then_some(self.ended)
@@ -103,6 +119,20 @@ impl<'a> Search<'a> {
         let mut calls: Vec<_> = happened.map(|(op, call)| (*op, call)).collect();
         calls.sort_by_key(|(op, call)| (call.began, *op));
         Self { calls, tried: BTreeSet::new(), stuck: (0, 0, None) }
+    }
+
+    /// Whether the calls are linearizable, or the search was too long and is excused.
+    fn passes(&mut self, report: &mut Report) -> bool {
+        report.checked += self.told() as u64;
+        let done = vec![0; self.calls.len().div_ceil(64)];
+        if self.goes_on((&done, 0, Micros::ZERO), None) {
+            return true;
+        }
+        let gave_up = self.tried.len() >= MAX_TRIED;
+        if gave_up {
+            report.excuse("too many outcomes are unknown");
+        }
+        gave_up
     }
 
     fn told(&self) -> usize {
@@ -232,13 +262,7 @@ impl Invariant for Registers {
         let mut report = Report::default();
         for ((key, dc), calls) in &self.calls {
             let mut search = Search::of(calls);
-            report.checked += search.told() as u64;
-            let done = vec![0; search.calls.len().div_ceil(64)];
-            if search.goes_on((&done, 0, Micros::ZERO), None) {
-                continue;
-            }
-            if search.tried.len() >= MAX_TRIED {
-                report.excuse("too many outcomes are unknown");
+            if search.passes(&mut report) {
                 continue;
             }
             let place =

@@ -6,8 +6,9 @@ use std::fmt;
 
 use meridian_service::Effect;
 use meridian_types::{ConsistencyLevel, DcId, NodeId, TableId};
+use serde::{Deserialize, Serialize};
 
-use super::{Failure, OpId};
+use super::{Failure, OpId, SessionId};
 use crate::sim::Micros;
 
 /// A few keys that no other object's calls use. Each object's history is checked separately.
@@ -44,6 +45,8 @@ pub struct Call {
     pub dc: DcId,
     /// The consistency level.
     pub level: ConsistencyLevel,
+    /// The session whose token it carried. The calls of a session do not overlap.
+    pub session: Option<SessionId>,
     /// Whether this is a read after the cluster converged, which sees everything at any level.
     pub is_final: bool,
     /// When the client sent it.
@@ -57,6 +60,32 @@ pub struct Call {
 }
 
 impl Call {
+    /// A call outside any session that was sent at `began` and has no reply yet.
+    #[must_use]
+    pub fn new(
+        id: OpId,
+        object: Object,
+        (node, dc): (NodeId, DcId),
+        level: ConsistencyLevel,
+        began: Micros,
+        commands: Vec<Command>,
+    ) -> Self {
+        let (session, is_final, ended, result) = (None, false, began, Err(Failure::NO_REPLY));
+        Self { id, object, node, dc, level, session, is_final, began, ended, commands, result }
+    }
+
+    /// The commands and their result, without times and place.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let commands: Vec<_> = self.commands.iter().map(ToString::to_string).collect();
+        let result = match &self.result {
+            Ok(replies) => replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+            Err(failure) if self.may_have_run() => format!("unknown ({})", failure.code),
+            Err(failure) => format!("not applied ({})", failure.code),
+        };
+        format!("{} -> {result}", commands.join("; "))
+    }
+
     /// Whether the call may have had an effect.
     #[must_use]
     pub fn may_have_run(&self) -> bool {
@@ -87,7 +116,8 @@ impl Call {
 }
 
 /// An operation on one key of an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Command {
     /// The key; see [`Object::key_name`].
     pub key: u8,
@@ -126,12 +156,15 @@ impl Command {
             (Op::Pop, _) => "SPOP",
             (Op::Delete, _) => "DEL",
             (Op::Expire(_), _) => "PEXPIREAT",
+            (Op::Update(_), _) => "UPDATE",
+            (Op::CompareAndSet(..), _) => "CAS",
         }
     }
 }
 
 /// A key is a map from elements to numbers. A string has only element 0; a set has only value 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum DataType {
     /// A string that holds a number, or a key of a table that is not typed.
@@ -143,7 +176,8 @@ pub enum DataType {
 }
 
 /// An operation. Its values must come from [`Self::value`] and [`Self::increment`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Op {
     /// Returns the whole key.
@@ -166,6 +200,11 @@ pub enum Op {
     Delete,
     /// Gives the key a deadline.
     Expire(Micros),
+    /// Read-modify-write: reads a string, unites the bits of its siblings, sets this
+    /// [increment](Self::increment)'s bit, and writes the result with the read's causal context.
+    Update(i64),
+    /// Gives a string the second value if it has the first.
+    CompareAndSet(i64, i64),
 }
 
 impl Op {
@@ -184,7 +223,8 @@ impl Op {
 }
 
 /// The reply to a command.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Reply {
     /// Success, with no information about the key.
@@ -195,6 +235,8 @@ pub enum Reply {
     Elements(Vec<(u8, i64)>),
     /// The result of an addition.
     Sum(i64),
+    /// Whether a compare-and-set found the expected value.
+    Applied(bool),
 }
 
 /// Prints a number as its parts: `v3+i5` is the value of call 3 plus the increment of call 5.
@@ -227,6 +269,8 @@ impl fmt::Display for Command {
                 write!(f, " {}", Parts(n))
             }
             (Op::AssignUntil(value, at), _) => write!(f, " {} {at}", Parts(value)),
+            (Op::Update(bit), _) => write!(f, " {}", Parts(bit)),
+            (Op::CompareAndSet(old, new), _) => write!(f, " {} {}", Parts(old), Parts(new)),
             (Op::Expire(at), _) => write!(f, " {at}"),
             (Op::Read | Op::Pop | Op::Delete, _) => Ok(()),
         }
@@ -238,6 +282,7 @@ impl fmt::Display for Reply {
         match self {
             Self::Done => f.write_str("ok"),
             Self::Existed(existed) => f.write_str(if *existed { "existed" } else { "was absent" }),
+            Self::Applied(applied) => f.write_str(if *applied { "applied" } else { "refused" }),
             Self::Sum(sum) => Parts(*sum).fmt(f),
             Self::Elements(all) => {
                 let all = all.iter().map(|(element, n)| format!("e{element}={}", Parts(*n)));
@@ -250,13 +295,6 @@ impl fmt::Display for Reply {
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { began, ended, node, level, .. } = self;
-        let commands: Vec<_> = self.commands.iter().map(ToString::to_string).collect();
-        let result = match &self.result {
-            Ok(replies) => replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
-            Err(failure) if self.may_have_run() => format!("unknown ({})", failure.code),
-            Err(failure) => format!("not applied ({})", failure.code),
-        };
-        let commands = commands.join("; ");
-        write!(f, "{began} .. {ended} node {node} {level}: {commands} -> {result}")
+        write!(f, "{began} .. {ended} node {node} {level}: {}", self.summary())
     }
 }

@@ -9,6 +9,7 @@
 //! Must not know: how the world runs them. Everything here is a value; no time, no chance.
 
 mod call;
+mod client;
 mod end;
 mod key;
 mod name;
@@ -19,6 +20,10 @@ mod setting;
 pub(crate) mod testing;
 
 pub use call::{Call, Command, DataType, Object, Op, Reply};
+pub(crate) use client::Recorder;
+pub use client::{
+    Expectation, ExpectationError, FaultWindow, History, LagSample, ReadError, Request,
+};
 pub use end::{Final, ReplicaState, VnodeState};
 pub use key::{Key, KeyRow};
 pub use name::{ClientId, FaultId, OpId, SessionId, WriteName};

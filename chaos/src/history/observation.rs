@@ -419,6 +419,15 @@ pub struct Failure {
 impl Failure {
     /// The code of a serial request whose coordinator got no reply from the proposing replica.
     pub const PROPOSER_LOST: &'static str = "proposer lost";
+
+    /// The result of a request that was never answered.
+    pub const NO_REPLY: Self = Self { effect: Effect::Unknown, code: "no reply" };
+
+    /// A failure whose code is only known at run time.
+    #[must_use]
+    pub fn named(effect: Effect, code: &str) -> Self {
+        Self { effect, code: super::client::intern(code) }
+    }
 }
 
 /// Why a node's disk has less than it had.

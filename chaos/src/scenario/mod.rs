@@ -211,11 +211,14 @@ pub struct Expect {
     /// the surprise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub violation: Option<InvariantName>,
+    /// What each run must achieve, such as `converges within 10s`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub that: Vec<crate::history::Expectation>,
 }
 
 impl Default for Expect {
     fn default() -> Self {
-        Self { excused_max_permille: 50, unknown_max_percent: 2, violation: None }
+        Self { excused_max_permille: 50, unknown_max_percent: 2, violation: None, that: Vec::new() }
     }
 }
 

@@ -39,6 +39,11 @@ impl World {
         first.map_or((TableId(0), KeyspaceId(0)), |(id, table)| (*id, table.keyspace))
     }
 
+    /// The id and name of every table.
+    pub(crate) fn table_names(&self) -> impl Iterator<Item = (TableId, &str)> {
+        self.cluster.tables.iter().map(|table| (table.id, table.name.table()))
+    }
+
     /// Where a key lies.
     #[must_use]
     pub fn vnode_of(&self, key: &[u8]) -> VnodeId {

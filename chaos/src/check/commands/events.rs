@@ -44,6 +44,9 @@ impl Event<'_> {
     pub(super) fn written(&self) -> Option<Part> {
         let (element, value, is_increment) = match self.command.op {
             Op::AssignIfAbsent(_) if self.reply == Some(&Reply::Existed(true)) => return None,
+            Op::CompareAndSet(..) if self.reply == Some(&Reply::Applied(false)) => return None,
+            Op::CompareAndSet(_, value) => (0, value, false),
+            Op::Update(bit) => (0, bit, true),
             Op::Assign(element, value) => (element, value, false),
             Op::AssignUntil(value, _) | Op::AssignIfAbsent(value) | Op::Swap(value) => {
                 (0, value, false)
@@ -77,6 +80,16 @@ impl Event<'_> {
     fn expiry_of(&self, key: u8) -> Option<Micros> {
         let Op::Expire(at) = self.command.op else { return None };
         (self.command.key == key && self.reply != Some(&Reply::Existed(false))).then_some(at)
+    }
+
+    /// Whether the command was sent after the reply to an earlier call of its session.
+    fn follows_in_session(&self, earlier: &Self) -> bool {
+        let (call, other) = (self.call, earlier.call);
+        call.session.is_some()
+            && call.session == other.session
+            && earlier.reply.is_some()
+            && other.ended <= call.began
+            && other.began < call.began
     }
 
     /// Whether the command may have run after another, by clocks that differ by `skew`.
@@ -124,10 +137,11 @@ impl<'a, 'b> Events<'a, 'b> {
             return later.index > earlier.index;
         }
         let precedes = |it: &Event<'_>| {
-            it.reply.is_some()
-                && it.call.ended < call.began
-                && self.table.is_durable(it.call)
-                && (call.is_final || self.table.overlaps(it.call, call.level, call.dc))
+            later.follows_in_session(it)
+                || it.reply.is_some()
+                    && it.call.ended < call.began
+                    && self.table.is_durable(it.call)
+                    && (call.is_final || self.table.overlaps(it.call, call.level, call.dc))
         };
         let was_read =
             |part| self.witnesses.iter().any(|(by, all)| all.contains(&part) && precedes(by));
@@ -153,7 +167,8 @@ impl<'a, 'b> Events<'a, 'b> {
 
     /// Whether the acknowledged `event` has removed `write`, if it applies to its element.
     pub(super) fn must_replace(&self, event: &Event<'_>, write: &Event<'_>) -> bool {
-        let is_newer = || !write.may_follow(event, self.table.skew);
+        let is_newer =
+            || event.follows_in_session(write) || !write.may_follow(event, self.table.skew);
         event.reply.is_some()
             && self.must_see(event, write)
             && (!self.is_by_timestamp(event) || is_newer())

@@ -3,10 +3,12 @@
 //! Each [`Contract`] is a function of one object's [`Call`]s, so it can also judge a history that was
 //! recorded from real processes.
 
+mod agreement;
 mod atomicity;
 mod events;
 mod model;
 mod order;
+mod serial;
 #[cfg(test)]
 mod tests;
 mod visibility;
@@ -17,6 +19,7 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId};
 
 use super::{Invariant, Report, Violation};
 use crate::history::{Call, Final, Need, Object, Observation, Oracle, Setting, What, overlap};
+use crate::scenario::InvariantName;
 use crate::sim::Micros;
 
 /// A guarantee about the commands on one object.
@@ -29,16 +32,46 @@ pub enum Contract {
     Order,
     /// No reader sees part of a command or transaction.
     Atomicity,
+    /// A key that is only used at one serial level is linearizable.
+    Registers,
+    /// After the cluster has converged, all nodes return the same.
+    Agreement,
 }
 
 impl Contract {
+    /// All of them.
+    pub(super) const ALL: [Self; 5] =
+        [Self::Visibility, Self::Atomicity, Self::Order, Self::Registers, Self::Agreement];
+
     /// The name of its invariant.
     #[must_use]
     pub fn name(self) -> &'static str {
+        self.invariant().name()
+    }
+
+    pub(super) fn invariant(self) -> InvariantName {
         match self {
-            Self::Visibility => "visibility",
-            Self::Order => "order",
-            Self::Atomicity => "atomicity",
+            Self::Visibility => InvariantName::Visibility,
+            Self::Order => InvariantName::Order,
+            Self::Atomicity => InvariantName::Atomicity,
+            Self::Registers => InvariantName::Registers,
+            Self::Agreement => InvariantName::Convergence,
+        }
+    }
+
+    /// Finds a reply that breaks the contract. `calls` may have run, and are sorted by their start.
+    pub(super) fn find<'a>(
+        self,
+        calls: &[&'a Call],
+        table: &TableFacts,
+        report: &mut Report,
+    ) -> Result<(), Anomaly<'a>> {
+        match self {
+            Self::Visibility => visibility::check(calls, table, report),
+            Self::Order => order::check(calls, table, report),
+            Self::Atomicity => atomicity::check(calls, table, report),
+            Self::Registers => serial::check(calls, report),
+            Self::Agreement => agreement::check(calls, table, report),
         }
     }
 
@@ -54,12 +87,7 @@ impl Contract {
     ) -> Result<(), Violation> {
         let mut calls: Vec<_> = calls.iter().filter(|call| call.may_have_run()).collect();
         calls.sort_by_key(|call| (call.began, call.id));
-        let result = match self {
-            Self::Visibility => visibility::check(&calls, table, report),
-            Self::Order => order::check(&calls, table, report),
-            Self::Atomicity => atomicity::check(&calls, table, report),
-        };
-        result.map_err(|Anomaly { property, call, cause }| {
+        self.find(&calls, table, report).map_err(|Anomaly { property, call, cause }| {
             let Object { table, number } = call.object;
             let mut what = format!("object c{number} of table {table}");
             for other in calls.iter().filter(|other| other.began <= call.ended) {
@@ -73,7 +101,7 @@ impl Contract {
 }
 
 /// What the checks need to know about an object's table and cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TableFacts {
     /// How concurrent writes merge.
@@ -91,7 +119,7 @@ impl TableFacts {
         Self { policy, replicas, skew }
     }
 
-    pub(super) fn of(setting: &Setting, object: Object) -> Option<Self> {
+    pub(crate) fn of(setting: &Setting, object: Object) -> Option<Self> {
         let key = *setting.keys.keys().find(|key| key.table == object.table)?;
         // Timestamps and deadlines are rounded to milliseconds.
         let skew = Micros::from_millis(setting.skew_ms + 2);
@@ -113,11 +141,11 @@ impl TableFacts {
 
 /// A reply that breaks a contract.
 #[derive(Clone, Copy, Debug)]
-struct Anomaly<'a> {
-    property: &'static str,
-    call: &'a Call,
+pub(super) struct Anomaly<'a> {
+    pub(super) property: &'static str,
+    pub(super) call: &'a Call,
     /// The call that it contradicts, if there is a single one.
-    cause: Option<&'a Call>,
+    pub(super) cause: Option<&'a Call>,
 }
 
 /// Checks one contract for all objects of a simulated run.

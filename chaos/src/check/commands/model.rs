@@ -145,6 +145,8 @@ impl State {
             Op::Read | Op::Swap(_) => Reply::Elements(all),
             Op::Assign(element, _) | Op::Remove(element) => Reply::Existed(find(element).is_some()),
             Op::Add(element, by) => Reply::Sum(find(element).map_or(0, |(_, value)| value) + by),
+            Op::Update(_) => Reply::Done,
+            Op::CompareAndSet(old, _) => Reply::Applied(all == [(0, old)]),
             Op::Pop => {
                 let any = popped.and_then(find).or(all.first().copied());
                 Reply::Elements(any.into_iter().collect())
@@ -162,6 +164,9 @@ impl State {
             Op::Delete => return self.remove(key, |_| true),
             Op::Remove(element) => return self.remove(key, |it| it == element),
             Op::Pop => return self.remove(key, |it| Some(it) == popped),
+            Op::CompareAndSet(old, _) if !self.visible(key).map(|it| it.value).eq([old]) => return,
+            Op::CompareAndSet(_, value) => (0, value, false),
+            Op::Update(bit) => (0, bit, true),
             Op::Add(element, by) => (element, by, true),
             Op::Assign(element, value) => (element, value, false),
             Op::AssignUntil(value, _) | Op::AssignIfAbsent(value) | Op::Swap(value) => {

@@ -33,7 +33,7 @@ pub(super) fn check<'a>(
             && table.overlaps(call, ConsistencyLevel::LocalQuorum, home)
     };
     let is_ordered = |command: &Command| match command.op {
-        Op::AssignUntil(..) | Op::Expire(_) => false,
+        Op::AssignUntil(..) | Op::Expire(_) | Op::Update(_) | Op::CompareAndSet(..) => false,
         // A plain put bypasses the leading replica.
         Op::Assign(..) => table.policy == ConflictPolicy::Typed,
         _ => true,

@@ -68,6 +68,7 @@ impl History {
             node: NodeId(1),
             dc,
             level,
+            session: None,
             is_final: level == L::One,
             began: second(number),
             ended: second(number) + Micros::from_millis(500),

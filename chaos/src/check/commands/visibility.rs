@@ -3,7 +3,8 @@
 //! This holds across datacenters, for SERIAL beside other levels, and for commands that write
 //! nothing. Every reply is checked in both directions: what it shows must not have been deleted,
 //! overwritten or expired, and what it lacks must have been. Concurrent commands may merge either
-//! way. Excuses: none.
+//! way. At every level a session also sees its own writes and those that it has read.
+//! Excuses: none.
 
 use super::events::{Event, Events, Part};
 use super::{Anomaly, Report, TableFacts};
@@ -27,7 +28,8 @@ pub(super) fn check<'a>(
             all.iter().flat_map(|it| Part::all_of(key, *it)).collect()
         };
         match (reply, reader.command.op) {
-            (Reply::Done, _) => continue,
+            (Reply::Applied(true), Op::CompareAndSet(old, _)) => view.shows(&parts(&[(0, old)]))?,
+            (Reply::Done | Reply::Applied(_), _) => continue,
             (Reply::Existed(true), _) => view.shows_one_of(|part| view.covers(part))?,
             (Reply::Elements(all), Op::Pop) if !all.is_empty() => view.shows(&parts(all))?,
             (Reply::Elements(all), _) => view.shows_only(&parts(all))?,
@@ -102,7 +104,10 @@ impl<'a> View<'a, '_> {
                 && self.events.must_see(self.reader, write)
                 && !self.may_be_gone(write, part, shown)
             {
-                let property = "a write is visible until it is replaced, deleted or expired";
+                let property = match write.command.op {
+                    Op::Update(_) => "an acknowledged update is never lost",
+                    _ => "a write is visible until it is replaced, deleted or expired",
+                };
                 return Err(self.anomaly(property, Some(write)));
             }
         }

@@ -155,8 +155,7 @@ impl Clients {
         commands: Vec<Command>,
     ) -> Call {
         let (id, began) = (self.objects.lock().register(object, &commands), self.agenda.now());
-        let (ended, is_final, result) = (began, false, Err(NO_REPLY));
-        Call { id, object, node, dc, level, is_final, began, ended, commands, result }
+        Call::new(id, object, (node, dc), level, began, commands)
     }
 
     fn target(&self, call: &Call, timeout: Micros) -> Option<Target> {

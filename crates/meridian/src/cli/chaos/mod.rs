@@ -1,5 +1,6 @@
 //! `meridian chaos`: runs simulated worlds that are made to go wrong.
 
+mod check;
 mod report;
 mod tally;
 mod watch;
@@ -43,6 +44,11 @@ enum ChaosCommand {
     ///
     /// Exits with 1 if a seed fails, and with 2 if too many seeds are inconclusive.
     Sim(SimArgs),
+    /// Check a saved history, and write reports of it.
+    ///
+    /// Exits with 1 if a check fails or the file is invalid, and with 2 if the result is
+    /// inconclusive.
+    Check(check::CheckArgs),
     /// Measure the cost of repair in messages, bytes and simulated time.
     #[command(name = "measure", visible_alias = "figures")]
     Figures(FiguresArgs),
@@ -78,12 +84,15 @@ struct SimArgs {
     /// List the built-in scenarios.
     #[arg(long)]
     list: bool,
+    #[command(flatten)]
+    reports: check::ReportArgs,
 }
 
 pub(super) fn run(args: ChaosArgs, output: Output) -> Result<(), Failure> {
     match args.command {
         ChaosCommand::Sim(args) if args.list => list(output),
         ChaosCommand::Sim(args) => sim(&args, output),
+        ChaosCommand::Check(args) => check::run(&args, output),
         ChaosCommand::Figures(args) => figures::run(&args, output),
     }
 }
@@ -128,6 +137,7 @@ fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {
     if args.trace.is_some() && seeds.count() > 1 {
         return Err(Failure::No("--trace requires a single seed".to_owned()));
     }
+    args.reports.prepare_for(seeds)?;
     let tally = run_all(&whole, seeds, args, output)?;
     if let Some(rest) = tally.rest(seeds) {
         return Err(report::interrupted(&whole, &tally, rest, output));
@@ -152,7 +162,11 @@ fn run_all(whole: &Case, seeds: Seeds, args: &SimArgs, output: Output) -> Result
             Some(path) => Trace::writing_to(Box::new(BufWriter::new(File::create(path)?))),
             None => Trace::default(),
         };
-        Ok(judged(&Case { seed, ..whole.clone() }, trace))
+        let case = Case { seed, ..whole.clone() };
+        if args.reports.is_empty() {
+            return Ok(judged(&case, trace));
+        }
+        check::simulate_and_report(&case, trace, &args.reports, output)
     };
     let interruption = Interruption::watched()?;
     let mut watch = Watch::new(seeds, output);

@@ -1,0 +1,162 @@
+//! Service levels that a user requires of a run, written as short sentences.
+
+use std::fmt;
+use std::str::FromStr;
+
+use meridian_types::ConsistencyLevel;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::sim::Micros;
+
+const MILLION: u32 = 1_000_000;
+
+/// A requirement on a run. A `dc` of `None` means each datacenter separately.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Expectation {
+    /// `LOCAL_QUORUM stays 99.9% available in every DC`.
+    Available {
+        /// The level of the requests.
+        level: ConsistencyLevel,
+        /// How many of a million requests must succeed.
+        ppm: u32,
+        /// The coordinators' datacenter.
+        dc: Option<String>,
+    },
+    /// `LOCAL_QUORUM p99 stays under 50ms in eu`.
+    Latency {
+        /// The level of the requests.
+        level: ConsistencyLevel,
+        /// The percentile of the successful requests, in millionths.
+        ppm: u32,
+        /// The limit.
+        under: Micros,
+        /// The coordinators' datacenter.
+        dc: Option<String>,
+    },
+    /// `converges within 10s`, counted from the end of the workload and of the last fault.
+    Converges(Micros),
+}
+
+/// A sentence that is not an expectation.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid expectation `{text}`: {why}; write it like `LOCAL_QUORUM stays 99.9% available in \
+     every DC`, `QUORUM p99 stays under 300ms in eu` or `converges within 10s`"
+)]
+pub struct ExpectationError {
+    text: String,
+    why: String,
+}
+
+impl FromStr for Expectation {
+    type Err = ExpectationError;
+
+    fn from_str(text: &str) -> Result<Self, ExpectationError> {
+        let words: Vec<_> = text.split_whitespace().collect();
+        parse(&words).map_err(|why| ExpectationError { text: text.to_owned(), why })
+    }
+}
+
+fn parse(words: &[&str]) -> Result<Expectation, String> {
+    let (words, dc) = match words {
+        [rest @ .., "in", "every", "DC" | "dc" | "datacenter"] => (rest, None),
+        [rest @ .., "in", dc] => (rest, Some((*dc).to_owned())),
+        _ => (words, None),
+    };
+    let level = |word: &str| word.parse::<ConsistencyLevel>().map_err(|error| error.to_string());
+    // A unit may be a word of its own.
+    let span = |words: &[&str]| words.concat().parse::<Micros>().map_err(|error| error.to_string());
+    match words {
+        ["converges", "within", time @ ..] if dc.is_none() => {
+            Ok(Expectation::Converges(span(time)?))
+        }
+        [name, "stays", share @ .., "available"] => {
+            let share = share.concat();
+            let ppm = percent(share.strip_suffix('%').ok_or("the share has no `%`")?)?;
+            Ok(Expectation::Available { level: level(name)?, ppm, dc })
+        }
+        [name, rank, "stays", "under", time @ ..] => {
+            let ppm = percent(rank.strip_prefix('p').ok_or("the percentile has no `p`")?)?;
+            Ok(Expectation::Latency { level: level(name)?, ppm, under: span(time)?, dc })
+        }
+        _ => Err("unknown form".to_owned()),
+    }
+}
+
+/// Parses a percentage into millionths.
+fn percent(text: &str) -> Result<u32, String> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let ppm = format!("{whole}{fraction:0<4}").parse().ok();
+    ppm.filter(|ppm| !whole.is_empty() && fraction.len() <= 4 && *ppm <= MILLION)
+        .ok_or_else(|| format!("`{text}` is not a number from 0 to 100 with at most four decimals"))
+}
+
+impl fmt::Display for Expectation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let percent = |ppm: &u32| f64::from(*ppm) / 10_000.0;
+        let dc = match self {
+            Self::Converges(within) => return write!(f, "converges within {within}"),
+            Self::Available { level, ppm, dc } => {
+                write!(f, "{level} stays {}% available", percent(ppm))?;
+                dc
+            }
+            Self::Latency { level, ppm, under, dc } => {
+                write!(f, "{level} p{} stays under {under}", percent(ppm))?;
+                dc
+            }
+        };
+        write!(f, " in {}", dc.as_deref().unwrap_or("every DC"))
+    }
+}
+
+impl Serialize for Expectation {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Expectation {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sentences_are_printed_in_a_form_that_parses_to_the_same() {
+        for (text, printed) in [
+            (
+                "LOCAL_QUORUM stays 99.9 % available in every DC",
+                "LOCAL_QUORUM stays 99.9% available in every DC",
+            ),
+            ("one stays 100% available", "ONE stays 100% available in every DC"),
+            ("QUORUM p99.99 stays under 300 ms in eu", "QUORUM p99.99 stays under 300ms in eu"),
+            ("converges within 10 s", "converges within 10s"),
+        ] {
+            let expectation: Expectation = text.parse().unwrap();
+            assert_eq!(expectation.to_string(), printed);
+            assert_eq!(printed.parse(), Ok(expectation));
+        }
+    }
+
+    #[test]
+    fn a_mistake_is_named() {
+        for (text, why) in [
+            ("QUORUM stays 101% available", "`101` is not a number"),
+            ("QUORUM stays 99,9% available", "`99,9` is not a number"),
+            ("QUORUM stays 9.99999% available", "four decimals"),
+            ("QUORUM stays % available", "is not a number"),
+            ("QUORUM stays 0.999 available", "no `%`"),
+            ("MOST stays 99% available", "unknown consistency level `MOST`"),
+            ("converges within 10", "invalid duration `10`"),
+            ("converges within 10s in eu", "unknown form"),
+        ] {
+            let error = text.parse::<Expectation>().unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+}

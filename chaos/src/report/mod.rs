@@ -1,0 +1,53 @@
+//! Reports on a history and its [`Judgement`](crate::check::Judgement), as HTML and JUnit XML.
+
+mod junit;
+
+use std::fmt::{self, Write};
+
+pub use self::junit::write_junit;
+use crate::run::Verdict;
+use crate::sim::Micros;
+
+/// `pass`, `fail` or `inconclusive`.
+#[must_use]
+pub fn verdict_name(verdict: &Verdict) -> &'static str {
+    match verdict {
+        Verdict::Pass => "pass",
+        Verdict::Fail(_) => "fail",
+        Verdict::Unknown(_) => "inconclusive",
+    }
+}
+
+/// A duration rounded for reading, such as `1.25 ms`.
+pub(crate) fn duration(time: Micros) -> String {
+    let (value, unit) = match time.0 {
+        0..1_000_000 => (time.0 as f64 / 1e3, "ms"),
+        _ => (seconds(time), "s"),
+    };
+    let decimals = usize::from(value < 100.0) + usize::from(value < 10.0);
+    let scale = [1.0, 10.0, 100.0][decimals];
+    format!("{} {unit}", (value * scale).round() / scale)
+}
+
+fn seconds(time: Micros) -> f64 {
+    time.0 as f64 / 1e6
+}
+
+/// Prints text so that it is safe in HTML and XML content and in quoted attributes.
+struct Escaped<'a>(&'a str);
+
+impl fmt::Display for Escaped<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.chars().try_for_each(|character| match character {
+            '&' => f.write_str("&amp;"),
+            '<' => f.write_str("&lt;"),
+            '>' => f.write_str("&gt;"),
+            '"' => f.write_str("&quot;"),
+            '\'' => f.write_str("&#39;"),
+            '\n' | '\t' => f.write_char(character),
+            // XML forbids these even as character references.
+            '\0'..' ' | '\u{fffe}' | '\u{ffff}' => write!(f, "{}", character.escape_unicode()),
+            _ => f.write_char(character),
+        })
+    }
+}

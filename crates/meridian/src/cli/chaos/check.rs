@@ -1,0 +1,228 @@
+//! `meridian chaos check`, and the verdict and report files of every command that has a history.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufReader, BufWriter, Write};
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::Args;
+use meridian_chaos::check::{CheckResult, Judgement, judge};
+use meridian_chaos::history::{Expectation, History};
+use meridian_chaos::report::{verdict_name, write_junit};
+use meridian_chaos::run::{Case, Outcome, Seeds, Verdict};
+use meridian_chaos::scenario::InvariantName;
+use meridian_chaos::sim::{Order, Trace};
+use meridian_chaos::simulate::simulate_recorded;
+use serde_json::{Value, json};
+
+use crate::cli::output::{Failure, Output, table};
+
+#[derive(Debug, Args)]
+pub(super) struct CheckArgs {
+    /// History in JSON Lines, as written by --history.
+    #[arg(value_name = "HISTORY")]
+    file: PathBuf,
+    /// Also require this, such as "LOCAL_QUORUM stays 99.9% available in every DC" or "converges
+    /// within 10s". Repeatable.
+    #[arg(long, value_name = "SENTENCE")]
+    expect: Vec<Expectation>,
+    #[command(flatten)]
+    reports: ReportArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ReportArgs {
+    /// Write a self-contained HTML report.
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// Write the results as JUnit XML.
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
+    /// Write the history as JSON Lines, for `meridian chaos check`.
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
+    /// Write the history as Jepsen EDN.
+    #[arg(long, value_name = "FILE")]
+    edn: Option<PathBuf>,
+}
+
+impl ReportArgs {
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.report, &self.junit, &self.history, &self.edn].into_iter().flatten()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.paths().next().is_none()
+    }
+
+    /// Checks before a run that the files can be written. Existing files keep their contents.
+    pub(super) fn prepare(&self) -> Result<(), Failure> {
+        let mut seen = Vec::new();
+        for path in self.paths() {
+            let existed = path.symlink_metadata().is_ok();
+            let probe = OpenOptions::new().append(true).create(true).open(path);
+            probe.with_context(|| format!("cannot write {}", path.display()))?;
+            let resolved = resolve(path);
+            if !existed {
+                std::fs::remove_file(path)?;
+            }
+            if seen.contains(&resolved) {
+                return Err(Failure::No(format!("{} is named for two outputs", path.display())));
+            }
+            seen.push(resolved);
+        }
+        Ok(())
+    }
+
+    /// As [`Self::prepare`], for a simulation of these seeds.
+    pub(super) fn prepare_for(&self, seeds: Seeds) -> Result<(), Failure> {
+        if !self.is_empty() && seeds.count() > 1 {
+            let why =
+                "--report, --junit, --history and --edn require a single seed, such as --seeds 1";
+            return Err(Failure::No(why.to_owned()));
+        }
+        self.prepare()
+    }
+
+    fn write(
+        &self,
+        history: &History,
+        judgement: &Judgement,
+        expected: Option<InvariantName>,
+        output: Output,
+    ) -> Result<(), Failure> {
+        let save = |path: &Option<PathBuf>, write: &dyn Fn(&mut dyn Write) -> io::Result<()>| {
+            let Some(path) = path else { return Ok(()) };
+            let written = File::create(path).map(BufWriter::new).and_then(|mut file| {
+                write(&mut file)?;
+                file.flush()
+            });
+            written.with_context(|| format!("cannot write {}", path.display()))?;
+            output.note(format_args!("wrote {}", path.display()));
+            Ok::<_, Failure>(())
+        };
+        save(&self.history, &|out| history.write_jsonl(out))?;
+        save(&self.edn, &|out| history.write_edn(out))?;
+        save(&self.junit, &|out| write_junit(history, judgement, expected, out))?;
+        Ok(())
+    }
+}
+
+fn resolve(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+pub(super) fn run(args: &CheckArgs, output: Output) -> Result<(), Failure> {
+    let name = args.file.display();
+    let file = File::open(&args.file).with_context(|| format!("cannot read {name}"))?;
+    if args.reports.paths().any(|path| resolve(path) == resolve(&args.file)) {
+        return Err(Failure::No(format!("an output would overwrite the history {name}")));
+    }
+    args.reports.prepare()?;
+    let history = History::read_jsonl(&mut BufReader::new(file));
+    let mut history = history.with_context(|| format!("cannot read the history {name}"))?;
+    history.expectations.extend(args.expect.iter().cloned());
+    finish(&history, None, &args.reports, output)
+}
+
+/// Simulates one case and writes its reports. A panic of a node is a failure without a history.
+pub(super) fn simulate_and_report(
+    case: &Case,
+    trace: Trace,
+    reports: &ReportArgs,
+    output: Output,
+) -> Result<Outcome, Failure> {
+    let run = AssertUnwindSafe(|| simulate_recorded(case, Order::Seeded, trace));
+    let (outcome, history) = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
+        let incomplete = Some("a node panicked".to_owned());
+        let history = History { incomplete, ..History::new(&case.scenario, case.seed) };
+        (Outcome::panicked(&*panic), history)
+    });
+    let judgement = Judgement::of_simulation(&history, &outcome);
+    reports.write(&history, &judgement, case.scenario.expect.violation, output)?;
+    Ok(outcome)
+}
+
+/// Judges a history, writes the reports and prints the results.
+///
+/// If a violation is `expected`, the run succeeds only if that invariant, and no other, fails.
+pub(super) fn finish(
+    history: &History,
+    expected: Option<InvariantName>,
+    reports: &ReportArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    let judgement = judge(history);
+    // A closed pipe must neither prevent the files nor hide the verdict.
+    match output.answer(&as_json(history, &judgement), as_text(history, &judgement)) {
+        Ok(()) | Err(Failure::Quiet) => {}
+        Err(failure) => return Err(failure),
+    }
+    reports.write(history, &judgement, expected, output)?;
+    let unexpected = judgement.violations().filter(|(_, it)| Some(it.invariant) != expected);
+    let unexpected: Vec<_> = unexpected.map(|(check, _)| check.title()).collect();
+    if !unexpected.is_empty() {
+        return Err(Failure::Partial(format!("failed: {}", unexpected.join("; "))));
+    }
+    for check in &judgement.checks {
+        if let Verdict::Unknown(why) = &check.verdict {
+            return Err(Failure::Undecided(format!("inconclusive: {why}")));
+        }
+    }
+    match expected {
+        Some(expected) if judgement.verdict == Verdict::Pass => Err(Failure::Partial(format!(
+            "the scenario expects a violation of `{expected}`, but there was none"
+        ))),
+        Some(expected) => {
+            output.note(format_args!("`{expected}` was violated, as the scenario expects"));
+            Ok(())
+        }
+        None => Ok(()),
+    }
+}
+
+fn as_text(history: &History, judgement: &Judgement) -> String {
+    let mut rows = table(["check", "table", "checked", "result", "detail"]);
+    for check in &judgement.checks {
+        let CheckResult { name, table, verdict, checked, detail, .. } = check;
+        let (table, times) = (table.as_deref().unwrap_or_default(), checked.times.to_string());
+        rows.add_row([name.as_str(), table, &times, verdict_name(verdict), detail]);
+    }
+    let mut parts = vec![rows.to_string()];
+    parts.extend(judgement.violations().map(|(_, violation)| format!("{violation}\n")));
+    let operations = history.calls.len() + history.requests.len();
+    let (faults, verdict) = (history.faults.len(), verdict_name(&judgement.verdict));
+    parts.push(format!(
+        "{}: {verdict} ({operations} operations, {faults} faults)",
+        history.scenario
+    ));
+    parts.join("\n")
+}
+
+fn as_json(history: &History, judgement: &Judgement) -> Value {
+    let checks = judgement.checks.iter().map(|check| {
+        let violation = match &check.verdict {
+            Verdict::Fail(violation) => Some(&violation.what),
+            Verdict::Pass | Verdict::Unknown(_) => None,
+        };
+        json!({
+            "name": check.name,
+            "table": check.table,
+            "verdict": verdict_name(&check.verdict),
+            "checked": check.checked.times,
+            "excused": check.checked.excused(),
+            "detail": check.detail,
+            "violation": violation,
+        })
+    });
+    json!({
+        "scenario": history.scenario,
+        "seed": history.seed,
+        "verdict": verdict_name(&judgement.verdict),
+        "operations": history.calls.len() + history.requests.len(),
+        "faults": history.faults.len(),
+        "converged_after_us": history.time_to_converge().map(|time| time.0),
+        "checks": checks.collect::<Vec<_>>(),
+    })
+}
