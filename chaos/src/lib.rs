@@ -19,6 +19,7 @@ pub mod check;
 pub mod fault;
 pub mod figures;
 pub mod history;
+pub mod live;
 pub mod parallel;
 mod proxy;
 pub mod report;

@@ -239,6 +239,8 @@ pub enum WayFault {
         #[serde(default)]
         late_by: Micros,
     },
+    /// Open connections are closed when the window begins. Only real processes have this fault.
+    Reset {},
 }
 
 impl WayFault {
@@ -248,6 +250,7 @@ impl WayFault {
     pub fn on(&self, way: Way) -> Way {
         match *self {
             Self::Cut {} => Way { cut: true, ..way },
+            Self::Reset {} => way,
             Self::Slow { by, jitter } => {
                 Way { latency: way.latency + by, jitter: way.jitter + jitter, ..way }
             }

@@ -135,6 +135,7 @@ impl WayFault {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Cut {} => "cut",
+            Self::Reset {} => "reset",
             Self::Slow { .. } => "slow",
             Self::Lossy { .. } => "lossy",
             Self::Narrow { .. } => "narrow",
@@ -147,7 +148,7 @@ impl fmt::Display for WayFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.kind())?;
         match self {
-            Self::Cut {} => Ok(()),
+            Self::Cut {} | Self::Reset {} => Ok(()),
             Self::Slow { by, jitter } => write!(f, " (by {by}, ± {jitter})"),
             Self::Lossy { ppm } => write!(f, " ({ppm} ppm)"),
             Self::Narrow { bytes_per_second } => write!(f, " ({bytes_per_second} B/s)"),

@@ -94,7 +94,9 @@ impl Connection {
             // The rest of the connection decides when it is over.
             std::future::pending::<()>().await;
         };
+        let mut resets = self.forward.way.resets();
         tokio::select! {
+            _ = resets.changed() => {}
             () = established => {}
             () = reading => {}
         }
@@ -178,6 +180,7 @@ impl Connection {
             if chunk.arrives > Instant::now() {
                 sleep_until(chunk.arrives).await;
             }
+            direction.way.transmit(chunk.bytes.len() as u64).await;
             if !self.opened(direction, 2).await {
                 return;
             }

@@ -168,6 +168,25 @@ impl LinkProxies {
         Ok(())
     }
 
+    /// Limits the bytes per second from one end to the other, over all connections. 0 is no limit.
+    ///
+    /// # Errors
+    /// There is no such link.
+    pub fn limit(&self, from: &str, to: &str, bytes_per_second: u64) -> Result<(), ProxyError> {
+        self.way(from, to)?.limit(bytes_per_second);
+        Ok(())
+    }
+
+    /// Closes the open connections between two ends and discards the bytes in flight.
+    ///
+    /// # Errors
+    /// There is no such link.
+    pub fn reset(&self, a: &str, b: &str) -> Result<(), ProxyError> {
+        self.way(a, b)?.reset();
+        self.way(b, a)?.reset();
+        Ok(())
+    }
+
     /// Every way, by its ends.
     #[must_use]
     pub fn status(&self) -> Vec<WayStatus> {

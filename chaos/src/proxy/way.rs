@@ -4,11 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use meridian_topology::Link;
+use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// What one direction of a link is like.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,14 +50,58 @@ pub struct WayStatus {
 #[derive(Debug)]
 pub(super) struct Way {
     conditions: watch::Sender<Conditions>,
+    /// Bytes per second, or 0.
+    bandwidth: watch::Sender<u64>,
+    /// When the bytes that were admitted under the bandwidth limit have been sent.
+    busy_until: Mutex<Option<Instant>>,
+    resets: watch::Sender<()>,
     passed: AtomicU64,
     held: AtomicU64,
 }
 
 impl Way {
     pub(super) fn new(conditions: Conditions) -> Self {
-        let conditions = watch::Sender::new(conditions);
-        Self { conditions, passed: AtomicU64::new(0), held: AtomicU64::new(0) }
+        Self {
+            conditions: watch::Sender::new(conditions),
+            bandwidth: watch::Sender::new(0),
+            busy_until: Mutex::new(None),
+            resets: watch::Sender::new(()),
+            passed: AtomicU64::new(0),
+            held: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn limit(&self, bytes_per_second: u64) {
+        if *self.bandwidth.borrow() != bytes_per_second {
+            *self.busy_until.lock() = None;
+            self.bandwidth.send_replace(bytes_per_second);
+        }
+    }
+
+    /// Waits for as long as the bandwidth limit needs to send these bytes after the earlier ones.
+    pub(super) async fn transmit(&self, bytes: u64) {
+        let mut bandwidth = self.bandwidth.subscribe();
+        loop {
+            let rate = *bandwidth.borrow_and_update();
+            let Some(micros) = (bytes * 1_000_000).checked_div(rate) else { return };
+            let sent = {
+                let (mut busy_until, now) = (self.busy_until.lock(), Instant::now());
+                let begins = busy_until.map_or(now, |until| until.max(now));
+                *busy_until.insert(begins + Duration::from_micros(micros))
+            };
+            if timeout_at(sent, bandwidth.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn reset(&self) {
+        self.resets.send_replace(());
+    }
+
+    /// Changes at the next reset.
+    pub(super) fn resets(&self) -> watch::Receiver<()> {
+        self.resets.subscribe()
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut Conditions)) {

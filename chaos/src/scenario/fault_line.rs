@@ -37,6 +37,9 @@ pub struct FaultLine {
     /// From one beginning to the next.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub every: Micros,
+    /// How much later the fault begins on each further node, as in a rolling restart.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub stagger: Micros,
     /// The node, or several, each with a fault of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Place>,
@@ -87,7 +90,7 @@ const NODE_KINDS: [&str; 18] = [
 ];
 
 /// The kinds of faults of ways.
-const WAY_KINDS: [&str; 5] = ["cut", "slow", "lossy", "narrow", "datagrams"];
+const WAY_KINDS: [&str; 6] = ["cut", "slow", "lossy", "narrow", "datagrams", "reset"];
 
 impl FaultKind {
     /// The names of all kinds.
@@ -196,6 +199,9 @@ impl FaultLine {
         }
         if !of_node && self.node.is_some() {
             return wrong("node", "set".to_owned(), "only `from` and `to` for this fault kind");
+        }
+        if !of_node && self.stagger != Micros::ZERO {
+            return wrong("stagger", self.stagger.to_string(), "only for faults of nodes");
         }
         if self.at >= scenario.sim {
             return wrong("at", self.at.to_string(), "a time less than `sim`");

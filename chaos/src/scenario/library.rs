@@ -67,6 +67,17 @@ const SHIPPED: &[(&str, &str)] = &[
     ("year-of-restarts", include_str!("../../scenarios/year-of-restarts.toml")),
 ];
 
+/// Scenarios for `meridian chaos run`. They take minutes of real time, so CI does not run them all.
+const EXPERIMENTS: &[(&str, &str)] = &[
+    ("lost-updates", include_str!("../../experiments/lost-updates.toml")),
+    ("network", include_str!("../../experiments/network.toml")),
+    ("partition", include_str!("../../experiments/partition.toml")),
+    ("restarts", include_str!("../../experiments/restarts.toml")),
+    ("smoke", include_str!("../../experiments/smoke.toml")),
+    ("soak", include_str!("../../experiments/soak.toml")),
+    ("topology", include_str!("../../experiments/topology.toml")),
+];
+
 /// The names of the scenarios that are part of the program.
 pub fn names() -> impl ExactSizeIterator<Item = &'static str> {
     SHIPPED.iter().map(|(name, _)| *name)
@@ -82,10 +93,22 @@ pub fn shipped() -> impl Iterator<Item = Result<Scenario, ScenarioError>> {
 /// # Errors
 /// There is none of this name; the error lists the names.
 pub fn named(name: &str) -> Result<Scenario, ScenarioError> {
-    let found = SHIPPED.iter().find(|(shipped, _)| *shipped == name);
-    let (_, text) = found.ok_or_else(|| ScenarioError::Unknown {
+    Scenario::parse(source(name)?)
+}
+
+/// The names of the built-in scenarios that are written for real processes.
+pub fn experiments() -> impl ExactSizeIterator<Item = &'static str> {
+    EXPERIMENTS.iter().map(|(name, _)| *name)
+}
+
+/// The text of a built-in scenario.
+///
+/// # Errors
+/// There is none of this name; the error lists the names.
+pub fn source(name: &str) -> Result<&'static str, ScenarioError> {
+    let found = SHIPPED.iter().chain(EXPERIMENTS).find(|(shipped, _)| *shipped == name);
+    found.map(|(_, text)| *text).ok_or_else(|| ScenarioError::Unknown {
         name: name.to_owned(),
-        known: names().collect::<Vec<_>>().join(", "),
-    })?;
-    Scenario::parse(text)
+        known: experiments().chain(names()).collect::<Vec<_>>().join(", "),
+    })
 }

@@ -7,6 +7,9 @@
 mod fault_line;
 mod invariant;
 mod library;
+mod locate;
+mod merge;
+mod mode;
 mod place;
 mod span;
 #[cfg(test)]
@@ -23,7 +26,10 @@ use crate::sim::Micros;
 
 pub use fault_line::{FaultKind, FaultLine};
 pub use invariant::InvariantName;
-pub use library::{named, names, shipped};
+pub use library::{experiments, named, names, shipped, source};
+pub use locate::Mistake;
+pub use merge::{Merge, MergeSpec};
+pub use mode::Mode;
 pub(crate) use place::Ranks;
 pub use place::{Place, PlaceError};
 pub use span::SpanError;
@@ -167,6 +173,26 @@ pub struct TableSpec {
     /// `merge:union-json` makes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub merges: bool,
+    /// The user's merge function, which `merge-commands` tests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merge: Option<MergeSpec>,
+}
+
+impl TableSpec {
+    /// Whether operations of this kind run on the table.
+    pub(crate) fn fits(&self, kind: OpKind) -> bool {
+        // The model of commands has no built-in merge function and no default TTL.
+        if kind.is_command() && (self.merges || self.default_ttl.is_some()) {
+            return false;
+        }
+        match kind {
+            OpKind::MergeCommands => self.merge.is_some(),
+            _ if self.merge.is_some() => false,
+            OpKind::ReadModifyWrite => self.policy == ConflictPolicy::Siblings,
+            OpKind::LwwReadModifyWrite => self.policy == ConflictPolicy::Lww,
+            _ => kind.fits_any_table() || (self.policy == ConflictPolicy::Typed) == kind.is_typed(),
+        }
+    }
 }
 
 /// Faults by chance, within a budget.
@@ -259,6 +285,9 @@ pub enum ScenarioError {
     },
 }
 
+/// An error, and the index of the `[[table]]` or `[[fault]]` entry that it concerns.
+type Refusal = (ScenarioError, usize);
+
 impl Scenario {
     /// The longest scenario file, in bytes: the longest shipped one is a twentieth of it.
     pub const MAX_BYTES: usize = 64 << 10;
@@ -269,13 +298,30 @@ impl Scenario {
     /// It is no TOML, has unknown keys, or values that are not possible; the error names the key and
     /// what is allowed.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
+        let scenario = Self::decode(text)?;
+        scenario.check().map_err(|(error, _)| error)?;
+        Ok(scenario)
+    }
+
+    /// Reads a scenario file's text for one mode. `shape` replaces the topology that the file names.
+    ///
+    /// # Errors
+    /// As [`Self::parse`], or the mode cannot inject one of its faults. The error has the line.
+    pub fn parse_for(text: &str, mode: &Mode, shape: Option<Shape>) -> Result<Self, Mistake> {
+        let mut scenario = Self::decode(text).map_err(|error| Mistake { line: None, error })?;
+        if let Some(shape) = shape {
+            scenario.shape = shape;
+        }
+        let checked = scenario.check().and_then(|()| mode.admit(&mut scenario));
+        checked.map_err(|(error, entry)| Mistake::locate(error, entry, text))?;
+        Ok(scenario)
+    }
+
+    fn decode(text: &str) -> Result<Self, ScenarioError> {
         if text.len() > Self::MAX_BYTES {
             return Err(ScenarioError::TooLong { bytes: text.len() });
         }
-        let scenario: Self = toml::from_str(text)
-            .map_err(|error| ScenarioError::Syntax { message: error.to_string() })?;
-        scenario.check()?;
-        Ok(scenario)
+        toml::from_str(text).map_err(|error| ScenarioError::Syntax { message: error.to_string() })
     }
 
     /// The scenario as a file.
@@ -292,30 +338,40 @@ impl Scenario {
         self.invariants.is_empty() || self.invariants.contains(&invariant)
     }
 
-    fn check(&self) -> Result<(), ScenarioError> {
-        let within = |key: &str, value: String, ok: bool, allowed: &str| {
-            if ok { Ok(()) } else { Err(self.invalid(key, value, allowed)) }
+    fn check(&self) -> Result<(), Refusal> {
+        let within = |key: &str, entry, value: String, ok: bool, allowed: &str| {
+            if ok { Ok(()) } else { Err((self.invalid(key, value, allowed), entry)) }
         };
         let longest = Micros::from_secs(86_400);
         let sim_ok = self.sim > Micros::ZERO && self.sim <= longest;
-        within("sim", self.sim.to_string(), sim_ok, "more than 0s, at most a day")?;
-        within("heal", self.heal.to_string(), self.heal <= longest, "at most a day")?;
-        within("table", "empty".to_owned(), !self.tables.is_empty(), "at least one table")?;
+        within("sim", 0, self.sim.to_string(), sim_ok, "more than 0s, at most a day")?;
+        within("heal", 0, self.heal.to_string(), self.heal <= longest, "at most a day")?;
+        within("table", 0, "empty".to_owned(), !self.tables.is_empty(), "at least one table")?;
         let mut seen = BTreeSet::new();
-        for table in &self.tables {
+        for (entry, table) in self.tables.iter().enumerate() {
             let once = seen.insert(&table.name);
-            within("table.name", table.name.clone(), once, "a unique name")?;
+            within("table.name", entry, table.name.clone(), once, "a unique name")?;
             let plain = TableName::new(&table.name, &table.name).is_ok();
-            within("table.name", table.name.clone(), plain, "a-z, 0-9, _ and -")?;
+            within("table.name", entry, table.name.clone(), plain, "a-z, 0-9, _ and -")?;
+            let may_merge = table.policy == ConflictPolicy::Siblings && !table.merges;
+            let ok = table.merge.is_none() || may_merge;
+            within(
+                "table.merge",
+                entry,
+                "set".to_owned(),
+                ok,
+                "a siblings table without `merges`",
+            )?;
         }
-        self.workload.check().map_err(|(key, value, allowed)| self.invalid(key, value, allowed))?;
-        for line in &self.faults {
+        let workload = self.workload.check();
+        workload.map_err(|(key, value, allowed)| (self.invalid(key, value, allowed), 0))?;
+        for (entry, line) in self.faults.iter().enumerate() {
             line.check(self).map_err(|(key, value, allowed)| {
-                self.invalid(&format!("fault.{key}"), value, &allowed)
+                (self.invalid(&format!("fault.{key}"), value, &allowed), entry)
             })?;
         }
         match &self.nemesis {
-            Some(budget) => self.check_budget(budget),
+            Some(budget) => self.check_budget(budget).map_err(|error| (error, 0)),
             None => Ok(()),
         }
     }

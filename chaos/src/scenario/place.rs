@@ -5,6 +5,7 @@
 //! us/#2     the second node of us      us/*   all nodes of us
 //! #1/#2     the second node of the first datacenter
 //! */#1      the first node of each datacenter
+//! us/@a     the nodes of us on rack a
 //! *         every node
 //! ```
 //!
@@ -34,12 +35,13 @@ enum Part {
     /// From 1.
     Nth(usize),
     Named(String),
+    Rack(String),
 }
 
 /// A text that is no place, or a place that a topology does not have. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid target `{text}`; expected a node, a datacenter or a pattern such as us/#1, #1/#2, */#1, us/* or *"
+    "invalid target `{text}`; expected a node, a datacenter or a pattern such as us/#1, #1/#2, */#1, us/@RACK, us/* or *"
 )]
 pub struct PlaceError {
     text: String,
@@ -52,10 +54,14 @@ pub(crate) struct Ranks {
 }
 
 impl Ranks {
+    fn in_order(topology: &Topology) -> Self {
+        let nodes = |dc| topology.nodes_in(dc).map(|node| node.id).collect::<Vec<_>>();
+        Self { dcs: topology.dcs().iter().map(|dc| (dc.id, nodes(dc.id))).collect() }
+    }
+
     /// Draws an order. The number of draws depends on the topology alone.
     pub(crate) fn drawn(topology: &Topology, draw: &mut Draw) -> Self {
-        let nodes = |dc| topology.nodes_in(dc).map(|node| node.id).collect::<Vec<_>>();
-        let mut dcs: Vec<_> = topology.dcs().iter().map(|dc| (dc.id, nodes(dc.id))).collect();
+        let Self { mut dcs } = Self::in_order(topology);
         for (_, nodes) in &mut dcs {
             shuffle(nodes, draw);
         }
@@ -72,6 +78,14 @@ fn shuffle<T>(items: &mut [T], draw: &mut Draw) {
 }
 
 impl Place {
+    /// The nodes of a topology that the pattern selects. `#n` counts in the order of the topology.
+    ///
+    /// # Errors
+    /// The pattern selects no node.
+    pub fn select(&self, topology: &Topology) -> Result<Vec<NodeId>, PlaceError> {
+        self.nodes(topology, &Ranks::in_order(topology))
+    }
+
     /// The nodes, in the order of their numbers; never none.
     pub(crate) fn nodes(
         &self,
@@ -86,6 +100,7 @@ impl Place {
         }
         let dcs: Vec<_> = match &self.first {
             Part::Every => ranks.dcs.iter().collect(),
+            Part::Rack(_) => return Err(unknown()),
             Part::Nth(n) => ranks.dcs.iter().skip(n.saturating_sub(1)).take(1).collect(),
             Part::Named(name) => {
                 let id = topology.dc_id(name).ok_or_else(unknown)?;
@@ -97,6 +112,11 @@ impl Place {
             match &self.second {
                 None | Some(Part::Every) => found.extend(nodes),
                 Some(Part::Nth(n)) => found.extend(nodes.get(n.saturating_sub(1))),
+                Some(Part::Rack(rack)) => found.extend(
+                    nodes
+                        .iter()
+                        .filter(|id| topology.node(**id).is_some_and(|it| it.rack == *rack)),
+                ),
                 Some(Part::Named(_)) => return Err(unknown()),
             }
         }
@@ -116,7 +136,10 @@ impl FromStr for Part {
                 Ok(nth) if nth > 0 => Ok(Self::Nth(nth)),
                 _ => Err(()),
             },
-            _ => Ok(Self::Named(text.to_owned())),
+            _ => Ok(match text.strip_prefix('@') {
+                Some(rack) => Self::Rack(rack.to_owned()),
+                None => Self::Named(text.to_owned()),
+            }),
         }
     }
 }
@@ -143,6 +166,7 @@ impl fmt::Display for Part {
             Self::Every => f.write_str("*"),
             Self::Nth(n) => write!(f, "#{n}"),
             Self::Named(name) => f.write_str(name),
+            Self::Rack(rack) => write!(f, "@{rack}"),
         }
     }
 }

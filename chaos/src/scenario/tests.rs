@@ -136,6 +136,7 @@ fn every_kind_of_fault_reads_back_as_it_was_written() {
     lines.extend(more.map(|(kind, rest)| format!("node = \"us\"\nkind = \"{kind}\"\n{rest}")));
     let ways = [
         ("cut", ""),
+        ("reset", ""),
         ("slow", "by = \"400ms\"\njitter = \"300ms\""),
         ("lossy", "ppm = 50000"),
         ("narrow", "bytes_per_second = 1000"),

@@ -117,6 +117,18 @@ pub enum OpKind {
     CrossSlot,
     /// Reads, puts and deletes of the same keys at the levels of `serial` and at the others.
     SerialMixed,
+    /// On a siblings table: reads a key, merges its siblings, and writes back with the context.
+    ReadModifyWrite,
+    /// The same on an lww table, which loses concurrent updates.
+    LwwReadModifyWrite,
+    /// On a siblings or lww table: reads, puts, deletes and compare-and-set at the levels of `serial`.
+    CompareAndSet,
+    /// Puts and deletes in a session, which reads at ONE.
+    SessionCommands,
+    /// On a siblings or lww table: atomic batches of four keys.
+    BatchCommands,
+    /// On a table with `merge`: writes sample values and reads the merged value.
+    MergeCommands,
 }
 
 impl OpKind {
@@ -151,7 +163,13 @@ impl OpKind {
             | Self::ExpiryCommands
             | Self::Transaction
             | Self::CrossSlot
-            | Self::SerialMixed => true,
+            | Self::SerialMixed
+            | Self::ReadModifyWrite
+            | Self::LwwReadModifyWrite
+            | Self::CompareAndSet
+            | Self::SessionCommands
+            | Self::BatchCommands
+            | Self::MergeCommands => true,
         }
     }
 
@@ -160,13 +178,31 @@ impl OpKind {
         self.fits_any_table()
             || matches!(
                 self,
-                Self::SetCommands | Self::HashCommands | Self::Transaction | Self::CrossSlot
+                Self::SetCommands
+                    | Self::HashCommands
+                    | Self::Transaction
+                    | Self::CrossSlot
+                    | Self::ReadModifyWrite
+                    | Self::LwwReadModifyWrite
+                    | Self::CompareAndSet
+                    | Self::BatchCommands
+                    | Self::MergeCommands
             )
+    }
+
+    /// Its name in a scenario's `mix`.
+    #[must_use]
+    pub fn name(self) -> String {
+        let value = toml::Value::try_from(self).ok();
+        value.as_ref().and_then(toml::Value::as_str).unwrap_or_default().to_owned()
     }
 
     /// Whether it runs on tables of every policy.
     pub(crate) fn fits_any_table(self) -> bool {
-        matches!(self, Self::StringCommands | Self::ExpiryCommands | Self::SerialMixed)
+        matches!(
+            self,
+            Self::StringCommands | Self::ExpiryCommands | Self::SerialMixed | Self::SessionCommands
+        )
     }
 
     /// Whether it is about a key's register.

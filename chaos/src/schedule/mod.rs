@@ -20,6 +20,8 @@ use crate::history::FaultId;
 use crate::scenario::{FaultKind, FaultLine, Ranks, Scenario, ScenarioError};
 use crate::sim::{Draw, Micros, Purpose, Streams};
 
+pub(crate) use nemesis::ASKED_FOR;
+
 /// A fault with its window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
@@ -208,22 +210,22 @@ fn drawn_line(
     for time in 0..u64::from(line.times) {
         let at = line.at + Micros(line.every.0.saturating_mul(time));
         let at = at + Micros(draw.between(0, line.late.0));
-        let until = (at + line.lasts).min(scenario.sim);
-        let mut plan = |fault| {
-            let chance = draw.bits();
+        let mut plan = |fault, at: Micros| {
+            let (until, chance) = ((at + line.lasts).min(scenario.sim), draw.bits());
             if at < scenario.sim {
                 planned.push(Planned { id: FaultId(0), at, until, fault, chance });
             }
         };
         match &line.kind {
             FaultKind::Node(what) => {
-                for &node in &from {
-                    plan(Fault::Node { node, what: what.clone() });
+                for (&node, nth) in from.iter().zip(0..) {
+                    let at = at + Micros(line.stagger.0.saturating_mul(nth));
+                    plan(Fault::Node { node, what: what.clone() }, at);
                 }
             }
             FaultKind::Ways(what) => {
                 let ways = Ways { from: from.clone(), to: to.clone(), both: !line.one_way };
-                plan(Fault::Ways { ways, what: what.clone() });
+                plan(Fault::Ways { ways, what: what.clone() }, at);
             }
         }
     }

@@ -11,8 +11,8 @@ use crate::scenario::{FaultKind, NemesisBudget, Scenario};
 use crate::sim::{Draw, Micros};
 
 /// What happens only in scenarios that ask for it: nodes and replicas that come and go, and rows that are lost unseen.
-pub(super) const ASKED_FOR: [&str; 6] =
-    ["leave", "remove", "join", "fewer-replicas", "hand-over", "lose-row"];
+pub(crate) const ASKED_FOR: [&str; 7] =
+    ["leave", "remove", "join", "fewer-replicas", "hand-over", "lose-row", "reset"];
 
 /// How often a fault is drawn again that the budget has no room for, before it is given up.
 const TRIES: u32 = 20;
@@ -125,6 +125,7 @@ fn way_fault(kind: &str, draw: &mut Draw) -> Option<WayFault> {
     let ppm = |draw: &mut Draw, most| u32::try_from(draw.between(1_000, most)).unwrap_or(0);
     Some(match kind {
         "cut" => WayFault::Cut {},
+        "reset" => WayFault::Reset {},
         "slow" => {
             let by = draw.between(5, 400);
             let jitter = Micros::from_millis(draw.below(by));

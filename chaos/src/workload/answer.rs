@@ -139,7 +139,7 @@ fn seen(values: &[ReadValue], context: Option<Context>) -> Seen {
     seen
 }
 
-pub(super) fn failure(error: &RequestError) -> Failure {
+pub(crate) fn failure(error: &RequestError) -> Failure {
     use meridian_types::ConsistencyLevel::{LocalSerial, Serial};
     let code = match error {
         RequestError::Failed { level: Serial | LocalSerial, why, .. }

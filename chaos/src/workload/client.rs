@@ -13,6 +13,7 @@ use meridian_service::{
 use meridian_types::{ConsistencyLevel, DcId, NodeId, RequestId, TableId};
 
 use super::answer::{Reader, Said, told_apart};
+use super::commands::Session;
 use super::words::{Doing, Register, Token, Wanted, expires, weighed};
 use super::{Clients, typed};
 use crate::history::{
@@ -36,7 +37,7 @@ const NAMES_OF_ONE: u32 = 1_024;
 const PAGE_ROWS: usize = 3;
 
 /// Answers in a row that its session is behind, after which a client begins a new one.
-const BEHIND_IN_A_ROW: u32 = 3;
+pub(super) const BEHIND_IN_A_ROW: u32 = 3;
 
 /// A session as its client keeps it.
 #[derive(Default)]
@@ -83,6 +84,8 @@ pub(super) struct Client {
     tokens: BTreeMap<Key, Token>,
     revisions: Revisions,
     session: Option<KeptSession>,
+    /// The session of `session-commands`.
+    command_session: Option<Session>,
     ops: u32,
     writes: u32,
 }
@@ -98,8 +101,20 @@ impl Client {
         let (node, tokens, revisions) = (NodeId(0), BTreeMap::new(), BTreeMap::new());
         let session = (number < workload.sessions).then(KeptSession::default);
         let (ops, writes) = (0, 0);
-        let mut client =
-            Self { all, workload, number, dc, node, draw, tokens, revisions, session, ops, writes };
+        let mut client = Self {
+            all,
+            workload,
+            number,
+            dc,
+            node,
+            draw,
+            tokens,
+            revisions,
+            session,
+            command_session: None,
+            ops,
+            writes,
+        };
         client.move_within();
         client
     }
@@ -132,6 +147,7 @@ impl Client {
     fn once(&mut self) -> Self {
         let once = Self {
             session: None,
+            command_session: None,
             all: self.all.clone(),
             workload: Arc::clone(&self.workload),
             number: self.number,
@@ -186,7 +202,8 @@ impl Client {
         let Some(kind) = weighed(&self.workload.mix, &mut self.draw) else { return };
         if kind.is_command() {
             let me = (Owner::Client(self.number), self.node, self.dc);
-            if self.all.command(me, (kind, &self.workload), &mut self.draw).await.is_none() {
+            let (what, session) = ((kind, &*self.workload), &mut self.command_session);
+            if self.all.command(me, what, session, &mut self.draw).await.is_none() {
                 self.move_within();
             }
             return;

@@ -8,7 +8,7 @@
 
 mod answer;
 mod client;
-mod commands;
+pub(crate) mod commands;
 mod last;
 mod typed;
 mod words;
@@ -24,8 +24,10 @@ use crate::scenario::Scenario;
 use crate::sim::{Agenda, Micros, Owner, Purpose, Spawner, Streams};
 use crate::world::{Cluster, Record};
 
+pub(crate) use answer::failure;
 use client::Client;
-pub(crate) use commands::Objects;
+pub(crate) use commands::{Objects, Table};
+pub(crate) use words::weighed;
 
 /// Where nodes that run can be called.
 #[derive(Default)]

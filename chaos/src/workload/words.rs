@@ -246,7 +246,7 @@ fn delete(table: TableName, item: PutItem, consistency: ConsistencyLevel) -> Req
 }
 
 /// One of several, by weight; nothing where all weights are 0.
-pub(super) fn weighed<T: Copy>(
+pub(crate) fn weighed<T: Copy>(
     weights: &BTreeMap<T, u32>,
     draw: &mut crate::sim::Draw,
 ) -> Option<T> {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use meridian_crdt::TokenKey;
 use meridian_runtime::{
     ForgettingSettings, NodeOptions, OwnFunctions, PlacementCache, SessionLimits,
@@ -16,12 +17,13 @@ use meridian_transport::{Handshake, LinkOptions};
 use meridian_types::catalog::{OnMergeFault, TableMerge, Version};
 use meridian_types::{
     Catalog, CatalogError, ConflictPolicy, ConsistencyLevel, DcId, Incarnation, KeyspaceId, Limits,
-    Mutation, NodeId, TableId, TableName, TableNameError, TableOptions, VnodeId, broken,
+    Mutation, NodeId, Strength, TableId, TableName, TableNameError, TableOptions, VnodeId, broken,
 };
 
 use crate::history::{Key, Place, Setting, SyncPromise, TableSetting};
-use crate::scenario::{NodeSettings, OpKind, Scenario, Sync};
+use crate::scenario::{NodeSettings, OpKind, Scenario, Sync, TableSpec};
 use crate::sim::{LinkTiming, Micros, Way};
+use crate::workload::Table;
 
 /// The secret that tokens are sealed with.
 const SECRET: &[u8] = b"simulated";
@@ -77,13 +79,6 @@ pub(crate) struct Cpu {
     pub(crate) per_task: Micros,
     /// With a request that it refuses.
     pub(crate) per_refusal: Micros,
-}
-
-/// A table that clients use.
-#[derive(Clone, Debug)]
-pub(crate) struct Table {
-    pub(crate) name: TableName,
-    pub(crate) id: TableId,
 }
 
 /// See the module.
@@ -155,14 +150,19 @@ impl Cluster {
 
     /// The tables that have an answer to operations of this kind.
     pub(crate) fn tables_for(&self, kind: OpKind) -> Vec<TableId> {
-        let fits = |table: &TableSetting| {
-            // The model of commands has no merge function and no default TTL.
-            let is_modelled = !kind.is_command() || !table.merges && table.ttl_ms.is_none();
-            let is_typed = table.policy == ConflictPolicy::Typed;
-            is_modelled && (kind.fits_any_table() || is_typed == kind.is_typed())
-        };
-        let ids = self.tables.iter().map(|table| table.id);
-        ids.filter(|id| self.setting.tables.get(id).is_some_and(fits)).collect()
+        self.tables.iter().filter(|table| table.spec.fits(kind)).map(|table| table.id).collect()
+    }
+
+    /// The users' merge functions, each under the name that its table has for it.
+    fn merge_functions(&self) -> OwnFunctions {
+        self.tables.iter().fold(OwnFunctions::default(), |all, table| match table.merge() {
+            Some(merge) => {
+                let function = Arc::clone(&merge.function);
+                let merge = move |siblings: &[Bytes]| function.merge(siblings);
+                all.with(&own_function(&table.spec), Strength::Lattice, merge)
+            }
+            None => all,
+        })
     }
 
     pub(crate) fn hint_limits(&self) -> HintLimits {
@@ -187,7 +187,7 @@ impl Cluster {
             new_dc: None,
             default_replication: self.replication.clone(),
             initial_catalog: self.catalog.clone(),
-            merge_functions: OwnFunctions::default(),
+            merge_functions: self.merge_functions(),
             data_dir: PathBuf::from("/node"),
             listen: ([127, 0, 0, 1], 0).into(),
             peers: others.map(|other| (other.id, other.name.clone())).collect(),
@@ -328,6 +328,10 @@ fn store_options(scenario: &Scenario, topology: &Topology) -> StoreOptions {
     }
 }
 
+fn own_function(table: &TableSpec) -> String {
+    format!("own-{}", table.name)
+}
+
 /// Each table in a keyspace of its name.
 fn catalog(scenario: &Scenario, topology: &Topology) -> Result<(Catalog, Vec<Table>), WorldError> {
     let (mut catalog, mut tables) = (Catalog::default(), Vec::new());
@@ -337,18 +341,17 @@ fn catalog(scenario: &Scenario, topology: &Topology) -> Result<(Catalog, Vec<Tab
         .collect();
     for spec in &scenario.tables {
         let name = TableName::new(&spec.name, &spec.name)?;
+        let own = spec.merge.as_ref().map(|_| own_function(spec));
+        let function = own.or_else(|| spec.merges.then(|| "union-json".to_owned()));
         let options = TableOptions {
             policy: spec.policy,
             default_ttl_ms: spec.default_ttl.map(Micros::to_millis),
-            merge: spec.merges.then(|| TableMerge {
-                function: "union-json".to_owned(),
-                on_fault: OnMergeFault::Error,
-            }),
+            merge: function.map(|function| TableMerge { function, on_fault: OnMergeFault::Error }),
             ..TableOptions::default()
         };
         catalog.create_keyspace(&spec.name, replication.clone(), Version::default())?;
         let id = catalog.create_table(&name, options, Version::default())?.id;
-        tables.push(Table { name, id });
+        tables.push(Table { name, id, spec: spec.clone() });
     }
     Ok((catalog, tables))
 }

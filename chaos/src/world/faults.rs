@@ -104,6 +104,8 @@ impl World {
             WayFault::Cut {} | WayFault::Slow { .. } | WayFault::Narrow { .. } => {
                 counts.map(|count| count.tried).sum()
             }
+            // The simulator cannot inject it, so a run that has one is inconclusive.
+            WayFault::Reset {} => 0,
         }
     }
 
@@ -335,7 +337,7 @@ fn rot(machine: &mut Machine, bits: u32, chance: u64) -> u64 {
 }
 
 /// How far the faults of a run may set any two wall clocks apart, in milliseconds.
-pub(super) fn skew_ms(scenario: &Scenario, seed: u64) -> u64 {
+pub(crate) fn skew_ms(scenario: &Scenario, seed: u64) -> u64 {
     // A scenario whose faults cannot be drawn has none.
     let schedule = Schedule::drawn(scenario, seed).unwrap_or_default();
     let all = scenario.sim + scenario.heal;

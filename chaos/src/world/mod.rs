@@ -46,6 +46,8 @@ use crate::workload::{Clients, Doors, Objects};
 
 pub(crate) use cluster::Cluster;
 use cluster::Cpu;
+pub(crate) use faults::skew_ms;
+
 pub use cluster::WorldError;
 use lives::Birth;
 use log::Due;
@@ -154,12 +156,13 @@ impl World {
         carrier: impl FnOnce(LinksOfAWorld) -> Box<dyn Carrier>,
     ) -> Result<Self, WorldError> {
         let mut cluster = Cluster::new(scenario, &newcomers(scenario, seed))?;
-        cluster.setting.skew_ms += faults::skew_ms(scenario, seed);
+        cluster.setting.skew_ms += skew_ms(scenario, seed);
         let cluster = Arc::new(cluster);
         let (streams, agenda) = (Streams::new(seed), Arc::<Agenda>::default());
         let (executor, doors) = (Executor::new(order), Arc::<Doors>::default());
         let record = Record::new(Arc::clone(&agenda), trace);
         let ways = cluster.ways();
+        let objects = Objects::new(cluster.tables.clone(), NodeClock::default().wall(Micros::ZERO));
         let carrier = carrier(LinksOfAWorld {
             timing: cluster.timing,
             ways: ways.clone(),
@@ -177,7 +180,7 @@ impl World {
             record,
             machines: machines(&cluster, streams),
             doors,
-            objects: Arc::default(),
+            objects: Arc::new(Mutex::new(objects)),
             births: Arc::default(),
             stops: Arc::default(),
             faults: faults::Active::new(ways),

@@ -21,6 +21,8 @@ pub(super) struct Choice {
     pub(super) nth: u32,
     /// The deadline, should the call set one.
     pub(super) deadline: Micros,
+    /// The value of the latest revision that any client was told.
+    pub(super) revision: Option<i64>,
 }
 
 impl Choice {
@@ -77,10 +79,19 @@ impl Choice {
                     (Op::AssignUntil(value, self.deadline), Op::Expire(self.deadline));
                 string(any(&[set, set, set_ex, set_ex, expire, expire, Op::Delete]))
             }
+            OpKind::BatchCommands if self.reads => string(Op::Read),
+            OpKind::BatchCommands => [0, 1, 2, 4].map(|key| on(key, DataType::String, set)).into(),
+            OpKind::ReadModifyWrite | OpKind::LwwReadModifyWrite | OpKind::MergeCommands => {
+                string(any(&[Op::Update(by)]))
+            }
+            OpKind::CompareAndSet => {
+                let swap = self.revision.map_or(set_nx, |old| Op::CompareAndSet(old, value));
+                string(any(&[swap, swap, swap, swap, swap, set, set_nx, Op::Delete]))
+            }
             OpKind::SerialMixed if self.is_serial => {
                 string(any(&[set, set_nx, set_nx, Op::Delete]))
             }
-            OpKind::SerialMixed => string(any(&[set, set, Op::Delete])),
+            OpKind::SerialMixed | OpKind::SessionCommands => string(any(&[set, set, Op::Delete])),
             _ if is_typed => {
                 let (add, swap, delete) = (Op::Add(0, by), Op::Swap(value), Op::Delete);
                 string(any(&[add, add, add, add, set, swap, set_nx, set_nx, delete, delete]))

@@ -2,91 +2,199 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Operation};
+use meridian_runtime::Node;
 use meridian_service::{
-    AtomicBatch, CallContext, Change, Condition, Delete, End, Expiry, Get, KeyPart, Outcome, Pop,
-    Program, Put, PutItem, ReadKey, Request, RequestError, Results, Service, Shows, Step,
-    StepOutcome, TableWrite, Touch, Transaction,
+    AtomicBatch, CallContext, Change, Condition, Delete, End, Expiry, Get, InSession, KeyPart,
+    Outcome, Pop, Program, Put, PutItem, ReadKey, Request, Results, Service, SessionOutcome, Shows,
+    Step, StepOutcome, TableWrite, Touch, Transaction,
 };
-use meridian_types::{ConflictPolicy, ConsistencyLevel, TableName};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis};
 
-use crate::history::{Command, DataType, Failure, Object, Op, Reply};
-use crate::sim::NodeClock;
-use crate::workload::answer::failure;
+use super::Table;
+use crate::history::{Command, DataType, Failure, Object, Op, Reply, SessionId};
+use crate::scenario::OpKind;
+use crate::sim::Micros;
+use crate::workload::failure;
 
 /// More elements than any key has.
 const PAGE: usize = 100;
 
 /// Stands for a value that no client wrote.
-const FOREIGN: i64 = -1;
+pub(super) const FOREIGN: i64 = -1;
 
-/// Where and how a call runs.
+/// A client's connection to a coordinator, simulated or real.
+pub(crate) trait Connection: Sync {
+    /// Sends one request.
+    fn send(
+        &self,
+        context: CallContext,
+        request: Request,
+    ) -> impl Future<Output = Result<Outcome, Failure>> + Send;
+
+    /// Runs commands on a typed table as one transaction.
+    fn transaction(
+        &self,
+        target: &Target,
+        commands: &[Command],
+    ) -> impl Future<Output = Result<Vec<Reply>, Failure>> + Send;
+}
+
+impl Connection for Node {
+    async fn send(&self, context: CallContext, request: Request) -> Result<Outcome, Failure> {
+        self.call(context, request).await.map_err(|error| failure(&error))
+    }
+
+    async fn transaction(
+        &self,
+        target: &Target,
+        commands: &[Command],
+    ) -> Result<Vec<Reply>, Failure> {
+        let groups = groups(commands);
+        let slots = groups.chunk_by(|a, b| a[0].key / 2 == b[0].key / 2);
+        let mut parts: Vec<_> = slots.map(|slot| target.transaction(slot)).collect();
+        let outcomes = match parts.len() {
+            1 => self.transact(target.context, parts.remove(0)).await.map(|one| vec![one]),
+            _ => self.transact_all(target.context, parts).await,
+        };
+        let outcomes = outcomes.map_err(|error| failure(&error))?.into_iter();
+        let outcomes = outcomes.flat_map(|outcome| match outcome.results {
+            Some(Results::Outcomes(outcomes)) => outcomes,
+            _ => Vec::new(),
+        });
+        Ok(target.replies(&groups, &outcomes.collect::<Vec<_>>()))
+    }
+}
+
+/// A client's session.
 #[derive(Clone, Debug)]
-pub(super) struct Target {
-    pub(super) context: CallContext,
-    pub(super) table: TableName,
-    pub(super) policy: ConflictPolicy,
-    pub(super) object: Object,
-    pub(super) consistency: ConsistencyLevel,
+pub(crate) struct Session {
+    pub(super) id: SessionId,
+    pub(super) tokens: Vec<Bytes>,
+    /// Consecutive `session_behind` errors.
+    pub(super) behind: u32,
+}
+
+/// Where and how a call runs, and the tokens that it sends and receives.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) context: CallContext,
+    pub(crate) table: Table,
+    pub(crate) kind: OpKind,
+    pub(crate) object: Object,
+    pub(crate) consistency: ConsistencyLevel,
+    /// The wall time at which the run began.
+    pub(crate) epoch: Millis,
+    pub(super) session: Option<Session>,
+    /// A value of a compare-and-set object and its causal context.
+    pub(super) revision: Option<(i64, Bytes)>,
+}
+
+/// Splits commands into requests. Changes to several elements of a key are one request, as in
+/// `HSET h a 1 b 1`.
+pub(crate) fn groups(commands: &[Command]) -> Vec<&[Command]> {
+    let is_step = |it: &Command| {
+        it.data != DataType::String && matches!(it.op, Op::Assign(..) | Op::Remove(_))
+    };
+    commands.chunk_by(|a, b| a.key == b.key && is_step(a) && is_step(b)).collect()
+}
+
+/// Stands for a reply that does not fit its command, which the checks then reject.
+pub(crate) fn foreign() -> Reply {
+    Reply::Elements(vec![(0, FOREIGN)])
 }
 
 impl Target {
     /// Runs commands atomically: as one request, a transaction, or an atomic batch.
-    pub(super) async fn run(
-        &self,
-        service: &dyn Service,
+    pub(crate) async fn run(
+        &mut self,
+        connection: &impl Connection,
         commands: &[Command],
     ) -> Result<Vec<Reply>, Failure> {
-        // Changes to several elements of a key are one request, as in `HSET h a 1 b 1`.
-        let is_step = |it: &Command| {
-            it.data != DataType::String && matches!(it.op, Op::Assign(..) | Op::Remove(_))
-        };
-        let groups = commands.chunk_by(|a, b| a.key == b.key && is_step(a) && is_step(b));
-        let all: Vec<_> = groups.clone().collect();
-        let outcomes = self.send(service, &all).await.map_err(|error| failure(&error))?;
-        let commands = groups.enumerate().flat_map(|(request, group)| {
-            group.iter().enumerate().map(move |(step, command)| (request, step, command))
-        });
-        let reply = |(request, step, command): (usize, usize, &Command)| {
-            let reply = outcomes.get(request).and_then(|it| self.reply(command.op, it, step));
-            reply.unwrap_or_else(|| Reply::Elements(vec![(0, FOREIGN)]))
-        };
-        Ok(commands.map(reply).collect())
-    }
-
-    /// Returns one outcome for each group of commands.
-    async fn send(
-        &self,
-        service: &dyn Service,
-        groups: &[&[Command]],
-    ) -> Result<Vec<Outcome>, RequestError> {
-        let Self { context, consistency, .. } = *self;
-        if let [group] = groups {
-            return Ok(vec![service.call(context, self.request(group)).await?]);
+        if let ([command], true) = (commands, self.is_updated()) {
+            return Ok(vec![self.run_update(connection, command).await?]);
         }
-        let slots = groups.chunk_by(|a, b| a[0].key / 2 == b[0].key / 2);
-        let mut parts: Vec<_> = slots.map(|slot| self.transaction(slot)).collect();
+        let groups = groups(commands);
         let as_put = |group: &&[Command]| match self.request(group) {
             Request::Put(Put { table, item, condition: None, .. }) => {
                 Some(TableWrite { table, item })
             }
             _ => None,
         };
-        let outcomes = if parts.len() == 1 {
-            vec![service.transact(context, parts.remove(0)).await?]
-        } else if let Some(writes) = groups.iter().map(as_put).collect() {
-            let batch = Request::AtomicBatch(AtomicBatch { writes, consistency });
-            let Outcome::Batch(batch) = service.call(context, batch).await? else {
-                return Ok(Vec::new());
-            };
-            return batch.results.into_iter().map(|result| result.map(Outcome::Put)).collect();
-        } else {
-            service.transact_all(context, parts).await?
+        let puts = Command::cross_slots(commands).then(|| groups.iter().map(as_put).collect());
+        let outcomes = match (groups.as_slice(), puts.flatten()) {
+            ([group], _) => vec![self.send_one(connection, group).await?],
+            (_, Some(writes)) => self.send_batch(connection, writes).await?,
+            (_, None) => return connection.transaction(self, commands).await,
         };
-        let outcomes = outcomes.into_iter().flat_map(|outcome| match outcome.results {
-            Some(Results::Outcomes(outcomes)) => outcomes,
-            _ => Vec::new(),
+        Ok(self.replies(&groups, &outcomes))
+    }
+
+    /// Reads keys one by one, which works at every level and on every table.
+    pub(crate) async fn read_each(
+        &mut self,
+        connection: &impl Connection,
+        reads: &[Command],
+    ) -> Result<Vec<Reply>, Failure> {
+        let mut replies = Vec::new();
+        for read in reads.chunks(1) {
+            replies.extend(self.run(connection, read).await?);
+        }
+        Ok(replies)
+    }
+
+    /// The wall time of a time in the run.
+    pub(crate) fn wall(&self, at: Micros) -> Millis {
+        self.epoch.plus(at.to_millis())
+    }
+
+    async fn send_one(
+        &mut self,
+        connection: &impl Connection,
+        group: &[Command],
+    ) -> Result<Outcome, Failure> {
+        let request = self.request(group);
+        let Some(session) = &mut self.session else {
+            let outcome = connection.send(self.context, request).await?;
+            self.revision = revision(group[0].op, &outcome);
+            return Ok(outcome);
+        };
+        let inside = InSession { tokens: session.tokens.clone(), request: Box::new(request) };
+        match connection.send(self.context, Request::InSession(inside)).await {
+            Ok(Outcome::InSession(SessionOutcome { token, outcome })) => {
+                (session.tokens, session.behind) = (vec![token], 0);
+                Ok(*outcome)
+            }
+            Err(failure) if failure.code == "session_behind" => {
+                session.behind += 1;
+                Err(failure)
+            }
+            other => other,
+        }
+    }
+
+    async fn send_batch(
+        &self,
+        connection: &impl Connection,
+        writes: Vec<TableWrite>,
+    ) -> Result<Vec<Outcome>, Failure> {
+        let batch = Request::AtomicBatch(AtomicBatch { writes, consistency: self.consistency });
+        let Outcome::Batch(batch) = connection.send(self.context, batch).await? else {
+            return Ok(Vec::new());
+        };
+        let results = batch.results.into_iter();
+        results.map(|result| result.map(Outcome::Put).map_err(|error| failure(&error))).collect()
+    }
+
+    /// One reply per command, from one outcome per group.
+    fn replies(&self, groups: &[&[Command]], outcomes: &[Outcome]) -> Vec<Reply> {
+        let commands = groups.iter().enumerate().flat_map(|(request, group)| {
+            group.iter().enumerate().map(move |(step, command)| (request, step, command))
         });
-        Ok(outcomes.collect())
+        let reply = |(request, step, command): (usize, usize, &Command)| {
+            let reply = outcomes.get(request).and_then(|it| self.reply(command.op, it, step));
+            reply.unwrap_or_else(foreign)
+        };
+        commands.map(reply).collect()
     }
 
     fn transaction(&self, groups: &[&[Command]]) -> Transaction {
@@ -94,25 +202,30 @@ impl Target {
         keys.sort();
         keys.dedup();
         let program = Program::Requests(groups.iter().map(|group| self.request(group)).collect());
-        let mut transaction = Transaction::new(self.table.clone(), keys, program, self.consistency);
+        let mut transaction =
+            Transaction::new(self.table.name.clone(), keys, program, self.consistency);
         transaction.read_only = groups.iter().all(|group| Command::only_read(group));
         transaction
     }
 
-    fn key(&self, command: &Command) -> Bytes {
+    pub(crate) fn key(&self, command: &Command) -> Bytes {
         self.object.key_name(command.key).into()
     }
 
     /// The request for a group of commands, which is not empty.
     fn request(&self, group: &[Command]) -> Request {
-        let (table, key, consistency) = (self.table.clone(), self.key(&group[0]), self.consistency);
-        let at = |at| Expiry::At(NodeClock::default().wall(at));
+        let (table, key, consistency) =
+            (self.table.name.clone(), self.key(&group[0]), self.consistency);
+        let at = |at| Expiry::At(self.wall(at));
+        let with_context = self.kind == OpKind::CompareAndSet;
         let (value, expiry, condition) = match (group[0].op, group[0].data) {
-            (Op::Assign(_, value), DataType::String) => (value, Expiry::Never, None),
+            (Op::Assign(_, value) | Op::CompareAndSet(_, value), DataType::String) => {
+                (value, Expiry::Never, None)
+            }
             (Op::AssignUntil(value, deadline), _) => (value, at(deadline), None),
             (Op::AssignIfAbsent(value), _) => (value, Expiry::Never, Some(Condition::Absent)),
             (Op::Read, DataType::String) => {
-                return Request::Get(Get { table, key, consistency, with_context: false });
+                return Request::Get(Get { table, key, consistency, with_context });
             }
             (Op::Read, _) => {
                 let part = KeyPart::Page { after: None, limit: PAGE };
@@ -120,7 +233,7 @@ impl Target {
             }
             (Op::Delete, _) => {
                 let (context, write_id) = (None, None);
-                let report_existed = self.policy == ConflictPolicy::Typed;
+                let report_existed = self.table.spec.policy == ConflictPolicy::Typed;
                 let delete = Delete { table, key, context, write_id, consistency, report_existed };
                 return Request::Delete(delete);
             }
@@ -129,14 +242,17 @@ impl Target {
             }
             _ => return Request::Change(self.change(group)),
         };
-        let item = PutItem { key, value: Some(text(value)), expiry, context: None, write_id: None };
-        Request::Put(Put { table, item, condition, consistency, with_context: false })
+        let expected =
+            self.revision.as_ref().filter(|_| matches!(group[0].op, Op::CompareAndSet(..)));
+        let context = expected.map(|(_, context)| context.clone());
+        let item = PutItem { key, value: Some(text(value)), expiry, context, write_id: None };
+        Request::Put(Put { table, item, condition, consistency, with_context })
     }
 
     fn change(&self, group: &[Command]) -> Change {
         let Command { data, op, .. } = group[0];
         Change {
-            table: self.table.clone(),
+            table: self.table.name.clone(),
             key: self.key(&group[0]),
             kind: Some(match data {
                 DataType::String => Kind::Value,
@@ -172,7 +288,8 @@ impl Target {
                 page.elements.iter().map(|it| element(it.field.as_ref(), &it.element)).collect(),
             ),
             (Op::AssignIfAbsent(_), Outcome::Put(put)) => Reply::Existed(!put.applied),
-            (Op::Delete, Outcome::Put(put)) if self.policy == ConflictPolicy::Typed => {
+            (Op::CompareAndSet(..), Outcome::Put(put)) => Reply::Applied(put.applied),
+            (Op::Delete, Outcome::Put(put)) if self.table.spec.policy == ConflictPolicy::Typed => {
                 Reply::Existed(put.existed?)
             }
             (_, Outcome::Put(_)) => Reply::Done,
@@ -184,6 +301,18 @@ impl Target {
             (_, Outcome::Changed(done)) => Reply::Existed(done.steps.get(step)?.existed),
             _ => return None,
         })
+    }
+}
+
+/// The value that a key has after an operation, and its context, if the outcome tells them.
+fn revision(op: Op, outcome: &Outcome) -> Option<(i64, Bytes)> {
+    match (op, outcome) {
+        (_, Outcome::Got(got)) => Some((number(&got.values.first()?.value), got.context.clone()?)),
+        (
+            Op::Assign(_, value) | Op::AssignIfAbsent(value) | Op::CompareAndSet(_, value),
+            Outcome::Put(put),
+        ) if put.applied => Some((value, put.context.clone()?)),
+        _ => None,
     }
 }
 
@@ -213,10 +342,10 @@ fn element(field: Option<&Bytes>, element: &Element) -> (u8, i64) {
     }
 }
 
-fn text(number: i64) -> Bytes {
+pub(crate) fn text(number: i64) -> Bytes {
     number.to_string().into()
 }
 
-fn number(text: &[u8]) -> i64 {
+pub(crate) fn number(text: &[u8]) -> i64 {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(FOREIGN)
 }

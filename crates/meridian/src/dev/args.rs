@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use meridian_chaos::fault::WayFault;
+use meridian_chaos::sim::Micros;
 
 use super::control::Command;
 use super::folder::{DEFAULT_FOLDER, FOLDER_VARIABLE};
@@ -21,6 +23,10 @@ pub(crate) struct DevArgs {
     /// Simulate the topology's latency, jitter and loss between datacenters.
     #[arg(long)]
     pub(super) wan: bool,
+    /// Also route links inside a datacenter through proxies, so that single nodes and racks can be
+    /// partitioned. This slows replication down.
+    #[arg(long)]
+    pub(super) proxy_all: bool,
     /// Directory for the nodes' data, configuration and logs.
     #[arg(long, global = true, value_name = "DIR", env = FOLDER_VARIABLE,
           default_value = DEFAULT_FOLDER)]
@@ -45,26 +51,58 @@ pub(crate) struct DevArgs {
 pub(super) enum DevCommand {
     /// Show nodes, listen addresses, memory use and links between datacenters.
     Status,
-    /// Create a network partition between two datacenters.
+    /// Create a network partition between datacenters, racks or nodes.
     #[command(name = "partition", visible_alias = "cut")]
     Cut {
-        /// First datacenter.
-        from: String,
-        /// Second datacenter.
-        to: String,
-        /// Block only traffic from the first datacenter to the second.
-        #[arg(long)]
-        one_way: bool,
+        #[command(flatten)]
+        link: LinkArgs,
         /// Wait until the nodes have detected the partition.
         #[arg(long)]
         wait: bool,
+        /// Heal and repeat the partition at this interval, such as 2s.
+        #[arg(long, value_name = "TIME", conflicts_with = "wait")]
+        flap: Option<Micros>,
     },
-    /// Heal all partitions, or the one between two datacenters.
+    /// Add latency to links.
+    Slow {
+        #[command(flatten)]
+        link: LinkArgs,
+        /// Added one-way latency, such as 200ms.
+        #[arg(long, value_name = "TIME")]
+        by: Micros,
+        /// Vary the latency by up to this much.
+        #[arg(long, value_name = "TIME", default_value = "0s")]
+        jitter: Micros,
+    },
+    /// Lose packets on links. Each loss costs a round trip, as on TCP.
+    Lossy {
+        #[command(flatten)]
+        link: LinkArgs,
+        /// Share of the packets that are lost.
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
+        percent: u32,
+    },
+    /// Limit the bandwidth of links.
+    Narrow {
+        #[command(flatten)]
+        link: LinkArgs,
+        /// Limit for each pair of nodes.
+        #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+        bytes_per_second: u64,
+    },
+    /// Close the open connections between datacenters, racks or nodes.
+    Reset {
+        /// A datacenter, a node, DATACENTER/@RACK or `*`.
+        from: String,
+        /// The other side.
+        to: String,
+    },
+    /// End all link faults, or those between two sides.
     Heal {
-        /// First datacenter.
+        /// A datacenter, a node, DATACENTER/@RACK or `*`.
         #[arg(requires = "to")]
         from: Option<String>,
-        /// Second datacenter.
+        /// The other side.
         to: Option<String>,
         /// Wait until the nodes have reconnected.
         #[arg(long)]
@@ -94,11 +132,42 @@ pub(super) enum DevCommand {
     Stop,
 }
 
+/// The links that a fault affects.
+#[derive(Debug, Args)]
+pub(super) struct LinkArgs {
+    /// A datacenter, a node, DATACENTER/@RACK or `*`.
+    from: String,
+    /// The other side.
+    to: String,
+    /// Affect only traffic from the first side to the second.
+    #[arg(long)]
+    one_way: bool,
+}
+
+impl LinkArgs {
+    fn impair(self, what: WayFault) -> Command {
+        let Self { from, to, one_way } = self;
+        Command::Impair { from, to, one_way, what }
+    }
+}
+
 impl From<DevCommand> for Command {
     fn from(command: DevCommand) -> Self {
         match command {
             DevCommand::Status => Self::Status,
-            DevCommand::Cut { from, to, one_way, wait } => Self::Cut { from, to, one_way, wait },
+            DevCommand::Cut { link: LinkArgs { from, to, one_way }, wait, flap } => {
+                Self::Cut { from, to, one_way, wait, flap }
+            }
+            DevCommand::Slow { link, by, jitter } => link.impair(WayFault::Slow { by, jitter }),
+            DevCommand::Lossy { link, percent } => {
+                link.impair(WayFault::Lossy { ppm: percent * 10_000 })
+            }
+            DevCommand::Narrow { link, bytes_per_second } => {
+                link.impair(WayFault::Narrow { bytes_per_second })
+            }
+            DevCommand::Reset { from, to } => {
+                Self::Impair { from, to, one_way: false, what: WayFault::Reset {} }
+            }
             DevCommand::Heal { from, to, wait } => Self::Heal { between: from.zip(to), wait },
             DevCommand::Kill { node } => Self::Kill { node },
             DevCommand::Start { node } => Self::Start { node },

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use meridian_chaos::WayStatus;
+use meridian_chaos::fault::WayFault;
+use meridian_chaos::sim::Micros;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -32,7 +34,8 @@ pub(super) const WAITING_COMMANDS: usize = 16;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Command {
     Status,
-    Cut { from: String, to: String, one_way: bool, wait: bool },
+    Cut { from: String, to: String, one_way: bool, wait: bool, flap: Option<Micros> },
+    Impair { from: String, to: String, one_way: bool, what: WayFault },
     Heal { between: Option<(String, String)>, wait: bool },
     Kill { node: String },
     Start { node: String },
@@ -79,6 +82,9 @@ pub(super) struct Status {
     pub(super) ready: bool,
     pub(super) nodes: Vec<NodeStatus>,
     pub(super) links: Vec<WayStatus>,
+    /// The active link faults.
+    #[serde(default)]
+    pub(super) faults: Vec<String>,
 }
 
 /// One node as the supervisor sees it.

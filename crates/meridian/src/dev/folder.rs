@@ -42,6 +42,8 @@ struct Memory {
 pub(super) struct Folder {
     path: PathBuf,
     memory: Memory,
+    /// Whether configuration files use the key names of the first release.
+    released_keys: bool,
     /// Released by the system when this process ends, however it ends.
     _lock: File,
 }
@@ -63,7 +65,12 @@ impl Folder {
             clear(&path)?;
         }
         let memory = memory(&path, shape)?;
-        Ok(Self { path, memory, _lock: lock })
+        Ok(Self { path, memory, released_keys: false, _lock: lock })
+    }
+
+    /// Writes configuration files that every release can read.
+    pub(super) fn use_released_keys(&mut self) {
+        self.released_keys = true;
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -135,6 +142,10 @@ impl Folder {
         let Ports { links, resp, rest, grpc } = ports;
         let [links, resp, rest, grpc] =
             [links, resp, rest, grpc].map(|port| local(port).to_string());
+        let [topology, internode, listen] = match self.released_keys {
+            true => ["shape", "links", "doors"],
+            false => ["topology", "internode", "listen"],
+        };
         let mut sections = vec![
             ("node", vec![("name", name.to_owned()), ("data_dir", "data".to_owned())]),
             (
@@ -142,11 +153,11 @@ impl Folder {
                 vec![
                     ("name", "dev".to_owned()),
                     ("secret", self.secret()?),
-                    ("topology", self.memory.shape.clone()),
+                    (topology, self.memory.shape.clone()),
                 ],
             ),
-            ("internode", vec![("listen", links)]),
-            ("listen", vec![("resp", resp), ("rest", rest), ("grpc", grpc)]),
+            (internode, vec![("listen", links)]),
+            (listen, vec![("resp", resp), ("rest", rest), ("grpc", grpc)]),
         ];
         let peers: Vec<_> = peers.iter().map(|(name, at)| (name.as_str(), at.clone())).collect();
         sections.push(("peers", peers));

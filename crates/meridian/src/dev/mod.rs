@@ -10,13 +10,16 @@ mod args;
 mod control;
 mod folder;
 mod health;
+mod network;
 mod ports;
 mod process;
 mod report;
 mod supervisor;
+mod testbed;
 
 pub(crate) use args::DevArgs;
 pub(crate) use folder::{DEFAULT_FOLDER, FOLDER_VARIABLE, running_nodes};
+pub(crate) use testbed::{Addresses, Settings, Testbed};
 
 use crate::cli::output::{Failure, Output};
 use crate::cli::{raise_limits, runtime};

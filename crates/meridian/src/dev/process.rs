@@ -34,7 +34,28 @@ pub(super) struct Plan {
     pub(super) name: String,
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<String>,
+    pub(super) environment: Vec<(&'static str, String)>,
     pub(super) log: PathBuf,
+    /// Whether warnings and errors go only to the log file.
+    pub(super) quiet: bool,
+}
+
+impl Plan {
+    /// Runs a server with a configuration file and some overrides. Its log is beside the file.
+    pub(super) fn of_node(
+        name: &str,
+        program: PathBuf,
+        config: &Path,
+        set: &[(String, String)],
+    ) -> Self {
+        let mut arguments = ["server", "--stop-with-input", "--config"].map(str::to_owned).to_vec();
+        arguments.push(config.display().to_string());
+        arguments.extend(
+            set.iter().flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]),
+        );
+        let (name, log) = (name.to_owned(), config.with_file_name("log"));
+        Self { name, program, arguments, environment: Vec::new(), log, quiet: false }
+    }
 }
 
 /// What a process is told.
@@ -68,9 +89,10 @@ pub(super) struct Process {
 impl Process {
     /// Starts it. Its end is sent to `ended`.
     pub(super) fn start(plan: &Plan, ended: mpsc::Sender<Ended>) -> Result<Self> {
-        let log = Log::open(&plan.name, &plan.log)?;
+        let log = Log { quiet: plan.quiet, ..Log::open(&plan.name, &plan.log)? };
         let mut child = Command::new(&plan.program)
             .args(&plan.arguments)
+            .envs(plan.environment.iter().cloned())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -135,6 +157,7 @@ struct Log {
     file: File,
     bytes: u64,
     tail: VecDeque<String>,
+    quiet: bool,
     shown: usize,
     shown_since: Instant,
 }
@@ -153,6 +176,7 @@ impl Log {
             file,
             bytes,
             tail: VecDeque::new(),
+            quiet: false,
             shown: 0,
             shown_since: Instant::now(),
         })
@@ -162,7 +186,7 @@ impl Log {
         if let Err(error) = self.write(&line) {
             say(format_args!("[{}] cannot write the log file: {error}", self.name));
         }
-        if is_for_the_operator(&line) {
+        if !self.quiet && is_for_the_operator(&line) {
             self.show(&line);
         }
         if self.tail.len() == TAIL_LINES {
@@ -223,7 +247,9 @@ mod tests {
             name: "us-1".into(),
             program: "/bin/sh".into(),
             arguments: vec!["-c".into(), script.into()],
+            environment: Vec::new(),
             log: folder.join("us-1/log"),
+            quiet: false,
         }
     }
 

@@ -34,6 +34,9 @@ pub(super) fn status(status: &Status, output: Output) -> Result<(), Failure> {
     if !status.links.is_empty() {
         output.line(links(&status.links))?;
     }
+    for fault in &status.faults {
+        output.line(format_args!("active fault: {fault}"))?;
+    }
     let wan = if status.wan { "with" } else { "without" };
     let folder = status.folder.display();
     output.line(format_args!("topology {} in {folder}, {wan} --wan latencies", status.shape))

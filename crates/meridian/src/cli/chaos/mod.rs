@@ -1,7 +1,9 @@
-//! `meridian chaos`: runs simulated worlds that are made to go wrong.
+//! `meridian chaos`: injects faults into real or simulated clusters and checks the outcome.
 
 mod check;
 mod report;
+mod run;
+mod scenario;
 mod tally;
 mod watch;
 
@@ -10,14 +12,13 @@ use std::io::BufWriter;
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::Context;
 use clap::{Args, Subcommand};
 use meridian_chaos::parallel::run_seeds;
 use meridian_chaos::run::{Case, Outcome, Seeds};
-use meridian_chaos::scenario::{self, Scenario};
+use meridian_chaos::scenario::{Mode, Scenario, shipped};
 use meridian_chaos::schedule::Kept;
 use meridian_chaos::shrink::shrunk;
 use meridian_chaos::sim::{Micros, Order, Trace};
@@ -40,6 +41,11 @@ pub(super) struct ChaosArgs {
 
 #[derive(Debug, Subcommand)]
 enum ChaosCommand {
+    /// Run a scenario on real processes and check what the clients saw.
+    ///
+    /// Starts a cluster on loopback, runs clients, injects faults, heals, checks and cleans up. Exits
+    /// with 1 on a violation, and with 2 if the run is interrupted or inconclusive.
+    Run(run::RunArgs),
     /// Simulate a scenario once per seed and check its invariants.
     ///
     /// Exits with 1 if a seed fails, and with 2 if too many seeds are inconclusive.
@@ -90,6 +96,7 @@ struct SimArgs {
 
 pub(super) fn run(args: ChaosArgs, output: Output) -> Result<(), Failure> {
     match args.command {
+        ChaosCommand::Run(args) => run::run(&args, output),
         ChaosCommand::Sim(args) if args.list => list(output),
         ChaosCommand::Sim(args) => sim(&args, output),
         ChaosCommand::Check(args) => check::run(&args, output),
@@ -98,8 +105,7 @@ pub(super) fn run(args: ChaosArgs, output: Output) -> Result<(), Failure> {
 }
 
 fn list(output: Output) -> Result<(), Failure> {
-    let scenarios =
-        scenario::shipped().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::new)?;
+    let scenarios = shipped().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::new)?;
     let mut rows = table(["scenario", "description", "simulated time", "seeds in CI"]);
     for Scenario { name, about, sim, heal, seeds_ci, .. } in &scenarios {
         rows.add_row([name, about, &format!("{sim} + {heal}"), &seeds_ci.to_string()]);
@@ -108,19 +114,8 @@ fn list(output: Output) -> Result<(), Failure> {
     output.answer(&scenarios.iter().map(of).collect(), rows)
 }
 
-fn read_scenario(named: &str) -> Result<Scenario, Failure> {
-    let path = Path::new(named);
-    let read = if path.extension().is_some_and(|extension| extension == "toml") {
-        let text = std::fs::read_to_string(path);
-        Scenario::parse(&text.with_context(|| format!("cannot read {named}"))?)
-    } else {
-        scenario::named(named)
-    };
-    read.map_err(|error| Failure::Other(error.into()))
-}
-
 fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {
-    let scenario = Arc::new(read_scenario(&args.scenario)?);
+    let scenario = Arc::new(scenario::read(&args.scenario, &Mode::Simulated, None)?);
     let seeds = match args.seeds {
         Some(seeds) => seeds,
         None => Seeds { first: 1, last: u64::from(scenario.seeds_ci.max(1)) },

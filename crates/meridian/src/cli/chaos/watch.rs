@@ -1,8 +1,6 @@
 //! What is said while seeds run: failures as they come, how far it is, and how long it will take.
 
 use std::io::IsTerminal;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -10,6 +8,7 @@ use meridian_chaos::run::{Case, Outcome, Seeds, Verdict};
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
 
 use super::tally::Tally;
 use crate::cli::output::{Failure, Output, say};
@@ -98,26 +97,25 @@ impl Watch {
 
 /// Whether somebody wants it to end. The first signal ends it in order, the second at once.
 pub(super) struct Interruption {
-    came: Arc<AtomicBool>,
+    came: watch::Receiver<bool>,
     /// Listens for as long as this lives.
     _listening: Runtime,
 }
 
 impl Interruption {
     pub(super) fn watched() -> Result<Self, Failure> {
-        let (came, listening) = (Arc::<AtomicBool>::default(), runtime()?);
+        let ((heard, came), listening) = (watch::channel(false), runtime()?);
         let entered = listening.enter();
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         drop(entered);
-        let heard = Arc::clone(&came);
         listening.spawn(async move {
             loop {
                 tokio::select! {
                     _ = interrupt.recv() => {}
                     _ = terminate.recv() => {}
                 }
-                if heard.swap(true, Ordering::Relaxed) {
+                if heard.send_replace(true) {
                     std::process::exit(INTERRUPTED);
                 }
             }
@@ -126,6 +124,10 @@ impl Interruption {
     }
 
     pub(super) fn came(&self) -> bool {
-        self.came.load(Ordering::Relaxed)
+        *self.came.borrow()
+    }
+
+    pub(super) fn receiver(&self) -> watch::Receiver<bool> {
+        self.came.clone()
     }
 }

@@ -9,7 +9,7 @@ use meridian_merge_wasm::{Limits, MergeModule};
 use crate::cli::output::Failure;
 
 /// A merge function that was named on the command line.
-pub(super) enum Function {
+pub(in crate::cli) enum Function {
     Builtin(&'static Builtin),
     Module {
         module: Box<MergeModule>,
@@ -20,7 +20,7 @@ pub(super) enum Function {
 
 impl Function {
     /// A built-in function by its name, or a module by its path: binary, or as text.
-    pub(super) fn open(name: &str) -> Result<Self, Failure> {
+    pub(in crate::cli) fn open(name: &str) -> Result<Self, Failure> {
         if let Some(builtin) = builtin(name) {
             return Ok(Self::Builtin(builtin));
         }
@@ -38,7 +38,7 @@ impl Function {
         Ok(Self::Module { module, wasm: wasm.into_owned() })
     }
 
-    pub(super) fn merge_fn(&self) -> &dyn MergeFn {
+    pub(in crate::cli) fn merge_fn(&self) -> &dyn MergeFn {
         match self {
             Self::Builtin(builtin) => *builtin,
             Self::Module { module, .. } => &**module,

@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use super::connect::ConnectArgs;
 use super::output::{Failure, Output, table};
 use super::wait;
-use function::Function;
+pub(super) use function::Function;
+pub(super) use samples::read as read_samples;
 
 #[derive(Debug, Args)]
 pub(super) struct MergeArgs {

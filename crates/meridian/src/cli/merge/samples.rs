@@ -12,7 +12,7 @@ const MAX_FILES: usize = 10_000;
 const MERGED: &str = "merged";
 
 /// Reads a folder: files are values, to the byte; folders hold siblings, in the order of their names.
-pub(super) fn read(folder: &Path) -> anyhow::Result<Samples> {
+pub(in crate::cli) fn read(folder: &Path) -> anyhow::Result<Samples> {
     let mut samples = Samples::default();
     for path in list(folder)? {
         if path.is_dir() {

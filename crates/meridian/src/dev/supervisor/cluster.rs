@@ -1,8 +1,11 @@
 //! The cluster while it runs: nodes, links, and the commands that change them.
 
 use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
 
-use meridian_chaos::LinkProxies;
+use meridian_chaos::fault::{WayFault, Ways};
+use meridian_chaos::sim::Micros;
 use meridian_options::Secret;
 use tokio::sync::{mpsc, oneshot};
 
@@ -10,8 +13,12 @@ use super::notice;
 use super::start::wait_for_life;
 use crate::dev::control::{Command, NodeStatus, Reply, Status};
 use crate::dev::folder::Folder;
+use crate::dev::network::{Network, Pair};
 use crate::dev::ports::{Ports, local};
 use crate::dev::process::{Ended, Order, Plan, Process};
+
+/// The shortest interval of a flapping partition.
+const MIN_FLAP: Duration = Duration::from_millis(10);
 
 /// One node, running or not.
 pub(super) struct Node {
@@ -46,7 +53,7 @@ pub(super) struct Cluster {
     pub(super) password: Option<Secret>,
     pub(super) ready: bool,
     pub(super) nodes: Vec<Node>,
-    pub(super) links: LinkProxies,
+    pub(super) network: Arc<Network>,
     pub(super) ended: mpsc::Sender<Ended>,
 }
 
@@ -55,18 +62,25 @@ impl Cluster {
     pub(super) fn command(&mut self, command: Command, reply: oneshot::Sender<Reply>) {
         let result = match command {
             Command::Status => Ok(Reply::Status(self.status())),
-            Command::Cut { from, to, one_way, wait } => match self.cut(&from, &to, one_way) {
-                Ok(said) if wait => {
-                    let sides = [(from.clone(), to.clone()), (to, from)];
-                    return notice::answer(self.views(&sides), notice::Wanted::Gone, said, reply);
+            Command::Cut { from, to, one_way, wait, flap } => {
+                match self.cut(&from, &to, one_way, flap) {
+                    Ok((ways, said)) if wait => {
+                        let pairs: Vec<_> = Ways { both: true, ..ways }.pairs().collect();
+                        return notice::answer(
+                            self.views(&pairs),
+                            notice::Wanted::Gone,
+                            said,
+                            reply,
+                        );
+                    }
+                    cut => cut.map(|(_, said)| Reply::Done(said)),
                 }
-                said => said.map(Reply::Done),
-            },
+            }
+            Command::Impair { from, to, one_way, what } => self.impair(&from, &to, one_way, &what),
             Command::Heal { between, wait } => match self.heal(between) {
                 Ok(said) if wait => {
-                    let open = self.links.status().into_iter().filter(|way| !way.conditions.cut);
-                    let sides: Vec<_> = open.map(|way| (way.from, way.to)).collect();
-                    return notice::answer(self.views(&sides), notice::Wanted::There, said, reply);
+                    let views = self.views(&self.network.open_pairs());
+                    return notice::answer(views, notice::Wanted::There, said, reply);
                 }
                 said => said.map(Reply::Done),
             },
@@ -83,45 +97,65 @@ impl Cluster {
         let _ = reply.send(result.unwrap_or_else(Reply::Refused));
     }
 
-    fn cut(&self, from: &str, to: &str, one_way: bool) -> Result<String, String> {
-        let cut = match one_way {
-            true => self.links.cut_one_way(from, to),
-            false => self.links.cut(from, to),
-        };
-        cut.map_err(|error| error.to_string())?;
-        let ways = if one_way { "→" } else { "↔" };
-        Ok(format!("{from} {ways} {to} is partitioned; undo with `meridian dev heal`"))
+    fn cut(
+        &self,
+        from: &str,
+        to: &str,
+        one_way: bool,
+        flap: Option<Micros>,
+    ) -> Result<(Ways, String), String> {
+        let ways = self.network.between(from, to, !one_way)?;
+        let handle = self.network.impair(&ways, &WayFault::Cut {})?;
+        if let Some(interval) = flap {
+            self.network.flap(handle, Duration::from_micros(interval.0).max(MIN_FLAP));
+        }
+        let arrow = if one_way { "→" } else { "↔" };
+        let state = if flap.is_some() { "flapping" } else { "partitioned" };
+        Ok((ways, format!("{from} {arrow} {to} is {state}; undo with `meridian dev heal`")))
+    }
+
+    fn impair(
+        &self,
+        from: &str,
+        to: &str,
+        one_way: bool,
+        what: &WayFault,
+    ) -> Result<Reply, String> {
+        self.network.impair(&self.network.between(from, to, !one_way)?, what)?;
+        let arrow = if one_way { "→" } else { "↔" };
+        Ok(Reply::Done(match what {
+            WayFault::Reset {} => format!("closed the connections between {from} and {to}"),
+            _ => format!("{from} {arrow} {to} is {what}; undo with `meridian dev heal`"),
+        }))
     }
 
     fn heal(&self, between: Option<(String, String)>) -> Result<String, String> {
         let Some((a, b)) = between else {
-            self.links.heal();
-            return Ok("all partitions healed".to_owned());
+            self.network.heal(None);
+            return Ok("all links healed".to_owned());
         };
-        self.links.heal_between(&a, &b).map_err(|error| error.to_string())?;
+        self.network.heal(Some(&self.network.between(&a, &b, true)?));
         Ok(format!("{a} ↔ {b} healed"))
     }
 
-    /// For each pair of datacenters: the running nodes of the first, and what they call the running
-    /// nodes of the second.
-    fn views(&self, sides: &[(String, String)]) -> Vec<notice::View> {
-        let mut views = Vec::new();
-        for (from, to) in sides {
-            let others: Vec<String> =
-                self.running_in(to).map(|node| node.plan.name.clone()).collect();
-            views.extend(self.running_in(from).map(|node| notice::View {
-                node: node.plan.name.clone(),
-                rest: local(node.ports.rest),
-                password: self.password.clone(),
-                others: others.clone(),
-            }));
-        }
-        views
-    }
-
-    fn running_in<'a>(&'a self, dc: &'a str) -> impl Iterator<Item = &'a Node> {
-        let there = self.nodes.iter().filter(move |node| node.datacenter == dc);
-        there.filter(|node| matches!(node.state, State::Running { paused: false, .. }))
+    /// Each running sender of these links, with its running receivers.
+    fn views(&self, pairs: &[Pair]) -> Vec<notice::View> {
+        let is_running = |node: &&Node| matches!(node.state, State::Running { paused: false, .. });
+        let running = || self.nodes.iter().filter(is_running);
+        let is_link = |from: &Node, to: &Node| {
+            let names = (from.plan.name.as_str(), to.plan.name.as_str());
+            pairs.iter().any(|(a, b)| (self.network.name(*a), self.network.name(*b)) == names)
+        };
+        let views = running().map(|node| notice::View {
+            node: node.plan.name.clone(),
+            rest: local(node.ports.rest),
+            password: self.password.clone(),
+            others: running()
+                .filter(|to| is_link(node, to))
+                .map(|to| to.plan.name.clone())
+                .collect(),
+        });
+        views.filter(|view| !view.others.is_empty()).collect()
     }
 
     /// Answers once the process has ended, so that a start may follow at once.
@@ -238,7 +272,8 @@ impl Cluster {
             wan: self.wan,
             ready: self.ready,
             nodes: self.nodes.iter().map(Node::status).collect(),
-            links: self.links.status(),
+            links: self.network.status(),
+            faults: self.network.faults(),
         }
     }
 }

@@ -1,6 +1,5 @@
 //! From arguments to running processes, and how one knows that they are up.
 
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,9 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use indicatif::ProgressBar;
-use meridian_chaos::{Conditions, LinkProxies, ProxySpec};
 use meridian_options::Secret;
-use meridian_topology::{Shape, Topology};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
@@ -22,7 +19,8 @@ use crate::dev::args::DevArgs;
 use crate::dev::control::{self, Contact, WAITING_COMMANDS};
 use crate::dev::folder::{Folder, random_token};
 use crate::dev::health;
-use crate::dev::ports::{Ports, local};
+use crate::dev::network::{Network, Proxied};
+use crate::dev::ports::local;
 use crate::dev::process::{Plan, Process};
 
 /// How long a node may take until it answers: a replay of its whole log fits.
@@ -37,9 +35,6 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Ends that wait for the supervisor.
 const WAITING_ENDS: usize = 64;
-
-/// The seed of jitter and loss: the same for every start, so that a run can be repeated.
-const LINK_SEED: u64 = 0x006d_6572_6964_6961;
 
 /// How the start went.
 #[derive(Debug, Default)]
@@ -57,7 +52,8 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
     let names: Vec<String> = topology.nodes().iter().map(|node| node.name.clone()).collect();
     let ports = folder.choose_ports(&names, args.ports, args.base_port)?;
     output.note(format_args!("starting {} ({}) ...", shape.name(), shape.about()));
-    let links = links(&shape, &ports, args.wan).await?;
+    let proxied = Proxied { all: args.proxy_all, wan: args.wan };
+    let network = Network::start(topology, &ports, proxied).await?;
     let (ended_sender, ended) = mpsc::channel(WAITING_ENDS);
     let (asked_sender, asked) = mpsc::channel(WAITING_COMMANDS);
     if names.len() > 1 {
@@ -65,21 +61,12 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
     }
     let (mut nodes, mut password) = (Vec::new(), None);
     for node in topology.nodes() {
-        let peers = peers(topology, &node.name, &ports, &links);
+        let peers = network.peers(&node.name, &ports);
         let config = folder.write_config(&node.name, ports[&node.name], &peers)?;
-        let mut arguments = vec!["server".to_owned(), "--stop-with-input".to_owned()];
-        arguments.extend(["--config".to_owned(), config.display().to_string()]);
-        arguments.extend(
-            args.set.iter().flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]),
-        );
+        let program = std::env::current_exe().context("cannot locate the meridian executable")?;
+        let plan = Plan::of_node(&node.name, program, &config, &args.set);
         let sources = SourceArgs { config: Some(config), set: args.set.clone() };
         password = sources.load()?.options.doors.password;
-        let plan = Plan {
-            name: node.name.clone(),
-            program: std::env::current_exe().context("cannot locate the meridian executable")?,
-            arguments,
-            log: folder.node(&node.name).join("log"),
-        };
         nodes.push(Node {
             datacenter: topology.dc_name(node.dc).unwrap_or_default().to_owned(),
             rack: node.rack.clone(),
@@ -110,7 +97,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
         password,
         ready: false,
         nodes,
-        links,
+        network,
         ended: ended_sender,
     };
     Ok((cluster, Inbox { ended, asked, ready, door }))
@@ -119,54 +106,11 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
 /// Nodes that share a machine shall stay small: with huge pages an idle one takes 80 MB instead of
 /// 41, for a tenth more requests a second. The processes that this one starts inherit it; where the
 /// system knows no such setting, nothing changes.
-fn use_small_pages() {
+pub(in crate::dev) fn use_small_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::warn!(%error, "cannot disable transparent huge pages; nodes will use more memory");
     }
-}
-
-/// A proxy for every datacenter in front of every node of the others, so that any link can be cut.
-async fn links(shape: &Shape, ports: &BTreeMap<String, Ports>, wan: bool) -> Result<LinkProxies> {
-    let topology = shape.topology();
-    let mut specs = Vec::new();
-    for from in topology.dcs() {
-        for node in topology.nodes().iter().filter(|node| node.dc != from.id) {
-            specs.push(ProxySpec {
-                from: from.name.clone(),
-                to: topology.dc_name(node.dc).unwrap_or_default().to_owned(),
-                node: node.name.clone(),
-                listen: local(0),
-                target: local(ports[&node.name].links),
-            });
-        }
-    }
-    let conditions = |from: &str, to: &str| {
-        let ends = topology.dc_id(from).zip(topology.dc_id(to));
-        match ends.and_then(|(from, to)| topology.link(from, to)) {
-            Some(link) if wan => Conditions::from(link),
-            _ => Conditions::default(),
-        }
-    };
-    Ok(LinkProxies::start(specs, conditions, LINK_SEED).await?)
-}
-
-/// Where a node dials every other one: directly in its datacenter, through a proxy beyond.
-fn peers(
-    topology: &Topology,
-    name: &str,
-    ports: &BTreeMap<String, Ports>,
-    links: &LinkProxies,
-) -> BTreeMap<String, String> {
-    let dc = topology.node_named(name).and_then(|node| topology.dc_name(node.dc));
-    let others = topology.nodes().iter().filter(|node| node.name != name);
-    others
-        .map(|node| {
-            let direct = || local(ports[&node.name].links);
-            let address = dc.and_then(|dc| links.address(dc, &node.name)).unwrap_or_else(direct);
-            (node.name.clone(), address.to_string())
-        })
-        .collect()
 }
 
 /// What the start still waits for, for a person who looks on.
@@ -227,7 +171,10 @@ async fn readiness(
 }
 
 /// Until the node answers (true), or it ended or took too long (false).
-pub(super) async fn wait_for_life(rest: SocketAddr, mut ended: watch::Receiver<bool>) -> bool {
+pub(in crate::dev) async fn wait_for_life(
+    rest: SocketAddr,
+    mut ended: watch::Receiver<bool>,
+) -> bool {
     let deadline = Instant::now() + START_PATIENCE;
     while Instant::now() < deadline && !*ended.borrow() {
         if health::ask(rest, "/health/live", None).await.is_some_and(|health| health.lives()) {

@@ -1,0 +1,182 @@
+//! Runs a scenario on real processes and records the client history.
+//!
+//! Clients use gRPC and RESP and run the same command workloads as in the simulator. The caller
+//! provides the cluster and an [`Injector`] for its faults, and judges the returned [`History`].
+//!
+//! Knows: client addresses, the schedule, when each call began and ended.
+//! Must not know: how nodes are started or how a fault is injected.
+
+mod client;
+mod converge;
+mod lag;
+mod remote;
+mod resp;
+mod run;
+mod schema;
+mod updates;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use meridian_client::ClientError;
+use meridian_types::{Millis, NodeId, TableId, TableName, TableNameError};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::fault::Edge;
+use crate::history::History;
+use crate::scenario::Scenario;
+use crate::schedule::{Planned, Schedule};
+use crate::sim::Micros;
+use crate::workload::Table;
+
+use remote::Remote;
+pub use updates::{Updates, updates};
+
+/// The client addresses of a node, as `host:port`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoints {
+    /// The gRPC listener.
+    pub grpc: String,
+    /// The RESP listener.
+    pub resp: String,
+}
+
+/// A running cluster with the topology of the scenario.
+#[derive(Clone)]
+pub struct Deployment {
+    /// Every node, including those that join later.
+    pub nodes: BTreeMap<NodeId, Endpoints>,
+    /// The password of the client listeners.
+    pub password: Option<String>,
+    /// The keyspace for the run's tables. It is created if it does not exist.
+    pub keyspace: String,
+    /// Appended to the table names, so that runs do not share data.
+    pub suffix: String,
+    /// The largest difference between the clocks of nodes and clients, without injected faults.
+    pub skew: Micros,
+}
+
+/// Injects faults into a running cluster.
+pub trait Injector: Sync {
+    /// Begins or ends a fault. Different faults may overlap. An error says what failed, and makes
+    /// the run inconclusive.
+    fn inject<'a>(&'a self, fault: &'a Planned, edge: Edge) -> BoxFuture<'a, Result<(), String>>;
+}
+
+/// The moment at which a run begins, on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    /// Times in the history are measured from here.
+    pub instant: Instant,
+    /// The wall time, for the deadlines of expiring keys.
+    pub wall: Millis,
+}
+
+impl Start {
+    /// The time in the run at an instant.
+    #[must_use]
+    pub fn at(&self, instant: Instant) -> Micros {
+        let passed = instant.saturating_duration_since(self.instant);
+        Micros(u64::try_from(passed.as_micros()).unwrap_or(u64::MAX))
+    }
+}
+
+/// What a run reports while it lasts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event {
+    /// A fault was injected or healed.
+    Fault {
+        /// The fault and its targets.
+        text: String,
+        /// Which of the two.
+        edge: Edge,
+    },
+    /// The calls so far. Reported once a second while clients run.
+    Calls {
+        /// Successful calls.
+        succeeded: u64,
+        /// Calls that failed or got no reply.
+        failed: u64,
+    },
+    /// Clients have stopped, and the run reads this many objects until all nodes agree.
+    Converging(usize),
+}
+
+/// Why a run could not be prepared. No fault was injected.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SetupError {
+    /// The keyspace or a table has an invalid name.
+    #[error(transparent)]
+    Name(#[from] TableNameError),
+    /// A request failed.
+    #[error("cannot {action} on {node}: {source}")]
+    Request {
+        /// What the request was for.
+        action: String,
+        /// The node that was asked.
+        node: String,
+        /// The error.
+        source: Box<ClientError>,
+    },
+    /// The cluster differs from its description, which would make the checks wrong.
+    #[error("{0}")]
+    Mismatch(String),
+}
+
+/// One run of a scenario on a cluster.
+pub struct Experiment {
+    scenario: Arc<Scenario>,
+    seed: u64,
+    schedule: Schedule,
+    nodes: Vec<Arc<Remote>>,
+    tables: Vec<Table>,
+    /// The table of the replication lag probes.
+    probes: TableName,
+    skew: Micros,
+}
+
+impl Experiment {
+    /// Prepares a run without contacting the cluster.
+    ///
+    /// # Errors
+    /// A name, an address or the password is malformed.
+    pub fn new(
+        scenario: Arc<Scenario>,
+        seed: u64,
+        schedule: Schedule,
+        deployment: &Deployment,
+    ) -> Result<Self, SetupError> {
+        let Deployment { keyspace, suffix, password, .. } = deployment;
+        let mut tables = Vec::new();
+        for (spec, id) in scenario.tables.iter().zip(1..) {
+            let name = TableName::new(keyspace, &format!("{}_{suffix}", spec.name))?;
+            tables.push(Table { name, id: TableId(id), spec: spec.clone() });
+        }
+        let probes = TableName::new(keyspace, &format!("{suffix}_lag"))?;
+        let mut nodes = Vec::new();
+        for node in scenario.shape.topology().nodes() {
+            let missing = || SetupError::Mismatch(format!("{} has no address", node.name));
+            let endpoints = deployment.nodes.get(&node.id).ok_or_else(missing)?;
+            let timeout = scenario.workload.deadline;
+            nodes.push(Arc::new(Remote::new(node, endpoints, password.as_deref(), timeout)?));
+        }
+        let skew = deployment.skew + Micros::from_millis(crate::world::skew_ms(&scenario, seed));
+        Ok(Self { scenario, seed, schedule, nodes, tables, probes, skew })
+    }
+
+    /// Runs clients and faults, heals, and reads everything back. Once `interrupt` is true, it heals
+    /// the active faults and returns an incomplete history.
+    pub async fn run(
+        &self,
+        start: Start,
+        injector: &dyn Injector,
+        interrupt: watch::Receiver<bool>,
+        report: &(dyn Fn(Micros, Event) + Sync),
+    ) -> History {
+        run::run(self, start, injector, interrupt, report).await
+    }
+}

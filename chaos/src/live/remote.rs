@@ -1,0 +1,88 @@
+//! A client's connection to one real node.
+
+use std::time::Duration;
+
+use meridian_client::{Client, ClientError, ClientOptions};
+use meridian_service::{CallContext, Effect, Outcome, Request};
+use meridian_topology::NodeInfo;
+use meridian_types::{DcId, NodeId};
+
+use super::{Endpoints, SetupError, resp};
+use crate::history::{Command, Failure, Reply};
+use crate::sim::Micros;
+use crate::workload::commands::{Connection, Target};
+use crate::workload::failure;
+
+/// The request was not sent, so another node can take it.
+pub(super) const NOT_REACHED: Failure = Failure { effect: Effect::NotApplied, code: "not reached" };
+
+/// The time limit of schema changes. Every node tests a merge function before accepting it.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// See the module.
+pub(super) struct Remote {
+    pub(super) id: NodeId,
+    pub(super) name: String,
+    pub(super) dc: DcId,
+    /// Never retries: each call in the history is one request.
+    pub(super) grpc: Client,
+    /// Retries, with a long timeout.
+    pub(super) setup: Client,
+    pub(super) resp: resp::Pool,
+}
+
+impl Remote {
+    pub(super) fn new(
+        node: &NodeInfo,
+        endpoints: &Endpoints,
+        password: Option<&str>,
+        timeout: Micros,
+    ) -> Result<Self, SetupError> {
+        let client = |timeout, attempts| {
+            let password = password.map(Into::into);
+            let defaults = ClientOptions::new([&endpoints.grpc]);
+            let client = Client::without_connection(ClientOptions {
+                timeout,
+                attempts,
+                password,
+                ..defaults
+            });
+            client.map_err(|error| SetupError::Request {
+                action: "create a client".to_owned(),
+                node: node.name.clone(),
+                source: Box::new(error),
+            })
+        };
+        Ok(Self {
+            id: node.id,
+            name: node.name.clone(),
+            dc: node.dc,
+            grpc: client(Duration::from_micros(timeout.0), 1)?,
+            setup: client(SETUP_TIMEOUT, 3)?,
+            resp: resp::Pool::new(&endpoints.resp, password),
+        })
+    }
+}
+
+impl Connection for Remote {
+    async fn send(&self, _: CallContext, request: Request) -> Result<Outcome, Failure> {
+        self.grpc.call(request).await.map_err(|error| match &error {
+            ClientError::Request(error) => failure(error),
+            ClientError::NotReached { .. } => NOT_REACHED,
+            ClientError::NoAnswer { effect, .. } => Failure { effect: *effect, code: "no reply" },
+            ClientError::Malformed { effect, .. } => {
+                Failure { effect: *effect, code: "malformed reply" }
+            }
+            _ => Failure { effect: error.effect(), code: "refused" },
+        })
+    }
+
+    /// gRPC has no transactions, so this sends `MULTI`.
+    async fn transaction(
+        &self,
+        target: &Target,
+        commands: &[Command],
+    ) -> Result<Vec<Reply>, Failure> {
+        self.resp.run(target, commands).await
+    }
+}

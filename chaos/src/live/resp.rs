@@ -1,0 +1,280 @@
+//! Sends the commands of a typed table over RESP.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use meridian_service::{Effect, ErrorCode};
+use meridian_types::{ConsistencyLevel, TableId};
+use parking_lot::Mutex;
+use redis_protocol::resp2::decode::decode_bytes_mut;
+use redis_protocol::resp2::encode::extend_encode;
+use redis_protocol::resp2::types::BytesFrame as Frame;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::remote::NOT_REACHED;
+use crate::history::{Command, DataType, Failure, Op, Reply};
+use crate::workload::commands::Target;
+use crate::workload::commands::request::{foreign, groups, number, text};
+
+/// Idle connections that are kept for a node.
+const MAX_IDLE: usize = 16;
+
+/// The largest reply that is read. The workloads' replies have under a kilobyte.
+const MAX_REPLY: usize = 1 << 20;
+
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
+const NO_REPLY: Failure = Failure { effect: Effect::Unknown, code: "no reply" };
+
+/// The connections to one node.
+pub(super) struct Pool {
+    address: String,
+    password: Option<Bytes>,
+    idle: Mutex<Vec<Socket>>,
+}
+
+struct Socket {
+    stream: TcpStream,
+    received: BytesMut,
+    selected: Option<(TableId, ConsistencyLevel)>,
+}
+
+impl Pool {
+    pub(super) fn new(address: &str, password: Option<&str>) -> Self {
+        let password = password.map(|text| word(text));
+        Self { address: address.to_owned(), password, idle: Mutex::default() }
+    }
+
+    /// Checks that the node accepts connections.
+    pub(super) async fn ping(&self) -> io::Result<()> {
+        timeout(PING_TIMEOUT, async { self.connect().await?.expect(&[vec![word("PING")]]).await })
+            .await?
+    }
+
+    /// Runs one command, or several in a `MULTI` block.
+    pub(super) async fn run(
+        &self,
+        target: &Target,
+        commands: &[Command],
+    ) -> Result<Vec<Reply>, Failure> {
+        let deadline = Instant::now() + target.context.timeout;
+        let Ok(Ok(mut socket)) = timeout_at(deadline, self.socket_for(target)).await else {
+            return Err(NOT_REACHED);
+        };
+        let groups = groups(commands);
+        let mut requests: Vec<_> = groups.iter().map(|group| words(target, group)).collect();
+        if groups.len() > 1 {
+            requests.insert(0, vec![word("MULTI")]);
+            requests.push(vec![word("EXEC")]);
+        }
+        let Ok(Ok(mut frames)) = timeout_at(deadline, socket.exchange(&requests)).await else {
+            return Err(NO_REPLY);
+        };
+        let mut idle = self.idle.lock();
+        if idle.len() < MAX_IDLE {
+            idle.push(socket);
+        }
+        let frames = match frames.pop() {
+            Some(Frame::Array(frames)) if groups.len() > 1 => frames,
+            Some(Frame::Error(message)) => return Err(failure(&message)),
+            last => Vec::from_iter(last),
+        };
+        if let Some(Frame::Error(message)) = frames.iter().find(|it| matches!(it, Frame::Error(_)))
+        {
+            // The other commands of the block may have run.
+            return Err(Failure { effect: Effect::Unknown, ..failure(message) });
+        }
+        let replies = groups.iter().enumerate().flat_map(|(index, group)| {
+            let reply = frames.get(index).and_then(|frame| reply(group, frame));
+            std::iter::repeat_n(reply.unwrap_or_else(foreign), group.len())
+        });
+        Ok(replies.collect())
+    }
+
+    /// A connection that has selected the target's table and level.
+    async fn socket_for(&self, target: &Target) -> io::Result<Socket> {
+        let wanted = Some((target.table.id, target.consistency));
+        let idle = {
+            let mut idle = self.idle.lock();
+            idle.retain(Socket::is_open);
+            let best = idle.iter().position(|socket| socket.selected == wanted);
+            best.map(|index| idle.swap_remove(index)).or_else(|| idle.pop())
+        };
+        let mut socket = match idle {
+            Some(socket) => socket,
+            None => self.connect().await?,
+        };
+        if socket.selected != wanted {
+            let select = vec![word("SELECT"), word(target.table.name.as_str())];
+            let level = vec![word("CONSISTENCY"), word(target.consistency.name())];
+            socket.expect(&[select, level]).await?;
+            socket.selected = wanted;
+        }
+        Ok(socket)
+    }
+
+    async fn connect(&self) -> io::Result<Socket> {
+        let stream = TcpStream::connect(&self.address).await?;
+        stream.set_nodelay(true)?;
+        let mut socket = Socket { stream, received: BytesMut::new(), selected: None };
+        if let Some(password) = &self.password {
+            socket.expect(&[vec![word("AUTH"), password.clone()]]).await?;
+        }
+        Ok(socket)
+    }
+}
+
+impl Socket {
+    fn is_open(&self) -> bool {
+        self.stream.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// Sends commands that must succeed.
+    async fn expect(&mut self, requests: &[Vec<Bytes>]) -> io::Result<()> {
+        self.exchange(requests).await?.iter().try_for_each(|frame| match frame {
+            Frame::Error(message) => Err(io::Error::other(message.to_string())),
+            _ => Ok(()),
+        })
+    }
+
+    async fn exchange(&mut self, requests: &[Vec<Bytes>]) -> io::Result<Vec<Frame>> {
+        let invalid = |error: redis_protocol::error::RedisProtocolError| {
+            io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+        };
+        let mut out = BytesMut::new();
+        for words in requests {
+            let frame = Frame::Array(words.iter().cloned().map(Frame::BulkString).collect());
+            extend_encode(&mut out, &frame, false).map_err(invalid)?;
+        }
+        self.stream.write_all(&out).await?;
+        let mut frames = Vec::new();
+        while frames.len() < requests.len() {
+            if let Some((frame, ..)) = decode_bytes_mut(&mut self.received).map_err(invalid)? {
+                frames.push(frame);
+            } else if self.received.len() > MAX_REPLY {
+                return Err(io::ErrorKind::InvalidData.into());
+            } else if self.stream.read_buf(&mut self.received).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(frames)
+    }
+}
+
+fn word(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+/// The Redis command for a group of commands on one key.
+fn words(target: &Target, group: &[Command]) -> Vec<Bytes> {
+    let first = &group[0];
+    let name = if let Op::AssignUntil(..) = first.op { "SET" } else { first.name() };
+    let mut words = vec![word(name), target.key(first)];
+    let wall = |at| word(&target.wall(at).0.to_string());
+    for command in group {
+        match (command.op, command.data) {
+            (Op::Assign(element, _), DataType::Set) | (Op::Remove(element), _) => {
+                words.push(text(element.into()));
+            }
+            (Op::Assign(element, value) | Op::Add(element, value), DataType::Hash) => {
+                words.extend([text(element.into()), text(value)]);
+            }
+            (Op::Assign(_, n) | Op::Add(_, n) | Op::AssignIfAbsent(n) | Op::Swap(n), _) => {
+                words.push(text(n));
+            }
+            (Op::AssignUntil(value, at), _) => words.extend([text(value), word("PXAT"), wall(at)]),
+            (Op::Expire(at), _) => words.push(wall(at)),
+            _ => {}
+        }
+    }
+    words
+}
+
+/// The reply to each command of a group. `None` if the frame does not fit the commands.
+fn reply(group: &[Command], frame: &Frame) -> Option<Reply> {
+    let Command { op, data, .. } = group[0];
+    let value = |frame: &Frame| match frame {
+        Frame::BulkString(bytes) => Some(number(bytes)),
+        _ => None,
+    };
+    let element = |frame: &Frame| u8::try_from(value(frame)?).ok();
+    // Redis replies with the number of elements that it changed, and does not say which.
+    let existed = |changed: i64, if_changed: bool| match usize::try_from(changed).ok()? {
+        0 => Some(Reply::Existed(!if_changed)),
+        n if n == group.len() => Some(Reply::Existed(if_changed)),
+        n => (n < group.len()).then_some(Reply::Done),
+    };
+    let mut elements = match (op, data, frame) {
+        (Op::Assign(..) | Op::AssignUntil(..), DataType::String, Frame::SimpleString(_)) => {
+            return Some(Reply::Done);
+        }
+        (Op::Assign(..) | Op::AssignIfAbsent(_), _, Frame::Integer(n)) => {
+            return existed(*n, false);
+        }
+        (Op::Remove(_) | Op::Delete | Op::Expire(_), _, Frame::Integer(n)) => {
+            return existed(*n, true);
+        }
+        (Op::Add(..), _, Frame::Integer(sum)) => return Some(Reply::Sum(*sum)),
+        (Op::Read | Op::Swap(_), DataType::String, Frame::Null) | (Op::Pop, _, Frame::Null) => {
+            Vec::new()
+        }
+        (Op::Read | Op::Swap(_), DataType::String, _) => vec![(0, value(frame)?)],
+        (Op::Pop, _, _) => vec![(element(frame)?, 0)],
+        (Op::Read, DataType::Set, Frame::Array(members)) => {
+            members.iter().map(|member| Some((element(member)?, 0))).collect::<Option<_>>()?
+        }
+        (Op::Read, DataType::Hash, Frame::Array(fields)) => {
+            let field = |pair: &[Frame]| match pair {
+                [name, number] => Some((element(name)?, value(number)?)),
+                _ => None,
+            };
+            fields.chunks(2).map(field).collect::<Option<_>>()?
+        }
+        _ => return None,
+    };
+    elements.sort_unstable();
+    Some(Reply::Elements(elements))
+}
+
+/// Parses `PREFIX MER-nnnn effect: message`. Any other error has an unknown effect.
+fn failure(message: &str) -> Failure {
+    let mut words = message.split(' ').skip(1);
+    let (id, effect) = (words.next(), words.next().map(|word| word.trim_end_matches(':')));
+    let Some(code) = ErrorCode::EVERY.iter().find(|code| Some(code.id) == id) else {
+        return Failure { effect: Effect::Unknown, code: "error" };
+    };
+    let not_applied = effect == Some(Effect::NotApplied.name());
+    Failure {
+        effect: if not_applied { Effect::NotApplied } else { Effect::Unknown },
+        code: code.name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_error_that_says_so_is_not_applied() {
+        for (message, effect, code) in [
+            ("UNAVAILABLE MER-2001 not_applied: no quorum", Effect::NotApplied, "unavailable"),
+            ("TIMEOUT MER-2002 unknown: not_applied", Effect::Unknown, "timeout"),
+            ("ERR syntax error", Effect::Unknown, "error"),
+        ] {
+            assert_eq!(failure(message), Failure { effect, code });
+        }
+    }
+
+    #[test]
+    fn a_count_tells_whether_elements_existed_only_if_all_agree() {
+        let set = |field| Command { key: 0, data: DataType::Hash, op: Op::Assign(field, 1) };
+        let added = |count| reply(&[set(0), set(1)], &Frame::Integer(count));
+        assert_eq!(added(0), Some(Reply::Existed(true)));
+        assert_eq!(added(1), Some(Reply::Done));
+        assert_eq!(added(2), Some(Reply::Existed(false)));
+        assert_eq!(added(3), None);
+    }
+}

@@ -1,0 +1,203 @@
+//! The phases of a run: clients and faults, then convergence.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use meridian_types::{DcId, NodeId, TableName};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval, sleep_until};
+
+use super::remote::Remote;
+use super::{Event, Experiment, Injector, Start, client, converge, lag};
+use crate::check::TableFacts;
+use crate::fault::{Edge, Fault, NodeFault};
+use crate::history::{Call, FaultWindow, History};
+use crate::scenario::Scenario;
+use crate::schedule::{Planned, newcomers};
+use crate::sim::{Micros, Purpose, Streams};
+use crate::workload::Objects;
+
+/// The most calls that are recorded, which bounds memory. The run ends early at this number.
+const MAX_CALLS: usize = 5_000_000;
+
+type Report<'a> = &'a (dyn Fn(Micros, Event) + Sync);
+
+/// What the tasks of a run share.
+pub(super) struct Run {
+    pub(super) scenario: Arc<Scenario>,
+    pub(super) objects: Mutex<Objects>,
+    pub(super) history: Mutex<History>,
+    pub(super) probes: TableName,
+    start: Start,
+    nodes: Vec<Arc<Remote>>,
+    /// Nodes that have not joined yet or have left for good.
+    absent: Mutex<BTreeSet<NodeId>>,
+    /// True once clients must stop and active faults must end.
+    stop: watch::Sender<bool>,
+    succeeded: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl Run {
+    fn new(experiment: &Experiment, start: Start) -> Self {
+        let Experiment { scenario, seed, tables, skew, .. } = experiment;
+        let mut history = History::new(scenario, *seed);
+        let replicas = scenario.shape.replication().iter();
+        let replicas: BTreeMap<_, _> = replicas.map(|(dc, n)| (dc, usize::from(n))).collect();
+        for table in tables {
+            let facts = TableFacts::new(table.spec.policy, replicas.clone(), *skew);
+            history.tables.insert(table.id, (table.spec.name.clone(), facts));
+        }
+        Self {
+            scenario: Arc::clone(scenario),
+            objects: Mutex::new(Objects::new(tables.clone(), start.wall)),
+            history: Mutex::new(history),
+            probes: experiment.probes.clone(),
+            start,
+            nodes: experiment.nodes.clone(),
+            absent: Mutex::new(newcomers(scenario, *seed)),
+            stop: watch::Sender::new(false),
+            succeeded: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn now(&self) -> Micros {
+        self.start.at(Instant::now())
+    }
+
+    /// Waits until a time. Returns false if the run stops first.
+    pub(super) async fn wait_until(&self, at: Micros) -> bool {
+        let mut stop = self.stop.subscribe();
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => false,
+            () = sleep_until(self.start.instant + Duration::from_micros(at.0)) => true,
+        }
+    }
+
+    /// The members of a datacenter, or of the cluster. They may be down.
+    pub(super) fn members(&self, dc: Option<DcId>) -> Vec<&Remote> {
+        let absent = self.absent.lock();
+        let nodes = self.nodes.iter().map(|node| &**node);
+        nodes.filter(|it| !absent.contains(&it.id) && dc.is_none_or(|dc| it.dc == dc)).collect()
+    }
+
+    pub(super) fn record(&self, call: Call) {
+        let counter = if call.result.is_ok() { &self.succeeded } else { &self.failed };
+        counter.fetch_add(1, Ordering::Relaxed);
+        let mut history = self.history.lock();
+        history.calls.push(call);
+        if history.calls.len() == MAX_CALLS {
+            drop(history);
+            self.abort(format!("the history reached its limit of {MAX_CALLS} calls"));
+        }
+    }
+
+    /// Ends the run early. It can still fail, but it cannot pass.
+    fn abort(&self, why: String) {
+        self.history.lock().incomplete.get_or_insert(why);
+        self.stop.send_replace(true);
+    }
+
+    async fn fault(&self, planned: &Planned, injector: &dyn Injector, report: Report<'_>) {
+        if !self.wait_until(planned.at).await {
+            return;
+        }
+        let text = planned.fault.text(self.scenario.shape.topology());
+        let inject = async |edge, verb| match injector.inject(planned, edge).await {
+            Ok(()) => report(self.now(), Event::Fault { text: text.clone(), edge }),
+            Err(why) => self.abort(format!("cannot {verb} fault `{text}`: {why}")),
+        };
+        let began = self.now();
+        inject(Edge::Begin, "inject").await;
+        if let Fault::Node { node, what } = &planned.fault {
+            match what {
+                NodeFault::Join {} => drop(self.absent.lock().remove(node)),
+                NodeFault::Leave {} | NodeFault::Remove {} => {
+                    drop(self.absent.lock().insert(*node))
+                }
+                _ => {}
+            }
+        }
+        self.wait_until(planned.until).await;
+        inject(Edge::End, "heal").await;
+        let (id, kind, ended) = (planned.id, planned.fault.kind().to_owned(), self.now());
+        self.history.lock().faults.push(FaultWindow { id, kind, text, began, ended });
+    }
+
+    async fn report_calls(&self, report: Report<'_>) {
+        let mut seconds = interval(Duration::from_secs(1));
+        loop {
+            seconds.tick().await;
+            let succeeded = self.succeeded.load(Ordering::Relaxed);
+            let failed = self.failed.load(Ordering::Relaxed);
+            report(self.now(), Event::Calls { succeeded, failed });
+        }
+    }
+
+    /// Starts the clients, spread over the datacenters, and the lag probes.
+    fn start_clients(self: &Arc<Self>, seed: u64) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        let dcs = self.scenario.shape.topology().dcs();
+        for (number, dc) in (0..self.scenario.workload.clients).zip(dcs.iter().cycle()) {
+            let draw = Streams::new(seed).draw(Purpose::Client(number));
+            tasks.spawn(client::run(Arc::clone(self), dc.id, draw));
+        }
+        for (from, to) in dcs.iter().flat_map(|from| dcs.iter().map(|to| (from.id, to.id))) {
+            if from != to {
+                tasks.spawn(lag::probe(Arc::clone(self), from, to));
+            }
+        }
+        tasks
+    }
+}
+
+pub(super) async fn run(
+    experiment: &Experiment,
+    start: Start,
+    injector: &dyn Injector,
+    mut interrupt: watch::Receiver<bool>,
+    report: Report<'_>,
+) -> History {
+    let run = Arc::new(Run::new(experiment, start));
+    let phases = async {
+        let mut clients = run.start_clients(experiment.seed);
+        let faults = experiment.schedule.planned().iter();
+        let faults = join_all(faults.map(|planned| run.fault(planned, injector, report)));
+        tokio::select! {
+            _ = async { tokio::join!(faults, run.wait_until(run.scenario.sim)) } => {}
+            () = run.report_calls(report) => {}
+        }
+        run.stop.send_replace(true);
+        // Calls in flight must end, or the history would lack writes that reads can show.
+        while let Some(ended) = clients.join_next().await {
+            if let Err(error) = ended {
+                run.abort(format!("a client failed: {error}"));
+            }
+        }
+        run.history.lock().healed = run.now();
+        if run.history.lock().incomplete.is_none() {
+            report(run.now(), Event::Converging(run.objects.lock().all().len()));
+            converge::wait(&run).await;
+        }
+    };
+    let interrupted = async {
+        if interrupt.wait_for(|interrupted| *interrupted).await.is_ok() {
+            run.abort("interrupted".to_owned());
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = phases => {}
+        () = interrupted => {}
+    }
+    let mut history = std::mem::take(&mut *run.history.lock());
+    history.faults.sort_by_key(|fault| fault.id);
+    history
+}

@@ -1,0 +1,251 @@
+//! `meridian chaos run`: runs a scenario on real processes.
+
+mod application;
+mod external;
+mod progress;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use anyhow::Context;
+use clap::Args;
+use meridian_chaos::history::History;
+use meridian_chaos::live::{Deployment, Endpoints, Experiment, Injector, Start, updates};
+use meridian_chaos::scenario::{self as library, Mode, Scenario};
+use meridian_chaos::schedule::Schedule;
+use meridian_chaos::sim::Micros;
+use meridian_types::{Millis, NodeId};
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::check::{ReportArgs, finish};
+use super::scenario;
+use super::watch::Interruption;
+use crate::cli::output::{Failure, Output, say, table};
+use crate::cli::{key_and_value, raise_limits, runtime};
+use crate::dev::{Addresses, Settings, Testbed};
+use application::Application;
+use external::External;
+use progress::Progress;
+
+/// The difference between clocks on one machine: timestamps are rounded, and the wall clock may be
+/// slewed during a run.
+const LOCAL_SKEW: Micros = Micros::from_millis(10);
+
+const KEYSPACE: &str = "chaos";
+
+#[derive(Debug, Args)]
+pub(super) struct RunArgs {
+    /// Built-in scenario (see --list) or path of a .toml file.
+    #[arg(default_value = "partition", value_name = "SCENARIO")]
+    scenario: String,
+    /// Seed of the fault schedule and of the clients' choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Run the nodes from this executable, such as another release.
+    #[arg(long, value_name = "FILE", conflicts_with = "cluster")]
+    binary: Option<PathBuf>,
+    /// Set a configuration key on all nodes, such as `storage.sync=always`. Can be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value, conflicts_with = "cluster")]
+    set: Vec<(String, String)>,
+    /// Keep the nodes' data and logs in this new or empty directory. Default: delete them.
+    #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
+    keep: Option<PathBuf>,
+    /// Test your own cluster. The file lists its addresses and the commands that inject faults.
+    #[arg(long, value_name = "FILE")]
+    cluster: Option<PathBuf>,
+    /// Print the fault schedule without running it.
+    #[arg(long)]
+    schedule: bool,
+    /// List the built-in scenarios for real processes.
+    #[arg(long)]
+    list: bool,
+    #[command(flatten)]
+    reports: ReportArgs,
+    /// Also run this application during the faults. It gets the endpoints in its environment and
+    /// must exit with 0.
+    #[arg(last = true, value_name = "COMMAND")]
+    application: Vec<String>,
+}
+
+/// What is known before a cluster is contacted.
+struct Runner<'a> {
+    args: &'a RunArgs,
+    scenario: Arc<Scenario>,
+    schedule: Schedule,
+    interrupt: watch::Receiver<bool>,
+    output: Output,
+}
+
+pub(super) fn run(args: &RunArgs, output: Output) -> Result<(), Failure> {
+    if args.list {
+        return list(output);
+    }
+    let external = args.cluster.as_deref().map(External::read).transpose()?;
+    let mode = external.as_ref().map_or(Mode::Local, External::mode);
+    let shape = external.as_ref().map(|cluster| cluster.shape.clone());
+    let scenario = Arc::new(scenario::read(&args.scenario, &mode, shape)?);
+    let schedule = Schedule::drawn(&scenario, args.seed).map_err(anyhow::Error::new)?;
+    if args.schedule {
+        let text = schedule.text(scenario.shape.topology());
+        let faults: Vec<_> = text.lines().map(str::trim).collect();
+        return output.answer(&json!({ "seed": args.seed, "faults": faults }), text.trim_end());
+    }
+    args.reports.prepare()?;
+    raise_limits();
+    let (interruption, runtime) = (Interruption::watched()?, runtime()?);
+    let runner = Runner { args, scenario, schedule, interrupt: interruption.receiver(), output };
+    runner.note_substitutions();
+    let mut history = match &external {
+        Some(cluster) => runtime.block_on(runner.on_external(cluster))?,
+        None => runtime.block_on(runner.on_local())?,
+    };
+    history.source = format!("meridian chaos run {} --seed {}", args.scenario, args.seed);
+    for (table, updates) in updates(&history) {
+        let name = history.tables.get(&table).map_or("", |(name, _)| name);
+        let (lost, all) = (updates.lost, updates.acknowledged);
+        output.note(format_args!("table {name}: {lost} of {all} acknowledged updates were lost"));
+    }
+    finish(&history, runner.scenario.expect.violation, &args.reports, output)
+}
+
+fn list(output: Output) -> Result<(), Failure> {
+    let (mut rows, mut all) =
+        (table(["scenario", "description", "topology", "duration"]), Vec::new());
+    for name in library::experiments() {
+        let Scenario { about, shape, sim, .. } =
+            library::named(name).map_err(anyhow::Error::new)?;
+        rows.add_row([name, &about, shape.name(), &sim.to_string()]);
+        all.push(json!({ "name": name, "about": about }));
+    }
+    output.answer(&all.into(), rows)
+}
+
+impl Runner<'_> {
+    /// Says which entries of the mix do not run as they would in the simulator.
+    fn note_substitutions(&self) {
+        for &kind in self.scenario.workload.mix.keys() {
+            let name = kind.name();
+            match self.scenario.command_for(kind) {
+                None => self.output.note(format_args!("note: no table fits `{name}`; skipping it")),
+                Some(other) if other != kind => {
+                    self.output.note(format_args!("note: `{name}` runs as `{}`", other.name()));
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    async fn on_local(&self) -> Result<History, Failure> {
+        let mut temporary = None;
+        let folder = match &self.args.keep {
+            Some(folder) => empty_folder(folder)?,
+            None => temporary.insert(tempfile::tempdir()?).path().to_owned(),
+        };
+        let (binary, set) = (self.args.binary.as_deref(), self.args.set.as_slice());
+        let settings = Settings { folder: &folder, binary, set, interrupt: self.interrupt.clone() };
+        let testbed = Testbed::prepare(&self.scenario, &self.schedule, settings).await?;
+        let shape = &self.scenario.shape;
+        self.output.note(format_args!("starting {} ({}) ...", shape.name(), shape.about()));
+        let result = self.on_testbed(&testbed).await;
+        if let Err(error) = testbed.stop().await {
+            say(format_args!("warning: {error:#}"));
+        }
+        result
+    }
+
+    async fn on_testbed(&self, testbed: &Testbed) -> Result<History, Failure> {
+        let clock_skew = self.scenario.node.clock_skew.unwrap_or_default();
+        let (addresses, skew) = (testbed.addresses(), LOCAL_SKEW + clock_skew + clock_skew);
+        let experiment = self.experiment(&addresses, testbed.password.clone(), KEYSPACE, skew)?;
+        self.unless_interrupted(testbed.start()).await?;
+        self.create_tables(&experiment).await?;
+        let (mut history, start) = self.record(&experiment, &addresses, testbed).await?;
+        let crashes = testbed.crashes().into_iter();
+        history.crashes.extend(crashes.map(|(instant, what)| (start.at(instant), what)));
+        Ok(history)
+    }
+
+    async fn on_external(&self, cluster: &External) -> Result<History, Failure> {
+        let External { addresses, password, keyspace, skew, .. } = cluster;
+        let experiment = self.experiment(addresses, password.clone(), keyspace, *skew)?;
+        self.output.note(format_args!("creating tables in keyspace {keyspace} ..."));
+        let result = match self.create_tables(&experiment).await {
+            Ok(()) => self.record(&experiment, addresses, cluster).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(error) = experiment.drop_tables().await {
+            say(format_args!("warning: tables may remain in keyspace {keyspace}: {error}"));
+        }
+        result.map(|(history, _)| history)
+    }
+
+    fn experiment(
+        &self,
+        addresses: &BTreeMap<NodeId, Addresses>,
+        password: Option<String>,
+        keyspace: &str,
+        skew: Micros,
+    ) -> Result<Experiment, Failure> {
+        let endpoints = |it: &Addresses| Endpoints { grpc: it.grpc.clone(), resp: it.resp.clone() };
+        let nodes = addresses.iter().map(|(id, it)| (*id, endpoints(it))).collect();
+        let suffix = format!("{:08x}", getrandom::u32().context("cannot draw a table name")?);
+        let deployment =
+            Deployment { nodes, password, keyspace: keyspace.to_owned(), suffix, skew };
+        let (scenario, schedule) = (Arc::clone(&self.scenario), self.schedule.clone());
+        let experiment = Experiment::new(scenario, self.args.seed, schedule, &deployment);
+        Ok(experiment.map_err(|error| anyhow::anyhow!("{error}"))?)
+    }
+
+    async fn create_tables(&self, experiment: &Experiment) -> Result<(), Failure> {
+        let created =
+            async { experiment.create_tables().await.map_err(|it| anyhow::anyhow!("{it}")) };
+        self.unless_interrupted(created).await
+    }
+
+    async fn unless_interrupted(
+        &self,
+        step: impl Future<Output = anyhow::Result<()>>,
+    ) -> Result<(), Failure> {
+        let mut interrupt = self.interrupt.clone();
+        tokio::select! {
+            result = step => Ok(result?),
+            Ok(_) = interrupt.wait_for(|interrupted| *interrupted) => {
+                Err(Failure::Undecided("interrupted before the first fault".to_owned()))
+            }
+        }
+    }
+
+    /// Runs the clients, the user's application and the faults.
+    async fn record(
+        &self,
+        experiment: &Experiment,
+        addresses: &BTreeMap<NodeId, Addresses>,
+        injector: &dyn Injector,
+    ) -> Result<(History, Start), Failure> {
+        let application = Application::start(&self.args.application, &self.scenario, addresses)?;
+        let wall = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
+        let wall = Millis(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX));
+        let start = Start { instant: Instant::now(), wall };
+        let progress = Progress::new(&self.scenario, self.output);
+        let report = |at, event| progress.show(at, &event);
+        let mut history = experiment.run(start, injector, self.interrupt.clone(), &report).await;
+        progress.finish();
+        if let Some(application) = application {
+            let limit = Duration::from_micros((history.healed + self.scenario.heal).0);
+            let ended = application.finish(start.instant + limit, self.interrupt.clone()).await;
+            ended.record(&mut history, &start);
+        }
+        Ok((history, start))
+    }
+}
+
+fn empty_folder(path: &Path) -> anyhow::Result<PathBuf> {
+    std::fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
+    let is_empty = std::fs::read_dir(path)?.next().is_none();
+    anyhow::ensure!(is_empty, "{} is not empty; give --keep a new directory", path.display());
+    Ok(path.canonicalize()?)
+}

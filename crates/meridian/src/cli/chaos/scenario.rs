@@ -1,0 +1,65 @@
+//! Reads a scenario and the files that it names.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow};
+use bytes::Bytes;
+use meridian_chaos::scenario::{self, Merge, MergeSpec, Mode, Scenario};
+use meridian_merge::MergeFn;
+use meridian_topology::Shape;
+
+use crate::cli::merge::{Function, read_samples};
+use crate::cli::output::Failure;
+
+/// Reads a built-in scenario or a file. `shape` replaces the topology that it names.
+pub(super) fn read(named: &str, mode: &Mode, shape: Option<Shape>) -> Result<Scenario, Failure> {
+    let path = Path::new(named);
+    let text = if path.extension().is_some_and(|extension| extension == "toml") {
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {named}"))?
+    } else {
+        scenario::source(named).map_err(anyhow::Error::new)?.to_owned()
+    };
+    let mut scenario =
+        Scenario::parse_for(&text, mode, shape).map_err(|mistake| anyhow!("{named}: {mistake}"))?;
+    for spec in scenario.tables.iter_mut().filter_map(|table| table.merge.as_mut()) {
+        spec.loaded = Some(Arc::new(load(spec, path.parent().unwrap_or(path))?));
+    }
+    Ok(scenario)
+}
+
+fn load(spec: &MergeSpec, folder: &Path) -> Result<Merge, Failure> {
+    let name = match meridian_merge::builtin(&spec.function) {
+        Some(_) => spec.function.clone(),
+        None => folder.join(&spec.function).display().to_string(),
+    };
+    let opened = Function::open(&name)?;
+    let own_samples = opened.merge_fn().samples();
+    let (function, module): (Arc<dyn MergeFn>, _) = match opened {
+        Function::Builtin(builtin) => (Arc::new(|values: &[Bytes]| builtin.merge(values)), None),
+        Function::Module { module, wasm } => (Arc::new(*module), Some(wasm.into())),
+    };
+    let samples = match &spec.samples {
+        Some(samples) => {
+            let read = read_samples(&folder.join(samples))?;
+            read.values
+                .into_iter()
+                .chain(read.golden.into_iter().flat_map(|it| it.siblings))
+                .collect()
+        }
+        None => own_samples,
+    };
+    if samples.len() < 2 {
+        return Err(Failure::No(format!(
+            "{name} needs at least two sample values; set `merge.samples` to a directory with one \
+             value per file"
+        )));
+    }
+    for sample in &samples {
+        function.merge(std::slice::from_ref(sample)).map_err(|fault| {
+            let sample = String::from_utf8_lossy(sample);
+            Failure::No(format!("{name} fails on the sample {sample:.80?}: {fault}"))
+        })?;
+    }
+    Ok(Merge { function, module, samples })
+}
