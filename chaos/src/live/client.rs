@@ -60,7 +60,7 @@ impl Client<'_> {
     }
 
     /// Sends a call. Like the SDK, it fails over within the datacenter if the call was not sent, and
-    /// leaves a node that did not reply.
+    /// leaves a node that could not serve it.
     async fn send(&mut self, call: &mut Call, target: &mut Target, over_resp: bool) {
         let mut tried: Vec<NodeId> = Vec::new();
         loop {
@@ -70,11 +70,10 @@ impl Client<'_> {
                 false => target.run(self.node, &call.commands).await,
             };
             let Err(failure) = call.result else { return };
-            let was_not_sent =
-                failure == NOT_REACHED || failure.code == "stopping" && !call.may_have_run();
-            if !was_not_sent && failure.code != "no reply" {
+            if failure.code == "siblings" {
                 return;
             }
+            let was_not_sent = failure == NOT_REACHED || failure.code == "stopping" && !call.may_have_run();
             tried.push(self.node.id);
             let mut others = self.run.members(Some(self.node.dc));
             others.retain(|other| !tried.contains(&other.id));
