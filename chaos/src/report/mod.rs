@@ -1,9 +1,13 @@
 //! Reports on a history and its [`Judgement`](crate::check::Judgement), as HTML and JUnit XML.
 
+mod chart;
+mod html;
 mod junit;
+mod traffic;
 
 use std::fmt::{self, Write};
 
+pub use self::html::write_html;
 pub use self::junit::write_junit;
 use crate::run::Verdict;
 use crate::sim::Micros;

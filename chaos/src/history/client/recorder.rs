@@ -27,7 +27,11 @@ pub(crate) struct Recorder {
     clocks: BTreeMap<Place, BTreeMap<DcId, VnodeClock>>,
     /// For each direction, the source's past clocks that the target has not reached, oldest first.
     unreplicated: BTreeMap<(DcId, DcId), BTreeMap<Place, VecDeque<(Micros, VnodeClock)>>>,
-    /// The vnodes whose replicas differ.
+    /// The time after which no client's write begins to replicate.
+    quiet: Micros,
+    /// The dots of each vnode up to then. Later ones are background work, such as garbage collection.
+    written: BTreeMap<Place, VnodeClock>,
+    /// The vnodes whose replicas differ in those dots.
     diverged: BTreeSet<Place>,
     /// When the last difference disappeared.
     agreed: Micros,
@@ -56,6 +60,8 @@ impl Recorder {
             in_flight: BTreeMap::new(),
             clocks: BTreeMap::new(),
             unreplicated: BTreeMap::new(),
+            quiet: case.end() + case.scenario.workload.deadline + Micros::from_secs(1),
+            written: BTreeMap::new(),
             diverged: BTreeSet::new(),
             agreed: Micros::ZERO,
         }
@@ -82,6 +88,9 @@ impl Recorder {
     pub(crate) fn finish(mut self) -> History {
         self.history.converged =
             self.diverged.is_empty().then(|| self.agreed.max(self.history.healed));
+        if let Some(converged) = self.history.converged {
+            self.history.lag.retain(|sample| sample.at <= converged);
+        }
         self.history
     }
 
@@ -93,8 +102,13 @@ impl Recorder {
 
     fn compare_replicas(&mut self, at: Micros, sample: &Sample) {
         for (place, replicas) in &sample.vnodes {
-            let mut pairs = replicas.values().zip(replicas.values().skip(1));
-            if pairs.any(|(one, other)| one.clock != other.clock) {
+            let written = self.written.entry(*place).or_default();
+            if at <= self.quiet {
+                replicas.values().for_each(|vnode| written.join(&vnode.clock));
+            }
+            let mut missing = replicas.values().map(|vnode| written.beyond(&vnode.clock));
+            let first = missing.next();
+            if missing.any(|other| Some(other) != first) {
                 self.diverged.insert(*place);
             } else if self.diverged.remove(place) {
                 self.agreed = at;

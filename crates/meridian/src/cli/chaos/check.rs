@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::Args;
 use meridian_chaos::check::{CheckResult, Judgement, judge};
 use meridian_chaos::history::{Expectation, History};
-use meridian_chaos::report::{verdict_name, write_junit};
+use meridian_chaos::report::{verdict_name, write_html, write_junit};
 use meridian_chaos::run::{Case, Outcome, Seeds, Verdict};
 use meridian_chaos::scenario::InvariantName;
 use meridian_chaos::sim::{Order, Trace};
@@ -105,7 +105,7 @@ impl ReportArgs {
         save(&self.history, &|out| history.write_jsonl(out))?;
         save(&self.edn, &|out| history.write_edn(out))?;
         save(&self.junit, &|out| write_junit(history, judgement, expected, out))?;
-        Ok(())
+        save(&self.report, &|out| write_html(history, judgement, out))
     }
 }
 

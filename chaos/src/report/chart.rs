@@ -1,0 +1,169 @@
+//! Line charts over the time of a run, as inline SVG.
+
+use std::io::{self, Write};
+
+use super::traffic::round_up;
+use super::{Escaped, duration, seconds};
+use crate::history::History;
+use crate::sim::Micros;
+
+const WIDTH: f64 = 540.0;
+const HEIGHT: f64 = 170.0;
+const LEFT: f64 = 54.0;
+const RIGHT: f64 = WIDTH - 14.0;
+const TOP: f64 = 8.0;
+const BOTTOM: f64 = HEIGHT - 22.0;
+
+/// The number of `.s0`, `.s1`, ... classes in the style sheet.
+const COLORS: usize = 6;
+
+/// The vertical axis. Times are in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scale {
+    Percent,
+    Time,
+    LogTime,
+}
+
+#[derive(Debug)]
+pub(super) struct Line {
+    pub(super) label: String,
+    pub(super) color: usize,
+    pub(super) is_dashed: bool,
+    /// A point without a value interrupts the line.
+    pub(super) points: Vec<(Micros, Option<f64>)>,
+}
+
+/// What all charts of a report share: the time axis and the faults.
+#[derive(Debug)]
+pub(super) struct Timeline<'a> {
+    history: &'a History,
+    end: Micros,
+}
+
+impl<'a> Timeline<'a> {
+    pub(super) fn of(history: &'a History) -> Self {
+        let requests = history.traffic().map(|request| request.ended);
+        let faults = history.faults.iter().map(|fault| fault.ended);
+        let lag = history.lag.iter().map(|sample| sample.at);
+        let end = requests.chain(faults).chain(lag).chain(history.converged).max();
+        Self { history, end: end.unwrap_or_default().max(history.healed).max(Micros::from_secs(1)) }
+    }
+
+    pub(super) fn end(&self) -> Micros {
+        self.end
+    }
+
+    fn x(&self, at: Micros) -> f64 {
+        LEFT + (RIGHT - LEFT) * at.min(self.end).0 as f64 / self.end.0 as f64
+    }
+
+    pub(super) fn chart(
+        &self,
+        out: &mut dyn Write,
+        title: &str,
+        scale: Scale,
+        lines: &[Line],
+    ) -> io::Result<()> {
+        let title = Escaped(title);
+        write!(out, "<figure><figcaption><b>{title}</b>")?;
+        for line in lines.iter().filter(|line| !line.is_dashed) {
+            let (color, label) = (line.color % COLORS, Escaped(&line.label));
+            write!(out, r#" <span class="key s{color}">{label}</span>"#)?;
+        }
+        write!(
+            out,
+            r#"</figcaption><svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{title}">"#
+        )?;
+        self.draw_time(out)?;
+        let values = lines.iter().flat_map(|line| &line.points).filter_map(|(_, value)| *value);
+        let axis = Axis::new(scale, values);
+        for tick in &axis.ticks {
+            let (y, label) = (axis.y(*tick as f64), axis.label(*tick));
+            write!(out, r#"<path class="grid" d="M{LEFT} {y:.1}H{RIGHT}"/>"#)?;
+            let (x, y) = (LEFT - 6.0, y + 4.0);
+            write!(out, r#"<text x="{x}" y="{y:.1}" text-anchor="end">{label}</text>"#)?;
+        }
+        lines.iter().try_for_each(|line| self.draw_line(out, &axis, line))?;
+        writeln!(out, "</svg></figure>")
+    }
+
+    /// Draws the fault windows, the moment of convergence and the labels of the time axis.
+    fn draw_time(&self, out: &mut dyn Write) -> io::Result<()> {
+        for fault in &self.history.faults {
+            let (x, text, height) = (self.x(fault.began), Escaped(&fault.text), BOTTOM - TOP);
+            let width = (self.x(fault.ended) - x).max(1.0);
+            write!(out, r#"<rect class="fault" x="{x:.1}" y="{TOP}" width="{width:.1}" "#)?;
+            write!(out, r#"height="{height}"><title>{text}</title></rect>"#)?;
+        }
+        if let Some(x) = self.history.converged.map(|at| self.x(at)) {
+            write!(out, r#"<path class="converged" d="M{x:.1} {TOP}V{BOTTOM}"/>"#)?;
+        }
+        let step = round_up(self.end.0 / 8);
+        for at in (0..=self.end.0 / step).map(|tick| Micros(tick * step)) {
+            let (x, y, label) = (self.x(at), HEIGHT - 6.0, seconds(at));
+            write!(out, r#"<text x="{x:.1}" y="{y}" text-anchor="middle">{label} s</text>"#)?;
+        }
+        Ok(())
+    }
+
+    fn draw_line(&self, out: &mut dyn Write, axis: &Axis, line: &Line) -> io::Result<()> {
+        let dashed = if line.is_dashed { " dashed" } else { "" };
+        write!(out, r#"<path class="line s{}{dashed}" d=""#, line.color % COLORS)?;
+        let mut command = 'M';
+        for (at, value) in &line.points {
+            if let Some(value) = value {
+                // The empty segment makes an isolated point visible.
+                let dot = if command == 'M' { "h0" } else { "" };
+                write!(out, "{command}{:.1} {:.1}{dot}", self.x(*at), axis.y(*value))?;
+            }
+            command = if value.is_some() { 'L' } else { 'M' };
+        }
+        write!(out, r#""><title>{}</title></path>"#, Escaped(&line.label))
+    }
+}
+
+struct Axis {
+    scale: Scale,
+    /// At least two, ascending. The first and the last are the ends of the axis.
+    ticks: Vec<u64>,
+}
+
+impl Axis {
+    fn new(scale: Scale, values: impl Iterator<Item = f64>) -> Self {
+        let (low, high) =
+            values.fold((f64::MAX, 1_000.0_f64), |(low, high), it| (low.min(it), high.max(it)));
+        let powers = (1..=18).map(|exponent| 10_u64.pow(exponent));
+        let ticks = match scale {
+            Scale::Percent => vec![0, 25, 50, 75, 100],
+            Scale::Time => {
+                let mut steps = powers.flat_map(|power| [power / 4, power / 2, power]);
+                let step = steps.find(|step| *step as f64 * 4.0 >= high).unwrap_or(u64::MAX / 4);
+                (0..=4).map(|tick| tick * step).collect()
+            }
+            Scale::LogTime => {
+                let low = low.min(high / 1.5);
+                powers.filter(|it| *it as f64 > low / 10.0 && (*it as f64) < high * 10.0).collect()
+            }
+        };
+        Self { scale, ticks }
+    }
+
+    fn y(&self, value: f64) -> f64 {
+        let position = |value: f64| match self.scale {
+            Scale::LogTime => value.max(1.0).log10(),
+            Scale::Percent | Scale::Time => value,
+        };
+        let end = |tick: Option<&u64>| position(tick.copied().unwrap_or_default() as f64);
+        let (low, high) = (end(self.ticks.first()), end(self.ticks.last()));
+        let share = (position(value) - low) / (high - low).max(1.0);
+        BOTTOM - (BOTTOM - TOP) * share.clamp(0.0, 1.0)
+    }
+
+    fn label(&self, tick: u64) -> String {
+        match self.scale {
+            Scale::Percent => format!("{tick}%"),
+            Scale::Time | Scale::LogTime => duration(Micros(tick)),
+        }
+    }
+}

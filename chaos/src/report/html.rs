@@ -1,0 +1,240 @@
+//! The HTML report: one file without scripts or external resources.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use meridian_types::DcId;
+
+use super::chart::{Line, Scale, Timeline};
+use super::traffic::{Stream, Tally, Traffic, round_up};
+use super::{Escaped, duration, seconds, verdict_name};
+use crate::check::{CheckResult, Judgement, ProofLine};
+use crate::history::History;
+use crate::run::Verdict;
+use crate::sim::Micros;
+
+/// The most points of a line of replication lag.
+const MAX_LAG_POINTS: u64 = 240;
+
+/// Writes the report.
+///
+/// # Errors
+/// The writer failed.
+pub fn write_html(history: &History, judgement: &Judgement, out: &mut dyn Write) -> io::Result<()> {
+    let (name, verdict) = (Escaped(&history.scenario), verdict_name(&judgement.verdict));
+    writeln!(
+        out,
+        r#"<!DOCTYPE html>
+<html lang="en"><head><meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
+<title>{name}: {verdict}</title><style>{}</style></head><body>
+<h1>{name} <span id="verdict" class="badge {verdict}">{verdict}</span></h1>"#,
+        include_str!("style.css")
+    )?;
+    let mut page = Page { history, timeline: Timeline::of(history), out };
+    let traffic = Traffic::of(history);
+    page.summary(judgement)?;
+    for (check, violation) in judgement.violations() {
+        page.violation(check, &violation.what)?;
+    }
+    page.traffic_charts(&traffic)?;
+    page.lag()?;
+    page.checks(judgement)?;
+    page.totals(&traffic)?;
+    page.faults()?;
+    writeln!(page.out, "</body></html>")
+}
+
+struct Page<'a> {
+    history: &'a History,
+    timeline: Timeline<'a>,
+    out: &'a mut dyn Write,
+}
+
+/// The class of a table row, and the text of its cells.
+type Row<const N: usize> = (&'static str, [String; N]);
+
+impl Page<'_> {
+    fn table<const N: usize>(
+        &mut self,
+        headings: [&str; N],
+        rows: impl IntoIterator<Item = Row<N>>,
+    ) -> io::Result<()> {
+        write!(self.out, r#"<div class="scroll"><table><tr>"#)?;
+        headings.iter().try_for_each(|heading| write!(self.out, "<th>{heading}</th>"))?;
+        for (class, cells) in rows {
+            write!(self.out, "</tr>\n<tr class=\"{class}\">")?;
+            cells.iter().try_for_each(|cell| write!(self.out, "<td>{}</td>", Escaped(cell)))?;
+        }
+        writeln!(self.out, "</tr></table></div>")
+    }
+
+    fn summary(&mut self, judgement: &Judgement) -> io::Result<()> {
+        let history = self.history;
+        writeln!(self.out, r#"<p class="note"><code>{}</code></p>"#, Escaped(&history.source))?;
+        if let Verdict::Unknown(why) = &judgement.verdict {
+            writeln!(self.out, "<p>{}</p>", Escaped(why))?;
+        }
+        let missing = if history.incomplete.is_some() { "not measured" } else { "not reached" };
+        write!(self.out, "<dl>")?;
+        for (label, value) in [
+            ("operations", (history.calls.len() + history.requests.len()).to_string()),
+            ("duration", duration(history.healed)),
+            ("nodes", history.nodes.len().to_string()),
+            ("faults", history.faults.len().to_string()),
+            ("time to converge", history.time_to_converge().map_or(missing.to_owned(), duration)),
+            ("seed", history.seed.to_string()),
+        ] {
+            write!(self.out, "<div><dt>{label}</dt><dd>{value}</dd></div>")?;
+        }
+        writeln!(self.out, "</dl>")
+    }
+
+    fn violation(&mut self, check: &CheckResult, what: &str) -> io::Result<()> {
+        let title = check.title();
+        writeln!(self.out, r#"<section class="violation"><h2>Failed: {}</h2>"#, Escaped(&title))?;
+        if check.proof.is_empty() {
+            return writeln!(self.out, "<pre>{}</pre></section>", Escaped(what));
+        }
+        writeln!(self.out, "<p>{}. The first case:</p>", Escaped(&check.detail))?;
+        self.calls(check.proof.iter().filter(|line| line.is_essential))?;
+        writeln!(
+            self.out,
+            "<p class=\"note\"><code>k0</code> is a key of the object, <code>e0</code> an element, \
+             <code>v3</code> the value that call 3 assigned, and <code>i5</code> what call 5 added.\
+             </p><details><summary>All {} calls on this object up to then</summary>",
+            check.proof.len()
+        )?;
+        self.calls(check.proof.iter())?;
+        writeln!(self.out, "</details></section>")
+    }
+
+    fn calls<'b>(&mut self, lines: impl Iterator<Item = &'b ProofLine>) -> io::Result<()> {
+        let history = self.history;
+        let time = |at| format!("{:.6} s", seconds(at));
+        let rows = lines.map(|ProofLine { call, is_essential }| {
+            let level = match (call.is_final, call.session) {
+                (true, _) => format!("{}, final", call.level),
+                (false, Some(session)) => format!("{}, session {}", call.level, session.0),
+                (false, None) => call.level.to_string(),
+            };
+            let (node, object) = (history.node_name(call.node), format!("c{}", call.object.number));
+            let cells = [time(call.began), time(call.ended), node, level, object, call.summary()];
+            (if *is_essential { "call proof" } else { "call" }, cells)
+        });
+        self.table(["Sent", "Ended", "Node", "Level", "Object", "Call and reply"], rows)
+    }
+
+    fn color(&self, dc: DcId) -> usize {
+        self.history.dcs.keys().position(|it| *it == dc).unwrap_or_default()
+    }
+
+    fn traffic_charts(&mut self, traffic: &Traffic) -> io::Result<()> {
+        writeln!(
+            self.out,
+            "<h2>Availability and latency</h2><p class=\"note\">By the coordinator's datacenter and \
+             the time of sending, in intervals of {}. Faults are shaded, and the dotted line marks \
+             convergence. Latency is that of successful requests: p99 solid, median dashed.</p>\
+             <div class=\"charts\">",
+            duration(traffic.interval)
+        )?;
+        for (level, dcs) in &traffic.levels {
+            let lines = |is_dashed, value: &dyn Fn(&Tally) -> Option<f64>| -> Vec<Line> {
+                let line = |(dc, stream): (&DcId, &Stream)| Line {
+                    label: self.history.dc_name(*dc),
+                    color: self.color(*dc),
+                    is_dashed,
+                    points: stream.intervals.iter().map(|(at, it)| (*at, value(it))).collect(),
+                };
+                dcs.iter().map(line).collect()
+            };
+            let availability = lines(false, &Tally::availability);
+            let mut latency = lines(false, &|tally| Some(tally.latency(99)?.0 as f64));
+            latency.extend(lines(true, &|tally| Some(tally.latency(50)?.0 as f64)));
+            let title = format!("{level} availability");
+            self.timeline.chart(self.out, &title, Scale::Percent, &availability)?;
+            self.timeline.chart(self.out, &format!("{level} latency"), Scale::LogTime, &latency)?;
+        }
+        writeln!(self.out, "</div>")
+    }
+
+    fn lag(&mut self) -> io::Result<()> {
+        if self.history.lag.is_empty() {
+            return Ok(());
+        }
+        let step = round_up(self.timeline.end().0 / MAX_LAG_POINTS);
+        let mut worst: BTreeMap<DcId, BTreeMap<DcId, BTreeMap<Micros, Micros>>> = BTreeMap::new();
+        for sample in &self.history.lag {
+            let points = worst.entry(sample.to).or_default().entry(sample.from).or_default();
+            let point = points.entry(Micros(sample.at.0 / step * step)).or_default();
+            *point = sample.lag.max(*point);
+        }
+        writeln!(
+            self.out,
+            "<h2>Replication lag</h2><p class=\"note\">The age of the oldest write that had not \
+             arrived from another datacenter.</p><div class=\"charts\">"
+        )?;
+        for (to, sources) in &worst {
+            let line = |(from, points): (&DcId, &BTreeMap<Micros, Micros>)| Line {
+                label: format!("from {}", self.history.dc_name(*from)),
+                color: self.color(*from),
+                is_dashed: false,
+                points: points.iter().map(|(at, lag)| (*at, Some(lag.0 as f64))).collect(),
+            };
+            let lines: Vec<_> = sources.iter().map(line).collect();
+            let title = format!("Lag in {}", self.history.dc_name(*to));
+            self.timeline.chart(self.out, &title, Scale::Time, &lines)?;
+        }
+        writeln!(self.out, "</div>")
+    }
+
+    fn checks(&mut self, judgement: &Judgement) -> io::Result<()> {
+        writeln!(self.out, "<h2>Checks</h2>")?;
+        let rows = judgement.checks.iter().map(|check| {
+            let CheckResult { name, table, verdict, checked, detail, .. } = check.clone();
+            let (result, table) = (verdict_name(&verdict), table.unwrap_or_default());
+            let (times, excused) = (checked.times.to_string(), checked.excused().to_string());
+            (result, [result.to_owned(), name, table, times, excused, detail])
+        });
+        self.table(["Result", "Check", "Table", "Checked", "Excused", "Detail"], rows)
+    }
+
+    fn totals(&mut self, traffic: &Traffic) -> io::Result<()> {
+        writeln!(self.out, "<h2>Requests</h2>")?;
+        let mut rows = Vec::new();
+        for (level, dcs) in &traffic.levels {
+            for (dc, Stream { total, .. }) in dcs {
+                let latency = |percent| total.latency(percent).map(duration).unwrap_or_default();
+                let cells = [
+                    level.to_string(),
+                    self.history.dc_name(*dc),
+                    total.sent().to_string(),
+                    format!("{:.2}%", total.availability().unwrap_or_default()),
+                    total.not_applied.to_string(),
+                    total.unknown.to_string(),
+                    latency(50),
+                    latency(99),
+                    latency(100),
+                ];
+                rows.push(("", cells));
+            }
+        }
+        let headings =
+            ["Level", "DC", "Sent", "Available", "Not applied", "Unknown", "Median", "p99", "Max"];
+        self.table(headings, rows)
+    }
+
+    fn faults(&mut self) -> io::Result<()> {
+        if self.history.faults.is_empty() {
+            return Ok(());
+        }
+        writeln!(self.out, "<h2>Faults</h2>")?;
+        let rows = self.history.faults.iter().map(|fault| {
+            let began = format!("{:.3} s", seconds(fault.began));
+            let length = duration(fault.ended - fault.began);
+            ("", [fault.id.0.to_string(), began, length, fault.text.clone()])
+        });
+        self.table(["Number", "Began", "Lasted", "Fault"], rows)
+    }
+}
