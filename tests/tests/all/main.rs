@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod chaos_reports;
 mod cli;
 mod clocks;
 mod conditions;

@@ -34,6 +34,8 @@ impl Part {
 pub(super) struct Event<'a> {
     pub(super) call: &'a Call,
     index: usize,
+    /// The index of the call's level and datacenter in [`Events::reaches`].
+    origin: usize,
     pub(super) command: Command,
     /// `None` if the outcome is unknown.
     pub(super) reply: Option<&'a Reply>,
@@ -105,24 +107,34 @@ impl Event<'_> {
 pub(super) struct Events<'a, 'b> {
     pub(super) all: Vec<Event<'a>>,
     table: &'b TableFacts,
+    /// For each level and datacenter in use: whether its calls are durable, and whether they share a
+    /// replica with those of each other one. Computing this per pair of calls is too slow.
+    reaches: Vec<(bool, Vec<bool>)>,
     /// Plain reads and what they returned. A quorum read repairs a quorum before it answers.
     witnesses: Vec<(Event<'a>, Vec<Part>)>,
 }
 
 impl<'a, 'b> Events<'a, 'b> {
     pub(super) fn new(calls: &[&'a Call], table: &'b TableFacts) -> Self {
-        let mut all = Vec::new();
+        let (mut all, mut origins) = (Vec::new(), Vec::<&Call>::new());
         for &call in calls {
+            let known = origins.iter().position(|it| (it.level, it.dc) == (call.level, call.dc));
+            let origin = known.unwrap_or(origins.len());
+            origins.extend(known.is_none().then_some(call));
             for (index, &command) in call.commands.iter().enumerate() {
                 let reply = call.result.as_ref().ok().and_then(|replies| replies.get(index));
-                all.push(Event { call, index, command, reply });
+                all.push(Event { call, index, origin, command, reply });
             }
         }
         // A member's value does not identify its write.
         let reads = all.iter().filter(|it| it.command.data != DataType::Set);
         let reads = reads.filter(|it| it.call.commands.len() == 1);
         let witnesses = reads.filter_map(|it| Some((*it, it.read()?))).collect();
-        Self { all, table, witnesses }
+        let reach = |call: &&Call| {
+            let overlaps = origins.iter().map(|other| table.overlaps(call, other.level, other.dc));
+            (table.is_durable(call), overlaps.collect())
+        };
+        Self { all, table, reaches: origins.iter().map(reach).collect(), witnesses }
     }
 
     /// The commands that wrote, or may have written.
@@ -137,15 +149,21 @@ impl<'a, 'b> Events<'a, 'b> {
             return later.index > earlier.index;
         }
         let precedes = |it: &Event<'_>| {
+            let (is_durable, overlaps) = &self.reaches[it.origin];
             later.follows_in_session(it)
                 || it.reply.is_some()
                     && it.call.ended < call.began
-                    && self.table.is_durable(it.call)
-                    && (call.is_final || self.table.overlaps(it.call, call.level, call.dc))
+                    && *is_durable
+                    && (call.is_final || overlaps[later.origin])
         };
+        self.or_its_readers(earlier, precedes)
+    }
+
+    /// Whether `holds` is true of a command, or of a plain read that returned what it wrote.
+    fn or_its_readers(&self, event: &Event<'_>, holds: impl Fn(&Event<'_>) -> bool) -> bool {
         let was_read =
-            |part| self.witnesses.iter().any(|(by, all)| all.contains(&part) && precedes(by));
-        precedes(earlier) || earlier.written().is_some_and(was_read)
+            |part| self.witnesses.iter().any(|(by, all)| all.contains(&part) && holds(by));
+        holds(event) || event.written().is_some_and(was_read)
     }
 
     /// Whether the command assigns to the element of this write, and so replaces it if it sees it.
@@ -167,8 +185,10 @@ impl<'a, 'b> Events<'a, 'b> {
 
     /// Whether the acknowledged `event` has removed `write`, if it applies to its element.
     pub(super) fn must_replace(&self, event: &Event<'_>, write: &Event<'_>) -> bool {
-        let is_newer =
-            || event.follows_in_session(write) || !write.may_follow(event, self.table.skew);
+        let is_newer = || {
+            !write.may_follow(event, self.table.skew)
+                || self.or_its_readers(write, |it| event.follows_in_session(it))
+        };
         event.reply.is_some()
             && self.must_see(event, write)
             && (!self.is_by_timestamp(event) || is_newer())

@@ -1,1 +1,261 @@
+use meridian_service::Effect;
+use meridian_types::{ConflictPolicy, ConsistencyLevel as L, DcId, NodeId, TableId};
 
+use super::*;
+use crate::check::TableFacts;
+use crate::history::{Call, Command, DataType, Failure, Op, OpId, Reply, SessionId};
+
+use InvariantName::{Availability, Convergence, Liveness, Registers, Visibility};
+use Reply::{Applied, Done};
+
+const A: i64 = Op::value(0);
+const B: i64 = Op::value(1);
+const C: i64 = Op::value(2);
+const EU: DcId = DcId(1);
+const US: DcId = DcId(2);
+const TABLE: TableId = TableId(1);
+
+/// Builds the history of one string. Call `n` lasts from second `n` to 10 ms later.
+#[derive(Clone)]
+struct Script {
+    history: History,
+    /// Of the following calls.
+    place: (DcId, L),
+    session: Option<SessionId>,
+}
+
+fn script(policy: ConflictPolicy) -> Script {
+    let facts = TableFacts::new(policy, [(EU, 3), (US, 3)].into(), Micros::from_secs(5));
+    let history = History {
+        scenario: "test".to_owned(),
+        dcs: [(EU, "eu".to_owned()), (US, "us".to_owned())].into(),
+        nodes: [(NodeId(1), ("eu-1".to_owned(), EU)), (NodeId(2), ("us-1".to_owned(), US))].into(),
+        tables: [(TABLE, ("t".to_owned(), facts))].into(),
+        healed: Micros::from_secs(100),
+        converged: Some(Micros::from_secs(103)),
+        ..History::default()
+    };
+    Script { history, place: (EU, L::LocalQuorum), session: None }
+}
+
+fn values(all: &[i64]) -> Reply {
+    Reply::Elements(all.iter().map(|value| (0, *value)).collect())
+}
+
+impl Script {
+    fn at(&self, dc: DcId, level: L) -> Self {
+        Self { place: (dc, level), ..self.clone() }
+    }
+
+    fn in_session(&self, number: u32) -> Self {
+        Self { session: Some(SessionId(number)), ..self.clone() }
+    }
+
+    fn with(&self, change: impl FnOnce(&mut History)) -> Self {
+        let mut next = self.clone();
+        change(&mut next.history);
+        next
+    }
+
+    fn call(&self, op: Op, result: Result<Vec<Reply>, Failure>) -> Self {
+        let (number, (dc, level)) = (self.history.calls.len() as u64, self.place);
+        let (node, began) = (NodeId(if dc == EU { 1 } else { 2 }), Micros::from_secs(number));
+        let object = Object { table: TABLE, number: 0 };
+        let commands = vec![Command { key: 0, data: DataType::String, op }];
+        let call = Call::new(OpId(number), object, (node, dc), level, began, commands);
+        let (session, ended) = (self.session, began + Micros::from_millis(10));
+        self.with(|history| history.calls.push(Call { session, ended, result, ..call }))
+    }
+
+    fn then(&self, op: Op, reply: Reply) -> Self {
+        self.call(op, Ok(vec![reply]))
+    }
+
+    fn fails(&self, op: Op, effect: Effect) -> Self {
+        self.call(op, Err(Failure { effect, code: "timeout" }))
+    }
+
+    fn gets(&self, all: &[i64]) -> Self {
+        self.then(Op::Read, values(all))
+    }
+
+    fn ends_with(&self, all: &[i64]) -> Self {
+        let read = Self { session: None, ..self.at(US, L::One) }.gets(all);
+        read.with(|history| history.calls.last_mut().unwrap().is_final = true)
+    }
+
+    fn expecting(&self, sentence: &str) -> Self {
+        self.with(|history| history.expectations.push(sentence.parse().unwrap()))
+    }
+
+    /// Also checks that saving the history does not change the results.
+    fn judged(&self) -> Judgement {
+        let mut file = Vec::new();
+        self.history.write_jsonl(&mut file).unwrap();
+        let saved = judge(&History::read_jsonl(&mut file.as_slice()).unwrap());
+        let judgement = judge(&self.history);
+        let results = |it: &Judgement| -> Vec<_> {
+            it.checks.iter().map(|it| (it.title(), it.verdict.clone(), it.checked.times)).collect()
+        };
+        assert_eq!(results(&saved), results(&judgement));
+        judgement
+    }
+
+    fn violated(&self) -> Vec<InvariantName> {
+        self.judged().violations().map(|(_, violation)| violation.invariant).collect()
+    }
+
+    #[track_caller]
+    fn passes(&self) {
+        assert_eq!(self.judged().verdict, Verdict::Pass);
+    }
+
+    #[track_caller]
+    fn is_inconclusive(&self, why: &str) {
+        let verdict = self.judged().verdict;
+        assert!(matches!(&verdict, Verdict::Unknown(it) if it.contains(why)), "{verdict:?}");
+    }
+}
+
+fn written() -> Script {
+    script(ConflictPolicy::Siblings).then(Op::Assign(0, A), Done)
+}
+
+#[test]
+fn a_lost_update_is_proved_by_two_calls() {
+    let both = script(ConflictPolicy::Lww).then(Op::Update(1), Done);
+    let both = both.at(US, L::LocalQuorum).then(Op::Update(2), Done).gets(&[2]);
+    both.ends_with(&[3]).passes();
+    let judgement = both.ends_with(&[2]).judged();
+    let (check, violation) = judgement.violations().next().unwrap();
+    assert!(violation.what.starts_with("an acknowledged update is never lost"), "{violation}");
+    let proof: Vec<_> = check.proof.iter().map(|line| line.is_essential).collect();
+    assert_eq!(proof, [true, false, false, true]);
+}
+
+#[test]
+fn an_update_may_appear_unless_it_was_not_applied() {
+    let first = script(ConflictPolicy::Siblings).then(Op::Update(1), Done);
+    let unknown = first.fails(Op::Update(2), Effect::Unknown);
+    unknown.ends_with(&[1]).passes();
+    unknown.ends_with(&[3]).passes();
+    let refused = first.fails(Op::Update(2), Effect::NotApplied);
+    assert_eq!(refused.ends_with(&[3]).violated(), [Visibility]);
+}
+
+#[test]
+fn a_session_reads_its_own_writes_anywhere() {
+    let wrote = script(ConflictPolicy::Lww).in_session(1).at(EU, L::One);
+    let wrote = wrote.then(Op::Assign(0, A), Done).at(US, L::One);
+    assert_eq!(wrote.gets(&[A]).violated(), []);
+    assert_eq!(wrote.in_session(2).gets(&[]).violated(), []);
+    assert_eq!(wrote.gets(&[]).violated(), [Visibility]);
+    assert_eq!(wrote.then(Op::Delete, Done).gets(&[A]).violated(), [Visibility]);
+}
+
+#[test]
+fn the_reads_of_a_session_are_monotonic() {
+    let wrote = script(ConflictPolicy::Lww).then(Op::Assign(0, A), Done).at(US, L::One);
+    assert_eq!(wrote.gets(&[A]).gets(&[]).violated(), []);
+    assert_eq!(wrote.in_session(1).gets(&[]).gets(&[A]).violated(), []);
+    assert_eq!(wrote.in_session(1).gets(&[A]).gets(&[]).violated(), [Visibility]);
+}
+
+#[test]
+fn the_later_write_of_a_session_wins_despite_clock_skew() {
+    let twice = |script: Script| script.then(Op::Assign(0, A), Done).then(Op::Assign(0, B), Done);
+    twice(script(ConflictPolicy::Lww)).ends_with(&[A]).passes();
+    let in_session = twice(script(ConflictPolicy::Lww).in_session(1));
+    in_session.ends_with(&[B]).passes();
+    assert_eq!(in_session.ends_with(&[A]).violated(), [Visibility]);
+}
+
+#[test]
+fn a_write_of_a_session_follows_its_reads_despite_clock_skew() {
+    let other = script(ConflictPolicy::Lww).then(Op::Assign(0, A), Done).in_session(1);
+    other.then(Op::Assign(0, B), Done).ends_with(&[A]).passes();
+    let informed = other.gets(&[A]).then(Op::Assign(0, B), Done);
+    informed.ends_with(&[B]).passes();
+    assert_eq!(informed.ends_with(&[A]).violated(), [Visibility]);
+}
+
+#[test]
+fn compare_and_set_is_linearizable() {
+    let first = script(ConflictPolicy::Lww).at(EU, L::Serial).then(Op::Assign(0, A), Done);
+    let swapped = first.then(Op::CompareAndSet(A, B), Applied(true)).at(US, L::Serial);
+    swapped.then(Op::CompareAndSet(A, C), Applied(false)).ends_with(&[B]).passes();
+    assert!(swapped.then(Op::CompareAndSet(A, C), Applied(true)).violated().contains(&Registers));
+    assert_eq!(swapped.then(Op::CompareAndSet(B, C), Applied(false)).violated(), [Registers]);
+    let unknown = first.fails(Op::CompareAndSet(A, B), Effect::Unknown);
+    unknown.gets(&[A]).gets(&[B]).ends_with(&[B]).passes();
+    assert!(unknown.gets(&[B]).gets(&[A]).violated().contains(&Registers));
+}
+
+#[test]
+fn local_serial_in_two_datacenters_is_not_one_register() {
+    let wins = |script: Script, dc, value| {
+        script.at(dc, L::LocalSerial).then(Op::AssignIfAbsent(value), Reply::Existed(false))
+    };
+    let first = wins(script(ConflictPolicy::Lww), EU, A);
+    wins(first.clone(), US, B).ends_with(&[B]).passes();
+    assert!(wins(first, EU, B).violated().contains(&Registers));
+}
+
+#[test]
+fn final_reads_must_agree_unless_the_key_expires_between_them() {
+    let unknown = written().fails(Op::Assign(0, B), Effect::Unknown);
+    unknown.ends_with(&[A, B]).ends_with(&[A, B]).passes();
+    assert_eq!(unknown.ends_with(&[A, B]).ends_with(&[A]).violated(), [Convergence]);
+    let expiring = |at| written().fails(Op::AssignUntil(B, Micros::from_secs(at)), Effect::Unknown);
+    expiring(3).ends_with(&[A, B]).ends_with(&[A]).passes();
+    assert_eq!(expiring(60).ends_with(&[A, B]).ends_with(&[A]).violated(), [Convergence]);
+}
+
+#[test]
+fn a_run_fails_if_it_does_not_converge_or_a_node_crashes() {
+    let good = written().ends_with(&[A]);
+    assert_eq!(good.with(|it| it.converged = None).violated(), [Convergence]);
+    let crash = (Micros::ZERO, "eu-1 exited".to_owned());
+    assert_eq!(good.with(|it| it.crashes.push(crash)).violated(), [Liveness]);
+}
+
+#[test]
+fn a_history_that_proves_nothing_is_inconclusive() {
+    script(ConflictPolicy::Lww).ends_with(&[]).is_inconclusive("no acknowledged write");
+    written().is_inconclusive("no successful final read");
+    let refused = (0..OFTEN).fold(written(), |it, _| it.fails(Op::Delete, Effect::NotApplied));
+    refused.ends_with(&[A]).is_inconclusive("attempts at DEL");
+    let long = (0..200).fold(written(), |it, _| it.gets(&[A]));
+    long.ends_with(&[A]).is_inconclusive("more than 200 calls");
+}
+
+#[test]
+fn an_interrupted_run_can_fail_but_not_pass() {
+    let interrupted =
+        written().with(|it| (it.incomplete, it.converged) = (Some("Ctrl-C".to_owned()), None));
+    interrupted.gets(&[A]).is_inconclusive("Ctrl-C");
+    assert!(matches!(interrupted.gets(&[]).judged().verdict, Verdict::Fail(_)));
+}
+
+#[test]
+fn expectations_hold_in_each_datacenter_separately() {
+    let eu = written().gets(&[A]).gets(&[A]).fails(Op::Read, Effect::NotApplied);
+    let run = eu.at(US, L::LocalQuorum).gets(&[A]).ends_with(&[A]);
+    for met in [
+        "LOCAL_QUORUM stays 75% available in every DC",
+        "LOCAL_QUORUM stays 100% available in us",
+        "LOCAL_QUORUM p99 stays under 11ms",
+        "converges within 3s",
+    ] {
+        run.expecting(met).passes();
+    }
+    for (unmet, invariant) in [
+        ("LOCAL_QUORUM stays 75.01% available in every DC", Availability),
+        ("LOCAL_QUORUM p50 stays under 10ms in us", Availability),
+        ("converges within 2999ms", Convergence),
+    ] {
+        assert_eq!(run.expecting(unmet).violated(), [invariant], "{unmet}");
+    }
+    run.expecting("ONE stays 1% available").is_inconclusive("no request in eu");
+    run.expecting("ONE stays 1% available in mars").is_inconclusive("no datacenter `mars`");
+}

@@ -54,6 +54,8 @@ struct Header {
     seed: u64,
     #[serde(default)]
     source: String,
+    #[serde(default)]
+    ready_us: u64,
     /// The nodes of each datacenter.
     dcs: BTreeMap<String, Vec<String>>,
     tables: BTreeMap<String, TableLine>,
@@ -194,6 +196,7 @@ impl History {
             scenario: self.scenario.clone(),
             seed: self.seed,
             source: self.source.clone(),
+            ready_us: self.ready.0,
             dcs: self.dcs.iter().map(|(dc, name)| (name.clone(), nodes_in(*dc))).collect(),
             tables: self.tables.values().map(table).collect(),
             invariants: self.invariants.clone(),
@@ -294,13 +297,15 @@ impl Reader {
     }
 
     fn add_header(&mut self, header: Header) -> Result<(), String> {
-        let Header { version, scenario, seed, source, dcs, tables, invariants, expect } = header;
+        let Header { version, scenario, seed, source, dcs, tables, invariants, expect, .. } =
+            header;
         if version != VERSION {
             return Err(format!("the format has version {version}; this build reads {VERSION}"));
         }
         let expectations = expect;
         let mut history =
             History { scenario, seed, source, invariants, expectations, ..History::default() };
+        history.ready = Micros(header.ready_us);
         if dcs.len() > usize::from(u8::MAX) {
             return Err(format!("there are more than {} datacenters", u8::MAX));
         }

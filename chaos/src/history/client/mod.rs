@@ -51,6 +51,8 @@ pub struct History {
     pub faults: Vec<FaultWindow>,
     /// Measurements of the replication lag.
     pub lag: Vec<LagSample>,
+    /// When the cluster had started. Earlier requests are checked, but not measured.
+    pub ready: Micros,
     /// When the clients had stopped and the last fault had ended.
     pub healed: Micros,
     /// When the replicas agreed after that; `None` if they did not in the time allowed.
@@ -77,14 +79,14 @@ impl History {
         }
     }
 
-    /// The timing and outcome of every request of the workload. Final reads are not part of it.
+    /// The timing and outcome of every request once the cluster was ready, except final reads.
     pub fn traffic(&self) -> impl Iterator<Item = Request> {
         let calls = self.calls.iter().filter(|call| !call.is_final).map(|call| {
             let Call { node, dc, level, began, ended, .. } = *call;
             let failure = call.result.as_ref().err().copied();
             Request { kind: call.kind(), node, dc, level, began, ended, failure }
         });
-        calls.chain(self.requests.iter().copied())
+        calls.chain(self.requests.iter().copied()).filter(|request| request.began >= self.ready)
     }
 
     /// How long the replicas took to agree after the last fault.

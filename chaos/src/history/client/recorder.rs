@@ -77,6 +77,10 @@ impl Recorder {
             }
             What::Returned { attempt, answer } => self.complete(attempt, at, failure(&answer)),
             What::Abandoned { attempt } => self.complete(attempt, at, Some(Failure::NO_REPLY)),
+            // Simulated clients do not wait for the nodes' first start.
+            What::Recovered { .. } if self.history.faults.iter().all(|it| at < it.began) => {
+                self.history.ready = at;
+            }
             What::Sampled(sample) => {
                 self.compare_replicas(at, &sample);
                 self.measure_lag(at, &sample);
