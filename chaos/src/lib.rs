@@ -4,7 +4,7 @@
 //! their links slow, jittery or cut ([`LinkProxies`]), without root or kernel modules. `meridian
 //! dev` routes every link between datacenters through them. And a simulated world:
 //! whole nodes ([`world`]) on time, chance, tasks, disks and links that are the same for the same
-//! seed ([`sim`]).
+//! seed ([`sim`]). [`live`] runs the same scenarios on real processes.
 //!
 //! Knows: links, and what may happen to them.
 //! Must not know: what is said over them.

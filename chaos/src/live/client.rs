@@ -73,7 +73,8 @@ impl Client<'_> {
             if failure.code == "siblings" {
                 return;
             }
-            let was_not_sent = failure == NOT_REACHED || failure.code == "stopping" && !call.may_have_run();
+            let was_not_sent =
+                failure == NOT_REACHED || failure.code == "stopping" && !call.may_have_run();
             tried.push(self.node.id);
             let mut others = self.run.members(Some(self.node.dc));
             others.retain(|other| !tried.contains(&other.id));

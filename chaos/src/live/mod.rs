@@ -87,7 +87,7 @@ impl Start {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A fault was injected or healed.
+    /// A fault is being injected, or has been healed.
     Fault {
         /// The fault and its targets.
         text: String,

@@ -110,23 +110,26 @@ impl Run {
             return;
         }
         let text = planned.fault.text(self.scenario.shape.topology());
-        let inject = async |edge, verb| match injector.inject(planned, edge).await {
-            Ok(()) => report(self.now(), Event::Fault { text: text.clone(), edge }),
-            Err(why) => self.abort(format!("cannot {verb} fault `{text}`: {why}")),
+        let inject = async |edge, verb| {
+            let result = injector.inject(planned, edge).await;
+            result.map_err(|why| self.abort(format!("cannot {verb} fault `{text}`: {why}"))).is_ok()
         };
         let began = self.now();
+        report(began, Event::Fault { text: text.clone(), edge: Edge::Begin });
         inject(Edge::Begin, "inject").await;
-        if let Fault::Node { node, what } = &planned.fault {
-            match what {
-                NodeFault::Join {} => drop(self.absent.lock().remove(node)),
-                NodeFault::Leave {} | NodeFault::Remove {} => {
-                    drop(self.absent.lock().insert(*node))
-                }
-                _ => {}
+        match planned.fault {
+            Fault::Node { node, what: NodeFault::Join {} } => {
+                self.absent.lock().remove(&node);
             }
+            Fault::Node { node, what: NodeFault::Leave {} | NodeFault::Remove {} } => {
+                self.absent.lock().insert(node);
+            }
+            _ => {}
         }
         self.wait_until(planned.until).await;
-        inject(Edge::End, "heal").await;
+        if inject(Edge::End, "heal").await {
+            report(self.now(), Event::Fault { text: text.clone(), edge: Edge::End });
+        }
         let (id, kind, ended) = (planned.id, planned.fault.kind().to_owned(), self.now());
         self.history.lock().faults.push(FaultWindow { id, kind, text, began, ended });
     }

@@ -306,3 +306,30 @@ async fn a_dead_target_ends_the_connection() {
     let end = timeout(PATIENCE, us.read_u8()).await.unwrap();
     assert!(end.is_err());
 }
+
+#[test]
+fn a_bandwidth_limit_delays_bytes_until_it_is_lifted() {
+    run(async {
+        let Pair { mut client, mut target, forward, .. } = pair(slow(0, 0), slow(0, 0), 1);
+        forward.limit(1);
+        client.write_all(&[7; 10_000]).await.unwrap();
+        let mut got = [0; 10_000];
+        assert!(timeout(HOUR, target.read_exact(&mut got)).await.is_err());
+        forward.limit(0);
+        timeout(PATIENCE, target.read_exact(&mut got)).await.unwrap().unwrap();
+        assert_eq!(got, [7; 10_000]);
+    });
+}
+
+#[test]
+fn a_reset_closes_both_ends() {
+    run(async {
+        let Pair { mut client, mut target, forward, .. } = pair(slow(0, 0), slow(0, 0), 1);
+        client.write_all(b"x").await.unwrap();
+        assert_eq!(target.read_u8().await.unwrap(), b'x');
+        forward.reset();
+        for end in [&mut client, &mut target] {
+            assert_eq!(timeout(PATIENCE, end.read(&mut [0])).await.unwrap().unwrap(), 0);
+        }
+    });
+}

@@ -7,6 +7,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("anti-entropy-alone", include_str!("../../scenarios/anti-entropy-alone.toml")),
     ("any-intents", include_str!("../../scenarios/any-intents.toml")),
     ("calm", include_str!("../../scenarios/calm.toml")),
+    ("commands-clients", include_str!("../../scenarios/commands-clients.toml")),
     ("commands-crash", include_str!("../../scenarios/commands-crash.toml")),
     ("commands-expiry", include_str!("../../scenarios/commands-expiry.toml")),
     ("commands-failover", include_str!("../../scenarios/commands-failover.toml")),
@@ -69,6 +70,8 @@ const SHIPPED: &[(&str, &str)] = &[
 
 /// Scenarios for `meridian chaos run`. They take minutes of real time, so CI does not run them all.
 const EXPERIMENTS: &[(&str, &str)] = &[
+    ("damage", include_str!("../../experiments/damage.toml")),
+    ("kills", include_str!("../../experiments/kills.toml")),
     ("lost-updates", include_str!("../../experiments/lost-updates.toml")),
     ("network", include_str!("../../experiments/network.toml")),
     ("partition", include_str!("../../experiments/partition.toml")),

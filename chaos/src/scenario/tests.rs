@@ -160,3 +160,49 @@ fn every_kind_of_fault_reads_back_as_it_was_written() {
     let slow = WayFault::Slow { by: Micros::from_millis(400), jitter: Micros::from_millis(300) };
     assert!(scenario.faults.iter().any(|line| line.kind == FaultKind::Ways(slow.clone())));
 }
+
+#[test]
+fn every_experiment_can_run_on_local_processes() {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("experiments");
+    assert_eq!(std::fs::read_dir(folder).unwrap().count(), experiments().len());
+    for name in experiments() {
+        let scenario = Scenario::parse_for(source(name).unwrap(), &Mode::Local, None).unwrap();
+        assert_eq!(scenario.name, name);
+        assert_eq!(scenario.command_mix(), scenario.workload.mix, "{name}");
+    }
+}
+
+#[test]
+fn a_mistake_is_reported_with_its_line() {
+    let good = "[[fault]]\nat = \"1s\"\nnode = \"us-1\"\nkind = \"kill\"\n";
+    for (text, culprit) in [
+        (small(&format!("{good}{}", good.replace("us-1", "us-9"))), "us-9"),
+        (small(&format!("{good}{}", good.replace("kill", "lose-row"))), "lose-row"),
+        (small("[[table]]\nname = \"Not valid\""), "Not valid"),
+        (small("hop_percent = 101"), "101"),
+        (small("[nemesis]\nfaults = 1\nkinds = [\"crash\"]"), "crash"),
+        (small("").replace("\"5s\"", "\"0s\""), "sim = "),
+    ] {
+        let mistake = Scenario::parse_for(&text, &Mode::Local, None).unwrap_err();
+        let line = text.lines().position(|line| line.contains(culprit)).unwrap() + 1;
+        assert_eq!(mistake.line, Some(line), "{mistake}");
+    }
+}
+
+#[test]
+fn a_nemesis_draws_only_what_its_mode_can_inject() {
+    let mode = Mode::External(["kill", "remove"].map(str::to_owned).into());
+    let scenario = Scenario::parse_for(&small("[nemesis]\nfaults = 5"), &mode, None).unwrap();
+    assert_eq!(scenario.nemesis.unwrap().kinds, ["kill".to_owned()].into());
+}
+
+#[test]
+fn a_staggered_fault_visits_the_nodes_of_a_rack_in_turn() {
+    let line = "[[fault]]\nat = \"1s\"\nstagger = \"1s\"\nnode = \"*/@b\"\nkind = \"stop\"";
+    let scenario = Scenario::parse(&small(line)).unwrap();
+    let schedule = crate::schedule::Schedule::drawn(&scenario, 1).unwrap();
+    let topology = scenario.shape.topology();
+    let faults =
+        schedule.planned().iter().map(|it| format!("{} {}", it.at, it.fault.text(topology)));
+    assert_eq!(faults.collect::<Vec<_>>(), ["1s us-2 stop", "2s eu-2 stop", "3s ap-2 stop"]);
+}

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod chaos_reports;
+mod chaos_run;
 mod cli;
 mod clocks;
 mod conditions;

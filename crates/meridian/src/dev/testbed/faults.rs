@@ -103,6 +103,7 @@ impl Testbed {
         if tables.is_empty() {
             flushed.context("cannot flush the node")?;
         }
+        *self.exits.lock().flipped.entry(node.info.name.clone()).or_default() += bits;
         let mut draw = Streams::new(chance).draw(Purpose::Disk(node.info.id));
         for _ in 0..bits {
             let path = draw.pick(&tables).context("the node has no SSTable")?;

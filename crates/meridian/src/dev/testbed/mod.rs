@@ -38,6 +38,9 @@ const EXIT_PATIENCE: Duration = Duration::from_secs(60);
 /// Exits that wait to be recorded.
 const WAITING_ENDS: usize = 64;
 
+/// Nodes are no longer restarted after this many crashes.
+const MAX_CRASHES: usize = 10;
+
 /// How to start the nodes.
 pub(crate) struct Settings<'a> {
     /// An empty directory.
@@ -79,6 +82,8 @@ struct State {
 struct Exits {
     /// Nodes that were told to exit and have not yet.
     expected: BTreeSet<String>,
+    /// Bits that were flipped in each node's files. A node exits when it finds a corrupt SSTable.
+    flipped: BTreeMap<String, u32>,
     unexpected: Vec<(Instant, String)>,
 }
 
@@ -97,6 +102,8 @@ pub(crate) struct Testbed {
     pub(crate) password: Option<String>,
     ended: mpsc::Sender<Ended>,
     exits: Arc<Mutex<Exits>>,
+    /// Nodes that exited by themselves and should be started again.
+    restarts: tokio::sync::Mutex<mpsc::Receiver<String>>,
     undo: Mutex<BTreeMap<FaultId, Undo>>,
     /// Nodes that were killed for good.
     dead: Mutex<BTreeSet<String>>,
@@ -147,7 +154,8 @@ impl Testbed {
         }
         let (ended, receiver) = mpsc::channel(WAITING_ENDS);
         let exits = Arc::<Mutex<Exits>>::default();
-        tokio::spawn(record_exits(receiver, Arc::clone(&exits)));
+        let (restart, restarts) = mpsc::channel(WAITING_ENDS);
+        tokio::spawn(record_exits(receiver, Arc::clone(&exits), restart));
         Ok(Self {
             folder,
             scenario: Arc::clone(scenario),
@@ -156,6 +164,7 @@ impl Testbed {
             password,
             ended,
             exits,
+            restarts: restarts.into(),
             undo: Mutex::default(),
             dead: Mutex::default(),
             interrupt: settings.interrupt,
@@ -174,6 +183,21 @@ impl Testbed {
             }
         }
         Ok(())
+    }
+
+    /// Restarts the nodes that exit by themselves, as a service manager would. Returns only if it
+    /// cannot.
+    pub(crate) async fn supervise(&self, restarting: impl Fn(&str)) -> anyhow::Error {
+        let mut restarts = self.restarts.lock().await;
+        while let Some(name) = restarts.recv().await {
+            let Some(node) = self.nodes.values().find(|it| it.info.name == name) else { continue };
+            restarting(&name);
+            node.state.lock().await.process.take_if(|process| *process.ended.borrow());
+            if let Err(error) = self.start_node(node).await {
+                return error;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Kills all nodes and waits until they have exited.
@@ -251,12 +275,27 @@ fn newcomers(schedule: &Schedule) -> BTreeSet<NodeId> {
     joins.collect()
 }
 
-async fn record_exits(mut ended: mpsc::Receiver<Ended>, exits: Arc<Mutex<Exits>>) {
+async fn record_exits(
+    mut ended: mpsc::Receiver<Ended>,
+    exits: Arc<Mutex<Exits>>,
+    restart: mpsc::Sender<String>,
+) {
     while let Some(Ended { name, how, tail }) = ended.recv().await {
         let mut exits = exits.lock();
-        if !exits.expected.remove(&name) {
-            let text = format!("{name} exited ({how}); last log lines:\n{}", tail.join("\n"));
-            exits.unexpected.push((Instant::now(), text));
+        if exits.expected.remove(&name) {
+            continue;
+        }
+        let found_damage = tail.last().is_some_and(|line| line.contains("is corrupt"));
+        match exits.flipped.get_mut(&name).filter(|bits| found_damage && **bits > 0) {
+            Some(bits) => *bits -= 1,
+            None => {
+                let text = format!("{name} exited ({how}); last log lines:\n{}", tail.join("\n"));
+                exits.unexpected.push((Instant::now(), text));
+            }
+        }
+        if exits.unexpected.len() <= MAX_CRASHES {
+            // A node that is not restarted fails the convergence check.
+            let _ = restart.try_send(name);
         }
     }
 }

@@ -163,7 +163,12 @@ impl Runner<'_> {
         let experiment = self.experiment(&addresses, testbed.password.clone(), KEYSPACE, skew)?;
         self.unless_interrupted(testbed.start()).await?;
         self.create_tables(&experiment).await?;
-        let (mut history, start) = self.record(&experiment, &addresses, testbed).await?;
+        let restarting =
+            |name: &str| self.output.note(format_args!("{name} exited; restarting it"));
+        let (mut history, start) = tokio::select! {
+            recorded = self.record(&experiment, &addresses, testbed) => recorded?,
+            error = testbed.supervise(restarting) => return Err(error.into()),
+        };
         let crashes = testbed.crashes().into_iter();
         history.crashes.extend(crashes.map(|(instant, what)| (start.at(instant), what)));
         Ok(history)

@@ -1,0 +1,224 @@
+//! `meridian chaos run` on real processes, and the link faults of `meridian dev`.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use meridian_client::{Client, ClientOptions};
+use meridian_tests::{Cluster, binary, eventually};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// A scenario on one node. Tests append tables, a mix and faults.
+const ONE_NODE: &str = r#"name = "test"
+about = "one node"
+shape = "one-node"
+vnodes = 4
+sim = "4s"
+heal = "120s"
+[workload]
+clients = 8
+keys = 1
+pause = "10ms"
+deadline = "30s"
+"#;
+
+const STRINGS: &str = "mix = { string-commands = 1 }\n[[table]]\nname = 't'\npolicy = 'typed'\n";
+
+/// The working directory of a run, which also holds its temporary files.
+struct Workspace(TempDir);
+
+struct Ended {
+    code: i32,
+    /// The JSON answer, or null.
+    answer: Value,
+    text: String,
+}
+
+impl Workspace {
+    fn with_scenario(rest: &str) -> Self {
+        let workspace = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(workspace.0.path().join("tmp")).unwrap();
+        workspace.write("test.toml", &format!("{ONE_NODE}{rest}"));
+        workspace
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.0.path().join(name)).unwrap_or_default()
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(binary().unwrap());
+        command.args(arguments).current_dir(self.0.path()).stdin(Stdio::null());
+        command.env("TMPDIR", self.0.path().join("tmp"));
+        command
+    }
+
+    fn chaos(&self, arguments: &[&str]) -> Ended {
+        let output = self.command(&[&["--json", "chaos"], arguments].concat()).output().unwrap();
+        let answer = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(self.is_clean(), "{text}");
+        Ended { code: output.status.code().unwrap(), answer, text }
+    }
+
+    fn is_clean(&self) -> bool {
+        fs::read_dir(self.0.path().join("tmp")).unwrap().next().is_none()
+    }
+}
+
+impl Ended {
+    fn check(&self, name: &str, table: &str) -> &Value {
+        let mut checks = self.answer["checks"].as_array().into_iter().flatten();
+        let found =
+            checks.find(|it| it["name"] == name && it["table"].as_str().unwrap_or("") == table);
+        found.unwrap_or_else(|| panic!("no check `{name}` of `{table}`: {}", self.text))
+    }
+}
+
+#[test]
+fn three_nodes_pass_a_partition_a_kill_and_a_pause() {
+    let workspace = Workspace::with_scenario("");
+    let ended = workspace.chaos(&["run", "smoke", "--history", "h.jsonl", "--report", "r.html"]);
+    assert_eq!(ended.code, 0, "{}", ended.text);
+    assert!(ended.check("visibility", "typed")["checked"].as_u64() > Some(0));
+    for fault in ["local-2,local-3 cut", "local-2 kill", "local-3 pause"] {
+        assert!(workspace.read("r.html").contains(fault), "{fault}");
+    }
+    assert_eq!(workspace.chaos(&["check", "h.jsonl"]).answer, ended.answer);
+}
+
+#[test]
+fn read_modify_write_loses_updates_on_an_lww_table_only() {
+    let workspace = Workspace::with_scenario(
+        "mix = { lww-read-modify-write = 1, read-modify-write = 1 }\n\
+         rate = 100000\n\
+         [[table]]\nname = 'lww'\npolicy = 'lww'\n\
+         [[table]]\nname = 'siblings'\npolicy = 'siblings'\n",
+    );
+    let ended = workspace.chaos(&["run", "test.toml"]);
+    assert_eq!(ended.code, 1, "{}", ended.text);
+    assert_eq!(ended.check("visibility", "lww")["verdict"], "fail");
+    assert_eq!(ended.check("visibility", "siblings")["verdict"], "pass");
+}
+
+#[test]
+fn a_fault_that_a_mode_cannot_inject_is_refused_with_its_line() {
+    let workspace = Workspace::with_scenario(&format!(
+        "{STRINGS}[[fault]]\nat = '1s'\nnode = '*'\nkind = 'kill'\n\
+         [[fault]]\nat = '2s'\nnode = '*'\nkind = 'slow-disk'\nby = '1s'\n"
+    ));
+    let ended = workspace.chaos(&["run", "test.toml"]);
+    assert_eq!(ended.code, 1);
+    assert!(ended.text.contains("test.toml: line 23") && ended.text.contains("is slow-disk"));
+    let ended = workspace.chaos(&["sim", "--scenario", "network"]);
+    assert!(ended.code == 1 && ended.text.contains("is reset"), "{}", ended.text);
+}
+
+#[tokio::test]
+async fn an_interrupt_is_inconclusive_and_leaves_nothing_behind() {
+    let pause = "[[fault]]\nat = '0s'\nfor = '10m'\nnode = '*'\nkind = 'pause'\n";
+    let workspace = Workspace::with_scenario("");
+    let long = ONE_NODE.replace("\"4s\"", "\"10m\"").replace("\"30s\"", "\"2s\"");
+    workspace.write("test.toml", &format!("{long}{STRINGS}{pause}"));
+    let log = fs::File::create(workspace.0.path().join("log")).unwrap();
+    let application = "echo $CHAOS_GRPC > address; exec tail -f /dev/null";
+    let mut command =
+        workspace.command(&["chaos", "run", "test.toml", "--", "sh", "-c", application]);
+    let mut run = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
+    let paused = eventually("the node is paused", || async {
+        workspace.read("log").contains("fault: local-1 pause")
+            && !workspace.read("address").is_empty()
+    })
+    .await;
+    kill_process(Pid::from_child(&run), Signal::INT).unwrap();
+    assert_eq!(run.wait().unwrap().code(), Some(2), "{}", workspace.read("log"));
+    paused.unwrap();
+    assert!(workspace.is_clean() && workspace.read("log").contains("ended: local-1 pause"));
+}
+
+#[tokio::test]
+async fn a_users_cluster_is_tested_with_their_commands_and_application() {
+    let cluster = Cluster::start("one-node").await.unwrap();
+    let node = cluster.nodes().unwrap().remove(0);
+    let fault = "[[fault]]\nat = '1s'\nfor = '500ms'\nnode = 'local-1'\nkind = 'pause'\n";
+    let workspace = Workspace::with_scenario(&format!("{STRINGS}{fault}"));
+    let dev = |verb| {
+        let (program, data) = (binary().unwrap(), cluster.folder().display());
+        format!("'{} dev {verb} $CHAOS_NODE --data {data}'", program.display())
+    };
+    let file = format!(
+        "keyspace = 'trial'\nreplication = {{ local = 1 }}\n\
+         [[node]]\nname = 'local-1'\ndatacenter = 'local'\ngrpc = '{}'\nresp = '{}'\n\
+         [faults.pause]\nbegin = {}\nend = {}\n",
+        node.grpc,
+        node.resp,
+        dev("pause"),
+        dev("resume")
+    );
+    workspace.write("cluster.toml", &file);
+    let application = ["--", "sh", "-c", "echo $CHAOS_RESP_LOCAL > seen; exit 3"];
+    let run = ["run", "test.toml", "--cluster", "cluster.toml"];
+    let ended = workspace.chaos(&[&run[..], &application].concat());
+    assert!(ended.text.contains("local-1 paused") && ended.text.contains("local-1 resumed"));
+    assert_eq!(ended.check("visibility", "t")["verdict"], "pass");
+    assert_eq!(workspace.read("seen").trim(), node.resp);
+    assert!(ended.code == 1 && ended.text.contains("the application failed (exit status: 3)"));
+
+    let client = Client::connect(ClientOptions::new([node.grpc])).await.unwrap();
+    let (keyspaces, tables) = client.list_tables().await.unwrap();
+    let own = keyspaces.iter().find(|keyspace| keyspace.name == "trial").unwrap();
+    assert!(tables.iter().all(|table| table.keyspace != own.id), "{tables:?}");
+
+    workspace.write("cluster.toml", &file.replace("faults.pause", "faults.kill"));
+    assert!(workspace.chaos(&run).text.contains("is pause; allowed"));
+    workspace
+        .write("cluster.toml", &file.replace("local = 1", "eu = 1").replace("'local'", "'eu'"));
+    assert!(workspace.chaos(&run).text.contains("leads to local-1 in local"));
+}
+
+#[test]
+fn a_users_merge_function_is_tested_in_both_modes() {
+    let table = "[[table]]\nname = 't'\nmerge = { function = 'f.wat', samples = 'samples' }\n";
+    let workspace = Workspace::with_scenario(&format!("mix = {{ merge-commands = 1 }}\n{table}"));
+    fs::create_dir(workspace.0.path().join("samples")).unwrap();
+    for (number, sample) in ["1 Oslo", "2 Bern", "2 Rome", "3 Lima", "3 Kyiv"].iter().enumerate() {
+        workspace.write(&format!("samples/{number}"), sample);
+    }
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/merge");
+    let simulate = ["sim", "--scenario", "test.toml", "--until", "500ms"];
+    workspace.write("f.wat", &fs::read_to_string(examples.join("newest.wat")).unwrap());
+    let ended = workspace.chaos(&simulate);
+    assert!(ended.code == 0 && ended.answer["checked"]["visibility"]["times"].as_u64() > Some(0));
+    let ended = workspace.chaos(&["run", "test.toml"]);
+    assert_eq!(ended.check("visibility", "t")["verdict"], "pass", "{}", ended.text);
+
+    workspace.write("f.wat", &fs::read_to_string(examples.join("newest-wrong.wat")).unwrap());
+    let ended = workspace.chaos(&simulate);
+    assert!(ended.code == 1 && ended.text.contains("visibility"), "{}", ended.text);
+}
+
+#[tokio::test]
+async fn dev_shows_link_faults_until_they_are_healed() {
+    let cluster = Cluster::start("two-dc-uneven").await.unwrap();
+    let dev = |arguments: &[&str]| cluster.meridian(&[&["dev"], arguments].concat()).unwrap();
+    dev(&["slow", "main", "spare", "--by", "70ms", "--one-way"]);
+    dev(&["lossy", "main/@a", "spare", "--percent", "5"]);
+    dev(&["narrow", "spare-1", "main", "--bytes-per-second", "100000"]);
+    dev(&["partition", "main-1", "spare-2", "--flap", "1s"]);
+    dev(&["reset", "main", "*"]);
+    let faults = [
+        "main -> spare slow (by 70ms, ± 0s)",
+        "main-1,main-2 <-> spare lossy (50000 ppm)",
+        "spare-1 <-> main narrow (100000 B/s)",
+        "main-1 <-> spare-2 cut (flapping)",
+    ];
+    assert_eq!(dev(&["status"])["faults"], Value::from(faults.to_vec()));
+    dev(&["heal", "--wait"]);
+    assert_eq!(dev(&["status"])["faults"], Value::Array(Vec::new()));
+}
