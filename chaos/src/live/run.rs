@@ -16,7 +16,7 @@ use super::remote::Remote;
 use super::{Event, Experiment, Injector, Start, client, converge, lag};
 use crate::check::TableFacts;
 use crate::fault::{Edge, Fault, NodeFault};
-use crate::history::{Call, FaultWindow, History};
+use crate::history::{Call, FaultId, FaultWindow, History};
 use crate::scenario::Scenario;
 use crate::schedule::{Planned, newcomers};
 use crate::sim::{Micros, Purpose, Streams};
@@ -39,6 +39,10 @@ pub(super) struct Run {
     absent: Mutex<BTreeSet<NodeId>>,
     /// True once clients must stop and active faults must end.
     stop: watch::Sender<bool>,
+    /// The planned window of each fault that has not ended.
+    pending: watch::Sender<BTreeMap<FaultId, (Micros, Micros)>>,
+    /// How far the run is behind its schedule, because restarts and topology changes take time.
+    delay: Mutex<Micros>,
     succeeded: AtomicU64,
     failed: AtomicU64,
 }
@@ -47,6 +51,7 @@ impl Run {
     fn new(experiment: &Experiment, start: Start) -> Self {
         let Experiment { scenario, seed, tables, skew, .. } = experiment;
         let mut history = History::new(scenario, *seed);
+        let planned = experiment.schedule.planned().iter();
         let replicas = scenario.shape.replication().iter();
         let replicas: BTreeMap<_, _> = replicas.map(|(dc, n)| (dc, usize::from(n))).collect();
         for table in tables {
@@ -62,6 +67,8 @@ impl Run {
             nodes: experiment.nodes.clone(),
             absent: Mutex::new(newcomers(scenario, *seed)),
             stop: watch::Sender::new(false),
+            pending: watch::Sender::new(planned.map(|it| (it.id, (it.at, it.until))).collect()),
+            delay: Mutex::default(),
             succeeded: AtomicU64::new(0),
             failed: AtomicU64::new(0),
         }
@@ -105,10 +112,21 @@ impl Run {
         self.stop.send_replace(true);
     }
 
-    async fn fault(&self, planned: &Planned, injector: &dyn Injector, report: Report<'_>) {
-        if !self.wait_until(planned.at).await {
-            return;
+    /// Waits until a time of the schedule. Faults that should have ended before it postpone it, so
+    /// that a slow machine does not make faults overlap. Returns the delay, or `None` on a stop.
+    async fn wait_for_turn(&self, at: Micros) -> Option<Micros> {
+        let (mut pending, mut stop) = (self.pending.subscribe(), self.stop.subscribe());
+        let is_earlier = |&(begins, ends): &(Micros, Micros)| begins < at && ends <= at;
+        tokio::select! {
+            _ = pending.wait_for(|pending| !pending.values().any(is_earlier)) => {}
+            _ = stop.wait_for(|stop| *stop) => {}
         }
+        let delay = *self.delay.lock();
+        self.wait_until(at + delay).await.then_some(delay)
+    }
+
+    async fn fault(&self, planned: &Planned, injector: &dyn Injector, report: Report<'_>) {
+        let Some(delay) = self.wait_for_turn(planned.at).await else { return };
         let text = planned.fault.text(self.scenario.shape.topology());
         let inject = async |edge, verb| {
             let result = injector.inject(planned, edge).await;
@@ -126,12 +144,17 @@ impl Run {
             }
             _ => {}
         }
-        self.wait_until(planned.until).await;
+        self.wait_until(planned.until + delay).await;
         if inject(Edge::End, "heal").await {
             report(self.now(), Event::Fault { text: text.clone(), edge: Edge::End });
         }
         let (id, kind, ended) = (planned.id, planned.fault.kind().to_owned(), self.now());
         self.history.lock().faults.push(FaultWindow { id, kind, text, began, ended });
+        let mut delay = self.delay.lock();
+        *delay = (*delay).max(ended - planned.until);
+        self.pending.send_modify(|pending| {
+            pending.remove(&id);
+        });
     }
 
     async fn report_calls(&self, report: Report<'_>) {
@@ -174,7 +197,7 @@ pub(super) async fn run(
         let faults = experiment.schedule.planned().iter();
         let faults = join_all(faults.map(|planned| run.fault(planned, injector, report)));
         tokio::select! {
-            _ = async { tokio::join!(faults, run.wait_until(run.scenario.sim)) } => {}
+            _ = async { tokio::join!(faults, run.wait_for_turn(run.scenario.sim)) } => {}
             () = run.report_calls(report) => {}
         }
         run.stop.send_replace(true);

@@ -42,6 +42,7 @@ impl Progress {
             }
             Event::Calls { succeeded, failed } => {
                 let text = format!("{succeeded} calls succeeded, {failed} failed");
+                self.bar.set_length(self.bar.length().unwrap_or(0).max(seconds));
                 self.bar.set_position(seconds);
                 self.bar.set_message(text.clone());
                 if !self.bar.is_hidden() || seconds == 0 || seconds % LINE_EVERY != 0 {
