@@ -95,6 +95,9 @@ impl Page<'_> {
         let title = check.title();
         writeln!(self.out, r#"<section class="violation"><h2>Failed: {}</h2>"#, Escaped(&title))?;
         if check.proof.is_empty() {
+            if !what.contains(&check.detail) {
+                writeln!(self.out, "<p>{}</p>", Escaped(&check.detail))?;
+            }
             return writeln!(self.out, "<pre>{}</pre></section>", Escaped(what));
         }
         writeln!(self.out, "<p>{}. The first case:</p>", Escaped(&check.detail))?;

@@ -9,6 +9,9 @@ use crate::check::percentile;
 use crate::history::History;
 use crate::sim::Micros;
 
+/// The fewest intervals of a chart, so that faults can be told apart.
+const MIN_INTERVALS: u64 = 30;
+
 /// The most intervals of a chart, which bounds the size of the report.
 const MAX_INTERVALS: u64 = 120;
 
@@ -61,7 +64,7 @@ impl Traffic {
             *counts.entry((request.level, request.dc)).or_default() += 1;
         }
         let average = counts.values().sum::<u64>().checked_div(counts.len() as u64).unwrap_or(0);
-        let intervals = (average / MIN_REQUESTS).clamp(1, MAX_INTERVALS);
+        let intervals = (average / MIN_REQUESTS).clamp(MIN_INTERVALS, MAX_INTERVALS);
         let interval = round_up((end.0 / intervals).max(100_000));
         let mut levels: BTreeMap<_, BTreeMap<_, Stream>> = BTreeMap::new();
         for request in history.traffic() {

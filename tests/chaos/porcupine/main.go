@@ -55,14 +55,14 @@ func run(meridian string, paths []string) error {
 	if err != nil {
 		return err
 	}
-	bad := 0
+	bad, badOriginals := 0, 0
 	for index, key := range keys {
 		good := isLinearizable(key)
 		if good == failed[strconv.Itoa(index)] {
 			return fmt.Errorf("the checkers disagree (Porcupine: linearizable = %t):\n%s", good, history([][]call{key}))
 		}
 		if !good && index < originals {
-			return fmt.Errorf("both checkers reject an unmodified key:\n%s", history([][]call{key}))
+			badOriginals++
 		}
 		if !good {
 			bad++
@@ -72,6 +72,9 @@ func run(meridian string, paths []string) error {
 		return errors.New("the histories have too few serial calls to compare the checkers")
 	}
 	fmt.Printf("Porcupine and Meridian agree: %d keys are linearizable and %d are not\n", len(keys)-bad, bad)
+	if badOriginals > 0 {
+		return fmt.Errorf("both checkers reject %d of the %d unmodified keys", badOriginals, originals)
+	}
 	return nil
 }
 

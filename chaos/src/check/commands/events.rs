@@ -148,15 +148,27 @@ impl<'a, 'b> Events<'a, 'b> {
         if call.id == earlier.call.id {
             return later.index > earlier.index;
         }
-        let precedes = |it: &Event<'_>| {
-            let (is_durable, overlaps) = &self.reaches[it.origin];
-            later.follows_in_session(it)
-                || it.reply.is_some()
-                    && it.call.ended < call.began
-                    && *is_durable
-                    && (call.is_final || overlaps[later.origin])
-        };
-        self.or_its_readers(earlier, precedes)
+        self.or_its_readers(earlier, |it| self.precedes(it, later))
+    }
+
+    /// Whether `earlier` was acknowledged before `later` began, in its session or by its replicas.
+    fn precedes(&self, earlier: &Event<'_>, later: &Event<'_>) -> bool {
+        let (is_durable, overlaps) = &self.reaches[earlier.origin];
+        later.follows_in_session(earlier)
+            || earlier.reply.is_some()
+                && earlier.call.ended < later.call.began
+                && *is_durable
+                && (later.call.is_final || overlaps[later.origin])
+    }
+
+    /// The read that obliges `later` to see the write of `earlier`, if the write itself does not.
+    pub(super) fn witness(&self, later: &Call, earlier: &Call) -> Option<&'a Call> {
+        let later = self.all.iter().find(|it| it.call.id == later.id)?;
+        let writes = self.writes().filter(|(it, _)| it.call.id == earlier.id);
+        writes.filter(|(it, _)| !self.precedes(it, later)).find_map(|(_, part)| {
+            let mut readers = self.witnesses.iter().filter(|(_, all)| all.contains(&part));
+            readers.rfind(|(by, _)| self.precedes(by, later)).map(|(by, _)| by.call)
+        })
     }
 
     /// Whether `holds` is true of a command, or of a plain read that returned what it wrote.
@@ -177,8 +189,9 @@ impl<'a, 'b> Events<'a, 'b> {
     pub(super) fn may_replace(&self, event: &Event<'_>, write: &Event<'_>) -> bool {
         // Timestamps decide between writes that have not seen each other, and on an lww table
         // between all writes.
-        let is_concurrent = !matches!(event.command.op, Op::Delete | Op::Remove(_) | Op::Pop)
-            && !self.must_see(write, event);
+        let has_timestamp = self.table.policy == ConflictPolicy::Lww
+            || !matches!(event.command.op, Op::Delete | Op::Remove(_) | Op::Pop);
+        let is_concurrent = has_timestamp && !self.must_see(write, event);
         let by_timestamp = is_concurrent || self.is_by_timestamp(write);
         event.may_follow(write, if by_timestamp { self.table.skew } else { Micros::ZERO })
     }

@@ -148,6 +148,13 @@ pub(super) struct Anomaly<'a> {
     pub(super) cause: Option<&'a Call>,
 }
 
+impl<'a> Anomaly<'a> {
+    /// An earlier read without which the reply would not contradict its cause.
+    pub(super) fn witness(&self, calls: &[&'a Call], table: &TableFacts) -> Option<&'a Call> {
+        events::Events::new(calls, table).witness(self.call, self.cause?)
+    }
+}
+
 /// Checks one contract for all objects of a simulated run.
 #[derive(Debug)]
 pub(super) struct Commands {

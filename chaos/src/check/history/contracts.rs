@@ -58,7 +58,7 @@ fn check_table(
     let checked = Checked { times: report.checked, excuses: report.excused };
     let mut result = CheckResult::new(contract.name(), 0, Verdict::Pass);
     if let Some((anomaly, calls)) = anomalies.iter().min_by_key(|(it, _)| it.call.ended) {
-        result.proof = proof(anomaly, calls);
+        result.proof = proof(anomaly, calls, facts);
         result.detail = format!(
             "{} of {} objects violate: {}",
             anomalies.len(),
@@ -79,12 +79,14 @@ fn check_table(
     Some(CheckResult { checked, ..result })
 }
 
-fn proof(anomaly: &Anomaly<'_>, calls: &[&Call]) -> Vec<ProofLine> {
+fn proof<'a>(anomaly: &Anomaly<'a>, calls: &[&'a Call], facts: &TableFacts) -> Vec<ProofLine> {
     let Anomaly { call: wrong, cause, .. } = *anomaly;
     let earlier = calls.iter().filter(|call| call.began <= wrong.ended && call.id != wrong.id);
     let writes = earlier.rev().filter(|call| !call.only_reads());
     let others: Vec<_> = match cause {
-        Some(cause) => vec![cause.id],
+        Some(cause) => {
+            [cause].into_iter().chain(anomaly.witness(calls, facts)).map(|it| it.id).collect()
+        }
         None => writes.take(RECENT_WRITES).map(|call| call.id).collect(),
     };
     let lines = calls.iter().filter_map(|&call| {

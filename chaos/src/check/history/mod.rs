@@ -125,14 +125,20 @@ impl Judgement {
 #[must_use]
 pub fn judge(history: &History) -> Judgement {
     let mut checks = contracts::check(history);
+    let checked_replies = !checks.is_empty();
     if is_wanted(history, InvariantName::Convergence) {
         checks.push(expectations::converged(InvariantName::Convergence, history, None));
     }
     checks.extend(expectations::check(history));
     checks.push(liveness(history));
-    if is_wanted(history, InvariantName::Vacuous) || history.incomplete.is_some() {
+    if is_wanted(history, InvariantName::Vacuous)
+        || history.incomplete.is_some()
+        || !checked_replies
+    {
         let succeeded = history.traffic().filter(|request| request.failure.is_none()).count();
-        let verdict = why_vacuous(history).map_or(Verdict::Pass, Verdict::Unknown);
+        let nothing = || "none of the selected invariants applies to these calls".to_owned();
+        let why = why_vacuous(history).or_else(|| (!checked_replies).then(nothing));
+        let verdict = why.map_or(Verdict::Pass, Verdict::Unknown);
         checks.push(CheckResult::new(InvariantName::Vacuous, succeeded as u64, verdict));
     }
     Judgement { verdict: worst(checks.iter().map(|check| &check.verdict)), checks }

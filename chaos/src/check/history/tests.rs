@@ -134,6 +134,15 @@ fn a_lost_update_is_proved_by_two_calls() {
 }
 
 #[test]
+fn a_proof_includes_the_read_that_saw_a_remote_write() {
+    let remote = script(ConflictPolicy::Lww).then(Op::Update(1), Done).at(US, L::LocalQuorum);
+    let judgement = remote.gets(&[]).gets(&[1]).gets(&[]).judged();
+    let (check, _) = judgement.violations().next().unwrap();
+    let proof: Vec<_> = check.proof.iter().map(|line| line.is_essential).collect();
+    assert_eq!(proof, [true, false, true, true]);
+}
+
+#[test]
 fn an_update_may_appear_unless_it_was_not_applied() {
     let first = script(ConflictPolicy::Siblings).then(Op::Update(1), Done);
     let unknown = first.fails(Op::Update(2), Effect::Unknown);
@@ -202,6 +211,19 @@ fn local_serial_in_two_datacenters_is_not_one_register() {
 }
 
 #[test]
+fn an_unseen_lww_delete_may_beat_a_serial_write_within_the_clock_skew() {
+    let lost = |policy, dc| {
+        let deleted = script(policy).at(dc, L::LocalSerial).then(Op::Delete, Done);
+        deleted.at(US, L::LocalSerial).then(Op::Assign(0, A), Done).ends_with(&[])
+    };
+    lost(ConflictPolicy::Lww, EU).passes();
+    assert!(lost(ConflictPolicy::Lww, US).violated().contains(&Visibility));
+    assert_eq!(lost(ConflictPolicy::Siblings, EU).violated(), [Visibility]);
+    let exact_clocks = |it: &mut History| it.tables.get_mut(&TABLE).unwrap().1.skew = Micros::ZERO;
+    assert_eq!(lost(ConflictPolicy::Lww, EU).with(exact_clocks).violated(), [Visibility]);
+}
+
+#[test]
 fn final_reads_must_agree_unless_the_key_expires_between_them() {
     let unknown = written().fails(Op::Assign(0, B), Effect::Unknown);
     unknown.ends_with(&[A, B]).ends_with(&[A, B]).passes();
@@ -225,6 +247,9 @@ fn a_history_that_proves_nothing_is_inconclusive() {
     written().is_inconclusive("no successful final read");
     let refused = (0..OFTEN).fold(written(), |it, _| it.fails(Op::Delete, Effect::NotApplied));
     refused.ends_with(&[A]).is_inconclusive("attempts at DEL");
+    let selected =
+        written().ends_with(&[]).with(|it| it.invariants = [InvariantName::Hints].into());
+    selected.is_inconclusive("none of the selected invariants");
     let long = (0..200).fold(written(), |it, _| it.gets(&[A]));
     long.ends_with(&[A]).is_inconclusive("more than 200 calls");
 }
@@ -258,4 +283,14 @@ fn expectations_hold_in_each_datacenter_separately() {
     }
     run.expecting("ONE stays 1% available").is_inconclusive("no request in eu");
     run.expecting("ONE stays 1% available in mars").is_inconclusive("no datacenter `mars`");
+}
+
+#[test]
+fn startup_and_refusals_because_of_siblings_are_not_outages() {
+    let starting = script(ConflictPolicy::Siblings).fails(Op::Read, Effect::NotApplied);
+    let refusal = Failure { effect: Effect::NotApplied, code: "siblings" };
+    let run = starting.then(Op::Assign(0, A), Done).call(Op::Expire(Micros::ZERO), Err(refusal));
+    let run = run.ends_with(&[A]).expecting("LOCAL_QUORUM stays 100% available in eu");
+    assert_eq!(run.violated(), [Availability]);
+    run.with(|it| it.ready = Micros::from_secs(1)).passes();
 }
