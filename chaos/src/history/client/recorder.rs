@@ -19,6 +19,9 @@ use crate::world::World;
 
 type Place = (KeyspaceId, VnodeId);
 
+/// Clocks with the time at which they were sampled.
+type PastClocks = VecDeque<(Micros, VnodeClock)>;
+
 #[derive(Debug)]
 pub(crate) struct Recorder {
     history: History,
@@ -26,7 +29,7 @@ pub(crate) struct Recorder {
     /// The join of each datacenter's clocks when one of its replicas was last sampled.
     clocks: BTreeMap<Place, BTreeMap<DcId, VnodeClock>>,
     /// For each direction, the source's past clocks that the target has not reached, oldest first.
-    unreplicated: BTreeMap<(DcId, DcId), BTreeMap<Place, VecDeque<(Micros, VnodeClock)>>>,
+    unreplicated: BTreeMap<(DcId, DcId), BTreeMap<Place, PastClocks>>,
     /// The time after which no client's write begins to replicate.
     quiet: Micros,
     /// The dots of each vnode up to then. Later ones are background work, such as garbage collection.
