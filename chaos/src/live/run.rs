@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_types::{DcId, NodeId, TableName};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep_until};
+use tokio::time::{Instant, interval, sleep_until, timeout};
 
 use super::remote::Remote;
 use super::{Event, Experiment, Injector, Start, client, converge, lag};
@@ -24,6 +24,9 @@ use crate::workload::Objects;
 
 /// The most calls that are recorded, which bounds memory. The run ends early at this number.
 const MAX_CALLS: usize = 5_000_000;
+
+/// How long a kill waits for an acknowledged write.
+const KILL_AFTER_WRITE_WITHIN: Duration = Duration::from_millis(250);
 
 type Report<'a> = &'a (dyn Fn(Micros, Event) + Sync);
 
@@ -43,6 +46,8 @@ pub(super) struct Run {
     pending: watch::Sender<BTreeMap<FaultId, (Micros, Micros)>>,
     /// How far the run is behind its schedule, because restarts and topology changes take time.
     delay: Mutex<Micros>,
+    /// Notified when a write is acknowledged.
+    written: Notify,
     succeeded: AtomicU64,
     failed: AtomicU64,
 }
@@ -69,6 +74,7 @@ impl Run {
             stop: watch::Sender::new(false),
             pending: watch::Sender::new(planned.map(|it| (it.id, (it.at, it.until))).collect()),
             delay: Mutex::default(),
+            written: Notify::new(),
             succeeded: AtomicU64::new(0),
             failed: AtomicU64::new(0),
         }
@@ -96,6 +102,9 @@ impl Run {
     }
 
     pub(super) fn record(&self, call: Call) {
+        if call.result.is_ok() && !call.only_reads() {
+            self.written.notify_waiters();
+        }
         let counter = if call.result.is_ok() { &self.succeeded } else { &self.failed };
         counter.fetch_add(1, Ordering::Relaxed);
         let mut history = self.history.lock();
@@ -134,6 +143,10 @@ impl Run {
         };
         let began = self.now();
         report(began, Event::Fault { text: text.clone(), edge: Edge::Begin });
+        if let Fault::Node { what: NodeFault::Kill {}, .. } = planned.fault {
+            // A write is most at risk just after its acknowledgement. Without one, kill anyway.
+            let _ = timeout(KILL_AFTER_WRITE_WITHIN, self.written.notified()).await;
+        }
         inject(Edge::Begin, "inject").await;
         match planned.fault {
             Fault::Node { node, what: NodeFault::Join {} } => {

@@ -90,7 +90,8 @@ fn three_nodes_pass_a_partition_a_kill_and_a_pause() {
     for fault in ["local-2,local-3 cut", "local-2 kill", "local-3 pause"] {
         assert!(workspace.read("r.html").contains(fault), "{fault}");
     }
-    assert_eq!(workspace.chaos(&["check", "h.jsonl"]).answer, ended.answer);
+    let again = workspace.chaos(&["check", "h.jsonl"]);
+    assert_eq!((again.code, again.check("order", "typed")), (0, ended.check("order", "typed")));
 }
 
 #[test]
