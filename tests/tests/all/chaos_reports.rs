@@ -70,7 +70,8 @@ impl Folder {
             .output();
         if output.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             // Not `eprintln`, whose output the harness hides when a test passes.
-            writeln!(io::stderr(), "skipped rendering {name}: chromium is not installed").unwrap();
+            let note = format!("skipped rendering {name}: chromium is not installed\n");
+            io::stderr().write_all(note.as_bytes()).unwrap();
             return None;
         }
         let output = output.unwrap();
