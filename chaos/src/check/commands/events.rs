@@ -34,6 +34,8 @@ impl Part {
 pub(super) struct Event<'a> {
     pub(super) call: &'a Call,
     index: usize,
+    /// The index of the call's level and datacenter in [`Events::reaches`].
+    origin: usize,
     pub(super) command: Command,
     /// `None` if the outcome is unknown.
     pub(super) reply: Option<&'a Reply>,
@@ -44,6 +46,9 @@ impl Event<'_> {
     pub(super) fn written(&self) -> Option<Part> {
         let (element, value, is_increment) = match self.command.op {
             Op::AssignIfAbsent(_) if self.reply == Some(&Reply::Existed(true)) => return None,
+            Op::CompareAndSet(..) if self.reply == Some(&Reply::Applied(false)) => return None,
+            Op::CompareAndSet(_, value) => (0, value, false),
+            Op::Update(bit) => (0, bit, true),
             Op::Assign(element, value) => (element, value, false),
             Op::AssignUntil(value, _) | Op::AssignIfAbsent(value) | Op::Swap(value) => {
                 (0, value, false)
@@ -79,6 +84,16 @@ impl Event<'_> {
         (self.command.key == key && self.reply != Some(&Reply::Existed(false))).then_some(at)
     }
 
+    /// Whether the command was sent after the reply to an earlier call of its session.
+    fn follows_in_session(&self, earlier: &Self) -> bool {
+        let (call, other) = (self.call, earlier.call);
+        call.session.is_some()
+            && call.session == other.session
+            && earlier.reply.is_some()
+            && other.ended <= call.began
+            && other.began < call.began
+    }
+
     /// Whether the command may have run after another, by clocks that differ by `skew`.
     pub(super) fn may_follow(&self, other: &Self, skew: Micros) -> bool {
         if self.call.id == other.call.id {
@@ -92,24 +107,34 @@ impl Event<'_> {
 pub(super) struct Events<'a, 'b> {
     pub(super) all: Vec<Event<'a>>,
     table: &'b TableFacts,
+    /// For each level and datacenter in use: whether its calls are durable, and whether they share a
+    /// replica with those of each other one. Computing this per pair of calls is too slow.
+    reaches: Vec<(bool, Vec<bool>)>,
     /// Plain reads and what they returned. A quorum read repairs a quorum before it answers.
     witnesses: Vec<(Event<'a>, Vec<Part>)>,
 }
 
 impl<'a, 'b> Events<'a, 'b> {
     pub(super) fn new(calls: &[&'a Call], table: &'b TableFacts) -> Self {
-        let mut all = Vec::new();
+        let (mut all, mut origins) = (Vec::new(), Vec::<&Call>::new());
         for &call in calls {
+            let known = origins.iter().position(|it| (it.level, it.dc) == (call.level, call.dc));
+            let origin = known.unwrap_or(origins.len());
+            origins.extend(known.is_none().then_some(call));
             for (index, &command) in call.commands.iter().enumerate() {
                 let reply = call.result.as_ref().ok().and_then(|replies| replies.get(index));
-                all.push(Event { call, index, command, reply });
+                all.push(Event { call, index, origin, command, reply });
             }
         }
         // A member's value does not identify its write.
         let reads = all.iter().filter(|it| it.command.data != DataType::Set);
         let reads = reads.filter(|it| it.call.commands.len() == 1);
         let witnesses = reads.filter_map(|it| Some((*it, it.read()?))).collect();
-        Self { all, table, witnesses }
+        let reach = |call: &&Call| {
+            let overlaps = origins.iter().map(|other| table.overlaps(call, other.level, other.dc));
+            (table.is_durable(call), overlaps.collect())
+        };
+        Self { all, table, reaches: origins.iter().map(reach).collect(), witnesses }
     }
 
     /// The commands that wrote, or may have written.
@@ -123,15 +148,34 @@ impl<'a, 'b> Events<'a, 'b> {
         if call.id == earlier.call.id {
             return later.index > earlier.index;
         }
-        let precedes = |it: &Event<'_>| {
-            it.reply.is_some()
-                && it.call.ended < call.began
-                && self.table.is_durable(it.call)
-                && (call.is_final || self.table.overlaps(it.call, call.level, call.dc))
-        };
+        self.or_its_readers(earlier, |it| self.precedes(it, later))
+    }
+
+    /// Whether `earlier` was acknowledged before `later` began, in its session or by its replicas.
+    fn precedes(&self, earlier: &Event<'_>, later: &Event<'_>) -> bool {
+        let (is_durable, overlaps) = &self.reaches[earlier.origin];
+        later.follows_in_session(earlier)
+            || earlier.reply.is_some()
+                && earlier.call.ended < later.call.began
+                && *is_durable
+                && (later.call.is_final || overlaps[later.origin])
+    }
+
+    /// The read that obliges `later` to see the write of `earlier`, if the write itself does not.
+    pub(super) fn witness(&self, later: &Call, earlier: &Call) -> Option<&'a Call> {
+        let later = self.all.iter().find(|it| it.call.id == later.id)?;
+        let writes = self.writes().filter(|(it, _)| it.call.id == earlier.id);
+        writes.filter(|(it, _)| !self.precedes(it, later)).find_map(|(_, part)| {
+            let mut readers = self.witnesses.iter().filter(|(_, all)| all.contains(&part));
+            readers.rfind(|(by, _)| self.precedes(by, later)).map(|(by, _)| by.call)
+        })
+    }
+
+    /// Whether `holds` is true of a command, or of a plain read that returned what it wrote.
+    fn or_its_readers(&self, event: &Event<'_>, holds: impl Fn(&Event<'_>) -> bool) -> bool {
         let was_read =
-            |part| self.witnesses.iter().any(|(by, all)| all.contains(&part) && precedes(by));
-        precedes(earlier) || earlier.written().is_some_and(was_read)
+            |part| self.witnesses.iter().any(|(by, all)| all.contains(&part) && holds(by));
+        holds(event) || event.written().is_some_and(was_read)
     }
 
     /// Whether the command assigns to the element of this write, and so replaces it if it sees it.
@@ -145,15 +189,19 @@ impl<'a, 'b> Events<'a, 'b> {
     pub(super) fn may_replace(&self, event: &Event<'_>, write: &Event<'_>) -> bool {
         // Timestamps decide between writes that have not seen each other, and on an lww table
         // between all writes.
-        let is_concurrent = !matches!(event.command.op, Op::Delete | Op::Remove(_) | Op::Pop)
-            && !self.must_see(write, event);
+        let has_timestamp = self.table.policy == ConflictPolicy::Lww
+            || !matches!(event.command.op, Op::Delete | Op::Remove(_) | Op::Pop);
+        let is_concurrent = has_timestamp && !self.must_see(write, event);
         let by_timestamp = is_concurrent || self.is_by_timestamp(write);
         event.may_follow(write, if by_timestamp { self.table.skew } else { Micros::ZERO })
     }
 
     /// Whether the acknowledged `event` has removed `write`, if it applies to its element.
     pub(super) fn must_replace(&self, event: &Event<'_>, write: &Event<'_>) -> bool {
-        let is_newer = || !write.may_follow(event, self.table.skew);
+        let is_newer = || {
+            !write.may_follow(event, self.table.skew)
+                || self.or_its_readers(write, |it| event.follows_in_session(it))
+        };
         event.reply.is_some()
             && self.must_see(event, write)
             && (!self.is_by_timestamp(event) || is_newer())

@@ -1,6 +1,9 @@
-//! `meridian chaos`: runs simulated worlds that are made to go wrong.
+//! `meridian chaos`: injects faults into real or simulated clusters and checks the outcome.
 
+mod check;
 mod report;
+mod run;
+mod scenario;
 mod tally;
 mod watch;
 
@@ -9,14 +12,13 @@ use std::io::BufWriter;
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::Context;
 use clap::{Args, Subcommand};
 use meridian_chaos::parallel::run_seeds;
 use meridian_chaos::run::{Case, Outcome, Seeds};
-use meridian_chaos::scenario::{self, Scenario};
+use meridian_chaos::scenario::{Mode, Scenario, shipped};
 use meridian_chaos::schedule::Kept;
 use meridian_chaos::shrink::shrunk;
 use meridian_chaos::sim::{Micros, Order, Trace};
@@ -39,10 +41,20 @@ pub(super) struct ChaosArgs {
 
 #[derive(Debug, Subcommand)]
 enum ChaosCommand {
+    /// Run a scenario on real processes and check what the clients saw.
+    ///
+    /// Starts a cluster on loopback, runs clients, injects faults, heals, checks and cleans up. Exits
+    /// with 1 on a violation, and with 2 if the run is interrupted or inconclusive.
+    Run(run::RunArgs),
     /// Simulate a scenario once per seed and check its invariants.
     ///
     /// Exits with 1 if a seed fails, and with 2 if too many seeds are inconclusive.
     Sim(SimArgs),
+    /// Check a saved history, and write reports of it.
+    ///
+    /// Exits with 1 if a check fails or the file is invalid, and with 2 if the result is
+    /// inconclusive.
+    Check(check::CheckArgs),
     /// Measure the cost of repair in messages, bytes and simulated time.
     #[command(name = "measure", visible_alias = "figures")]
     Figures(FiguresArgs),
@@ -78,19 +90,22 @@ struct SimArgs {
     /// List the built-in scenarios.
     #[arg(long)]
     list: bool,
+    #[command(flatten)]
+    reports: check::ReportArgs,
 }
 
 pub(super) fn run(args: ChaosArgs, output: Output) -> Result<(), Failure> {
     match args.command {
+        ChaosCommand::Run(args) => run::run(&args, output),
         ChaosCommand::Sim(args) if args.list => list(output),
         ChaosCommand::Sim(args) => sim(&args, output),
+        ChaosCommand::Check(args) => check::run(&args, output),
         ChaosCommand::Figures(args) => figures::run(&args, output),
     }
 }
 
 fn list(output: Output) -> Result<(), Failure> {
-    let scenarios =
-        scenario::shipped().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::new)?;
+    let scenarios = shipped().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::new)?;
     let mut rows = table(["scenario", "description", "simulated time", "seeds in CI"]);
     for Scenario { name, about, sim, heal, seeds_ci, .. } in &scenarios {
         rows.add_row([name, about, &format!("{sim} + {heal}"), &seeds_ci.to_string()]);
@@ -99,19 +114,8 @@ fn list(output: Output) -> Result<(), Failure> {
     output.answer(&scenarios.iter().map(of).collect(), rows)
 }
 
-fn read_scenario(named: &str) -> Result<Scenario, Failure> {
-    let path = Path::new(named);
-    let read = if path.extension().is_some_and(|extension| extension == "toml") {
-        let text = std::fs::read_to_string(path);
-        Scenario::parse(&text.with_context(|| format!("cannot read {named}"))?)
-    } else {
-        scenario::named(named)
-    };
-    read.map_err(|error| Failure::Other(error.into()))
-}
-
 fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {
-    let scenario = Arc::new(read_scenario(&args.scenario)?);
+    let scenario = Arc::new(scenario::read(&args.scenario, &Mode::Simulated, None)?);
     let seeds = match args.seeds {
         Some(seeds) => seeds,
         None => Seeds { first: 1, last: u64::from(scenario.seeds_ci.max(1)) },
@@ -128,6 +132,7 @@ fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {
     if args.trace.is_some() && seeds.count() > 1 {
         return Err(Failure::No("--trace requires a single seed".to_owned()));
     }
+    args.reports.prepare_for(seeds)?;
     let tally = run_all(&whole, seeds, args, output)?;
     if let Some(rest) = tally.rest(seeds) {
         return Err(report::interrupted(&whole, &tally, rest, output));
@@ -152,7 +157,11 @@ fn run_all(whole: &Case, seeds: Seeds, args: &SimArgs, output: Output) -> Result
             Some(path) => Trace::writing_to(Box::new(BufWriter::new(File::create(path)?))),
             None => Trace::default(),
         };
-        Ok(judged(&Case { seed, ..whole.clone() }, trace))
+        let case = Case { seed, ..whole.clone() };
+        if args.reports.is_empty() {
+            return Ok(judged(&case, trace));
+        }
+        check::simulate_and_report(&case, trace, &args.reports, output)
     };
     let interruption = Interruption::watched()?;
     let mut watch = Watch::new(seeds, output);
