@@ -234,3 +234,37 @@ async fn a_command_that_fails_halfway_changes_nothing() -> Result<()> {
     assert!(refused.starts_with("-ERR") && refused.contains("at most 4096"), "{refused}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wiped_replica_does_not_lead_before_it_has_met_its_peers() -> Result<()> {
+    const CLIENTS: usize = 20;
+    const KEYS: usize = 600;
+    let cluster = Cluster::start("three-node").await?;
+    let nodes = cluster.nodes()?;
+    let mut connection = Resp::connect(&nodes[0].resp)?;
+    for key in 0..KEYS {
+        connection.tell(&["HSET", &key.to_string(), "field", "value"])?;
+    }
+    cluster.meridian(&["dev", "kill", "local-3"])?;
+    std::fs::remove_dir_all(cluster.folder().join("local-3/data"))?;
+    cluster.meridian(&["dev", "partition", "local-2", "local-3"])?;
+    // The deletions overlap the first link of the wiped node.
+    let delete_some = |first: usize| -> Result<usize> {
+        let (mut connection, mut missed) = (Resp::connect(&nodes[0].resp)?, 0);
+        for key in (first..KEYS).step_by(CLIENTS) {
+            missed += usize::from(connection.tell(&["DEL", &key.to_string()])? == ":0");
+        }
+        Ok(missed)
+    };
+    let missed = std::thread::scope(|scope| -> Result<usize> {
+        let start = scope.spawn(|| cluster.meridian(&["dev", "start", "local-3"]));
+        while !start.is_finished() && Resp::connect(&nodes[2].resp).is_err() {
+            std::thread::yield_now();
+        }
+        let clients: Vec<_> = (0..CLIENTS).map(|n| scope.spawn(move || delete_some(n))).collect();
+        start.join().unwrap()?;
+        clients.into_iter().map(|client| client.join().unwrap()).sum()
+    })?;
+    assert_eq!(missed, 0, "DEL answered 0 for keys that exist");
+    Ok(())
+}
