@@ -72,9 +72,10 @@ impl Experiment {
         }
         for (name, options) in &tables {
             let (name, options) = (name.clone(), options.clone());
-            let failed = first.failed(format!("create table {name}"));
+            let action = format!("create table {name}");
             let create = CreateTable { name, options, if_not_exists: true };
-            first.setup.create_table(create).await.map_err(failed)?;
+            let create = async || first.setup.create_table(create.clone()).await.map(|_| ());
+            first.eventually(action, create).await?;
         }
         let names: Vec<_> = tables.iter().map(|(name, _)| name).collect();
         try_join_all(nodes.iter().map(|node| self.wait_for_tables(node, &names))).await?;
@@ -128,8 +129,8 @@ impl Experiment {
             replication: replication.clone(),
             if_not_exists: true,
         };
-        let failed = node.failed(format!("create keyspace {name}"));
-        node.setup.create_keyspace(create).await.map_err(failed)?;
+        let create = async || node.setup.create_keyspace(create.clone()).await.map(|_| ());
+        node.eventually(format!("create keyspace {name}"), create).await?;
         let (keyspaces, _) = node.setup.list_tables().await.map_err(node.failed("list tables"))?;
         match keyspaces.iter().find(|it| it.name == name && *it.replicas() != replication) {
             Some(other) => Err(SetupError::Mismatch(format!(
