@@ -44,7 +44,7 @@ struct Socket {
 
 impl Pool {
     pub(super) fn new(address: &str, password: Option<&str>) -> Self {
-        let password = password.map(|text| word(text));
+        let password = password.map(word);
         Self { address: address.to_owned(), password, idle: Mutex::default() }
     }
 

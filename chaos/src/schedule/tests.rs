@@ -63,7 +63,7 @@ fn every_kind_is_drawn_and_most_of_the_faults_find_room() {
     let all: Vec<_> = SEEDS.map(|seed| drawn(&scenario, seed)).collect();
     let kinds: BTreeSet<_> =
         all.iter().flat_map(Schedule::planned).map(|planned| planned.fault.kind()).collect();
-    let is_for_chance = |kind: &&str| !nemesis::ASKED_FOR.contains(kind);
+    let is_for_chance = |kind: &&str| !ASKED_FOR.contains(kind);
     let expected: BTreeSet<_> = FaultKind::names().filter(is_for_chance).collect();
     assert_eq!(kinds, expected);
     let total: usize = all.iter().map(|schedule| schedule.planned().len()).sum();
