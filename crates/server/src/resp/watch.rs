@@ -1,6 +1,7 @@
 //! `WATCH`: the keys that the next `EXEC` must find unchanged.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -23,6 +24,8 @@ pub(super) struct Watched {
     pub(super) key: Bytes,
     /// Unset until `WATCH` has succeeded.
     guard: OnceLock<Guard>,
+    /// Reset when `WATCH` fails, so that the next one asks again.
+    is_requested: AtomicBool,
 }
 
 impl Watched {
@@ -45,7 +48,7 @@ impl Watches {
         self.0.values().map(|watched| &**watched)
     }
 
-    /// Adds keys, up to `limit` in all, and returns those that have no guard yet.
+    /// Adds keys, up to `limit` in all, and returns those whose guard must be requested.
     pub(super) fn add(
         &mut self,
         place: &Place,
@@ -58,10 +61,10 @@ impl Watches {
         let mut added = Vec::new();
         for key in keys {
             let watched = self.0.entry((place.table.clone(), key.clone())).or_insert_with(|| {
-                Arc::new(Watched { place: place.clone(), key, guard: OnceLock::new() })
+                let (place, is_requested) = (place.clone(), AtomicBool::new(false));
+                Arc::new(Watched { place, key, guard: OnceLock::new(), is_requested })
             });
-            // An earlier `WATCH` of the key may have failed.
-            if watched.guard.get().is_none() {
+            if !watched.is_requested.swap(true, Ordering::Relaxed) {
                 added.push(Arc::clone(watched));
             }
         }
@@ -72,8 +75,12 @@ impl Watches {
 impl Asking<'_> {
     pub(super) async fn watch(&self, keys: &[Arc<Watched>]) -> Result<Reply, CommandError> {
         let guards: Vec<_> = keys.iter().map(|watched| self.watch_key(watched)).collect();
-        futures::stream::iter(guards).buffer_unordered(KEYS_AT_ONCE).try_collect::<()>().await?;
-        Ok(Reply::OK)
+        let guards = futures::stream::iter(guards).buffer_unordered(KEYS_AT_ONCE);
+        let result = guards.try_collect::<()>().await;
+        for watched in keys.iter().filter(|watched| watched.guard.get().is_none()) {
+            watched.is_requested.store(false, Ordering::Relaxed);
+        }
+        result.map(|()| Reply::OK)
     }
 
     async fn watch_key(&self, watched: &Watched) -> Result<(), CommandError> {
