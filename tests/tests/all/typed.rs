@@ -247,7 +247,7 @@ async fn a_wiped_replica_does_not_lead_before_it_has_met_its_peers() -> Result<(
     }
     cluster.meridian(&["dev", "kill", "local-3"])?;
     std::fs::remove_dir_all(cluster.folder().join("local-3/data"))?;
-    cluster.meridian(&["dev", "partition", "local-2", "local-3"])?;
+    cluster.meridian(&["dev", "pause", "local-2"])?;
     // The deletions overlap the first link of the wiped node.
     let delete_some = |first: usize| -> Result<usize> {
         let (mut connection, mut missed) = (Resp::connect(&nodes[0].resp)?, 0);
@@ -263,6 +263,9 @@ async fn a_wiped_replica_does_not_lead_before_it_has_met_its_peers() -> Result<(
         }
         let clients: Vec<_> = (0..CLIENTS).map(|n| scope.spawn(move || delete_some(n))).collect();
         start.join().unwrap()?;
+        // This read waits for the paused node or fails, which gives the clients time.
+        Resp::connect(&nodes[0].resp)?.tell(&["EXISTS", "absent"])?;
+        cluster.meridian(&["dev", "resume", "local-2"])?;
         clients.into_iter().map(|client| client.join().unwrap()).sum()
     })?;
     assert_eq!(missed, 0, "DEL answered 0 for keys that exist");
