@@ -1,0 +1,1 @@
+//! Backup and restore, to directories and S3.
