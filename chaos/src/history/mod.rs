@@ -22,7 +22,7 @@ pub(crate) mod testing;
 pub use call::{Call, Command, DataType, Object, Op, Reply};
 pub(crate) use client::Recorder;
 pub use client::{
-    Expectation, ExpectationError, FaultWindow, History, LagSample, ReadError, Request,
+    Expectation, ExpectationError, FaultEffect, FaultWindow, History, LagSample, ReadError, Request,
 };
 pub use end::{Final, ReplicaState, VnodeState};
 pub use key::{Key, KeyRow};

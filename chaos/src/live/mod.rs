@@ -9,6 +9,7 @@
 mod client;
 mod converge;
 mod lag;
+mod observer;
 mod remote;
 mod resp;
 mod run;
@@ -25,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::fault::Edge;
-use crate::history::History;
+use crate::history::{FaultEffect, History};
 use crate::scenario::Scenario;
 use crate::schedule::{Planned, Schedule};
 use crate::sim::Micros;
@@ -63,6 +64,12 @@ pub trait Injector: Sync {
     /// Begins or ends a fault. Different faults may overlap. An error says what failed, and makes
     /// the run inconclusive.
     fn inject<'a>(&'a self, fault: &'a Planned, edge: Edge) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Whether [`Self::inject`] may succeed without an effect. The run then looks for the effect of
+    /// each fault, and keeps the fault active until it has seen it or given up.
+    fn needs_verification(&self) -> bool {
+        false
+    }
 }
 
 /// The moment at which a run begins, on both clocks.
@@ -93,6 +100,13 @@ pub enum Event {
         text: String,
         /// Which of the two.
         edge: Edge,
+    },
+    /// The run has finished looking for the effect of a fault.
+    Effect {
+        /// The fault and its targets.
+        text: String,
+        /// What it found.
+        effect: FaultEffect,
     },
     /// The calls so far. Reported once a second while clients run.
     Calls {

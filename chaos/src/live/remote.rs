@@ -19,6 +19,9 @@ pub(super) const NOT_REACHED: Failure = Failure { effect: Effect::NotApplied, co
 /// The time limit of schema changes. Every node tests a merge function before accepting it.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A node that does not answer a probe within this time counts as stopped.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// See the module.
 pub(super) struct Remote {
     pub(super) id: NodeId,
@@ -28,6 +31,8 @@ pub(super) struct Remote {
     pub(super) grpc: Client,
     /// Retries, with a long timeout.
     pub(super) setup: Client,
+    /// Never retries, and has a short timeout.
+    pub(super) probe: Client,
     pub(super) resp: resp::Pool,
 }
 
@@ -59,6 +64,7 @@ impl Remote {
             dc: node.dc,
             grpc: client(Duration::from_micros(timeout.0), 1)?,
             setup: client(SETUP_TIMEOUT, 3)?,
+            probe: client(PROBE_TIMEOUT, 1)?,
             resp: resp::Pool::new(&endpoints.resp, password),
         })
     }
@@ -69,7 +75,9 @@ impl Connection for Remote {
         self.grpc.call(request).await.map_err(|error| match &error {
             ClientError::Request(error) => failure(error),
             ClientError::NotReached { .. } => NOT_REACHED,
-            ClientError::NoAnswer { effect, .. } => Failure { effect: *effect, code: "no reply" },
+            ClientError::NoAnswer { effect, .. } => {
+                Failure { effect: *effect, ..Failure::NO_REPLY }
+            }
             ClientError::Malformed { effect, .. } => {
                 Failure { effect: *effect, code: "malformed reply" }
             }

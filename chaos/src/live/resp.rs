@@ -27,8 +27,6 @@ const MAX_REPLY: usize = 1 << 20;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-const NO_REPLY: Failure = Failure { effect: Effect::Unknown, code: "no reply" };
-
 /// The connections to one node.
 pub(super) struct Pool {
     address: String,
@@ -71,7 +69,7 @@ impl Pool {
             requests.push(vec![word("EXEC")]);
         }
         let Ok(Ok(mut frames)) = timeout_at(deadline, socket.exchange(&requests)).await else {
-            return Err(NO_REPLY);
+            return Err(Failure::NO_REPLY);
         };
         let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE {

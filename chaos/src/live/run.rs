@@ -1,8 +1,8 @@
 //! The phases of a run: clients and faults, then convergence.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -12,11 +12,12 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep_until, timeout};
 
+use super::observer::Observer;
 use super::remote::Remote;
 use super::{Event, Experiment, Injector, Start, client, converge, lag};
 use crate::check::TableFacts;
 use crate::fault::{Edge, Fault, NodeFault};
-use crate::history::{Call, FaultId, FaultWindow, History};
+use crate::history::{Call, FaultEffect, FaultId, FaultWindow, History};
 use crate::scenario::Scenario;
 use crate::schedule::{Planned, newcomers};
 use crate::sim::{Micros, Purpose, Streams};
@@ -28,6 +29,9 @@ const MAX_CALLS: usize = 5_000_000;
 /// How long a kill waits for an acknowledged write.
 const KILL_AFTER_WRITE_WITHIN: Duration = Duration::from_millis(250);
 
+/// How long after its injection a fault may take to show. Links count as down after 3 s by default.
+const SHOWS_WITHIN: Micros = Micros::from_secs(10);
+
 type Report<'a> = &'a (dyn Fn(Micros, Event) + Sync);
 
 /// What the tasks of a run share.
@@ -38,6 +42,8 @@ pub(super) struct Run {
     pub(super) probes: TableName,
     start: Start,
     nodes: Vec<Arc<Remote>>,
+    /// Present if the injector's faults must be verified.
+    observer: Option<Observer>,
     /// Nodes that have not joined yet or have left for good.
     absent: Mutex<BTreeSet<NodeId>>,
     /// True once clients must stop and active faults must end.
@@ -53,7 +59,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    fn new(experiment: &Experiment, start: Start) -> Self {
+    fn new(experiment: &Experiment, start: Start, observer: Option<Observer>) -> Self {
         let Experiment { scenario, seed, tables, skew, .. } = experiment;
         let mut history = History::new(scenario, *seed);
         let planned = experiment.schedule.planned().iter();
@@ -70,6 +76,7 @@ impl Run {
             probes: experiment.probes.clone(),
             start,
             nodes: experiment.nodes.clone(),
+            observer,
             absent: Mutex::new(newcomers(scenario, *seed)),
             stop: watch::Sender::new(false),
             pending: watch::Sender::new(planned.map(|it| (it.id, (it.at, it.until))).collect()),
@@ -147,7 +154,12 @@ impl Run {
             // A write is most at risk just after its acknowledgement. Without one, kill anyway.
             let _ = timeout(KILL_AFTER_WRITE_WITHIN, self.written.notified()).await;
         }
-        inject(Edge::Begin, "inject").await;
+        let effect = self
+            .observe(&planned.fault, planned.until + delay, inject(Edge::Begin, "inject"))
+            .await;
+        if let Some(effect) = effect.clone() {
+            report(self.now(), Event::Effect { text: text.clone(), effect });
+        }
         match planned.fault {
             Fault::Node { node, what: NodeFault::Join {} } => {
                 self.absent.lock().remove(&node);
@@ -162,12 +174,36 @@ impl Run {
             report(self.now(), Event::Fault { text: text.clone(), edge: Edge::End });
         }
         let (id, kind, ended) = (planned.id, planned.fault.kind().to_owned(), self.now());
-        self.history.lock().faults.push(FaultWindow { id, kind, text, began, ended });
+        self.history.lock().faults.push(FaultWindow { id, kind, text, began, ended, effect });
         let mut delay = self.delay.lock();
         *delay = (*delay).max(ended - planned.until);
         self.pending.send_modify(|pending| {
             pending.remove(&id);
         });
+    }
+
+    /// Runs `injection` and looks for the effect of its fault, which is planned to last until
+    /// `until`. The probes start at once, because one command may both begin and end a fault.
+    async fn observe(
+        &self,
+        fault: &Fault,
+        until: Micros,
+        injection: impl Future<Output = bool>,
+    ) -> Option<FaultEffect> {
+        let deadline = OnceLock::new();
+        let injection = async {
+            injection.await;
+            deadline.get_or_init(|| until.max(self.now() + SHOWS_WITHIN));
+        };
+        let effect = async {
+            let give_up = || deadline.get().is_some_and(|deadline| self.now() >= *deadline);
+            let (observer, mut stop) = (self.observer.as_ref()?, self.stop.subscribe());
+            tokio::select! {
+                effect = observer.watch(fault, give_up) => Some(effect),
+                _ = stop.wait_for(|stop| *stop) => None,
+            }
+        };
+        tokio::join!(injection, effect).1
     }
 
     async fn report_calls(&self, report: Report<'_>) {
@@ -204,7 +240,11 @@ pub(super) async fn run(
     mut interrupt: watch::Receiver<bool>,
     report: Report<'_>,
 ) -> History {
-    let run = Arc::new(Run::new(experiment, start));
+    let observer = match injector.needs_verification() {
+        true => Some(Observer::new(&experiment.nodes, &experiment.schedule).await),
+        false => None,
+    };
+    let run = Arc::new(Run::new(experiment, start, observer));
     let phases = async {
         let mut clients = run.start_clients(experiment.seed);
         let faults = experiment.schedule.planned().iter();

@@ -236,7 +236,8 @@ impl Page<'_> {
         let rows = self.history.faults.iter().map(|fault| {
             let began = format!("{:.3} s", seconds(fault.began));
             let length = duration(fault.ended - fault.began);
-            ("", [fault.id.0.to_string(), began, length, fault.text.clone()])
+            let effect = fault.effect.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+            ("", [fault.id.0.to_string(), began, length, format!("{}{effect}", fault.text)])
         });
         self.table(["Number", "Began", "Lasted", "Fault"], rows)
     }

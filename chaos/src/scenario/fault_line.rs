@@ -12,7 +12,7 @@
 use meridian_types::NodeId;
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
-use toml::{Table, Value};
+use toml::Table;
 
 use super::place::Ranks;
 use super::{MAX_FAULTS, Place, Scenario, ScenarioError};
@@ -112,7 +112,8 @@ impl TryFrom<Table> for FaultKind {
     type Error = toml::de::Error;
 
     fn try_from(table: Table) -> Result<Self, toml::de::Error> {
-        let kind = table.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
+        let kind = table.get("kind").ok_or_else(|| toml::de::Error::missing_field("kind"))?;
+        let kind = kind.as_str().map_or_else(|| kind.to_string(), str::to_owned);
         if NODE_KINDS.contains(&kind.as_str()) {
             NodeFault::deserialize(table).map(Self::Node)
         } else if WAY_KINDS.contains(&kind.as_str()) {
@@ -167,7 +168,7 @@ impl FaultLine {
                 ));
             };
             let found = place.nodes(topology, ranks);
-            found.map_err(|error| (key, place.to_string(), error.to_string()))
+            found.map_err(|error| (key, place.to_string(), error.allowed))
         };
         match &self.kind {
             FaultKind::Node(_) => Ok((nodes("node", &self.node)?, Vec::new())),

@@ -22,9 +22,36 @@ impl Mistake {
             ScenarioError::Invalid { key, .. } => offset(text, key, entry),
             _ => None,
         };
-        let line = line.and_then(|offset| text.get(..offset));
-        Self { line: line.map(|before| before.matches('\n').count() + 1), error }
+        Self { line: line.and_then(|offset| line_at(text, offset)), error }
     }
+
+    /// Adds the position to an error of the parser.
+    pub(super) fn of_syntax(mut error: toml::de::Error, text: &str) -> Self {
+        let line = offset_in_fault(&error, text).and_then(|offset| line_at(text, offset));
+        error.set_input(Some(text));
+        let message = match line {
+            Some(_) => error.message().trim_end().to_owned(),
+            None => error.to_string(),
+        };
+        Self { line, error: ScenarioError::Syntax { message } }
+    }
+}
+
+fn line_at(text: &str, offset: usize) -> Option<usize> {
+    Some(text.get(..offset)?.matches('\n').count() + 1)
+}
+
+/// The parser blames a whole `[[fault]]` for its kind and the kind's parameters. This finds the key
+/// or value that the message quotes first.
+fn offset_in_fault(error: &toml::de::Error, text: &str) -> Option<usize> {
+    let (root, quoted) = (DeTable::parse(text).ok()?, error.message().split('`').nth(1)?);
+    let faults = root.get_ref().get("fault")?.get_ref().as_array()?;
+    let fault = faults.iter().find(|fault| Some(fault.span()) == error.span())?;
+    let (_, value) = fault.get_ref().as_table()?.iter().find(|(key, value)| {
+        let written = text.get(value.span()).map(|it| it.trim_matches(['"', '\'']));
+        key.get_ref() == quoted || written == Some(quoted)
+    })?;
+    Some(value.span().start)
 }
 
 /// The offset of a dotted key, or of its section if the key is missing. Of `a.b, c` it finds
@@ -37,7 +64,9 @@ fn offset(text: &str, key: &str, entry: usize) -> Option<usize> {
         section = entries.get(entry).unwrap_or(section);
     }
     let value = keys.split(", ").find_map(|key| section.get_ref().as_table()?.get(key));
-    Some(value.unwrap_or(section).span().start)
+    let item = value.filter(|_| key == "expect.that").and_then(|it| it.get_ref().as_array());
+    let item = item.and_then(|items| items.get(entry));
+    Some(item.or(value).unwrap_or(section).span().start)
 }
 
 impl fmt::Display for Mistake {

@@ -4,6 +4,7 @@
 //! A scenario and a seed are one history. What a scenario leaves open (who is hit, when, by what)
 //! is drawn from the seed, all of it before the run begins.
 
+mod expect;
 mod fault_line;
 mod invariant;
 mod library;
@@ -21,6 +22,8 @@ use std::collections::BTreeSet;
 use meridian_topology::{Shape, VnodeCount};
 use meridian_types::{ConflictPolicy, TableName};
 use serde::{Deserialize, Serialize};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
 use crate::sim::Micros;
 
@@ -285,7 +288,7 @@ pub enum ScenarioError {
     },
 }
 
-/// An error, and the index of the `[[table]]` or `[[fault]]` entry that it concerns.
+/// An error, and the index of the `[[table]]`, `[[fault]]` or expectation that it concerns.
 type Refusal = (ScenarioError, usize);
 
 impl Scenario {
@@ -298,30 +301,40 @@ impl Scenario {
     /// It is no TOML, has unknown keys, or values that are not possible; the error names the key and
     /// what is allowed.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
-        let scenario = Self::decode(text)?;
+        let scenario = Self::decode(text, None).map_err(|mistake| mistake.error)?;
         scenario.check().map_err(|(error, _)| error)?;
         Ok(scenario)
     }
 
-    /// Reads a scenario file's text for one mode. `shape` replaces the topology that the file names.
+    /// Reads a scenario file's text for one mode. `shape` replaces the file's, which is then optional.
     ///
     /// # Errors
     /// As [`Self::parse`], or the mode cannot inject one of its faults. The error has the line.
     pub fn parse_for(text: &str, mode: &Mode, shape: Option<Shape>) -> Result<Self, Mistake> {
-        let mut scenario = Self::decode(text).map_err(|error| Mistake { line: None, error })?;
-        if let Some(shape) = shape {
-            scenario.shape = shape;
-        }
+        let mut scenario = Self::decode(text, shape)?;
         let checked = scenario.check().and_then(|()| mode.admit(&mut scenario));
         checked.map_err(|(error, entry)| Mistake::locate(error, entry, text))?;
         Ok(scenario)
     }
 
-    fn decode(text: &str) -> Result<Self, ScenarioError> {
+    fn decode(text: &str, shape: Option<Shape>) -> Result<Self, Mistake> {
         if text.len() > Self::MAX_BYTES {
-            return Err(ScenarioError::TooLong { bytes: text.len() });
+            return Err(Mistake {
+                line: None,
+                error: ScenarioError::TooLong { bytes: text.len() },
+            });
         }
-        toml::from_str(text).map_err(|error| ScenarioError::Syntax { message: error.to_string() })
+        let mistake = |error| Mistake::of_syntax(error, text);
+        let mut root = DeTable::parse(text).map_err(mistake)?;
+        if shape.is_some() {
+            let stand_in = Spanned::new(0..0, DeValue::String("one-node".into()));
+            root.get_mut().insert(Spanned::new(0..0, "shape".into()), stand_in);
+        }
+        let scenario = Self::deserialize(toml::de::Deserializer::from(root)).map_err(mistake)?;
+        Ok(match shape {
+            Some(shape) => Self { shape, ..scenario },
+            None => scenario,
+        })
     }
 
     /// The scenario as a file.
@@ -370,6 +383,7 @@ impl Scenario {
                 (self.invalid(&format!("fault.{key}"), value, &allowed), entry)
             })?;
         }
+        self.check_expectations()?;
         match &self.nemesis {
             Some(budget) => self.check_budget(budget).map_err(|error| (error, 0)),
             None => Ok(()),

@@ -71,7 +71,7 @@ impl Mode {
             let allowed = "operations that fit a table without `merges` and `default_ttl`";
             return Err((scenario.invalid("workload.mix", "unusable", allowed), 0));
         }
-        Ok(())
+        scenario.check_for_real_processes()
     }
 }
 

@@ -40,11 +40,22 @@ enum Part {
 
 /// A text that is no place, or a place that a topology does not have. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid target `{text}`; expected a node, a datacenter or a pattern such as us/#1, #1/#2, */#1, us/@RACK, us/* or *"
-)]
+#[error("invalid target `{text}`; expected {allowed}")]
 pub struct PlaceError {
     text: String,
+    pub(super) allowed: String,
+}
+
+const PATTERNS: &str = "a pattern such as us/#1, #1/#2, */#1, us/@RACK, us/* or *";
+
+impl PlaceError {
+    fn not_in(topology: &Topology, place: &Place) -> Self {
+        let nodes: Vec<_> = topology.nodes().iter().map(|node| node.name.as_str()).collect();
+        let dcs: Vec<_> = topology.dcs().iter().map(|dc| dc.name.as_str()).collect();
+        let (nodes, dcs) = (nodes.join(", "), dcs.join(", "));
+        let allowed = format!("a node ({nodes}), a datacenter ({dcs}) or {PATTERNS}");
+        Self { text: place.to_string(), allowed }
+    }
 }
 
 /// In which order a run counts datacenters, and the nodes of each.
@@ -92,7 +103,7 @@ impl Place {
         topology: &Topology,
         ranks: &Ranks,
     ) -> Result<Vec<NodeId>, PlaceError> {
-        let unknown = || PlaceError { text: self.to_string() };
+        let unknown = || PlaceError::not_in(topology, self);
         if let (Part::Named(name), None) = (&self.first, &self.second)
             && let Some(node) = topology.node_named(name)
         {
@@ -148,7 +159,10 @@ impl FromStr for Place {
     type Err = PlaceError;
 
     fn from_str(text: &str) -> Result<Self, PlaceError> {
-        let wrong = |()| PlaceError { text: text.to_owned() };
+        let wrong = |()| PlaceError {
+            text: text.to_owned(),
+            allowed: format!("a node, a datacenter or {PATTERNS}"),
+        };
         let (first, second) = match text.split_once('/') {
             Some((first, second)) => (first, Some(second.parse().map_err(wrong)?)),
             None => (text, None),

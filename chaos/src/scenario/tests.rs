@@ -175,9 +175,20 @@ fn every_experiment_can_run_on_local_processes() {
 #[test]
 fn a_mistake_is_reported_with_its_line() {
     let good = "[[fault]]\nat = \"1s\"\nnode = \"us-1\"\nkind = \"kill\"\n";
+    let expecting = |it| small(&format!("[expect]\nthat = [\n'converges within 1s',\n'{it}',\n]"));
     for (text, culprit) in [
         (small(&format!("{good}{}", good.replace("us-1", "us-9"))), "us-9"),
         (small(&format!("{good}{}", good.replace("kill", "lose-row"))), "lose-row"),
+        (small(&format!("{good}{}", good.replace("kill", "kil"))), "\"kil\""),
+        (small(&format!("{good}why = 1\n{good}")), "why"),
+        (small(&format!("{}part = 'all'", good.replace("kill", "wipe"))), "part"),
+        (small(&format!("{}bits = -1", good.replace("kill", "rot"))), "bits"),
+        (expecting("QUORUM stays 99% available in mars"), "mars"),
+        (expecting("ALL p99 stays under 1s in eu"), "ALL"),
+        (expecting("SERIAL stays 99% available"), "SERIAL"),
+        (small("[expect]\nviolation = 'hints'"), "hints"),
+        (format!("\ninvariants = ['deletes']{}", small("")), "deletes"),
+        (small("").replace("clients = 1", "clients = 0"), "clients"),
         (small("[[table]]\nname = \"Not valid\""), "Not valid"),
         (small("hop_percent = 101"), "101"),
         (small("[nemesis]\nfaults = 1\nkinds = [\"crash\"]"), "crash"),
@@ -187,6 +198,20 @@ fn a_mistake_is_reported_with_its_line() {
         let line = text.lines().position(|line| line.contains(culprit)).unwrap() + 1;
         assert_eq!(mistake.line, Some(line), "{mistake}");
     }
+}
+
+#[test]
+fn an_unknown_node_is_refused_with_the_known_ones() {
+    let refused = refused(&small("[[fault]]\nat = '1s'\nnode = 'us-9'\nkind = 'kill'"));
+    assert!(refused.contains("allowed: a node (us-1, us-2, us-3, eu-1"), "{refused}");
+}
+
+#[test]
+fn a_given_shape_makes_that_of_the_file_optional() {
+    let (text, shape) = (small("").replace("shape = ", "# "), Shape::named("three-node").unwrap());
+    assert!(refused(&text).contains("missing field `shape`"));
+    let scenario = Scenario::parse_for(&text, &Mode::Local, Some(shape.clone())).unwrap();
+    assert_eq!(scenario.shape, shape);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use meridian_client::{Client, ClientOptions};
-use meridian_tests::{Cluster, binary, eventually};
+use meridian_tests::{Cluster, Node, binary, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -181,6 +181,56 @@ async fn a_users_cluster_is_tested_with_their_commands_and_application() {
     workspace
         .write("cluster.toml", &file.replace("local = 1", "eu = 1").replace("'local'", "'eu'"));
     assert!(workspace.chaos(&run).text.contains("leads to local-1 in local"));
+}
+
+#[tokio::test]
+async fn fault_commands_must_take_effect() {
+    let shape = concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/two-nodes.toml");
+    let cluster = Cluster::start_with(shape, &["internode.down_after_ms=2000"]).await.unwrap();
+    let mut file = "replication = { us = 1, eu = 1 }\n".to_owned();
+    for Node { name, datacenter, grpc, resp, .. } in cluster.nodes().unwrap() {
+        file += &format!(
+            "[[node]]\nname = '{name}'\ndatacenter = '{datacenter}'\n\
+             grpc = '{grpc}'\nresp = '{resp}'\n"
+        );
+    }
+    let link = "from = 'us'\nto = 'eu'";
+    let faults = [
+        ("slow", format!("{link}\nby = '200ms'"), "slow us eu --by $CHAOS_BY", "heal"),
+        ("lossy", format!("{link}\nppm = 10000"), "lossy us eu --percent 1", "heal"),
+        ("cut", link.to_owned(), "partition $CHAOS_FROM $CHAOS_TO", "heal --wait"),
+        ("kill", "node = 'eu-1'".to_owned(), "kill $CHAOS_NODE", "start $CHAOS_NODE"),
+    ];
+    let workspace = Workspace::with_scenario("");
+    // The faults begin `step` milliseconds apart.
+    let run = |program: &str, step: usize| {
+        let mut scenario = format!("{ONE_NODE}{STRINGS}").replace("\"4s\"", "\"1s\"");
+        let (mut file, data) = (file.clone(), cluster.folder().display());
+        for (nth, (kind, keys, begin, end)) in faults.iter().enumerate() {
+            let at = 500 + nth * step;
+            scenario += &format!("[[fault]]\nat = '{at}ms'\nkind = '{kind}'\n{keys}\n");
+            let dev = |verb| format!("'{program} dev {verb} --data {data}'");
+            file += &format!("[faults.{kind}]\nbegin = {}\nend = {}\n", dev(begin), dev(end));
+        }
+        workspace.write("test.toml", &scenario);
+        workspace.write("cluster.toml", &file);
+        workspace.chaos(&["run", "test.toml", "--cluster", "cluster.toml", "--history", "h.jsonl"])
+    };
+
+    let ended = run("true", 0);
+    assert_eq!(ended.code, 2, "{}", ended.text);
+    for missing in [
+        "`eu-1 kill` had no effect: eu-1 kept answering",
+        "`us-1 <-> eu-1 cut` had no effect: us-1 still reaches eu-1",
+        "0s)` had no effect: a round trip from us-1 to eu-1",
+    ] {
+        assert!(ended.text.contains(missing), "{missing}: {}", ended.text);
+    }
+    assert_eq!(workspace.chaos(&["check", "h.jsonl"]).code, 2);
+
+    let ended = run(binary().unwrap().to_str().unwrap(), 100);
+    assert_eq!(ended.code, 0, "{}", ended.text);
+    assert_eq!(ended.check("faults", "")["detail"], "3 of 4 observed; cannot be verified: lossy");
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub enum Contract {
 
 impl Contract {
     /// All of them.
-    pub(super) const ALL: [Self; 5] =
+    pub(crate) const ALL: [Self; 5] =
         [Self::Visibility, Self::Atomicity, Self::Order, Self::Registers, Self::Agreement];
 
     /// The name of its invariant.
@@ -49,7 +49,7 @@ impl Contract {
         self.invariant().name()
     }
 
-    pub(super) fn invariant(self) -> InvariantName {
+    pub(crate) fn invariant(self) -> InvariantName {
         match self {
             Self::Visibility => InvariantName::Visibility,
             Self::Order => InvariantName::Order,

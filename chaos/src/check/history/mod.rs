@@ -5,6 +5,7 @@
 
 mod contracts;
 mod expectations;
+mod faults;
 #[cfg(test)]
 mod tests;
 
@@ -131,6 +132,7 @@ pub fn judge(history: &History) -> Judgement {
     }
     checks.extend(expectations::check(history));
     checks.push(liveness(history));
+    checks.extend(faults::check(history));
     if is_wanted(history, InvariantName::Vacuous)
         || history.incomplete.is_some()
         || !checked_replies

@@ -3,7 +3,9 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel as L, DcId, NodeId, TableI
 
 use super::*;
 use crate::check::TableFacts;
-use crate::history::{Call, Command, DataType, Failure, Op, OpId, Reply, SessionId};
+use crate::history::{
+    Call, Command, DataType, Failure, FaultEffect, FaultId, FaultWindow, Op, OpId, Reply, SessionId,
+};
 
 use InvariantName::{Availability, Convergence, Liveness, Registers, Visibility};
 use Reply::{Applied, Done};
@@ -252,6 +254,25 @@ fn a_history_that_proves_nothing_is_inconclusive() {
     selected.is_inconclusive("none of the selected invariants");
     let long = (0..200).fold(written(), |it, _| it.gets(&[A]));
     long.ends_with(&[A]).is_inconclusive("more than 200 calls");
+}
+
+#[test]
+fn a_fault_without_an_effect_is_inconclusive_whatever_the_invariants() {
+    let with = |effect: FaultEffect| {
+        let (kind, text) = ("cut".to_owned(), "us <-> eu cut".to_owned());
+        let (id, began, ended) = (FaultId(3), Micros::ZERO, Micros::ZERO);
+        let fault = FaultWindow { id, kind, text, began, ended, effect: Some(effect) };
+        written().ends_with(&[A]).with(|history| {
+            history.invariants = [Visibility].into();
+            history.faults.push(fault);
+        })
+    };
+    with(FaultEffect::Observed("down".to_owned())).passes();
+    with(FaultEffect::Missing("up".to_owned())).is_inconclusive("3 `us <-> eu cut` had no effect");
+    let unverified = with(FaultEffect::Unverified("hidden".to_owned()));
+    unverified.passes();
+    let checks = unverified.judged().checks;
+    assert!(checks.iter().any(|it| it.detail == "0 of 1 observed; cannot be verified: cut"));
 }
 
 #[test]

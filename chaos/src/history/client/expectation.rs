@@ -38,6 +38,24 @@ pub enum Expectation {
     Converges(Micros),
 }
 
+impl Expectation {
+    /// The datacenter that it names.
+    #[must_use]
+    pub fn dc(&self) -> Option<&str> {
+        match self {
+            Self::Available { dc, .. } | Self::Latency { dc, .. } => dc.as_deref(),
+            Self::Converges(_) => None,
+        }
+    }
+
+    pub(crate) fn level(&self) -> Option<ConsistencyLevel> {
+        match self {
+            Self::Available { level, .. } | Self::Latency { level, .. } => Some(*level),
+            Self::Converges(_) => None,
+        }
+    }
+}
+
 /// A sentence that is not an expectation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

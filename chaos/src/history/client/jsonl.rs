@@ -7,7 +7,7 @@ use meridian_service::Effect;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, NodeId, TableId};
 use serde::{Deserialize, Serialize};
 
-use super::{Expectation, FaultWindow, History, LagSample, Request, intern};
+use super::{Expectation, FaultEffect, FaultWindow, History, LagSample, Request, intern};
 use crate::check::TableFacts;
 use crate::history::{
     Call, Command, DataType, Failure, FaultId, Object, Op, OpId, Reply, SessionId,
@@ -37,7 +37,7 @@ pub struct ReadError {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 enum Line {
     History(Header),
-    Fault { id: u32, kind: String, text: String, began_us: u64, ended_us: u64 },
+    Fault(FaultLine),
     Call(CallLine),
     Request(RequestLine),
     Lag { at_us: u64, from: String, to: String, lag_us: u64 },
@@ -71,6 +71,18 @@ struct TableLine {
     policy: ConflictPolicy,
     replicas: BTreeMap<String, u8>,
     skew_us: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FaultLine {
+    id: u32,
+    kind: String,
+    text: String,
+    began_us: u64,
+    ended_us: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    effect: Option<FaultEffect>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -139,8 +151,9 @@ impl History {
             out.write_all(&text)
         };
         write(Line::History(self.header()))?;
-        for FaultWindow { id, kind, text, began, ended } in self.faults.iter().cloned() {
-            write(Line::Fault { id: id.0, kind, text, began_us: began.0, ended_us: ended.0 })?;
+        for FaultWindow { id, kind, text, began, ended, effect } in self.faults.iter().cloned() {
+            let (id, began_us, ended_us) = (id.0, began.0, ended.0);
+            write(Line::Fault(FaultLine { id, kind, text, began_us, ended_us, effect }))?;
         }
         let mut calls: Vec<_> = self.calls.iter().collect();
         calls.sort_by_key(|call| (call.began, call.id));
@@ -268,9 +281,9 @@ impl Reader {
             }
             Line::History(header) => self.add_header(header)?,
             _ if !self.has_header => return Err("the first record must be `history`".to_owned()),
-            Line::Fault { id, kind, text, began_us, ended_us } => {
+            Line::Fault(FaultLine { id, kind, text, began_us, ended_us, effect }) => {
                 let (id, (began, ended)) = (FaultId(id), interval(began_us, ended_us)?);
-                self.history.faults.push(FaultWindow { id, kind, text, began, ended });
+                self.history.faults.push(FaultWindow { id, kind, text, began, ended, effect });
             }
             Line::Call(call) => self.add_call(call)?,
             Line::Request(RequestLine { began_us, ended_us, node, level, kind, result }) => {

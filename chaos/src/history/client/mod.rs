@@ -9,9 +9,11 @@ mod jsonl;
 mod recorder;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use meridian_types::{ConsistencyLevel, DcId, NodeId, TableId};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 pub use self::expectation::{Expectation, ExpectationError};
 pub use self::jsonl::ReadError;
@@ -141,6 +143,32 @@ pub struct FaultWindow {
     pub began: Micros,
     /// When it was healed.
     pub ended: Micros,
+    /// What the runner saw of it. `None` if the runner injected the fault itself.
+    pub effect: Option<FaultEffect>,
+}
+
+/// What the runner saw of a fault that a user's command injected. Each text is the evidence or the
+/// reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum FaultEffect {
+    /// The cluster showed the fault.
+    Observed(String),
+    /// The cluster should have shown the fault, and did not. The run cannot pass.
+    Missing(String),
+    /// A client cannot tell whether this fault is active.
+    Unverified(String),
+}
+
+impl fmt::Display for FaultEffect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Observed(text) => write!(f, "observed: {text}"),
+            Self::Missing(text) => write!(f, "no effect: {text}"),
+            Self::Unverified(text) => write!(f, "not verified: {text}"),
+        }
+    }
 }
 
 /// How far one datacenter was behind another.

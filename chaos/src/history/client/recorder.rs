@@ -56,6 +56,7 @@ impl Recorder {
                 text: planned.fault.text(case.scenario.shape.topology()),
                 began: planned.at,
                 ended: planned.until,
+                effect: None,
             });
         }
         Self {

@@ -217,6 +217,7 @@ impl Subsystems {
         let diagnostics = build!(Diagnostics: env cluster rpc status layout_admin);
         let maintenance = build!(Maintenance: env store health cluster);
         let handlers = Handlers::default()
+            .with(&maintenance, Maintenance::ping)
             .with(&maintenance, Maintenance::flush)
             .with(&maintenance, Maintenance::compact)
             .with(&serial_upkeep, SerialUpkeep::convert);

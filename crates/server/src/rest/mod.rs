@@ -71,6 +71,7 @@ fn router(desk: Desk) -> Router {
         .route("/v1/merge-functions/{name}", axum::routing::put(functions::put))
         .route("/v1/repair/accept-loss", post(catalog::accept_loss))
         .route("/v1/repair/verify", post(verify::verify))
+        .route("/v1/ping", post(operation::<v1::PingRequest>))
         .route("/v1/flush", post(operation::<v1::FlushRequest>))
         .route("/v1/compact", post(operation::<v1::CompactRequest>))
         .route("/v1/convert-serial", post(operation::<v1::ConvertSerialRequest>))

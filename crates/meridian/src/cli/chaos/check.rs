@@ -122,6 +122,13 @@ pub(super) fn run(args: &CheckArgs, output: Output) -> Result<(), Failure> {
     args.reports.prepare()?;
     let history = History::read_jsonl(&mut BufReader::new(file));
     let mut history = history.with_context(|| format!("cannot read the history {name}"))?;
+    let dcs: Vec<_> = history.dcs.values().map(String::as_str).collect();
+    if let Some(dc) = args.expect.iter().filter_map(Expectation::dc).find(|dc| !dcs.contains(dc)) {
+        let known = dcs.join(", ");
+        return Err(Failure::No(format!(
+            "--expect names the datacenter `{dc}`; {name} has {known}"
+        )));
+    }
     history.expectations.extend(args.expect.iter().cloned());
     finish(&history, None, &args.reports, output)
 }
@@ -191,12 +198,11 @@ fn as_text(history: &History, judgement: &Judgement) -> String {
     }
     let mut parts = vec![rows.to_string()];
     parts.extend(judgement.violations().map(|(_, violation)| format!("{violation}\n")));
-    let operations = history.calls.len() + history.requests.len();
-    let (faults, verdict) = (history.faults.len(), verdict_name(&judgement.verdict));
-    parts.push(format!(
-        "{}: {verdict} ({operations} operations, {faults} faults)",
-        history.scenario
-    ));
+    let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
+    let operations = count(history.calls.len() + history.requests.len(), "operation");
+    let (faults, verdict) =
+        (count(history.faults.len(), "fault"), verdict_name(&judgement.verdict));
+    parts.push(format!("{}: {verdict} ({operations}, {faults})", history.scenario));
     parts.join("\n")
 }
 

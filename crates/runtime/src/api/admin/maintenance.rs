@@ -1,11 +1,13 @@
-//! Flushes and compactions that an operator requests.
+//! Pings, flushes and compactions that an operator requests.
 
 use std::sync::Arc;
 
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::{Store, StoreError};
 use meridian_types::{TableId, TableNameError};
-use meridian_wire::operations::{CompactRequest, CompactResponse, FlushRequest, FlushResponse};
+use meridian_wire::operations::{
+    CompactRequest, CompactResponse, FlushRequest, FlushResponse, PingRequest, PingResponse,
+};
 use tokio::sync::Semaphore;
 
 use crate::cluster::ClusterView;
@@ -31,6 +33,14 @@ impl Maintenance {
         cluster: Arc<ClusterView>,
     ) -> Self {
         Self { compactions: Semaphore::new(MAX_COMPACTIONS), env, store, health, cluster }
+    }
+
+    pub(crate) async fn ping(
+        self: Arc<Self>,
+        _context: CallContext,
+        _request: PingRequest,
+    ) -> Result<PingResponse, RequestError> {
+        Ok(PingResponse { node: self.node_name() })
     }
 
     pub(crate) async fn flush(

@@ -174,6 +174,10 @@ impl Injector for External {
             async move { self.run(&fault.fault, edge).await.map_err(|error| format!("{error:#}")) },
         )
     }
+
+    fn needs_verification(&self) -> bool {
+        true
+    }
 }
 
 fn shape(file: &File) -> Result<Shape> {

@@ -37,6 +37,7 @@ impl Progress {
         let line = match event {
             Event::Fault { text, edge: Edge::Begin } => format!("fault: {text}"),
             Event::Fault { text, edge: Edge::End } => format!("ended: {text}"),
+            Event::Effect { text, effect } => format!("check: {text}: {effect}"),
             Event::Converging(objects) => {
                 format!("reading {objects} objects until all nodes agree")
             }
