@@ -5,6 +5,7 @@
 
 mod newcomer;
 pub mod release;
+mod server;
 pub mod sockets;
 
 use std::future::Future;
@@ -18,6 +19,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub use newcomer::Newcomer;
+pub use server::Server;
 
 /// How long anything may take before a test gives up. Far beyond what it takes: a test that waits
 /// this long has failed, and says for what it waited.

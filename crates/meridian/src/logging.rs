@@ -4,27 +4,45 @@ use std::io::IsTerminal;
 
 use anyhow::{Context, Result};
 use meridian_options::LogFormat;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
+
+/// Changes the level of the running log.
+pub(crate) struct LogLevel(reload::Handle<EnvFilter, Registry>);
+
+impl LogLevel {
+    /// # Errors
+    /// The level is no filter; the old one stays.
+    pub(crate) fn set(&self, level: &str) -> Result<()> {
+        self.0.reload(filter(level)?).context("cannot change the log level")
+    }
+}
 
 /// Starts writing log lines. Lines are written before the call that logs returns, so that a crash
 /// loses none.
 ///
 /// # Errors
 /// The level is no filter; nothing was started.
-pub(crate) fn start(level: &str, format: LogFormat) -> Result<()> {
-    let filter = EnvFilter::builder().parse(level).with_context(|| {
+pub(crate) fn start(level: &str, format: LogFormat) -> Result<LogLevel> {
+    let (filter, handle) = reload::Layer::new(filter(level)?);
+    let filtered = tracing_subscriber::registry().with(filter);
+    let lines =
+        fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
+    let started = match format {
+        LogFormat::Text => filtered.with(lines).try_init(),
+        LogFormat::Json => filtered.with(lines.json()).try_init(),
+    };
+    started.context("cannot initialize logging")?;
+    Ok(LogLevel(handle))
+}
+
+/// The audit log stays on unless `level` names it: a later directive replaces an earlier one.
+fn filter(level: &str) -> Result<EnvFilter> {
+    EnvFilter::builder().parse(format!("audit=info,{level}")).with_context(|| {
         format!(
             "`telemetry.level` is {level:?}; allowed: error, warn, info, debug, trace, or a list \
              of target=level"
         )
-    })?;
-    let lines = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal());
-    let started = match format {
-        LogFormat::Text => lines.try_init(),
-        LogFormat::Json => lines.json().try_init(),
-    };
-    started.map_err(anyhow::Error::from_boxed).context("cannot initialize logging")
+    })
 }

@@ -12,6 +12,9 @@ mod bench;
 mod cli;
 mod dev;
 mod logging;
+mod permissions;
+mod readiness;
+mod reload;
 mod resident;
 mod server;
 

@@ -9,7 +9,7 @@ use anyhow::{Context, Error, Result, anyhow, ensure};
 use meridian_options::{Loaded, Options, SyncPolicy};
 use meridian_runtime::{ForgettingSettings, Node, NodeOptions, OwnFunctions, VerificationSettings};
 use meridian_server::{
-    DoorLimits, Doors, DoorsOptions, Health, HealthSource, Password, PipelineOrder,
+    DoorLimits, Doors, DoorsOptions, Health, HealthSource, Password, PipelineOrder, Readiness,
     RespTransactions,
 };
 use meridian_store::{HintLimits, HintMemory, StoreOptions};
@@ -17,6 +17,9 @@ use meridian_telemetry::Metrics;
 use meridian_types::catalog::Version;
 use meridian_types::{Catalog, ConflictPolicy, Hlc, NodeId, TableName, TableOptions};
 use tokio::signal::unix::{SignalKind, signal};
+
+use crate::readiness::ReadinessProbe;
+use crate::reload::Reloader;
 
 /// The keyspace of RESP's numbered databases.
 const RESP_KEYSPACE: &str = "redis";
@@ -28,7 +31,7 @@ const RESP_DATABASES: usize = 16;
 ///
 /// # Errors
 /// What keeps the node from starting, or made it stop.
-pub(crate) async fn run(loaded: Loaded) -> Result<()> {
+pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
     let (order, options) = (pipeline_order(&loaded), loaded.options);
     // Listening for signals comes first: a node that is told to stop while it opens must hear it.
     let mut terminate = signal(SignalKind::terminate()).context("cannot install signal handler")?;
@@ -65,7 +68,7 @@ pub(crate) async fn run(loaded: Loaded) -> Result<()> {
         return Err(why);
     }
     let node = Arc::new(node);
-    let health = Arc::new(NodeHealth(Arc::clone(&node)));
+    let health = Arc::new(NodeHealth(Arc::clone(&node), ReadinessProbe::default()));
     let doors =
         Doors::open_with_order(node.clone(), metrics, health, doors_options(&options), order)
             .await?;
@@ -81,6 +84,7 @@ pub(crate) async fn run(loaded: Loaded) -> Result<()> {
     let failed = tokio::select! {
         _ = terminate.recv() => None,
         _ = interrupt.recv() => None,
+        () = reloader.run() => None,
         why = broken(&node) => Some(why),
     };
     tracing::info!("shutting down");
@@ -132,11 +136,15 @@ async fn broken(node: &Node) -> Error {
 }
 
 /// Translates the node's condition for `/health`.
-struct NodeHealth(Arc<Node>);
+struct NodeHealth(Arc<Node>, ReadinessProbe);
 
 impl HealthSource for NodeHealth {
     fn health(&self) -> Health {
         Health::of(&self.0.findings())
+    }
+
+    fn readiness(&self) -> Readiness<'_> {
+        Box::pin(self.1.check(&*self.0))
     }
 }
 
@@ -254,6 +262,9 @@ fn doors_options(options: &Options) -> DoorsOptions {
             data: options.limits.sizes,
             connections: options.limits.connections,
             default_timeout: options.replication.request_timeout,
+            default_page_rows: DoorLimits::DEFAULT
+                .default_page_rows
+                .min(options.limits.sizes.page_rows),
             ..DoorLimits::DEFAULT
         },
     }

@@ -153,6 +153,12 @@ pub const KEYS: &[Key] = &[
          that clients hold.",
     ),
     key(
+        "cluster.secret_file",
+        Kind::Path,
+        Default::Unset,
+        "File that contains `secret` on one line. Use it instead of that key.",
+    ),
+    key(
         "cluster.topology",
         Kind::Text,
         Default::Text("one-node"),
@@ -246,6 +252,12 @@ pub const KEYS: &[Key] = &[
          gRPC.",
     ),
     key(
+        "listen.password_file",
+        Kind::Path,
+        Default::Unset,
+        "File that contains `password` on one line. Use it instead of that key.",
+    ),
+    key(
         "listen.allow_open_listeners",
         Kind::Bool,
         Default::Bool(false),
@@ -297,8 +309,8 @@ pub const KEYS: &[Key] = &[
         "storage.wal_segment_mb",
         [1, 1_024, 65_536],
         "MiB",
-        "Size at which a new WAL segment starts. A segment is deleted once all its writes are \
-         flushed.",
+        "Maximum size of a WAL segment. A segment also ends after 10 minutes, or at a memtable \
+         flush once it has 64 MiB. It is deleted when all its writes are flushed.",
     ),
     number("storage.workers", [1, 2, 64], "threads", "Threads for flushes and compaction."),
     key(
@@ -366,8 +378,9 @@ pub const KEYS: &[Key] = &[
         "telemetry.level",
         Kind::Text,
         Default::Text("info"),
-        "Log level (`error`, `warn`, `info`, `debug` or `trace`), or a comma-separated list of \
-         `target=level`.",
+        "Log level (`error`, `warn`, `info`, `debug` or `trace`), or a comma-separated list of a \
+         level and `target=level` pairs. Without a level, other targets log at `warn`. SIGHUP \
+         reloads it.",
     ),
     key(
         "telemetry.format",
@@ -416,5 +429,5 @@ pub(crate) fn find(path: &str) -> Option<&'static Key> {
 
 /// The environment variable that sets a key.
 pub(crate) fn variable(path: &str) -> String {
-    format!("MERIDIAN_{}", path.replace('.', "__").to_ascii_uppercase())
+    format!("MERIDIAN_{}", path.replace('.', "__").replace('-', "_").to_ascii_uppercase())
 }

@@ -35,7 +35,7 @@ macro_rules! section {
 }
 
 section!(Node { name: String, join_as: String, data_dir: String, worker_threads: u64 });
-section!(Cluster { name: String, secret: String, topology: String });
+section!(Cluster { name: String, secret: String, secret_file: String, topology: String });
 section!(Links { listen: String, keep_alive_ms: u64, down_after_ms: u64, gossip_interval_ms: u64 });
 section!(Doors {
     resp: String,
@@ -46,6 +46,7 @@ section!(Doors {
     resp_transactions: String,
     resp_pipelines: String,
     password: String,
+    password_file: String,
     allow_open_listeners: bool,
 });
 section!(Storage {

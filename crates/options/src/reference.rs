@@ -11,10 +11,12 @@ A node reads three layers. A later layer overrides an earlier one:
 
 1. A TOML file, given with `meridian server --config FILE`. Relative paths in it start at the file's directory.
 2. Environment variables named `MERIDIAN_SECTION__KEY` (two underscores), such as `MERIDIAN_LISTEN__GRPC=off`.
+   Write a hyphen in a peer's name as an underscore: `MERIDIAN_PEERS__US_1`.
 3. Flags, such as `--set listen.grpc=off`.
 
 An unknown key or invalid value stops the node before it opens any data. `meridian config check` takes the same
 arguments, validates them and prints each value with its source. Secrets are never printed.
+SIGHUP [reloads](../install.md#signals) a few keys; the others need a restart.
 
 ```toml
 [node]

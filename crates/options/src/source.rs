@@ -1,7 +1,8 @@
 //! The three layers: a file, the environment, flags. Each value remembers where it came from.
 
 use std::fmt;
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
@@ -10,7 +11,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::keys::{KEYS, PEERS, find};
-use crate::{OptionsError, alias};
+use crate::{OptionsError, alias, secret_file};
 
 /// The longest configuration or shape file, in bytes: thousands of peers fit.
 pub(crate) const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -77,6 +78,11 @@ impl Given {
         Self { name, section: section.to_owned(), key: key.to_owned(), value, origin }
     }
 
+    /// A value for another key of the same section. Errors about it still quote this key.
+    pub(crate) fn standing_for(&self, key: &str, value: String) -> Self {
+        Self { key: key.to_owned(), value: ValueKind::String(value), ..self.clone() }
+    }
+
     pub(crate) fn path(&self) -> String {
         match self.key.as_str() {
             "" => self.section.clone(),
@@ -103,7 +109,9 @@ impl Layers {
             check_key(one)?;
         }
         check_unambiguous(&given)?;
-        Ok(Self(given))
+        let mut layers = Self(given);
+        secret_file::read_all(&mut layers)?;
+        Ok(layers)
     }
 
     /// The strongest value of a key.
@@ -147,12 +155,16 @@ impl Source for Layers {
 /// A whole text file, within the bound.
 pub(crate) fn read_text(what: &'static str, path: &Path) -> Result<String, OptionsError> {
     let unreadable = |source| OptionsError::Unreadable { what, path: path.to_owned(), source };
-    let bytes = fs::metadata(path).map_err(unreadable)?.len();
+    let (file, mut text) = (File::open(path).map_err(unreadable)?, String::new());
+    let size = file.metadata().map_err(unreadable)?.len();
+    // A pipe or device has no size, so the read itself is bounded.
+    let read = file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text);
+    let bytes = size.max(text.len() as u64);
     if bytes > MAX_FILE_BYTES {
         let (path, limit) = (path.to_owned(), MAX_FILE_BYTES);
         return Err(OptionsError::TooLong { what, path, bytes, limit });
     }
-    fs::read_to_string(path).map_err(unreadable)
+    read.map(|_| text).map_err(unreadable)
 }
 
 fn line_of(text: &str, at: usize) -> usize {
@@ -198,7 +210,11 @@ fn scalar(value: &Spanned<DeValue<'_>>) -> ValueKind {
 
 fn from_environment((variable, value): &(String, String)) -> Option<Given> {
     let (section, key) = variable.strip_prefix(PREFIX)?.split_once("__")?;
-    let name = format!("{section}.{key}").to_ascii_lowercase();
+    let mut name = format!("{section}.{key}").to_ascii_lowercase();
+    // Shells allow no hyphen in a variable's name, and a node's name has no underscore.
+    if section.eq_ignore_ascii_case(PEERS) {
+        name = name.replace('_', "-");
+    }
     Some(Given::new(name, ValueKind::String(value.clone()), Origin::Environment(variable.clone())))
 }
 

@@ -81,6 +81,16 @@ fn a_cluster_names_its_peers() {
 }
 
 #[test]
+fn a_peer_with_a_hyphen_is_set_from_the_environment() {
+    let (_folder, mut sources) = file(&three_node());
+    assert_eq!(keys::variable("peers.local-3"), "MERIDIAN_PEERS__LOCAL_3");
+    let set = |n| (format!("MERIDIAN_PEERS__LOCAL_{n}"), format!("host{n}:5001"));
+    sources.environment = vec![set(2), set(3)];
+    let peers = Options::load(&sources).unwrap().options.peers;
+    assert_eq!(Vec::from_iter(peers.into_values()), ["host2:5001", "host3:5001"]);
+}
+
+#[test]
 fn errors_name_key_file_line_and_what_is_allowed() {
     check_errors(&[
         (

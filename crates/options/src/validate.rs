@@ -327,7 +327,7 @@ impl<'a> Validation<'a> {
             "json" => LogFormat::Json,
             _ => LogFormat::Text,
         };
-        Ok(TelemetryOptions { level: self.text("telemetry.level", raw.level)?, format })
+        Ok(TelemetryOptions { level: self.log_level(raw.level)?, format })
     }
 
     fn limits(&self, raw: &raw::Limits) -> Result<LimitsOptions, OptionsError> {

@@ -1,4 +1,6 @@
-//! What `/health` shows.
+//! What `/health` and `/health/ready` show.
+
+use std::pin::Pin;
 
 use meridian_service::{Aspect, Finding, Severity};
 use serde::Serialize;
@@ -115,7 +117,16 @@ impl Health {
 pub trait HealthSource: Send + Sync + 'static {
     /// How the node is now.
     fn health(&self) -> Health;
+
+    /// Whether the node can serve requests, given that no check of [`Self::health`] has failed.
+    /// Anyone may ask, so this must be cheap, and its reason must reveal no data or names.
+    fn readiness(&self) -> Readiness<'_> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
+
+/// Resolves to the reason why a node cannot serve requests, if there is one.
+pub type Readiness<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
 
 #[cfg(test)]
 mod tests {

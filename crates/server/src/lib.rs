@@ -36,6 +36,6 @@ mod rest;
 mod token;
 
 pub use doors::{DoorError, Doors};
-pub use health::{Check, CheckStatus, Health, HealthSource};
+pub use health::{Check, CheckStatus, Health, HealthSource, Readiness};
 pub use options::{DoorAddresses, DoorLimits, DoorsOptions, PipelineOrder, RespTransactions};
 pub use password::Password;

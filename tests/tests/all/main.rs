@@ -21,6 +21,7 @@ mod process_kills;
 mod redis;
 mod release_data;
 mod release_surface;
+mod running;
 mod serial;
 mod serial_conversion;
 mod sessions;

@@ -18,6 +18,7 @@ mod kv;
 mod layout;
 mod lsm;
 mod maintenance;
+mod man;
 mod merge;
 mod nodes;
 pub(crate) mod output;
@@ -131,6 +132,8 @@ enum Command {
     Merge(merge::MergeArgs),
     /// Validate a configuration or print the configuration reference.
     Config(config::ConfigArgs),
+    /// Write a manual page for each command.
+    Man(man::ManArgs),
     /// Print a shell completion script.
     Completions {
         /// Target shell.
@@ -173,6 +176,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Lsm(args) => lsm::run(&args, output),
         Command::Merge(args) => merge::run(args, output),
         Command::Config(args) => config::run(&args, output),
+        Command::Man(args) => man::run(&args, Cli::command(), output),
         Command::Completions { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "meridian", &mut std::io::stdout());
             Ok(())

@@ -8,6 +8,7 @@ use clap::Args;
 use meridian_options::{Loaded, Options, Sources};
 
 use super::output::Failure;
+use crate::reload::Reloader;
 
 /// Where a configuration comes from.
 #[derive(Clone, Debug, Args)]
@@ -52,7 +53,8 @@ pub(super) struct ServerArgs {
 pub(super) fn run(args: &ServerArgs) -> Result<(), Failure> {
     let loaded = args.sources.load()?;
     let options = &loaded.options;
-    crate::logging::start(&options.telemetry.level, options.telemetry.format)?;
+    let log = crate::logging::start(&options.telemetry.level, options.telemetry.format)?;
+    crate::permissions::restrict(&options.node.data_dir);
     raise_limits();
     crate::resident::keep_program();
     if args.stop_with_input {
@@ -63,7 +65,10 @@ pub(super) fn run(args: &ServerArgs) -> Result<(), Failure> {
         builder.worker_threads(threads);
     }
     let runtime = builder.enable_all().thread_name("serve").build()?;
-    runtime.block_on(crate::server::run(loaded))?;
+    runtime.block_on(async {
+        let reloader = Reloader::new(args.sources.clone(), loaded.clone(), log)?;
+        crate::server::run(loaded, reloader).await
+    })?;
     Ok(())
 }
 

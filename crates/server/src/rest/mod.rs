@@ -78,6 +78,7 @@ fn router(desk: Desk) -> Router {
         .route("/metrics", get(status::metrics))
         .route("/health", get(status::health))
         .route("/health/live", get(status::live))
+        .route("/health/ready", get(status::ready))
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
         .layer(body)
@@ -97,7 +98,7 @@ async fn wrong_method(uri: Uri) -> Response {
     response
 }
 
-/// Lets in who shows the password; `/health/live` is open to everybody.
+/// Lets in who shows the password; the two probes are open to everybody.
 async fn check(State(desk): State<Desk>, request: Request, next: Next) -> Response {
     let limits = *desk.front.limits();
     let too_slow = || {
@@ -109,7 +110,9 @@ async fn check(State(desk): State<Desk>, request: Request, next: Next) -> Respon
     };
     let header = request.headers().get(axum::http::header::AUTHORIZATION);
     let given = bearer(header.map(|value| value.as_bytes()));
-    if request.uri().path() == "/health/live" || given.is_some_and(|g| password.accepts(g)) {
+    if matches!(request.uri().path(), "/health/live" | "/health/ready")
+        || given.is_some_and(|g| password.accepts(g))
+    {
         return http::in_time(&limits, request, next, too_slow).await;
     }
     let why = why_refused(given).to_owned();

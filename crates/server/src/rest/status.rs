@@ -6,6 +6,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use meridian_telemetry::Metrics;
 use serde::Serialize;
+use serde_json::json;
 
 use super::Desk;
 use super::problem::Problem;
@@ -33,6 +34,21 @@ pub(super) async fn health(State(desk): State<Desk>) -> Response {
         CheckStatus::Failed => StatusCode::SERVICE_UNAVAILABLE,
     };
     (code, Json(Report { status, checks })).into_response()
+}
+
+/// Whether a load balancer should send requests to this node.
+pub(super) async fn ready(State(desk): State<Desk>) -> Response {
+    let readiness = match desk.health.health().worst() {
+        CheckStatus::Failed => Err("a health check has failed; see /health".to_owned()),
+        CheckStatus::Ok | CheckStatus::Degraded => desk.health.readiness().await,
+    };
+    match readiness {
+        Ok(()) => Json(json!({ "ready": true })).into_response(),
+        Err(reason) => {
+            let body = Json(json!({ "ready": false, "reason": reason }));
+            (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
+        }
+    }
 }
 
 /// Whether the process answers at all; nothing about how well.

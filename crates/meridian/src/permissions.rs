@@ -1,0 +1,33 @@
+//! Keeps a node's data private to its user and group.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use rustix::fs::Mode;
+use rustix::process::umask;
+
+/// Denies other users all access to the files that this process creates, and to existing data.
+/// Call this before starting threads that create files.
+pub(crate) fn restrict(data_dir: &Path) {
+    let denied = Mode::WGRP | Mode::RWXO;
+    umask(umask(denied) | denied);
+    // Earlier releases made these world-readable. The data directory itself may be shared.
+    for folder in ["data", "meta"].map(|name| data_dir.join(name)) {
+        if let Err(error) = close_to_others(&folder)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            let path = folder.display();
+            tracing::warn!(%error, %path, "cannot deny other users access to the data");
+        }
+    }
+}
+
+fn close_to_others(folder: &Path) -> io::Result<()> {
+    let mode = fs::metadata(folder)?.permissions().mode();
+    match mode & 0o007 {
+        0 => Ok(()),
+        _ => fs::set_permissions(folder, fs::Permissions::from_mode(mode & !0o007)),
+    }
+}
