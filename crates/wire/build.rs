@@ -15,9 +15,8 @@ use protox::prost_reflect::prost_types::method_options::IdempotencyLevel;
 const OPERATIONS: &str = "meridian/v1/operations.proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Cargo runs this in the crate's folder. Nothing names where that is, so what was built stays good where
-    // the tree is moved or copied.
-    let root = Path::new("../../proto");
+    // A link to the repository's directory, which `cargo package` replaces with a copy.
+    let root = Path::new("proto");
     let contracts = root.join("meridian/v1");
     println!("cargo::rerun-if-changed={}", contracts.display());
 
