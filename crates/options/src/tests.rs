@@ -180,7 +180,7 @@ fn errors_between_keys_name_both() {
         (
             three_node().replace("local-3 =", "local-1 ="),
             "`peers.local-3` is not set in node.toml; add local-3 = \"host:port\" under [peers] \
-             (or set MERIDIAN_PEERS__LOCAL-3 in the environment, or pass --set peers.local-3=...)",
+             (or set MERIDIAN_PEERS__LOCAL_3 in the environment, or pass --set peers.local-3=...)",
         ),
     ]);
 }
