@@ -20,6 +20,7 @@ use uuid::Uuid;
 use crate::call::{ConditionalCall, Envelope, OperationCall, Sendable, error_from};
 use crate::endpoints::Endpoints;
 use crate::retry::{Next, after};
+use crate::security::{Security, invalid};
 use crate::session::{Kept, Session};
 use crate::{ClientError, ClientOptions, Table};
 
@@ -58,7 +59,18 @@ impl Client {
     /// # Errors
     /// Fails if no endpoint is reachable or an endpoint is malformed.
     pub async fn connect(options: ClientOptions) -> Result<Self, ClientError> {
-        let client = Self::without_connection(options)?;
+        Self::connect_with(options, &Security::default()).await
+    }
+
+    /// As [`Self::connect`], with TLS or a login. The first call checks the login.
+    ///
+    /// # Errors
+    /// As [`Self::connect`] and [`Self::without_connection_with`].
+    pub async fn connect_with(
+        options: ClientOptions,
+        security: &Security,
+    ) -> Result<Self, ClientError> {
+        let client = Self::without_connection_with(options, security)?;
         let endpoints = &client.inner.endpoints;
         let mut reasons = Vec::new();
         for at in 0..endpoints.len() {
@@ -76,18 +88,24 @@ impl Client {
     /// # Errors
     /// An endpoint or the password is malformed.
     pub fn without_connection(options: ClientOptions) -> Result<Self, ClientError> {
-        let endpoints = Endpoints::new(&options)?;
-        let header = |password: &crate::Password| {
-            format!("Bearer {}", password.reveal()).parse().map_err(|_invalid| {
-                RequestError::InvalidArgument {
-                    what: "password",
-                    why: "the password contains characters that are not allowed in an HTTP header"
-                        .to_owned(),
-                }
-            })
-        };
+        Self::without_connection_with(options, &Security::default())
+    }
+
+    /// As [`Self::without_connection`], with TLS or a login.
+    ///
+    /// # Errors
+    /// An endpoint or the login is malformed, or a TLS file is unusable.
+    pub fn without_connection_with(
+        options: ClientOptions,
+        security: &Security,
+    ) -> Result<Self, ClientError> {
+        let endpoints = Endpoints::new(&options, security.connector()?)?;
+        let header = security.or_password(options.password.as_ref()).authorization()?;
         let authorization: Option<MetadataValue<Ascii>> =
-            options.password.as_ref().map(header).transpose()?;
+            header.map(|header| header.parse()).transpose().map_err(|_invalid| {
+                let why = "the password contains characters that are not allowed in an HTTP header";
+                invalid("password", why)
+            })?;
         let authorization = authorization.map(|mut value| {
             value.set_sensitive(true);
             value

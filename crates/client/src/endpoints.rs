@@ -4,10 +4,12 @@ use std::sync::Mutex;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use meridian_tls::Connector;
 use meridian_wire::causes;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::dial::TlsDialer;
 use crate::{ClientError, ClientOptions};
 
 /// Bytes that may be on their way to the client: answers with large values come in one go.
@@ -19,6 +21,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 pub(crate) struct Endpoints {
     each: Vec<OneEndpoint>,
     avoid: Duration,
+    tls: Option<Connector>,
 }
 
 struct OneEndpoint {
@@ -35,18 +38,22 @@ struct State {
 }
 
 impl Endpoints {
-    pub(crate) fn new(options: &ClientOptions) -> Result<Self, ClientError> {
+    pub(crate) fn new(
+        options: &ClientOptions,
+        tls: Option<Connector>,
+    ) -> Result<Self, ClientError> {
         if options.endpoints.is_empty() {
             let (endpoint, why) = (String::new(), "at least one endpoint is required".to_owned());
             return Err(ClientError::Endpoint { endpoint, why });
         }
+        let scheme = if tls.is_some() { "https" } else { "http" };
         let each = options.endpoints.iter().map(|name| {
             let bad = |why: String| ClientError::Endpoint { endpoint: name.clone(), why };
             let port = name.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none() {
                 return Err(bad("the port must be from 1 to 65535".to_owned()));
             }
-            let endpoint = Endpoint::from_shared(format!("http://{name}"));
+            let endpoint = Endpoint::from_shared(format!("{scheme}://{name}"));
             let endpoint = endpoint
                 .map_err(|why| bad(why.to_string()))?
                 .connect_timeout(options.connect_timeout)
@@ -57,7 +64,7 @@ impl Endpoints {
                 .tcp_nodelay(true);
             Ok(OneEndpoint { name: name.clone(), endpoint, state: Mutex::default() })
         });
-        Ok(Self { each: each.collect::<Result<_, _>>()?, avoid: options.avoid })
+        Ok(Self { each: each.collect::<Result<_, _>>()?, avoid: options.avoid, tls })
     }
 
     pub(crate) fn name(&self, at: usize) -> &str {
@@ -81,7 +88,16 @@ impl Endpoints {
         if let Some(channel) = self.state(at, |state| state.channel.clone()) {
             return Ok(channel);
         }
-        match self.each[at].endpoint.connect().await {
+        let OneEndpoint { name, endpoint, .. } = &self.each[at];
+        let connected = match self.tls.clone() {
+            Some(connector) => {
+                endpoint
+                    .connect_with_connector(TlsDialer { address: name.clone(), connector })
+                    .await
+            }
+            None => endpoint.connect().await,
+        };
+        match connected {
             Ok(channel) => {
                 self.state(at, |state| {
                     state.avoided_until = None;
@@ -121,7 +137,7 @@ mod tests {
     use super::*;
 
     fn endpoints(names: &[&str]) -> Endpoints {
-        Endpoints::new(&ClientOptions::new(names.iter().copied())).unwrap()
+        Endpoints::new(&ClientOptions::new(names.iter().copied()), None).unwrap()
     }
 
     #[test]
@@ -140,10 +156,10 @@ mod tests {
     #[test]
     fn endpoints_need_a_host_and_a_port() {
         for bad in ["", "localhost", "a b:1", "host:port"] {
-            let refused = Endpoints::new(&ClientOptions::new([bad])).err();
+            let refused = Endpoints::new(&ClientOptions::new([bad]), None).err();
             assert!(matches!(refused, Some(ClientError::Endpoint { .. })), "{bad}");
         }
-        let none = Endpoints::new(&ClientOptions::new(Vec::<String>::new())).err();
+        let none = Endpoints::new(&ClientOptions::new(Vec::<String>::new()), None).err();
         assert!(matches!(none, Some(ClientError::Endpoint { .. })));
     }
 }

@@ -71,6 +71,10 @@
 //! # Ok(()) }
 //! ```
 //!
+//! # TLS and logins
+//!
+//! Pass a [`Security`] to [`Client::connect_with`].
+//!
 //! # Failures
 //!
 //! The client fails over to another endpoint when a node does not respond, and retries transient
@@ -83,11 +87,13 @@
 
 mod call;
 mod client;
+mod dial;
 mod endpoints;
 mod error;
 mod key;
 mod options;
 mod retry;
+mod security;
 mod session;
 mod table;
 
@@ -95,6 +101,7 @@ pub use client::Client;
 pub use error::ClientError;
 pub use key::Key;
 pub use options::{ClientOptions, Password};
+pub use security::Security;
 pub use session::Session;
 pub use table::{Pages, Resolved, Scanning, Table};
 
@@ -110,6 +117,7 @@ pub use meridian_service::{
     ScanRow, Severity, Shows, Step, StepOutcome, TableChange, TableView, TableWrite, Touch,
     TouchOutcome, ValueVersion, Verified, Verify, Versions,
 };
+pub use meridian_tls::TlsOptions;
 pub use meridian_types::{
     ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, Strength, TableDef, TableEdit,
     TableName, TableNameError, TableOptions, WriteId,

@@ -1,6 +1,9 @@
 //! What a client is told.
 
 use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
 use std::time::Duration;
 
 use meridian_types::ConsistencyLevel;
@@ -14,7 +17,7 @@ pub struct ClientOptions {
     /// The time limit for a call, including retries. It is sent with the request so that nodes can
     /// drop expired work. Default 5 s.
     pub timeout: Duration,
-    /// The time limit for one connection attempt. Default 1 s.
+    /// The time limit for one connection attempt, including its TLS handshake. Default 1 s.
     pub connect_timeout: Duration,
     /// The default consistency level of [`crate::Table`] handles. Default `LOCAL_QUORUM`.
     pub consistency: ConsistencyLevel,
@@ -56,9 +59,28 @@ impl ClientOptions {
 #[derive(Clone)]
 pub struct Password(String);
 
+/// The size limit of a password file.
+const MAX_PASSWORD_BYTES: u64 = 16 << 10;
+
 impl Password {
+    /// Reads a password or token from a file. A final line break is not part of it.
+    ///
+    /// # Errors
+    /// The file is unreadable, empty, not UTF-8, or longer than 16 KiB.
+    pub fn from_file(path: impl AsRef<Path>) -> io::Result<Self> {
+        let mut text = String::new();
+        let bytes = File::open(path)?.take(MAX_PASSWORD_BYTES + 1).read_to_string(&mut text)?;
+        let password = text.trim_end_matches(['\r', '\n']);
+        if password.is_empty() || bytes as u64 > MAX_PASSWORD_BYTES {
+            let why = "the file is empty or longer than 16 KiB";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        Ok(password.into())
+    }
+
     /// Its text, to be sent and for nothing else.
-    pub(crate) fn reveal(&self) -> &str {
+    #[must_use]
+    pub fn reveal(&self) -> &str {
         &self.0
     }
 }

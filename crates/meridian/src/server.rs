@@ -7,13 +7,16 @@ use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
 use meridian_options::{Loaded, Options, SyncPolicy};
-use meridian_runtime::{ForgettingSettings, Node, NodeOptions, OwnFunctions, VerificationSettings};
+use meridian_runtime::{
+    ForgettingSettings, Node, NodeOptions, OwnFunctions, StartSettings, VerificationSettings,
+};
 use meridian_server::{
-    DoorLimits, Doors, DoorsOptions, Health, HealthSource, Password, PipelineOrder, Readiness,
-    RespTransactions,
+    DoorLimits, Doors, DoorsOptions, Health, HealthSource, ListenerSettings, Password,
+    PipelineOrder, Readiness, RespTransactions,
 };
 use meridian_store::{HintLimits, HintMemory, StoreOptions};
 use meridian_telemetry::Metrics;
+use meridian_tls::NodeTls;
 use meridian_types::catalog::Version;
 use meridian_types::{Catalog, ConflictPolicy, Hlc, NodeId, TableName, TableOptions};
 use tokio::signal::unix::{SignalKind, signal};
@@ -38,9 +41,12 @@ pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install signal handler")?;
     ensure_not_in_use(&options.node.data_dir)?;
     let metrics = Arc::new(Metrics::new());
-    let memory = HintMemory::new(options.replication.hint_memory_bytes);
-    let node =
-        Node::start_with_hint_memory(node_options(&options)?, memory, Arc::clone(&metrics)).await?;
+    let tls = options.tls.as_ref().map(NodeTls::load).transpose()?;
+    let _watcher = tls.clone().map(|tls| tokio::spawn(tls.watch()));
+    let mut settings = StartSettings::default();
+    settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
+    settings.tls = tls.clone();
+    let node = Node::start_with(node_options(&options)?, settings, Arc::clone(&metrics)).await?;
     let opened = node.opened();
     tracing::info!(
         node = options.node.name,
@@ -69,9 +75,10 @@ pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
     }
     let node = Arc::new(node);
     let health = Arc::new(NodeHealth(Arc::clone(&node), ReadinessProbe::default()));
+    let mut settings = ListenerSettings::default();
+    (settings.order, settings.tls) = (order, tls);
     let doors =
-        Doors::open_with_order(node.clone(), metrics, health, doors_options(&options), order)
-            .await?;
+        Doors::open_with(node.clone(), metrics, health, doors_options(&options), settings).await?;
     let addresses = doors.addresses();
     tracing::info!(
         resp = addresses.resp.map(tracing::field::display),

@@ -104,6 +104,8 @@ pub(crate) const PEERS: &str = "peers";
 const LEVELS: [&str; 9] =
     ["ANY", "ONE", "LOCAL_ONE", "TWO", "THREE", "QUORUM", "LOCAL_QUORUM", "EACH_QUORUM", "ALL"];
 
+const TLS_MODES: [&str; 3] = ["off", "optional", "required"];
+
 /// Every key, in the order of the reference. `peers.<node>` is beside it: one key per node.
 pub const KEYS: &[Key] = &[
     key(
@@ -195,6 +197,13 @@ pub const KEYS: &[Key] = &[
          last) after about 10 intervals and marked down (not queried) after about 30.",
     ),
     key(
+        "internode.allow_unauthenticated",
+        Kind::Bool,
+        Default::Bool(false),
+        "Allow a non-loopback internode address although `tls.internode` is not `required`. Use \
+         only behind a firewall, because anyone who can reach the port can read and write all data.",
+    ),
+    key(
         "listen.resp",
         Kind::Switchable,
         Default::Text("127.0.0.1:7001"),
@@ -258,12 +267,57 @@ pub const KEYS: &[Key] = &[
         "File that contains `password` on one line. Use it instead of that key.",
     ),
     key(
+        "listen.allow_unauthenticated",
+        Kind::Bool,
+        Default::Bool(false),
+        "Allow non-loopback client addresses without a login or client certificates. Use only \
+         behind a firewall, because anyone who can reach the port can read and write all data.",
+    ),
+    key(
         "listen.allow_open_listeners",
         Kind::Bool,
         Default::Bool(false),
-        "Allow unauthenticated listeners on non-loopback addresses: the internode listener, and \
-         client listeners without a password. Use only behind a firewall, because anyone who can \
-         reach the port can read and write all data.",
+        "Sets both `listen.allow_unauthenticated` and `internode.allow_unauthenticated`.",
+    ),
+    key(
+        "tls.cert_file",
+        Kind::Path,
+        Default::Unset,
+        "The node's certificate in PEM format, followed by any intermediate certificates. The \
+         node reloads this file and the next two when they change.",
+    ),
+    key("tls.key_file", Kind::Path, Default::Unset, "The certificate's unencrypted private key."),
+    key(
+        "tls.ca_file",
+        Kind::Path,
+        Default::Unset,
+        "The CAs that are trusted to sign the certificates of nodes and clients.",
+    ),
+    key(
+        "tls.internode",
+        Kind::Word(&TLS_MODES),
+        Default::Unset,
+        "Mutual TLS between nodes. `required` if one of the three files is set, otherwise `off`. \
+         `optional` also connects to nodes without TLS, for a rolling migration.",
+    ),
+    key(
+        "tls.clients",
+        Kind::Word(&TLS_MODES),
+        Default::Unset,
+        "TLS on all client listeners. `required` if one of the three files is set, otherwise \
+         `off`. `optional` serves TLS and plaintext on the same ports.",
+    ),
+    key(
+        "tls.require_client_cert",
+        Kind::Bool,
+        Default::Bool(false),
+        "Accept only clients with a certificate from a CA in `ca_file`. It does not replace a login.",
+    ),
+    number(
+        "tls.expiry_warning_days",
+        [0, 30, 3_650],
+        "days",
+        "`meridian doctor` warns this long before a certificate expires.",
     ),
     key(
         "storage.sync",

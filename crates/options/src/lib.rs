@@ -24,6 +24,7 @@ mod raw;
 mod reference;
 mod secret_file;
 mod source;
+mod tls;
 mod validate;
 mod value;
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use meridian_tls::NodeTlsOptions;
 use meridian_topology::{DcInfo, NodeInfo, Shape};
 use meridian_types::{ConsistencyLevel, DcId, Limits, NodeId};
 
@@ -47,6 +48,8 @@ pub struct Options {
     pub links: LinksOptions,
     /// The doors for clients.
     pub doors: DoorsOptions,
+    /// TLS, if any connection uses it.
+    pub tls: Option<NodeTlsOptions>,
     /// The storage engine.
     pub storage: StorageOptions,
     /// Requests and what keeps replicas equal.

@@ -15,6 +15,7 @@ pub(crate) struct Raw {
     pub(crate) peers: BTreeMap<String, String>,
     pub(crate) internode: Links,
     pub(crate) listen: Doors,
+    pub(crate) tls: Tls,
     pub(crate) storage: Storage,
     pub(crate) replication: Replication,
     pub(crate) gc: Forgetting,
@@ -36,7 +37,13 @@ macro_rules! section {
 
 section!(Node { name: String, join_as: String, data_dir: String, worker_threads: u64 });
 section!(Cluster { name: String, secret: String, secret_file: String, topology: String });
-section!(Links { listen: String, keep_alive_ms: u64, down_after_ms: u64, gossip_interval_ms: u64 });
+section!(Links {
+    listen: String,
+    keep_alive_ms: u64,
+    down_after_ms: u64,
+    gossip_interval_ms: u64,
+    allow_unauthenticated: bool
+});
 section!(Doors {
     resp: String,
     resp_cluster: String,
@@ -47,7 +54,17 @@ section!(Doors {
     resp_pipelines: String,
     password: String,
     password_file: String,
+    allow_unauthenticated: bool,
     allow_open_listeners: bool,
+});
+section!(Tls {
+    cert_file: String,
+    key_file: String,
+    ca_file: String,
+    internode: String,
+    clients: String,
+    require_client_cert: bool,
+    expiry_warning_days: u64,
 });
 section!(Storage {
     sync: String,

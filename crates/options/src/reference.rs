@@ -36,7 +36,11 @@ resp = "10.0.0.1:7001"
 rest = "10.0.0.1:8001"
 grpc = "10.0.0.1:9001"
 password = "replace with the client password"
-allow_open_listeners = true   # firewall the internode port
+
+[tls]
+cert_file = "certs/node-local-1.crt"
+key_file = "certs/node-local-1.key"
+ca_file = "certs/ca.crt"
 
 [peers]
 local-2 = "10.0.0.2:5001"

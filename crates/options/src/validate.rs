@@ -33,7 +33,9 @@ impl<'a> Validation<'a> {
 
     pub(crate) fn options(&self, raw: Raw) -> Result<Options, OptionsError> {
         // What is wrong is said before what is missing: it cannot be right by accident.
-        let doors = self.doors(raw.listen)?;
+        let mut tls = self.tls(&raw.tls)?;
+        let (open_clients, open_internode) = self.exposure(&raw, tls.as_ref());
+        let doors = self.doors(raw.listen, open_clients)?;
         let storage = self.storage(&raw.storage)?;
         let replication = self.replication(&raw.replication)?;
         let forgetting = self.forgetting(&raw.gc)?;
@@ -45,12 +47,15 @@ impl<'a> Validation<'a> {
         let shape = self.shape(raw.cluster.topology.as_deref())?;
         let joins = self.newcomer(raw.node.join_as.as_deref(), raw.node.name.as_ref(), &shape)?;
         let (newcomer, new_dc) = joins.unzip();
-        let links = self.links(&raw.internode, &shape, newcomer.is_some(), doors.allow_open)?;
+        let links = self.links(&raw.internode, &shape, newcomer.is_some(), open_internode)?;
         let me = match &newcomer {
             Some(me) => me,
             None => self.node(raw.node.name.as_deref(), &shape)?,
         };
         let peers = self.peers(&raw.peers, me.id, shape.topology())?;
+        if let Some(tls) = &mut tls {
+            tls.node.clone_from(&me.name);
+        }
         Ok(Options {
             peers,
             links,
@@ -68,7 +73,8 @@ impl<'a> Validation<'a> {
                 secret: self.secret("cluster.secret", raw.cluster.secret)?,
                 shape,
             },
-            doors: doors.options,
+            doors,
+            tls,
             storage,
             replication,
             forgetting,
@@ -191,7 +197,7 @@ impl<'a> Validation<'a> {
             return Err(self.open_listener(
                 "internode.listen",
                 listen,
-                "internode connections are not authenticated",
+                "`tls.internode` is not `required`",
             ));
         }
         let keep_alive = self.millis("internode.keep_alive_ms", raw.keep_alive_ms)?;
@@ -213,8 +219,7 @@ impl<'a> Validation<'a> {
         Ok(LinksOptions { listen, keep_alive, down_after, gossip_interval })
     }
 
-    fn doors(&self, raw: raw::Doors) -> Result<Doors, OptionsError> {
-        let allow_open = self.switch("listen.allow_open_listeners", raw.allow_open_listeners);
+    fn doors(&self, raw: raw::Doors, allow_open: bool) -> Result<DoorsOptions, OptionsError> {
         let password = raw.password.map(Secret::new);
         if password.as_ref().is_some_and(|p| p.expose().is_empty()) {
             return Err(self.invalid("listen.password", "empty", "a non-empty string"));
@@ -239,7 +244,7 @@ impl<'a> Validation<'a> {
             resp_pipelined_transactions: transactions == "pipelined",
             password: password.clone(),
         };
-        Ok(Doors { options, allow_open })
+        Ok(options)
     }
 
     /// Where Redis Cluster clients are told to go: they connect to no address that stands for all.
@@ -341,11 +346,6 @@ impl<'a> Validation<'a> {
             connections: self.size("limits.connections", raw.connections)?,
         })
     }
-}
-
-struct Doors {
-    options: DoorsOptions,
-    allow_open: bool,
 }
 
 fn is_host_and_port(address: &str) -> bool {

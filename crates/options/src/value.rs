@@ -168,12 +168,13 @@ impl Validation<'_> {
     }
 
     pub(crate) fn open_listener(&self, key: &str, address: SocketAddr, why: &str) -> OptionsError {
+        let (section, _) = key.split_once('.').unwrap_or_default();
         self.conflict(
             key,
             address,
             format!(
                 "that address is reachable from other machines and {why}; listen on 127.0.0.1, or \
-                 set `listen.allow_open_listeners = true` and firewall the port"
+                 set `{section}.allow_unauthenticated = true` and firewall the port"
             ),
         )
     }

@@ -53,6 +53,6 @@ pub use env::{
 pub use meridian_crdt::SessionLimits;
 pub use migration::{ChangeError, OwnersChange};
 pub use net::Misplaced;
-pub use node::{Node, Parts, Transport};
+pub use node::{Node, Parts, StartSettings, Transport};
 pub use paxos::{BeginError, DecideError, LearnError};
 pub use repair::Verified;

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use meridian_service::Service;
 use meridian_telemetry::{Door, Metrics};
+use meridian_tls::{Mode, NodeTls};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::front::Front;
+use crate::handshake::Handshake;
 use crate::listener::Hall;
 use crate::{DoorAddresses, DoorsOptions, HealthSource, PipelineOrder, grpc, resp, rest};
 
@@ -46,6 +48,16 @@ pub enum DoorError {
     /// The contracts that gRPC's reflection shows cannot be read: a bug in the build.
     #[error("cannot start gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
+}
+
+/// Further settings of the client listeners. Start from the default.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ListenerSettings {
+    /// How RESP pipelines are ordered.
+    pub order: PipelineOrder,
+    /// The node's certificates.
+    pub tls: Option<NodeTls>,
 }
 
 /// The open doors of one node.
@@ -107,7 +119,22 @@ impl Doors {
         options: DoorsOptions,
         order: PipelineOrder,
     ) -> Pin<Box<dyn Future<Output = Result<Self, DoorError>> + Send>> {
-        Box::pin(Self::open_all(service, metrics, health, options, order))
+        let settings = ListenerSettings { order, ..ListenerSettings::default() };
+        Self::open_with(service, metrics, health, options, settings)
+    }
+
+    /// As [`Self::open`], with further settings.
+    ///
+    /// # Errors
+    /// See [`DoorError`].
+    pub fn open_with(
+        service: Arc<dyn Service>,
+        metrics: Arc<Metrics>,
+        health: Arc<dyn HealthSource>,
+        options: DoorsOptions,
+        settings: ListenerSettings,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, DoorError>> + Send>> {
+        Box::pin(Self::open_all(service, metrics, health, options, settings))
     }
 
     async fn open_all(
@@ -115,19 +142,27 @@ impl Doors {
         metrics: Arc<Metrics>,
         health: Arc<dyn HealthSource>,
         options: DoorsOptions,
-        order: PipelineOrder,
+        settings: ListenerSettings,
     ) -> Result<Self, DoorError> {
         meridian_types::key::check_keyspace_name(&options.resp_keyspace)?;
         let options = Arc::new(options);
         let front = Front::new(service, metrics.requests().clone(), options.clone());
-        let door = resp::Resp::new(front.clone(), order);
+        let door = resp::Resp::new(front.clone(), settings.order);
         let resp = bind(&options, Door::Resp, options.resp).await?;
         let shard = bind(&options, Door::RespCluster, options.resp_cluster).await?;
         let rest = bind(&options, Door::Rest, options.rest).await?;
         let grpc = bind(&options, Door::Grpc, options.grpc).await?;
         let stopping = CancellationToken::new();
+        let tls = settings.tls.filter(|tls| tls.options().clients != Mode::Off);
         let hall = |door| {
-            Hall::new(options.limits.connections, metrics.door(door), stopping.child_token())
+            let handshake =
+                Handshake { tls: tls.clone(), door, limit: options.limits.head_timeout };
+            Hall::new(
+                options.limits.connections,
+                metrics.door(door),
+                stopping.child_token(),
+                handshake,
+            )
         };
         let mut doors = Self {
             halls: Vec::new(),

@@ -1,19 +1,38 @@
-//! Serving HTTP/1.1 and HTTP/2 on an accepted connection: REST and gRPC both come this way.
+//! Serves HTTP/1.1 and HTTP/2 on an accepted connection, for REST and gRPC.
+//!
+//! hyper limits only the time for the head of an HTTP/1 request. Everything else that a silent
+//! client can stall (the protocol preface, an idle HTTP/2 connection, a graceful shutdown) is
+//! limited here.
+
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{ConnectInfo, Request};
 use axum::middleware::Next;
 use axum::response::Response;
+use hyper::body::Incoming;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, sleep};
 
 use crate::DoorLimits;
-use crate::listener::Hall;
+use crate::listener::{Hall, Stream};
 
 /// Bytes of all headers of a request. The longest is a causal context of 64 KiB, base64url-encoded.
 const MAX_HEAD_BYTES: usize = 128 << 10;
+
+/// How long a closing connection may do nothing before it is dropped.
+const CLOSE_WHEN_QUIET_FOR: Duration = Duration::from_secs(1);
 
 /// What a connection is told for which there is no place.
 pub(crate) const DOOR_FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
@@ -33,13 +52,52 @@ pub(crate) async fn in_time(
     answered.unwrap_or_else(|_elapsed| too_slow())
 }
 
-/// Serves one connection until the client leaves or the node stops.
-pub(crate) async fn serve(stream: TcpStream, router: Router, hall: Hall, limits: DoorLimits) {
-    // A connection on which nothing was sent has no head whose time could be measured.
-    match tokio::time::timeout(limits.head_timeout, stream.peek(&mut [0])).await {
-        Ok(Ok(1..)) => {}
-        Ok(Ok(0)) | Ok(Err(_)) | Err(_) => return,
+/// Records that a request has passed the login check, or needs none on this node. A connection
+/// without such a request is closed after [`DoorLimits::head_timeout`].
+pub(crate) fn mark_authenticated(request: &Request) {
+    if let Some(activity) = request.extensions().get::<Arc<Activity>>() {
+        activity.authenticated.store(true, Relaxed);
     }
+}
+
+/// Serves one connection until the client leaves, fails to authenticate, or the node stops.
+/// Requests carry the client's address as [`ConnectInfo`].
+pub(crate) async fn serve(stream: Stream, router: Router, hall: Hall, limits: DoorLimits) {
+    let Ok(peer) = stream.socket().peer_addr() else { return };
+    let activity = Arc::new(Activity::default());
+    let (router, of_requests) = (TowerToHyperService::new(router), Arc::clone(&activity));
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(ConnectInfo::<SocketAddr>(peer));
+        request.extensions_mut().insert(Arc::clone(&of_requests));
+        let (running, response) = (Running::new(&of_requests), router.call(request));
+        async move {
+            let _running = running;
+            response.await
+        }
+    });
+    let builder = builder(&limits);
+    let io = TokioIo::new(Watched { stream, activity: Arc::clone(&activity) });
+    let mut connection = pin!(builder.serve_connection(io, service));
+    tokio::select! {
+        ended = connection.as_mut() => {
+            if let Err(error) = ended {
+                // Mostly clients that leave without a goodbye.
+                hall.metrics.malformed.inc();
+                tracing::debug!(%peer, "HTTP connection failed: {error}");
+            }
+            return;
+        }
+        () = hall.stopping.cancelled() => {}
+        () = activity.unauthenticated_for(limits.head_timeout) => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    tokio::select! {
+        _ = connection => {}
+        () = activity.quiet(limits.head_timeout) => {}
+    }
+}
+
+fn builder(limits: &DoorLimits) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -52,20 +110,121 @@ pub(crate) async fn serve(stream: TcpStream, router: Router, hall: Hall, limits:
         .adaptive_window(true)
         .max_header_list_size(u32::try_from(MAX_HEAD_BYTES).unwrap_or(u32::MAX))
         .max_concurrent_streams(limits.streams);
-    let service = TowerToHyperService::new(router);
-    let connection = builder.serve_connection(TokioIo::new(stream), service);
-    tokio::pin!(connection);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        () = hall.stopping.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    builder
+}
+
+/// What happens on one connection.
+#[derive(Default)]
+struct Activity {
+    authenticated: AtomicBool,
+    /// Requests that have no response yet.
+    running: AtomicUsize,
+    /// Whether a response was produced, written or waiting for the socket since the last look.
+    busy: AtomicBool,
+    /// Whether the last write found the socket's buffer full.
+    blocked: AtomicBool,
+}
+
+impl Activity {
+    async fn unauthenticated_for(&self, limit: Duration) {
+        sleep(limit).await;
+        if self.authenticated.load(Relaxed) {
+            std::future::pending::<()>().await;
         }
-    };
-    if let Err(error) = ended {
-        // Mostly clients that leave without a goodbye.
-        hall.metrics.malformed.inc();
-        tracing::debug!("HTTP connection failed: {error}");
+    }
+
+    /// Ends when dropping the connection loses no response. Without authentication, activity
+    /// prolongs the connection by at most `limit`.
+    async fn quiet(&self, limit: Duration) {
+        let deadline = Instant::now() + limit;
+        loop {
+            self.busy.store(false, Relaxed);
+            sleep(CLOSE_WHEN_QUIET_FOR).await;
+            let is_active = self.running.load(Relaxed) > 0
+                || self.busy.load(Relaxed)
+                || self.blocked.load(Relaxed);
+            if !is_active || (!self.authenticated.load(Relaxed) && Instant::now() >= deadline) {
+                return;
+            }
+        }
+    }
+}
+
+/// Counts a request until it is dropped.
+struct Running(Arc<Activity>);
+
+impl Running {
+    fn new(activity: &Arc<Activity>) -> Self {
+        activity.running.fetch_add(1, Relaxed);
+        Self(Arc::clone(activity))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.busy.store(true, Relaxed);
+        self.0.running.fetch_sub(1, Relaxed);
+    }
+}
+
+/// A stream that records its writes.
+struct Watched {
+    stream: Stream,
+    activity: Arc<Activity>,
+}
+
+impl Watched {
+    fn wrote(&self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        self.activity.busy.store(true, Relaxed);
+        self.activity.blocked.store(result.is_pending(), Relaxed);
+        result
+    }
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let result = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.wrote(result)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let result = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        self.wrote(result)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+        if self.stream.is_tls() {
+            // rustls accepts a write before the socket does.
+            self.activity.blocked.store(result.is_pending(), Relaxed);
+        }
+        result
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 

@@ -26,6 +26,7 @@ mod conditional;
 mod doors;
 mod front;
 mod grpc;
+mod handshake;
 mod health;
 mod http;
 mod listener;
@@ -35,7 +36,7 @@ mod resp;
 mod rest;
 mod token;
 
-pub use doors::{DoorError, Doors};
+pub use doors::{DoorError, Doors, ListenerSettings};
 pub use health::{Check, CheckStatus, Health, HealthSource, Readiness};
 pub use options::{DoorAddresses, DoorLimits, DoorsOptions, PipelineOrder, RespTransactions};
 pub use password::Password;

@@ -6,10 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_telemetry::DoorMetrics;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+use crate::handshake::Handshake;
+
+/// A client's connection.
+pub(crate) type Stream = meridian_tls::Stream<TcpStream>;
+
+/// Frees the slot of a client whose host has vanished. With Linux's default of nine probes, that
+/// takes two and a half minutes.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
 
 /// Pause after a failed accept (the process is out of file descriptors, mostly), so that the door
 /// does not spin until one is free.
@@ -25,6 +36,7 @@ pub(crate) struct Hall {
     /// Cancelled when the time to finish is over.
     pub(crate) evicted: CancellationToken,
     tasks: TaskTracker,
+    handshake: Handshake,
 }
 
 /// A connection's place; given back when dropped.
@@ -44,6 +56,7 @@ impl Hall {
         connections: usize,
         metrics: DoorMetrics,
         stopping: CancellationToken,
+        handshake: Handshake,
     ) -> Self {
         Self {
             places: Arc::new(Semaphore::new(connections.min(Semaphore::MAX_PERMITS))),
@@ -51,6 +64,7 @@ impl Hall {
             stopping,
             evicted: CancellationToken::new(),
             tasks: TaskTracker::new(),
+            handshake,
         }
     }
 
@@ -66,12 +80,12 @@ impl Hall {
     pub(crate) fn open<F>(
         &self,
         listener: TcpListener,
-        welcome: impl Fn(TcpStream, SocketAddr) -> F + Send + 'static,
+        welcome: impl Fn(Stream, SocketAddr) -> F + Send + Sync + 'static,
         refuse: &'static [u8],
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
-        let hall = self.clone();
+        let (hall, welcome) = (self.clone(), Arc::new(welcome));
         self.tasks.spawn(async move {
             loop {
                 let accepted = tokio::select! {
@@ -90,15 +104,17 @@ impl Hall {
         &self,
         stream: TcpStream,
         peer: SocketAddr,
-        welcome: &impl Fn(TcpStream, SocketAddr) -> F,
+        welcome: &Arc<impl Fn(Stream, SocketAddr) -> F + Send + Sync + 'static>,
         refuse: &'static [u8],
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
         let Some(place) = self.place() else {
             self.metrics.refused.inc();
-            // The socket's buffer is empty, so the refusal fits or the peer is gone already.
-            if let Err(error) = stream.try_write(refuse) {
+            // A TLS client could not read the refusal. The socket's buffer is empty, so it fits.
+            if !self.handshake.requires_tls()
+                && let Err(error) = stream.try_write(refuse)
+            {
                 tracing::debug!(
                     %peer,
                     "cannot send the connection limit error to the client: {error}"
@@ -107,17 +123,24 @@ impl Hall {
             return;
         };
         // Answers are flushed whole, so waiting to fill a packet would only delay them.
-        if let Err(error) = stream.set_nodelay(true) {
+        if let Err(error) = stream
+            .set_nodelay(true)
+            .and_then(|()| SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE))
+        {
             tracing::debug!(%peer, "the client disconnected during connection setup: {error}");
             return;
         }
-        let serve = welcome(stream, peer);
-        let evicted = self.evicted.clone();
+        let (hall, welcome) = (self.clone(), Arc::clone(welcome));
         self.tasks.spawn(async move {
             let _place = place;
+            // Boxed, so that an established connection does not keep the handshake's memory.
+            let handshake = Box::pin(hall.handshake.perform(stream, peer));
+            let Some(Some(stream)) = hall.stopping.run_until_cancelled(handshake).await else {
+                return;
+            };
             tokio::select! {
-                () = serve => {}
-                () = evicted.cancelled() => {}
+                () = welcome(stream, peer) => {}
+                () = hall.evicted.cancelled() => {}
             }
         });
     }

@@ -99,7 +99,8 @@ pub struct DoorLimits {
     pub default_timeout: Duration,
     /// The longest timeout that a request may name; a longer one is cut to it.
     pub max_timeout: Duration,
-    /// How long a client may take to send the head of an HTTP request.
+    /// How long a client may take for its TLS handshake, for its first login, and to send the head
+    /// of an HTTP request.
     pub head_timeout: Duration,
     /// How long closing waits for requests that run.
     pub drain: Duration,

@@ -16,7 +16,7 @@ use meridian_wire::v1::links_server::{self, LinksServer};
 use meridian_wire::v1::{self, LinkDown, LinkUp};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::{Service, http};
 use tonic::{Request, Response, Status, Streaming};
@@ -28,7 +28,8 @@ use crate::links::Shared;
 use crate::peer::{AcceptedStream, PeerLink};
 use crate::profile::read_profile;
 use crate::silence::Silence;
-use crate::{Class, HandshakeRefusal, LinkOptions, Listener, Socket};
+use crate::tls::Caller;
+use crate::{Class, HandshakeRefusal, Listener, Socket};
 
 /// Answers that wait for a node that does not read them; further pongs are left out.
 const ANSWERS: usize = 16;
@@ -46,6 +47,10 @@ const STREAMS_PER_CONNECTION: u32 = 4;
 /// How long nothing is accepted after an attempt has failed: the process is out of sockets, and
 /// would try again in a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A connection without a link is closed after this many times `dial_timeout`, so that silent
+/// clients cannot hold the connections that peers need.
+const ADMISSION_PATIENCE: u32 = 8;
 
 /// Characters of a foreign cluster's name that are kept for logs and diagnostics.
 const MAX_CLUSTER_NAME: usize = 128;
@@ -84,7 +89,7 @@ impl Door {
             while connections.try_join_next().is_some() {}
             let most = shared.number_of_peers() * CONNECTIONS_PER_PEER + OTHER_CONNECTIONS;
             if connections.len() < most {
-                connections.spawn(connection(socket, service.clone(), Arc::clone(&shared.options)));
+                connections.spawn(connection(socket, service.clone(), Arc::clone(&shared)));
             }
         }
     }
@@ -92,6 +97,7 @@ impl Door {
     /// Decides whether to admit the dialing node.
     async fn judge(
         &self,
+        peer: Option<Arc<PeerLink>>,
         hello: &v1::Hello,
         theirs: Option<&v1::LinkProfile>,
     ) -> Result<(Arc<PeerLink>, Class), HandshakeRefusal> {
@@ -113,7 +119,7 @@ impl Door {
             return Err(HandshakeRefusal::OtherNode { wanted: NodeId(hello.to), found: ours.node });
         }
         let class = Class::from_wire(hello.class()).ok_or(HandshakeRefusal::Malformed)?;
-        let peer = self.shared.peer(NodeId(hello.from)).ok_or(HandshakeRefusal::UnknownPeer)?;
+        let peer = peer.ok_or(HandshakeRefusal::UnknownPeer)?;
         if peer.incumbent.conflicts_with(Process::new(Incarnation(hello.incarnation), theirs)).await
         {
             return Err(HandshakeRefusal::DuplicateNode);
@@ -148,12 +154,19 @@ impl Door {
 }
 
 /// Serves one connection until it ends.
-async fn connection(
-    socket: Box<dyn Socket>,
-    service: LinksServer<Door>,
-    options: Arc<LinkOptions>,
-) {
-    let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, shared: Arc<Shared>) {
+    let options = &shared.options;
+    let deadline = Instant::now() + options.dial_timeout * ADMISSION_PATIENCE;
+    let (socket, caller) =
+        match timeout_at(deadline, Caller::accept(shared.tls.as_ref(), socket)).await {
+            Ok(Ok(accepted)) => accepted,
+            // Each node reports the failures of its own dials, where it knows the peer.
+            Ok(Err(why)) => return tracing::debug!("internode TLS handshake failed: {why}"),
+            Err(_elapsed) => return,
+        };
+    let of_requests = caller.clone();
+    let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(of_requests.clone());
         service.clone().call(Activity::watch(request))
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -166,8 +179,11 @@ async fn connection(
         // their answers could time out behind its data.
         .keep_alive_interval(options.patience(Class::Background))
         .keep_alive_timeout(options.patience(Class::Background));
-    // What broke it is seen by the streams that run on it.
-    let _ = builder.serve_connection(TokioIo::new(socket), service).await;
+    let mut served = pin!(builder.serve_connection(TokioIo::new(socket), service));
+    if timeout_at(deadline, &mut served).await.is_err() && caller.is_admitted() {
+        // What broke it is seen by the streams that run on it.
+        let _ = served.await;
+    }
 }
 
 #[tonic::async_trait]
@@ -179,6 +195,8 @@ impl links_server::Links for Door {
         request: Request<Streaming<LinkUp>>,
     ) -> Result<Response<Self::OpenStream>, Status> {
         let activity: Activity = request.extensions().get().cloned().unwrap_or_default();
+        let caller: Option<Caller> = request.extensions().get().cloned();
+        let caller = caller.ok_or_else(|| Status::internal("the caller is unknown"))?;
         let theirs = read_profile(request.metadata());
         let mut items = request.into_inner();
         let first = timeout(self.shared.options.dial_timeout, items.message()).await;
@@ -191,7 +209,12 @@ impl links_server::Links for Door {
             Some(LinkUp { item: Some(Item::Hello(hello)) }) => hello,
             _ => v1::Hello::default(),
         };
-        let welcome = match self.judge(&hello, theirs.as_ref()).await {
+        let peer = self.shared.peer(NodeId(hello.from));
+        if let Some(peer) = &peer {
+            let name = self.shared.inbound.node_name(peer.id);
+            caller.check(name.as_deref()).map_err(Status::permission_denied)?;
+        }
+        let welcome = match self.judge(peer, &hello, theirs.as_ref()).await {
             Err(refusal) => self.refuse(NodeId(hello.from), &refusal),
             // The streams end one after another: a peer that dials in between would see a link that
             // is up again, for a moment, with a node that is going away.
@@ -199,6 +222,7 @@ impl links_server::Links for Door {
                 return Err(Status::unavailable("the node is shutting down"));
             }
             Ok((peer, class)) => {
+                caller.admit();
                 self.shared.refusals.lock().admitted(peer.id);
                 let accepted = peer.accepted(class, Incarnation(hello.incarnation));
                 let reader = Reader {

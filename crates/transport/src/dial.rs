@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use meridian_tls::NodeTls;
 use meridian_types::{Incarnation, NodeId};
 use meridian_wire::v1::link_down::Item;
 use meridian_wire::v1::link_refused::Reason;
@@ -28,6 +29,7 @@ use crate::profile::read_profile;
 use crate::queue::Attached;
 use crate::resolve::Resolver;
 use crate::silence::Silence;
+use crate::tls::{check_name, connect_peer};
 use crate::{Class, HandshakeRefusal, LinkOptions, LinkProblem, NodeProfile, Sockets};
 
 /// Largest item that comes back on a stream that was dialed: handshakes and pongs.
@@ -41,8 +43,11 @@ pub(crate) struct Dialer {
     pub(crate) options: Arc<LinkOptions>,
     pub(crate) profile: Option<Arc<NodeProfile>>,
     pub(crate) sockets: Arc<dyn Sockets>,
+    pub(crate) tls: Option<NodeTls>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) peer: Arc<PeerLink>,
+    /// The name that the peer's certificate must contain.
+    pub(crate) name: Option<String>,
     pub(crate) class: Class,
 }
 
@@ -119,7 +124,8 @@ impl Dialer {
         address: &str,
         protocol: u32,
     ) -> Result<Established, LinkProblem> {
-        let limit = self.options.dial_timeout;
+        // TLS adds one round trip, and a fallback to plaintext two.
+        let limit = self.options.dial_timeout * if self.tls.is_some() { 2 } else { 1 };
         let late = |_| Err(LinkProblem::NotReached(format!("no handshake within {limit:?}")));
         timeout(limit, self.establish(address, protocol)).await.unwrap_or_else(late)
     }
@@ -156,7 +162,8 @@ impl Dialer {
 
     async fn connect(&self, address: &str) -> Result<(Sender, Connection), LinkProblem> {
         let not_reached = |why: &dyn Error| LinkProblem::NotReached(causes(why));
-        let socket = self.sockets.connect(address).await.map_err(|why| not_reached(&why))?;
+        let (socket, names) = connect_peer(self.tls.as_ref(), &*self.sockets, address).await?;
+        check_name(names.as_ref(), self.name.as_deref()).map_err(LinkProblem::tls)?;
         let window = self.options.window_bytes;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // No HTTP/2 keep-alive: on a slow link its pings time out behind the queued data.

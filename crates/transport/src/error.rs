@@ -66,11 +66,27 @@ pub enum LinkProblem {
     Broken(String),
 }
 
+/// Marks TLS failures, because a new variant would break programs that match on [`LinkProblem`].
+const TLS_FAILED: &str = "TLS handshake failed: ";
+
 impl LinkProblem {
     /// Whether an operator has to do something before it goes away.
     #[must_use]
     pub fn needs_operator(&self) -> bool {
-        matches!(self, Self::Refused(_))
+        matches!(self, Self::Refused(_)) || self.tls_failure().is_some()
+    }
+
+    /// Why the TLS handshake failed, if that is the problem.
+    #[must_use]
+    pub fn tls_failure(&self) -> Option<&str> {
+        match self {
+            Self::NotReached(why) => why.strip_prefix(TLS_FAILED),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn tls(why: impl std::fmt::Display) -> Self {
+        Self::NotReached(format!("{TLS_FAILED}{why}"))
     }
 }
 

@@ -25,7 +25,8 @@
 //! - Nothing waits without a bound: see [`LinkOptions`].
 //! - `send` never blocks, and takes no lock that is held during I/O.
 //!
-//! Links are not encrypted. [`Sockets`] is the one place where connections begin.
+//! Connections begin in [`Sockets`]. [`Links::start_with_tls`] wraps them in mutual TLS, and checks
+//! in both directions that the certificate names the node.
 #![deny(missing_docs)]
 
 mod accept;
@@ -47,6 +48,7 @@ mod resolve;
 mod silence;
 mod socket;
 mod state;
+mod tls;
 mod together;
 
 pub use class::Class;
@@ -57,4 +59,5 @@ pub use options::{Handshake, LinkOptions, Peer};
 pub use profile::NodeProfile;
 pub use socket::{Listener, Socket, Sockets, Tcp};
 pub use state::{ClassStats, LinkState, PeerState, PeerStats};
+pub use tls::connect_peer;
 pub use together::together;

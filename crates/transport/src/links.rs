@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use meridian_tls::{Mode, NodeTls};
 use meridian_types::NodeId;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -79,6 +80,8 @@ pub(crate) struct Shared {
     pub(crate) profile: Option<Arc<NodeProfile>>,
     pub(crate) refusals: Mutex<Refusals>,
     sockets: Arc<dyn Sockets>,
+    /// `None` if links are plaintext.
+    pub(crate) tls: Option<NodeTls>,
     pub(crate) inbound: Arc<dyn Inbound>,
     /// By id.
     peers: ArcSwap<Vec<Arc<PeerLink>>>,
@@ -124,14 +127,29 @@ impl Links {
         options: LinkOptions,
         inbound: Arc<dyn Inbound>,
     ) -> Result<Self, TransportError> {
+        Self::start_with_tls(sockets, None, options, inbound).await
+    }
+
+    /// As [`Self::start_on`], with mutual TLS. [`Inbound::node_name`] must know every peer.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with_tls(
+        sockets: Arc<dyn Sockets>,
+        tls: Option<NodeTls>,
+        options: LinkOptions,
+        inbound: Arc<dyn Inbound>,
+    ) -> Result<Self, TransportError> {
         options.validate()?;
+        let tls = tls.filter(|tls| tls.options().internode != Mode::Off);
         let address = options.listen;
         let not_taken = |cause| TransportError::Listen { address, cause };
         let listener = sockets.listen(address).await.map_err(not_taken)?;
         let local = listener.local_addr().map_err(not_taken)?;
         let (options, peers, told) = (Arc::new(options), ArcSwap::default(), SetOnce::new());
         let (profile, refusals) = (inbound.profile().map(Arc::new), Mutex::default());
-        let shared = Arc::new(Shared { options, profile, refusals, sockets, inbound, peers, told });
+        let shared =
+            Arc::new(Shared { options, profile, refusals, sockets, tls, inbound, peers, told });
         let waits = Arc::clone(&shared);
         let door = Listening(tokio::spawn(async move {
             waits.told.wait().await;
@@ -233,8 +251,9 @@ impl Links {
                 let options = Arc::clone(&shared.options);
                 let sockets = Arc::clone(&shared.sockets);
                 let (profile, resolver) = (shared.profile.clone(), Arc::clone(&resolver));
-                let dialer =
-                    Dialer { options, profile, sockets, resolver, peer: Arc::clone(&peer), class };
+                let (tls, name) = (shared.tls.clone(), shared.inbound.node_name(peer.id));
+                let peer = Arc::clone(&peer);
+                let dialer = Dialer { options, profile, sockets, tls, resolver, peer, name, class };
                 dialers.spawn_on(dialer.run(), &shared.options.threads(class));
             }
         }

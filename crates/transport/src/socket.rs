@@ -1,5 +1,4 @@
-//! The one place where connections to and from other nodes begin: TLS will wrap them here, and a
-//! simulated world brings its own.
+//! The one place where connections to and from other nodes begin. A simulated world brings its own.
 
 use std::io;
 use std::net::SocketAddr;

@@ -26,5 +26,6 @@ mod serial;
 mod serial_conversion;
 mod sessions;
 mod story;
+mod tls;
 mod typed;
 mod upgrade;

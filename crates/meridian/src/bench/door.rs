@@ -4,11 +4,13 @@ use std::net::SocketAddr;
 
 use anyhow::Context;
 use bytes::Bytes;
-use tokio::net::lookup_host;
+use meridian_tls::Stream;
+use tokio::net::{TcpStream, lookup_host};
 
 use super::args::{BenchArgs, Door};
 use super::keys::Op;
 use super::{grpc, resp, rest};
+use crate::cli::credentials::Credentials;
 use crate::cli::output::Failure;
 use crate::dev::running_nodes;
 
@@ -19,8 +21,25 @@ pub(super) type Result = std::result::Result<(), String>;
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
     door: Door,
-    addresses: Vec<SocketAddr>,
+    targets: Vec<Target>,
     value: Bytes,
+}
+
+/// One listener, and how to connect to it.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    /// As the user wrote it, because the certificate must be valid for its host.
+    pub(super) address: String,
+    /// For reports.
+    pub(super) resolved: SocketAddr,
+    pub(super) credentials: Credentials,
+}
+
+impl Target {
+    pub(super) async fn connect(&self) -> std::result::Result<Stream<TcpStream>, Failure> {
+        let connected = self.credentials.connect(&self.address).await;
+        connected.map_err(|error| unreachable(self.resolved, error))
+    }
 }
 
 /// One connection.
@@ -32,22 +51,26 @@ pub(super) enum Connection {
 
 impl Connector {
     pub(super) async fn new(args: &BenchArgs) -> std::result::Result<Self, Failure> {
-        let addresses = addresses(args).await?;
+        let (credentials, mut targets) = (args.connect.credentials()?, Vec::new());
+        for address in addresses(args)? {
+            let resolved = resolve(&address).await?;
+            targets.push(Target { address, resolved, credentials: credentials.clone() });
+        }
         let value = Bytes::from(vec![b'x'; args.value_bytes]);
-        Ok(Self { door: args.door, addresses, value })
+        Ok(Self { door: args.door, targets, value })
     }
 
-    pub(super) fn addresses(&self) -> &[SocketAddr] {
-        &self.addresses
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.targets.iter().map(|target| target.resolved).collect()
     }
 
-    /// Makes sure that the table is there.
+    /// Makes sure that the server accepts requests and that the table exists.
     pub(super) async fn prepare(&self, args: &BenchArgs) -> std::result::Result<(), Failure> {
-        let Some(&first) = self.addresses.first() else {
+        let Some(first) = self.targets.first() else {
             return Err(Failure::No("no address to connect to".to_owned()));
         };
         match self.door {
-            Door::Resp => Ok(()),
+            Door::Resp => resp::prepare(first, args).await,
             Door::Rest => rest::prepare(first, args).await,
             Door::Grpc => grpc::prepare(first, args).await,
         }
@@ -59,13 +82,13 @@ impl Connector {
         args: &BenchArgs,
         number: u32,
     ) -> std::result::Result<Connection, Failure> {
-        let count = self.addresses.len().max(1);
-        let at = self.addresses.get(number as usize % count).context("no address to connect to")?;
+        let count = self.targets.len().max(1);
+        let at = self.targets.get(number as usize % count).context("no address to connect to")?;
         let value = self.value.clone();
         Ok(match self.door {
-            Door::Resp => Connection::Resp(resp::Connection::open(*at, args, value).await?),
-            Door::Rest => Connection::Rest(rest::Connection::open(*at, args, value).await?),
-            Door::Grpc => Connection::Grpc(grpc::Connection::open(*at, args, value).await?),
+            Door::Resp => Connection::Resp(resp::Connection::open(at, args, value).await?),
+            Door::Rest => Connection::Rest(rest::Connection::open(at, args, value).await?),
+            Door::Grpc => Connection::Grpc(grpc::Connection::open(at, args, value).await?),
         })
     }
 }
@@ -92,24 +115,21 @@ impl Connection {
 }
 
 /// `--address` is the door's own here; without one, the development cluster's doors.
-async fn addresses(args: &BenchArgs) -> std::result::Result<Vec<SocketAddr>, Failure> {
+fn addresses(args: &BenchArgs) -> std::result::Result<Vec<String>, Failure> {
     let connect = &args.connect;
     if !connect.address.is_empty() {
-        let mut found = Vec::new();
-        for text in &connect.address {
-            found.push(resolve(text).await?);
-        }
-        return Ok(found);
+        return Ok(connect.address.clone());
     }
     let grpc = connect.addresses()?;
     let nodes = running_nodes(&connect.data);
     let mine = nodes.iter().filter(|node| grpc.contains(&node.grpc.to_string()));
-    let doors: Vec<SocketAddr> = mine
+    let doors: Vec<String> = mine
         .map(|node| match args.door {
             Door::Resp => node.resp,
             Door::Rest => node.rest,
             Door::Grpc => node.grpc,
         })
+        .map(|address| address.to_string())
         .collect();
     if !doors.is_empty() {
         return Ok(doors);
@@ -119,7 +139,7 @@ async fn addresses(args: &BenchArgs) -> std::result::Result<Vec<SocketAddr>, Fai
         Door::Rest => 8_001,
         Door::Grpc => 9_001,
     };
-    Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))])
+    Ok(vec![format!("127.0.0.1:{port}")])
 }
 
 async fn resolve(text: &str) -> std::result::Result<SocketAddr, Failure> {
@@ -130,7 +150,7 @@ async fn resolve(text: &str) -> std::result::Result<SocketAddr, Failure> {
 /// The words for a server that cannot be reached.
 pub(super) fn unreachable(at: SocketAddr, error: impl std::fmt::Display) -> Failure {
     Failure::Unreachable(format!(
-        "no valid response from {at}: {error}; check that a node is running there and that \
-         --address matches --protocol"
+        "no valid response from {at}: {error}; check that a node is running there, that \
+         --address matches --protocol, and the --tls options"
     ))
 }

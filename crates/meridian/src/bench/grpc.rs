@@ -1,15 +1,13 @@
 //! A connection through the Rust client to the gRPC door.
 
-use std::net::SocketAddr;
-
 use bytes::Bytes;
 use meridian_service::{Expiry, Get, Outcome, Put, PutItem, Request};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableName, TableOptions};
 
 use super::args::BenchArgs;
-use super::door::Result as OpResult;
+use super::door::{Result as OpResult, Target};
 use super::keys::{Op, name};
-use crate::cli::connect::{ConnectArgs, Session};
+use crate::cli::connect::Session;
 use crate::cli::output::{Failure, Output};
 use crate::cli::schema;
 
@@ -29,7 +27,7 @@ pub(super) fn table_of(args: &BenchArgs) -> Result<TableName, Failure> {
 }
 
 /// Creates keyspace and table where they are not there.
-pub(super) async fn prepare(at: SocketAddr, args: &BenchArgs) -> Result<(), Failure> {
+pub(super) async fn prepare(at: &Target, args: &BenchArgs) -> Result<(), Failure> {
     let session = session(at, args).await?;
     let lww = TableOptions { policy: ConflictPolicy::Lww, ..TableOptions::default() };
     let quiet = Output { json: true };
@@ -37,17 +35,12 @@ pub(super) async fn prepare(at: SocketAddr, args: &BenchArgs) -> Result<(), Fail
     Ok(())
 }
 
-async fn session(at: SocketAddr, args: &BenchArgs) -> Result<Session, Failure> {
-    let address = vec![at.to_string()];
-    ConnectArgs { address, dc: None, ..args.connect.clone() }.open().await
+async fn session(at: &Target, args: &BenchArgs) -> Result<Session, Failure> {
+    args.connect.open_at(vec![at.address.clone()], at.credentials.clone()).await
 }
 
 impl Connection {
-    pub(super) async fn open(
-        at: SocketAddr,
-        args: &BenchArgs,
-        value: Bytes,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn open(at: &Target, args: &BenchArgs, value: Bytes) -> Result<Self, Failure> {
         let session = session(at, args).await?;
         Ok(Self { session, table: table_of(args)?, level: args.level(), value })
     }

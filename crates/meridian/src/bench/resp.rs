@@ -3,11 +3,12 @@
 use std::net::SocketAddr;
 
 use bytes::{Buf, Bytes, BytesMut};
+use meridian_tls::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::args::BenchArgs;
-use super::door::{Result as OpResult, unreachable};
+use super::door::{Result as OpResult, Target, unreachable};
 use super::keys::{KEY_BYTES, Op, name};
 use crate::cli::output::Failure;
 
@@ -18,7 +19,7 @@ const MAX_LINE: usize = 64 << 10;
 const MAX_BULK: usize = 64 << 20;
 
 pub(super) struct Connection {
-    stream: TcpStream,
+    stream: Stream<TcpStream>,
     at: SocketAddr,
     value: Bytes,
     out: BytesMut,
@@ -34,16 +35,18 @@ enum Reply {
 
 impl Connection {
     pub(super) async fn open(
-        at: SocketAddr,
+        target: &Target,
         args: &BenchArgs,
         value: Bytes,
     ) -> Result<Self, Failure> {
-        let stream = TcpStream::connect(at).await.map_err(|error| unreachable(at, error))?;
-        stream.set_nodelay(true)?;
+        let (at, stream) = (target.resolved, target.connect().await?);
         let mut connection =
             Self { stream, at, value, out: BytesMut::new(), read: BytesMut::new() };
-        if let Some(password) = &args.connect.password {
-            connection.must(&[b"AUTH", password.as_bytes()]).await?;
+        if let Some(secret) = &target.credentials.secret {
+            let words = [Some("AUTH"), target.credentials.user.as_deref(), Some(secret.reveal())];
+            connection
+                .must(&Vec::from_iter(words.into_iter().flatten().map(str::as_bytes)))
+                .await?;
         }
         if let Some(table) = &args.table {
             connection.must(&[b"SELECT", table.as_str().as_bytes()]).await?;
@@ -110,6 +113,11 @@ impl Connection {
             }
         }
     }
+}
+
+/// Reports a missing login or missing TLS once, instead of as a failure of every request.
+pub(super) async fn prepare(target: &Target, args: &BenchArgs) -> Result<(), Failure> {
+    Connection::open(target, args, Bytes::new()).await?.must(&[b"PING"]).await
 }
 
 fn first_word(text: &str) -> String {

@@ -10,10 +10,9 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
 
 use super::args::BenchArgs;
-use super::door::{Result as OpResult, unreachable};
+use super::door::{Result as OpResult, Target, unreachable};
 use super::grpc::table_of;
 use super::keys::{Op, name};
 use crate::cli::output::Failure;
@@ -23,18 +22,18 @@ pub(super) struct Connection {
     at: SocketAddr,
     path: String,
     query: String,
-    bearer: Option<String>,
+    host: String,
+    authorization: Option<String>,
     value: Bytes,
 }
 
 impl Connection {
     pub(super) async fn open(
-        at: SocketAddr,
+        target: &Target,
         args: &BenchArgs,
         value: Bytes,
     ) -> Result<Self, Failure> {
-        let stream = TcpStream::connect(at).await.map_err(|error| unreachable(at, error))?;
-        stream.set_nodelay(true)?;
+        let (at, stream) = (target.resolved, target.connect().await?);
         let shaken = handshake(TokioIo::new(stream)).await;
         let (sender, connection) = shaken.map_err(|error| unreachable(at, error))?;
         // Its end shows in the next request.
@@ -46,7 +45,12 @@ impl Connection {
             at,
             path: format!("/v1/kv/{}/{}", table.keyspace(), table.table()),
             query: format!("?consistency={level}&timeout={}ms", args.connect.timeout.as_millis()),
-            bearer: args.connect.password.as_ref().map(|password| format!("Bearer {password}")),
+            host: target.address.clone(),
+            authorization: target
+                .credentials
+                .security()
+                .authorization()
+                .context("invalid login")?,
             value,
         })
     }
@@ -77,9 +81,9 @@ impl Connection {
         body: Bytes,
     ) -> Result<(u16, Bytes), Failure> {
         let mut request = Request::builder().method(method).uri(page);
-        request = request.header(header::HOST, self.at.to_string());
-        if let Some(bearer) = &self.bearer {
-            request = request.header(header::AUTHORIZATION, bearer);
+        request = request.header(header::HOST, &self.host);
+        if let Some(authorization) = &self.authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
         }
         let request = request.body(Full::new(body)).context("cannot build the HTTP request")?;
         let lost = |error: hyper::Error| unreachable(self.at, error);
@@ -92,9 +96,9 @@ impl Connection {
 }
 
 /// Creates keyspace and table where they are not there.
-pub(super) async fn prepare(at: SocketAddr, args: &BenchArgs) -> Result<(), Failure> {
+pub(super) async fn prepare(target: &Target, args: &BenchArgs) -> Result<(), Failure> {
     let table = table_of(args)?;
-    let mut connection = Connection::open(at, args, Bytes::new()).await?;
+    let mut connection = Connection::open(target, args, Bytes::new()).await?;
     let keyspace = json!({ "name": table.keyspace(), "if_not_exists": true });
     let options = json!({ "policy": "lww" });
     let new = json!({ "name": table.as_str(), "options": options, "if_not_exists": true });
@@ -102,7 +106,9 @@ pub(super) async fn prepare(at: SocketAddr, args: &BenchArgs) -> Result<(), Fail
         let body = Bytes::from(body.to_string());
         let (status, said) = connection.ask(Method::POST, page, body).await?;
         if !(200..300).contains(&status) {
-            let said: Value = serde_json::from_slice(&said).unwrap_or_default();
+            let said: Value = serde_json::from_slice(&said)
+                .unwrap_or_else(|_| String::from_utf8_lossy(&said).trim().into());
+            let at = target.resolved;
             return Err(Failure::No(format!("{at} refused POST {page}: HTTP {status} {said}")));
         }
     }

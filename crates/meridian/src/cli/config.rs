@@ -30,6 +30,8 @@ pub(super) fn run(args: &ConfigArgs, output: Output) -> Result<(), Failure> {
 
 fn check(sources: &SourceArgs, output: Output) -> Result<(), Failure> {
     let loaded = sources.load()?;
+    let tls = loaded.options.tls.as_ref().map(meridian_tls::NodeTls::load);
+    tls.transpose().map_err(anyhow::Error::from)?;
     let rows = loaded.effective.iter();
     if output.json {
         let mut all = Vec::new();

@@ -1,6 +1,6 @@
 //! Which nodes a command talks to, and the one way to ask them something.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -11,10 +11,11 @@ use meridian_service::{Effect, Outcome, Precondition, Put, PutOutcome, Request, 
 use meridian_types::ConsistencyLevel;
 use meridian_types::duration::ParseDurationError;
 
+use super::credentials::{CredentialArgs, Credentials};
 use super::output::Failure;
-use super::probe::other_protocol;
+use super::probe::obstacle;
 use super::session::{SessionArgs, SessionFile};
-use crate::dev::{DEFAULT_FOLDER, FOLDER_VARIABLE, running_nodes};
+use crate::dev::{DEFAULT_FOLDER, FOLDER_VARIABLE, client_tls, running_nodes};
 
 /// The gRPC door of a node that nobody configured.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9001";
@@ -38,9 +39,11 @@ pub(crate) struct ConnectArgs {
     /// Request timeout, such as 500ms, 2s or 1m.
     #[arg(long, env = "MERIDIAN_TIMEOUT", default_value = "5s", value_parser = duration)]
     pub(crate) timeout: Duration,
-    /// Client password (the node's `listen.password`).
+    /// Password of --user, or else the node's `listen.password`.
     #[arg(long, env = "MERIDIAN_PASSWORD", hide_env_values = true)]
-    pub(crate) password: Option<String>,
+    password: Option<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
 }
 
 /// How many replicas must answer.
@@ -57,6 +60,7 @@ pub(crate) struct LevelArgs {
 pub(crate) struct Session {
     client: Client,
     addresses: Vec<String>,
+    credentials: Credentials,
     kept: Option<SessionFile>,
 }
 
@@ -74,6 +78,13 @@ impl ConnectArgs {
                      --address to connect to a node",
                     self.data.display()
                 ))),
+                None if self.data != Path::new(DEFAULT_FOLDER) => {
+                    Err(Failure::Unreachable(format!(
+                        "no development cluster is running in {}; start one with `meridian dev --data \
+                     DIR`, or use --address to connect to a node",
+                        self.data.display()
+                    )))
+                }
                 None => Ok(vec![DEFAULT_ADDRESS.to_owned()]),
             };
         };
@@ -89,17 +100,28 @@ impl ConnectArgs {
         Ok(addresses)
     }
 
+    /// Reads the password and TLS files.
+    pub(crate) fn credentials(&self) -> Result<Credentials, Failure> {
+        self.credentials.resolve(self.password.as_deref(), client_tls(&self.data, &self.address))
+    }
+
     /// Connects.
     pub(crate) async fn open(&self) -> Result<Session, Failure> {
-        let addresses = self.addresses()?;
-        let options = ClientOptions {
-            timeout: self.timeout,
-            password: self.password.clone().map(Into::into),
-            ..ClientOptions::new(addresses.clone())
-        };
-        let client = Client::connect(options).await.map_err(|e| failure(e, &addresses));
-        let client = explain_wrong_port(client, &addresses).await?;
-        Ok(Session { client, addresses, kept: None })
+        self.open_at(self.addresses()?, self.credentials()?).await
+    }
+
+    /// Connects to the given addresses instead of those in the arguments.
+    pub(crate) async fn open_at(
+        &self,
+        addresses: Vec<String>,
+        credentials: Credentials,
+    ) -> Result<Session, Failure> {
+        let options =
+            ClientOptions { timeout: self.timeout, ..ClientOptions::new(addresses.clone()) };
+        let client = Client::connect_with(options, &credentials.security()).await;
+        let client = client.map_err(|error| failure(error, &addresses));
+        let client = explain(client, &addresses, &credentials).await?;
+        Ok(Session { client, addresses, credentials, kept: None })
     }
 
     /// Connects, for requests that may be part of a session.
@@ -131,7 +153,7 @@ impl Session {
         let client = self.kept.as_ref().map_or(&self.client, SessionFile::client);
         let done = client.put_if(put, precondition).await;
         let done = done.map_err(|error| failure(error, &self.addresses));
-        let done = explain_wrong_port(done, &self.addresses).await?;
+        let done = explain(done, &self.addresses, &self.credentials).await?;
         if let Some(kept) = &self.kept {
             kept.save()?;
         }
@@ -149,7 +171,7 @@ impl Session {
             None => self.client.admin(request).await,
         };
         let result = result.map_err(|error| failure(error, &self.addresses));
-        explain_wrong_port(result, &self.addresses).await
+        explain(result, &self.addresses, &self.credentials).await
     }
 
     /// Asks; an answer of another kind than asked for is a broken node.
@@ -158,34 +180,29 @@ impl Session {
         request: Request,
         pick: impl FnOnce(Outcome) -> Option<T>,
     ) -> Result<T, Failure> {
-        let outcome = explain_wrong_port(self.call(request).await, &self.addresses).await?;
+        let outcome = explain(self.call(request).await, &self.addresses, &self.credentials).await?;
         pick(outcome).ok_or_else(|| {
             Failure::Other(anyhow::anyhow!("the node returned an unexpected response type"))
         })
     }
 }
 
-/// Replaces a transport error with its cause if the addresses are not gRPC listeners.
-async fn explain_wrong_port<T>(
+/// Replaces a transport error with its cause if no address can serve this client.
+async fn explain<T>(
     result: Result<T, Failure>,
     addresses: &[String],
+    credentials: &Credentials,
 ) -> Result<T, Failure> {
     let original = match result {
         Ok(_) | Err(Failure::Request(_)) => return result,
         Err(failure) => failure,
     };
-    let probes = addresses.iter().map(|address| async move {
-        Some(format!("{address} is a {} listener", other_protocol(address).await?))
-    });
+    let probes = addresses.iter().map(|address| obstacle(address, credentials));
     // Unless every address is wrong, a write may have reached a node and its outcome is unknown.
-    Err(match join_all(probes).await.into_iter().collect::<Option<Vec<_>>>() {
-        Some(wrong) => Failure::Unreachable(format!(
-            "{}, but this command uses gRPC; set --address to the node's `listen.grpc` address \
-             (port 9001 by default)",
-            wrong.join(" and ")
-        )),
-        None => original,
-    })
+    let obstacles = join_all(probes).await.into_iter().collect::<Option<Vec<_>>>();
+    let Some(obstacles @ [first, ..]) = obstacles.as_deref() else { return Err(original) };
+    let wrong = obstacles.iter().zip(addresses).map(|(it, address)| it.describe(address));
+    Err(Failure::Unreachable(Vec::from_iter(wrong).join(" and ") + first.remedy()))
 }
 
 fn failure(error: ClientError, addresses: &[String]) -> Failure {

@@ -2,12 +2,14 @@
 
 mod alter;
 mod batch;
+mod cert;
 mod chaos;
 mod cluster;
 mod config;
 mod confirm;
 pub(crate) mod connect;
 mod convert;
+pub(crate) mod credentials;
 mod doctor;
 #[cfg(test)]
 mod documented;
@@ -130,6 +132,8 @@ enum Command {
     Lsm(lsm::LsmArgs),
     /// Test, register and manage merge functions.
     Merge(merge::MergeArgs),
+    /// Create a certificate authority and TLS certificates for nodes and clients.
+    Cert(cert::CertArgs),
     /// Validate a configuration or print the configuration reference.
     Config(config::ConfigArgs),
     /// Write a manual page for each command.
@@ -175,6 +179,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Chaos(args) => chaos::run(args, output),
         Command::Lsm(args) => lsm::run(&args, output),
         Command::Merge(args) => merge::run(args, output),
+        Command::Cert(args) => cert::run(args, output),
         Command::Config(args) => config::run(&args, output),
         Command::Man(args) => man::run(&args, Cli::command(), output),
         Command::Completions { shell } => {

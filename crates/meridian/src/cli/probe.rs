@@ -1,9 +1,11 @@
-//! Explains a failed gRPC call by detecting that the address is a REST or Redis listener.
+//! Explains a failed gRPC call by detecting a REST or Redis listener, or mismatched TLS settings.
 
 use std::time::Duration;
 
+use meridian_tls::HandshakeError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+
+use super::credentials::Credentials;
 
 /// Bounds the delay that probing adds to the error of an unresponsive node.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -15,20 +17,63 @@ const MAX_RESPONSE_BYTES: u64 = 4 << 10;
 const REQUEST: &[u8] =
     b"GET /meridian.v1.Probe/Probe HTTP/1.0\r\ncontent-type: application/grpc\r\n\r\n";
 
-/// Returns the protocol served at `address`, if it is recognizably not gRPC.
-pub(super) async fn other_protocol(address: &str) -> Option<&'static str> {
+/// Why no gRPC call can succeed at an address.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    OtherProtocol(&'static str),
+    NeedsTls,
+    HasNoTls,
+    Handshake(String),
+}
+
+impl Obstacle {
+    pub(super) fn describe(&self, address: &str) -> String {
+        match self {
+            Self::OtherProtocol(protocol) => format!("{address} is a {protocol} listener"),
+            Self::NeedsTls => format!("{address} requires TLS"),
+            Self::HasNoTls => format!("{address} does not use TLS"),
+            Self::Handshake(why) => format!("the TLS handshake with {address} failed: {why}"),
+        }
+    }
+
+    /// Continues the description.
+    pub(super) fn remedy(&self) -> &'static str {
+        match self {
+            Self::OtherProtocol(_) => {
+                ", but this command uses gRPC; set --address to the node's `listen.grpc` address \
+                 (port 9001 by default)"
+            }
+            Self::NeedsTls => "; pass --tls-ca FILE, or --tls to trust the system's CAs",
+            Self::HasNoTls => "; omit the --tls options, or set `tls.clients` on the node",
+            Self::Handshake(_) => "; check --tls-ca, --tls-server-name, --tls-cert and --tls-key",
+        }
+    }
+}
+
+/// Returns what keeps gRPC calls from `address`, if that can be recognized.
+pub(super) async fn obstacle(address: &str, credentials: &Credentials) -> Option<Obstacle> {
     let probe = async {
-        let mut stream = TcpStream::connect(address).await.ok()?;
-        stream.write_all(REQUEST).await.ok()?;
+        let mut stream = credentials.connect(address).await?;
+        // If the server has refused our certificate, the read tells why.
+        let _ = stream.write_all(REQUEST).await;
         let (mut stream, mut response) = (stream.take(MAX_RESPONSE_BYTES), Vec::new());
-        while stream.read_buf(&mut response).await.ok()? > 0 {
-            if let Some(protocol) = identify(&String::from_utf8_lossy(&response)) {
-                return Some(protocol);
+        while stream.read_buf(&mut response).await? > 0 {
+            let response = String::from_utf8_lossy(&response);
+            if response.contains("this listener requires TLS") {
+                return Ok(Some(Obstacle::NeedsTls));
+            }
+            if let Some(protocol) = identify(&response) {
+                return Ok(Some(Obstacle::OtherProtocol(protocol)));
             }
         }
-        None
+        Ok(None)
     };
-    tokio::time::timeout(TIMEOUT, probe).await.ok()?
+    match tokio::time::timeout(TIMEOUT, probe).await.ok()? {
+        Ok(obstacle) => obstacle,
+        Err(HandshakeError::NotTls) => Some(Obstacle::HasNoTls),
+        Err(HandshakeError::Refused(why)) => Some(Obstacle::Handshake(why)),
+        Err(_) => None,
+    }
 }
 
 fn identify(response: &str) -> Option<&'static str> {

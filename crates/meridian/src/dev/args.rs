@@ -27,6 +27,10 @@ pub(crate) struct DevArgs {
     /// partitioned. This slows replication down.
     #[arg(long)]
     pub(super) proxy_all: bool,
+    /// Require TLS from clients and mutual TLS between nodes, with a CA in DIR/certs. Commands that
+    /// connect to the cluster trust that CA automatically.
+    #[arg(long)]
+    pub(super) secure: bool,
     /// Directory for the nodes' data, configuration and logs.
     #[arg(long, global = true, value_name = "DIR", env = FOLDER_VARIABLE,
           default_value = DEFAULT_FOLDER)]

@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use super::tls::ClientFiles;
 use super::{folder, report};
 use crate::cli::output::{Failure, Output};
 
@@ -70,6 +71,8 @@ pub(super) struct Contact {
     pub(super) pid: u32,
     pub(super) shape: String,
     pub(super) nodes: Vec<NodeStatus>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tls: Option<ClientFiles>,
 }
 
 /// The cluster as the supervisor sees it.
@@ -85,6 +88,9 @@ pub(super) struct Status {
     /// The active link faults.
     #[serde(default)]
     pub(super) faults: Vec<String>,
+    /// What clients need, if the client listeners use TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tls: Option<ClientFiles>,
 }
 
 /// One node as the supervisor sees it.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use base64::Engine;
+use meridian_tls::TlsOptions;
 use meridian_topology::Shape;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -199,6 +200,14 @@ pub(super) fn read_contact(folder: &Path) -> Result<Contact> {
 /// The nodes of the cluster that runs in a folder, for clients; none where nothing runs.
 pub(crate) fn running_nodes(folder: &Path) -> Vec<NodeStatus> {
     read_contact(folder).map(|contact| contact.nodes).unwrap_or_default()
+}
+
+/// The TLS settings for the cluster that runs in a folder, unless an address leads elsewhere.
+pub(crate) fn client_tls(folder: &Path, addresses: &[String]) -> Option<TlsOptions> {
+    let Contact { nodes, tls, .. } = read_contact(folder).ok()?;
+    let listeners = || nodes.iter().flat_map(|node| [node.resp, node.rest, node.grpc]);
+    let is_own = |address: &String| listeners().any(|own| own.to_string() == *address);
+    tls.filter(|_| addresses.iter().all(is_own)).map(|files| files.options())
 }
 
 fn is_path(shape: &str) -> bool {

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use meridian_options::Secret;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::cli::credentials::Credentials;
 
 /// How long one question may take.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -56,15 +56,15 @@ impl Health {
 pub(super) async fn ask(
     address: SocketAddr,
     page: &str,
-    password: Option<&Secret>,
+    credentials: &Credentials,
 ) -> Option<Health> {
-    timeout(PATIENCE, get(address, page, password)).await.ok()?
+    timeout(PATIENCE, get(address, page, credentials)).await.ok()?
 }
 
-async fn get(address: SocketAddr, page: &str, password: Option<&Secret>) -> Option<Health> {
-    let mut stream = TcpStream::connect(address).await.ok()?;
-    let bearer = |password: &Secret| format!("Authorization: Bearer {}\r\n", password.expose());
-    let auth = password.map(bearer).unwrap_or_default();
+async fn get(address: SocketAddr, page: &str, credentials: &Credentials) -> Option<Health> {
+    let mut stream = credentials.connect(&address.to_string()).await.ok()?;
+    let auth = credentials.security().authorization().ok()?;
+    let auth = auth.map(|auth| format!("Authorization: {auth}\r\n")).unwrap_or_default();
     let request =
         format!("GET {page} HTTP/1.1\r\nHost: {address}\r\n{auth}Connection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;

@@ -16,9 +16,10 @@ mod process;
 mod report;
 mod supervisor;
 mod testbed;
+mod tls;
 
 pub(crate) use args::DevArgs;
-pub(crate) use folder::{DEFAULT_FOLDER, FOLDER_VARIABLE, running_nodes};
+pub(crate) use folder::{DEFAULT_FOLDER, FOLDER_VARIABLE, client_tls, running_nodes};
 pub(crate) use testbed::{Addresses, Settings, Testbed};
 
 use crate::cli::output::{Failure, Output};

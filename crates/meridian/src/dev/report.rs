@@ -4,7 +4,8 @@ use std::fmt::Write;
 
 use meridian_chaos::WayStatus;
 
-use super::control::{NodeStatus, Status};
+use super::control::Status;
+use super::tls::ClientFiles;
 use crate::cli::output::{Failure, Output, table};
 
 /// What is printed when the cluster is up.
@@ -12,7 +13,7 @@ pub(super) fn up(status: &Status, output: Output) -> Result<(), Failure> {
     if output.json {
         return output.line(json(status)?);
     }
-    output.line(nodes(&status.nodes))?;
+    output.line(nodes(status))?;
     output.line(try_next(status))
 }
 
@@ -21,7 +22,7 @@ pub(super) fn status(status: &Status, output: Output) -> Result<(), Failure> {
     if output.json {
         return output.line(json(status)?);
     }
-    output.line(nodes(&status.nodes))?;
+    output.line(nodes(status))?;
     let resident: Vec<u64> = status.nodes.iter().filter_map(|node| node.resident_bytes).collect();
     if let Some(most) = resident.iter().max() {
         let total = resident.iter().sum::<u64>();
@@ -46,15 +47,19 @@ fn json(status: &Status) -> Result<String, Failure> {
     Ok(serde_json::to_string(status).map_err(anyhow::Error::from)?)
 }
 
-fn nodes(nodes: &[NodeStatus]) -> String {
+fn scheme(status: &Status) -> &'static str {
+    if status.tls.is_some() { "https" } else { "http" }
+}
+
+fn nodes(status: &Status) -> String {
     let mut rows = table(["node", "dc", "rack", "RESP", "REST", "gRPC", "state", "pid", "MB"]);
-    for node in nodes {
+    for node in &status.nodes {
         rows.add_row([
             node.name.clone(),
             node.datacenter.clone(),
             node.rack.clone(),
             node.resp.to_string(),
-            format!("http://{}", node.rest),
+            format!("{}://{}", scheme(status), node.rest),
             node.grpc.to_string(),
             node.state.clone(),
             node.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
@@ -96,11 +101,17 @@ fn try_next(status: &Status) -> String {
     );
     line("meridian get geo.cities 2643743".into(), "read one of them");
     if let Some(node) = status.nodes.first() {
+        let (scheme, files) = (scheme(status), status.tls.as_ref().map(ClientFiles::flags));
+        let tls = files.as_ref().map(|files| format!(" --tls{files}")).unwrap_or_default();
+        let files = files.unwrap_or_default();
         line(
-            format!("redis-cli -p {} set color blue", node.resp.port()),
+            format!("redis-cli{tls} -p {} set color blue", node.resp.port()),
             "write with a Redis client",
         );
-        line(format!("curl http://{}/v1/kv/redis/db0/color", node.rest), "read it over REST");
+        line(
+            format!("curl{files} {scheme}://{}/v1/kv/redis/db0/color", node.rest),
+            "read it over REST",
+        );
     }
     if let Some(way) = status.links.first() {
         line(

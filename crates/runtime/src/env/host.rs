@@ -151,6 +151,11 @@ pub trait Network: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The node's certificates, if it uses TLS on any connection.
+    fn tls(&self) -> Option<&meridian_tls::NodeTls> {
+        None
+    }
+
     /// The internode address, if the network has addresses.
     fn local_addr(&self) -> Option<SocketAddr>;
 

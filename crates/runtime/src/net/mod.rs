@@ -12,6 +12,7 @@ mod identity_check;
 mod membership;
 mod pubsub;
 mod rpc;
+mod tls;
 mod upgrade;
 
 pub(crate) use clock_poll::ClockPoller;
@@ -24,4 +25,5 @@ pub(crate) use rpc::{
     Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode, encode_by,
     operation_failed,
 };
+pub(crate) use tls::tls_findings;
 pub(crate) use upgrade::UpgradeWatch;

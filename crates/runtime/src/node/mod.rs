@@ -33,7 +33,7 @@ use crate::env::{
 use peer_handler::WeakPeerHandler;
 use wiring::{Storage, Subsystems};
 
-pub use parts::{Parts, Transport};
+pub use parts::{Parts, StartSettings, Transport};
 
 /// A running node. Implements [`meridian_service::Service`].
 pub struct Node {
@@ -66,10 +66,24 @@ impl Node {
         memory: HintMemory,
         metrics: Arc<Metrics>,
     ) -> Result<Self, StartError> {
+        let settings = StartSettings { hint_memory: memory, ..StartSettings::default() };
+        Self::start_with(options, settings, metrics).await
+    }
+
+    /// As [`Self::start`], with further settings.
+    ///
+    /// # Errors
+    /// See [`StartError`]. No data is lost.
+    pub async fn start_with(
+        options: NodeOptions,
+        settings: StartSettings,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, StartError> {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let reserve = DiskReserve::new(&options.data_dir);
-        let start =
-            async { Self::start_on(Parts::of_process(&options, memory)?, options, metrics).await };
+        let start = async {
+            Self::start_on(Parts::of_process(&options, &settings)?, options, metrics).await
+        };
         let node = reserve.lend_to(start).await?;
         let host = node.subsystems.env.host();
         node.tasks.lock().spawn(&**host, reserve.keep_filled(Arc::clone(host)));

@@ -11,15 +11,26 @@ use meridian_store::{
     Batches, HintLog, HintMemory, Hints, MAX_BATCH_BYTES, Metadata, Registers, SledMetadata,
     StoreError,
 };
+use meridian_tls::NodeTls;
 use meridian_transport::{
     Class, Handshake, HandshakeRefusal, Inbound, LinkOptions, LinkState, Links, Peer, PeerState,
-    PeerStats, SendRefused,
+    PeerStats, SendRefused, Tcp,
 };
 use meridian_types::{Incarnation, NodeId};
 use meridian_vfs::{Fs, StdFs};
 use tokio::runtime::Handle;
 
 use crate::env::{Host, Linker, Network, NodeOptions, StartError, TokioHost, block_in_place};
+
+/// Further settings of a production node. Start from the default.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct StartSettings {
+    /// The memory budget for hints.
+    pub hint_memory: HintMemory,
+    /// The node's certificates, for its links and for `doctor`.
+    pub tls: Option<NodeTls>,
+}
 
 /// The resources that a node runs on. Two running nodes must not share any of them.
 pub struct Parts {
@@ -43,13 +54,13 @@ impl Parts {
     /// The production parts: tokio, files and sockets.
     pub(crate) fn of_process(
         options: &NodeOptions,
-        memory: HintMemory,
+        settings: &StartSettings,
     ) -> Result<Self, StartError> {
         let path = &options.data_dir;
         let unusable = |cause| StartError::DataDir { path: path.clone(), cause };
         std::fs::create_dir_all(path).map_err(unusable)?;
-        let metadata =
-            SledMetadata::open_with(&path.join("meta"), memory).map_err(StoreError::from)?;
+        let metadata = SledMetadata::open_with(&path.join("meta"), settings.hint_memory)
+            .map_err(StoreError::from)?;
         let hints = Hints::on_sled(&metadata, options.hints)?;
         let batches = Batches::on_sled(&metadata, MAX_BATCH_BYTES)?;
         let host = TokioHost::new()?;
@@ -63,7 +74,7 @@ impl Parts {
             hints: Arc::new(hints),
             batches: Arc::new(batches),
             registers: Arc::new(registers),
-            links: Box::new(links),
+            links: Box::new(WithTls(links, settings.tls.clone())),
         })
     }
 }
@@ -96,22 +107,33 @@ impl Linker for Transport {
         handshake: Handshake,
         inbound: Arc<dyn Inbound>,
     ) -> BoxFuture<'static, Result<Arc<dyn Network>, StartError>> {
-        let options = LinkOptions {
-            keep_alive: self.keep_alive,
-            down_after: self.down_after,
-            behind: self.behind,
-            ..LinkOptions::new(self.listen, handshake)
-        };
+        Box::new(WithTls(*self, None)).link(handshake, inbound)
+    }
+}
+
+/// A [`Transport`] with the node's certificates.
+struct WithTls(Transport, Option<NodeTls>);
+
+impl Linker for WithTls {
+    fn link(
+        self: Box<Self>,
+        handshake: Handshake,
+        inbound: Arc<dyn Inbound>,
+    ) -> BoxFuture<'static, Result<Arc<dyn Network>, StartError>> {
+        let Self(Transport { listen, keep_alive, down_after, behind }, tls) = *self;
+        let options =
+            LinkOptions { keep_alive, down_after, behind, ..LinkOptions::new(listen, handshake) };
         Box::pin(async move {
-            let links = Links::start(options, inbound).await?;
-            let network: Arc<dyn Network> = Arc::new(Sockets(ArcSwapOption::from_pointee(links)));
+            let links = Links::start_with_tls(Arc::new(Tcp), tls.clone(), options, inbound).await?;
+            let network: Arc<dyn Network> =
+                Arc::new(Sockets(ArcSwapOption::from_pointee(links), tls));
             Ok(network)
         })
     }
 }
 
 /// [`Links`], until they are closed.
-struct Sockets(ArcSwapOption<Links>);
+struct Sockets(ArcSwapOption<Links>, Option<NodeTls>);
 
 impl Network for Sockets {
     fn set_peers(&self, peers: Vec<Peer>) {
@@ -149,6 +171,10 @@ impl Network for Sockets {
 
     fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {
         self.0.load().as_ref().map_or_else(Vec::new, |links| links.refusals())
+    }
+
+    fn tls(&self) -> Option<&NodeTls> {
+        self.1.as_ref()
     }
 
     fn local_addr(&self) -> Option<SocketAddr> {

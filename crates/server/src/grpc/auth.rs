@@ -28,6 +28,9 @@ async fn check(
         Some(password) => given.is_some_and(|given| password.accepts(given)),
     };
     if welcome {
+        if password.is_none() || !request.uri().path().starts_with(OPEN) {
+            http::mark_authenticated(&request);
+        }
         let text =
             format!("{} unknown: timed out receiving or serving the request", codes::TOO_SLOW.id);
         let too_slow = || refuse(tonic::Status::deadline_exceeded(text));

@@ -16,7 +16,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use meridian_types::RequestId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
@@ -37,7 +36,7 @@ use super::session::{Answers, Session};
 use super::slow::Said;
 use super::transaction::Transaction;
 use crate::PipelineOrder;
-use crate::listener::Hall;
+use crate::listener::{Hall, Stream};
 
 /// Bytes that a read has room for at least.
 const READ_BYTES: usize = 16 << 10;
@@ -61,7 +60,7 @@ const LINGER_FOR: Duration = Duration::from_secs(5);
 
 /// Serves one client until it leaves, breaks the protocol, or the node stops.
 pub(super) async fn serve(
-    mut stream: TcpStream,
+    mut stream: Stream,
     peer: SocketAddr,
     in_cluster: bool,
     executor: Arc<Executor>,
@@ -70,7 +69,7 @@ pub(super) async fn serve(
     let leaves = hall.stopping.child_token();
     let client = Client {
         peer,
-        here: stream.local_addr().ok(),
+        here: stream.socket().local_addr().ok(),
         since: Instant::now(),
         listens: false,
         leaves: leaves.clone(),
@@ -101,7 +100,7 @@ pub(super) async fn serve(
 }
 
 /// Reads on for a moment, so that the client comes to read the error.
-async fn linger(stream: &mut TcpStream) {
+async fn linger(stream: &mut Stream) {
     let drained = async {
         stream.shutdown().await?;
         let mut sink = vec![0; READ_BYTES];
@@ -217,11 +216,11 @@ impl<'a> Connection<'a> {
     /// Until the client leaves, or is told to.
     async fn talk(
         &mut self,
-        stream: &mut TcpStream,
+        stream: &mut Stream,
         hall: &Hall,
         leaves: &CancellationToken,
     ) -> io::Result<()> {
-        let (mut reader, mut writer) = stream.split();
+        let (mut reader, mut writer) = tokio::io::split(stream);
         let mut flush_at: Option<Instant> = None;
         loop {
             poll_fn(|cx| {
@@ -237,7 +236,8 @@ impl<'a> Connection<'a> {
             if self.pipeline.is_idle() {
                 flush_at = None;
                 if self.output.is_empty() && !self.reading {
-                    return Ok(());
+                    // Also sends the last TLS records.
+                    return writer.shutdown().await;
                 }
                 if self.listener.is_none() && !self.output.is_empty() {
                     writer.write_all_buf(&mut self.output).await?;

@@ -106,13 +106,16 @@ async fn check(State(desk): State<Desk>, request: Request, next: Next) -> Respon
         Problem::door(codes::TOO_SLOW, why).with_unknown_effect().into_response()
     };
     let Some(password) = &desk.front.options.password else {
+        http::mark_authenticated(&request);
         return http::in_time(&limits, request, next, too_slow).await;
     };
     let header = request.headers().get(axum::http::header::AUTHORIZATION);
     let given = bearer(header.map(|value| value.as_bytes()));
-    if matches!(request.uri().path(), "/health/live" | "/health/ready")
-        || given.is_some_and(|g| password.accepts(g))
-    {
+    let is_authenticated = given.is_some_and(|given| password.accepts(given));
+    if is_authenticated {
+        http::mark_authenticated(&request);
+    }
+    if is_authenticated || matches!(request.uri().path(), "/health/live" | "/health/ready") {
         return http::in_time(&limits, request, next, too_slow).await;
     }
     let why = why_refused(given).to_owned();

@@ -14,3 +14,4 @@ mod conformance;
 mod doors;
 mod operations;
 mod redis;
+mod silent;

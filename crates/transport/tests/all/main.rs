@@ -8,3 +8,4 @@ mod links;
 mod profiles;
 mod resolution;
 mod support;
+mod tls;

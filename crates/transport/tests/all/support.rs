@@ -89,6 +89,10 @@ impl Inbound for Recorder {
         self.profile.clone()
     }
 
+    fn node_name(&self, node: NodeId) -> Option<String> {
+        Some(format!("node-{node}"))
+    }
+
     fn received(&self, from: NodeId, class: Class, message: Bytes) {
         self.note(|record| record.messages.push((from, class, message)));
     }

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use meridian_chaos::fault::{WayFault, Ways};
 use meridian_chaos::sim::Micros;
-use meridian_options::Secret;
 use tokio::sync::{mpsc, oneshot};
 
 use super::notice;
-use super::start::wait_for_life;
+use super::start::wait_for_answer;
+use crate::cli::credentials::Credentials;
 use crate::dev::control::{Command, NodeStatus, Reply, Status};
 use crate::dev::folder::Folder;
 use crate::dev::network::{Network, Pair};
 use crate::dev::ports::{Ports, local};
 use crate::dev::process::{Ended, Order, Plan, Process};
+use crate::dev::tls::ClientFiles;
 
 /// The shortest interval of a flapping partition.
 const MIN_FLAP: Duration = Duration::from_millis(10);
@@ -50,7 +51,8 @@ pub(super) struct Cluster {
     pub(super) folder: Folder,
     pub(super) shape: String,
     pub(super) wan: bool,
-    pub(super) password: Option<Secret>,
+    pub(super) credentials: Credentials,
+    pub(super) tls: Option<ClientFiles>,
     pub(super) ready: bool,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Arc<Network>,
@@ -149,7 +151,7 @@ impl Cluster {
         let views = running().map(|node| notice::View {
             node: node.plan.name.clone(),
             rest: local(node.ports.rest),
-            password: self.password.clone(),
+            credentials: self.credentials.clone(),
             others: running()
                 .filter(|to| is_link(node, to))
                 .map(|to| to.plan.name.clone())
@@ -204,8 +206,9 @@ impl Cluster {
             return;
         };
         let (name, rest, ended) = (name.to_owned(), local(ports.rest), process.ended.clone());
+        let credentials = self.credentials.clone();
         tokio::spawn(async move {
-            let answer = match wait_for_life(rest, ended).await {
+            let answer = match wait_for_answer(rest, ended, &credentials).await {
                 true => Reply::Done(format!("{name} is up")),
                 false => Reply::Refused(format!("{name} failed to start; see its log")),
             };
@@ -274,6 +277,7 @@ impl Cluster {
             nodes: self.nodes.iter().map(Node::status).collect(),
             links: self.network.status(),
             faults: self.network.faults(),
+            tls: self.tls.clone(),
         }
     }
 }

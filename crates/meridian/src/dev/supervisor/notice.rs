@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_options::Secret;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use crate::cli::credentials::Credentials;
 use crate::dev::control::Reply;
 use crate::dev::health;
 
@@ -23,7 +23,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 pub(super) struct View {
     pub(super) node: String,
     pub(super) rest: SocketAddr,
-    pub(super) password: Option<Secret>,
+    pub(super) credentials: Credentials,
     pub(super) others: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ pub(super) fn answer(
 
 async fn notices(view: &View, wanted: Wanted, deadline: Instant) -> bool {
     while Instant::now() < deadline {
-        let page = health::ask(view.rest, "/health", view.password.as_ref()).await;
+        let page = health::ask(view.rest, "/health", &view.credentials).await;
         if page.is_some_and(|page| is_as_wanted(page.complaint().as_deref(), view, wanted)) {
             return true;
         }
@@ -90,7 +90,7 @@ mod tests {
     fn the_health_page_says_who_is_missing() {
         let others = vec!["eu-1".to_owned(), "eu-2".to_owned()];
         let rest = SocketAddr::from(([127, 0, 0, 1], 1));
-        let view = View { node: "us-1".into(), rest, password: None, others };
+        let view = View { node: "us-1".into(), rest, credentials: Credentials::default(), others };
         let one = "cluster: 1 of 8 other nodes cannot be reached: eu-1; 3 hints wait";
         let both = "cluster: 2 of 8 other nodes cannot be reached: eu-1, eu-2; 3 hints wait";
         let longer = "cluster: 2 of 8 other nodes cannot be reached: eu-11, eu-2";

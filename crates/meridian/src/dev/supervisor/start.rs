@@ -7,14 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use indicatif::ProgressBar;
-use meridian_options::Secret;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use super::Inbox;
 use super::cluster::{Cluster, Node, State};
 use crate::cli::SourceArgs;
-use crate::cli::output::Output;
+use crate::cli::credentials::Credentials;
+use crate::cli::output::{Failure, Output};
 use crate::dev::args::DevArgs;
 use crate::dev::control::{self, Contact, WAITING_COMMANDS};
 use crate::dev::folder::{Folder, random_token};
@@ -22,6 +22,7 @@ use crate::dev::health;
 use crate::dev::network::{Network, Proxied};
 use crate::dev::ports::local;
 use crate::dev::process::{Plan, Process};
+use crate::dev::tls::{ClientFiles, secure_node};
 
 /// How long a node may take until it answers: a replay of its whole log fits.
 pub(super) const START_PATIENCE: Duration = Duration::from_secs(120);
@@ -45,7 +46,7 @@ pub(super) struct Readiness {
     pub(super) unwell: Vec<(String, String)>,
 }
 
-pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, Inbox)> {
+pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, Inbox), Failure> {
     let mut folder = Folder::take(&args.data, args.fresh, args.shape.as_deref())?;
     let shape = folder.shape()?;
     let topology = shape.topology();
@@ -59,14 +60,17 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
     if names.len() > 1 {
         use_small_pages();
     }
-    let (mut nodes, mut password) = (Vec::new(), None);
+    let (mut nodes, mut password, mut tls) = (Vec::new(), None, None);
     for node in topology.nodes() {
         let peers = network.peers(&node.name, &ports);
         let config = folder.write_config(&node.name, ports[&node.name], &peers)?;
         let program = std::env::current_exe().context("cannot locate the meridian executable")?;
-        let plan = Plan::of_node(&node.name, program, &config, &args.set);
-        let sources = SourceArgs { config: Some(config), set: args.set.clone() };
-        password = sources.load()?.options.doors.password;
+        let mut set = if args.secure { secure_node(folder.path(), &node.name)? } else { vec![] };
+        set.extend_from_slice(&args.set);
+        let plan = Plan::of_node(&node.name, program, &config, &set);
+        let options = SourceArgs { config: Some(config), set }.load()?.options;
+        password = options.doors.password.map(|password| password.expose().into());
+        tls = ClientFiles::of(options.tls);
         nodes.push(Node {
             datacenter: topology.dc_name(node.dc).unwrap_or_default().to_owned(),
             rack: node.rack.clone(),
@@ -75,6 +79,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
             plan,
         });
     }
+    let credentials = Credentials::new(tls.as_ref().map(ClientFiles::options), None, password)?;
     let token = random_token()?;
     let (address, door) = control::open(token.clone(), asked_sender).await?;
     let contact = Contact {
@@ -83,18 +88,20 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
         pid: std::process::id(),
         shape: shape.name().to_owned(),
         nodes: nodes.iter().map(Node::status).collect(),
+        tls: tls.clone(),
     };
     folder.write_contact(&contact)?;
     for node in &mut nodes {
         let process = Process::start(&node.plan, ended_sender.clone())?;
         node.state = State::running(process);
     }
-    let ready = watch_start(&nodes, password.clone(), progress(output));
+    let ready = watch_start(&nodes, credentials.clone(), progress(output));
     let cluster = Cluster {
         folder,
         shape: shape.name().to_owned(),
         wan: args.wan,
-        password,
+        credentials,
+        tls,
         ready: false,
         nodes,
         network,
@@ -123,7 +130,7 @@ fn progress(output: Output) -> ProgressBar {
 
 fn watch_start(
     nodes: &[Node],
-    password: Option<Secret>,
+    credentials: Credentials,
     progress: ProgressBar,
 ) -> oneshot::Receiver<Readiness> {
     let watched: Vec<_> = nodes
@@ -137,7 +144,7 @@ fn watch_start(
         .collect();
     let (sender, receiver) = oneshot::channel();
     tokio::spawn(async move {
-        let readiness = readiness(watched, password.as_ref(), &progress).await;
+        let readiness = readiness(watched, &credentials, &progress).await;
         progress.finish_and_clear();
         // Nobody receives where the supervisor gave up already.
         let _ = sender.send(readiness);
@@ -147,12 +154,14 @@ fn watch_start(
 
 async fn readiness(
     nodes: Vec<(String, SocketAddr, watch::Receiver<bool>)>,
-    password: Option<&Secret>,
+    credentials: &Credentials,
     progress: &ProgressBar,
 ) -> Readiness {
     let mut readiness = Readiness::default();
     progress.set_message("starting nodes");
-    let lives = join_all(nodes.iter().map(|(_, rest, ended)| wait_for_life(*rest, ended.clone())));
+    let lives = join_all(
+        nodes.iter().map(|(_, rest, ended)| wait_for_answer(*rest, ended.clone(), credentials)),
+    );
     for ((name, ..), lives) in nodes.iter().zip(lives.await) {
         if !lives {
             readiness.silent.push(name.clone());
@@ -160,7 +169,7 @@ async fn readiness(
     }
     if readiness.silent.is_empty() {
         let waits = |(name, rest, _): &(String, SocketAddr, _)| {
-            wait_for_health(name.clone(), *rest, password, progress.clone())
+            wait_for_health(name.clone(), *rest, credentials, progress.clone())
         };
         let well = join_all(nodes.iter().map(waits));
         for ((name, ..), why) in nodes.iter().zip(well.await) {
@@ -170,14 +179,21 @@ async fn readiness(
     readiness
 }
 
+/// As [`wait_for_answer`], for a node without TLS.
+pub(in crate::dev) async fn wait_for_life(rest: SocketAddr, ended: watch::Receiver<bool>) -> bool {
+    wait_for_answer(rest, ended, &Credentials::default()).await
+}
+
 /// Until the node answers (true), or it ended or took too long (false).
-pub(in crate::dev) async fn wait_for_life(
+pub(super) async fn wait_for_answer(
     rest: SocketAddr,
     mut ended: watch::Receiver<bool>,
+    credentials: &Credentials,
 ) -> bool {
     let deadline = Instant::now() + START_PATIENCE;
     while Instant::now() < deadline && !*ended.borrow() {
-        if health::ask(rest, "/health/live", None).await.is_some_and(|health| health.lives()) {
+        if health::ask(rest, "/health/live", credentials).await.is_some_and(|health| health.lives())
+        {
             return true;
         }
         tokio::select! {
@@ -192,12 +208,12 @@ pub(in crate::dev) async fn wait_for_life(
 async fn wait_for_health(
     name: String,
     rest: SocketAddr,
-    password: Option<&Secret>,
+    credentials: &Credentials,
     progress: ProgressBar,
 ) -> Option<String> {
     let deadline = Instant::now() + WELL_PATIENCE;
     loop {
-        let (complaint, may_pass) = match health::ask(rest, "/health", password).await {
+        let (complaint, may_pass) = match health::ask(rest, "/health", credentials).await {
             Some(health) => (health.complaint()?, health.may_pass()),
             None => ("no response".to_owned(), true),
         };

@@ -15,7 +15,7 @@ use super::layout::LayoutAdmin;
 use super::status::Status;
 use crate::cluster::ClusterView;
 use crate::env::Env;
-use crate::net::{Rpc, handshake_findings};
+use crate::net::{Rpc, handshake_findings, tls_findings};
 
 /// The clock offset, in milliseconds, above which `doctor` warns. LWW tables depend on clocks, and
 /// synchronised clocks agree within tens of milliseconds.
@@ -110,6 +110,11 @@ impl Diagnostics {
         // Not part of `/health`: refusing another process does not make this node unhealthy.
         let refused = self.rpc.links().map(|it| handshake_findings(&**it, self.cluster.topology()));
         refused.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));
+        let tls = self
+            .rpc
+            .links()
+            .map(|it| tls_findings(&**it, self.cluster.topology(), self.env.wall()));
+        tls.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));
         self.not_joined().into_iter().for_each(|finding| diagnosis.find(me, finding));
         diagnosis
     }

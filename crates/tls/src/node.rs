@@ -1,0 +1,239 @@
+//! A node's side of TLS: its current certificate, and its handshakes with clients and other nodes.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::configs::{Configs, Files};
+use crate::stream::Peeked;
+use crate::{CertificateInfo, HandshakeError, Stream, TlsError};
+
+/// Polling also notices replaced symbolic links and works on every file system.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// Whether a kind of connection uses TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Plaintext only.
+    Off,
+    /// TLS if the other side uses it. This is for migrations and protects nothing.
+    Optional,
+    /// TLS only.
+    Required,
+}
+
+/// The TLS settings of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeTlsOptions {
+    /// The node's name, which its certificate must contain unless `internode` is off.
+    pub node: String,
+    /// The node's certificate, followed by any intermediate certificates.
+    pub cert_file: PathBuf,
+    /// The certificate's private key.
+    pub key_file: PathBuf,
+    /// The CAs of other nodes and of client certificates.
+    pub ca_file: Option<PathBuf>,
+    /// The mode of connections between nodes.
+    pub internode: Mode,
+    /// The mode of the client listeners.
+    pub clients: Mode,
+    /// Whether TLS clients must present a certificate.
+    pub require_client_cert: bool,
+    /// How long before a certificate expires the node reports it.
+    pub expiry_warning: Duration,
+}
+
+impl NodeTlsOptions {
+    /// Requires TLS on all connections, and warns 30 days before a certificate expires.
+    #[must_use]
+    pub fn new(
+        node: &str,
+        cert_file: PathBuf,
+        key_file: PathBuf,
+        ca_file: Option<PathBuf>,
+    ) -> Self {
+        Self {
+            node: node.to_owned(),
+            cert_file,
+            key_file,
+            ca_file,
+            internode: Mode::Required,
+            clients: Mode::Required,
+            require_client_cert: false,
+            expiry_warning: Duration::from_secs(30 * 86_400),
+        }
+    }
+}
+
+/// The state of a node's TLS, for diagnostics.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TlsStatus {
+    /// Each certificate file in use, with the certificate in it that expires first.
+    pub first_to_expire: Vec<(PathBuf, CertificateInfo)>,
+    /// Why the files on disk are not the ones in use.
+    pub reload_error: Option<String>,
+    /// Plaintext connections that clients have opened since the node started.
+    pub plaintext_clients: u64,
+}
+
+/// A node's certificate and trusted CAs. Clones share them.
+#[derive(Clone)]
+pub struct NodeTls(Arc<Inner>);
+
+struct Inner {
+    options: NodeTlsOptions,
+    configs: ArcSwap<Configs>,
+    /// Held during a reload, so that an older read cannot replace a newer one.
+    reloading: Mutex<()>,
+    reload_error: Mutex<Option<String>>,
+    plaintext_clients: AtomicU64,
+}
+
+impl fmt::Debug for NodeTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("NodeTls").field(&self.0.options).finish()
+    }
+}
+
+impl NodeTls {
+    /// Reads and checks the files.
+    ///
+    /// # Errors
+    /// A file is unreadable or malformed, the key does not match, or the certificate has expired.
+    /// With internode TLS, the certificate must also name this node and be signed by a trusted CA.
+    pub fn load(options: &NodeTlsOptions) -> Result<Self, TlsError> {
+        Ok(Self(Arc::new(Inner {
+            configs: ArcSwap::from_pointee(Configs::new(Files::read(options)?, options)?),
+            options: options.clone(),
+            reloading: Mutex::default(),
+            reload_error: Mutex::default(),
+            plaintext_clients: AtomicU64::new(0),
+        })))
+    }
+
+    /// The settings.
+    #[must_use]
+    pub fn options(&self) -> &NodeTlsOptions {
+        &self.0.options
+    }
+
+    /// Reads the files again, logs any change, and returns whether there was one. Open connections
+    /// are not affected.
+    ///
+    /// # Errors
+    /// As [`Self::load`]. The previous certificates stay in use.
+    pub fn reload(&self) -> Result<bool, TlsError> {
+        let Inner { options, configs, reloading, reload_error, .. } = &*self.0;
+        let _reloading = reloading.lock();
+        let changed = Files::read(options).and_then(|files| {
+            let changed = files != configs.load().files;
+            if changed {
+                configs.store(Arc::new(Configs::new(files, options)?));
+                tracing::info!(file = %options.cert_file.display(), "reloaded the TLS certificates");
+            }
+            Ok(changed)
+        });
+        let error = changed.as_ref().err().map(ToString::to_string);
+        let previous = std::mem::replace(&mut *reload_error.lock(), error.clone());
+        if let Some(error) = error.filter(|error| previous.as_ref() != Some(error)) {
+            tracing::warn!("keeping the previous TLS certificates: {error}");
+        }
+        changed
+    }
+
+    /// Reloads the files whenever they change. It runs until it is dropped.
+    pub async fn watch(self) {
+        loop {
+            tokio::time::sleep(POLL_EVERY).await;
+            let tls = self.clone();
+            // `reload` logs and records its errors.
+            let _ = tokio::task::spawn_blocking(move || tls.reload()).await;
+        }
+    }
+
+    /// The certificates in use and the result of the last reload.
+    #[must_use]
+    pub fn status(&self) -> TlsStatus {
+        TlsStatus {
+            first_to_expire: self.0.configs.load().first_to_expire.clone(),
+            reload_error: self.0.reload_error.lock().clone(),
+            plaintext_clients: self.0.plaintext_clients.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Performs the handshake with a client. A plaintext client is returned as such in every mode,
+    /// so that the listener can refuse it in its own protocol: the caller must check
+    /// [`Stream::is_tls`] if TLS is required.
+    ///
+    /// # Errors
+    /// See [`HandshakeError`].
+    pub async fn accept_client<S>(&self, socket: S) -> Result<Stream<S>, HandshakeError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        if self.0.options.clients == Mode::Off {
+            return Ok(Stream::plain(socket));
+        }
+        let socket = Peeked::first_byte(socket).await?;
+        if !socket.starts_with_tls() {
+            self.0.plaintext_clients.fetch_add(1, Ordering::Relaxed);
+            return Ok(socket.into_plain());
+        }
+        let acceptor = TlsAcceptor::from(Arc::clone(&self.0.configs.load().clients));
+        Ok(Stream::tls(acceptor.accept(socket).await?))
+    }
+
+    /// Performs the handshake with a node that dialed this one. The caller must compare
+    /// [`Stream::peer_nodes`] with the identity that the node claims.
+    ///
+    /// # Errors
+    /// The other side has no valid node certificate, or uses plaintext although TLS is required.
+    pub async fn accept_peer<S>(&self, socket: S) -> Result<Stream<S>, HandshakeError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let config = self.0.configs.load().internode.as_ref().map(|it| Arc::clone(&it.accept));
+        let Some(config) = config else { return Ok(Stream::plain(socket)) };
+        let socket = Peeked::first_byte(socket).await?;
+        match (socket.starts_with_tls(), self.0.options.internode) {
+            (true, _) => of_node(Stream::tls(TlsAcceptor::from(config).accept(socket).await?)),
+            (false, Mode::Optional) => Ok(socket.into_plain()),
+            (false, _) => Err(HandshakeError::NotTls),
+        }
+    }
+
+    /// Performs the handshake with a node that this one dialed, unless internode TLS is off. The
+    /// caller must compare [`Stream::peer_nodes`] with the node that it wanted to reach.
+    ///
+    /// # Errors
+    /// The other side has no valid node certificate, or does not use TLS.
+    pub async fn connect_peer<S>(&self, socket: S) -> Result<Stream<S>, HandshakeError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let config = self.0.configs.load().internode.as_ref().map(|it| Arc::clone(&it.dial));
+        let Some(config) = config else { return Ok(Stream::plain(socket)) };
+        // The verifier ignores it, and an IP address is not sent as SNI.
+        let host = ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into());
+        of_node(Stream::tls(TlsConnector::from(config).connect(host, Peeked::new(socket)).await?))
+    }
+}
+
+/// Refuses client certificates and other certificates of the same CA.
+fn of_node<S>(stream: Stream<S>) -> Result<Stream<S>, HandshakeError> {
+    match stream.peer_nodes() {
+        Some(nodes) if !nodes.as_slice().is_empty() => Ok(stream),
+        _ => Err(HandshakeError::Refused("the certificate does not name a node".to_owned())),
+    }
+}
