@@ -4,7 +4,7 @@
 
 use meridian_service::ErrorCode;
 
-/// No password, or a wrong one.
+/// No credentials, or wrong ones.
 pub(crate) const UNAUTHENTICATED: ErrorCode =
     ErrorCode::new("MER-0001", "unauthenticated", 401, 16, "NOAUTH");
 /// Bytes that are not the protocol's.
@@ -27,6 +27,9 @@ pub(crate) const BUG: ErrorCode = ErrorCode::new("MER-0008", "internal", 500, 13
 /// The client did not send its request in time. It may have come to its end at the last moment,
 /// so its effect is unknown.
 pub(crate) const TOO_SLOW: ErrorCode = ErrorCode::new("MER-0009", "too_slow", 408, 4, "ERR");
+/// Too many failed logins. The gRPC status tells clients that the request did not run.
+pub(crate) const LOGIN_THROTTLED: ErrorCode =
+    ErrorCode::new("MER-0011", "login_throttled", 429, 16, "ERR");
 
 #[cfg(test)]
 mod tests {
@@ -45,6 +48,8 @@ mod tests {
             CONDITION,
             BUG,
             TOO_SLOW,
+            ErrorCode::FORBIDDEN,
+            LOGIN_THROTTLED,
         ];
         for code in own.iter().chain(&ErrorCode::EVERY) {
             let row = format!("| {} | `{}` | {} | {} |", code.id, code.name, code.http, code.grpc);

@@ -12,6 +12,7 @@ use meridian_service::{
 };
 use meridian_types::ConsistencyLevel;
 
+use crate::access::{Principal, permissions};
 use crate::front::{Front, apart, in_session};
 
 impl Front {
@@ -19,18 +20,23 @@ impl Front {
     /// outcome is that of the same put as a request in `session`.
     pub(crate) async fn put_if(
         &self,
+        caller: Principal,
         context: CallContext,
         session: Option<Vec<Bytes>>,
         mut put: Put,
         precondition: Precondition,
     ) -> Result<Outcome, RequestError> {
+        // The write may begin with a read, whose result must not decide whether it is denied.
+        caller.check(permissions::write(&put.table))?;
         if put.condition.is_some() {
             let why = "cannot be combined with a condition on versions".to_owned();
             return Err(RequestError::InvalidArgument { what: "condition", why });
         }
         put.condition = precondition.as_condition();
         if put.condition.is_some() || precondition == Precondition::default() {
-            return self.call_to_the_end(context, in_session(session, Request::Put(put))).await;
+            return self
+                .call_to_the_end(caller, context, in_session(session, Request::Put(put)))
+                .await;
         }
         if put.consistency == ConsistencyLevel::Any {
             // Only a replica can check the condition.
@@ -38,7 +44,8 @@ impl Front {
         }
         let front = self.clone();
         self.to_the_end(async move {
-            let mut write = GuardedPut { front, context, started: Instant::now(), session, put };
+            let mut write =
+                GuardedPut { front, caller, context, started: Instant::now(), session, put };
             let outcome = Outcome::Put(write.run(&precondition).await?);
             Ok(match write.session.and_then(|mut tokens| tokens.pop()) {
                 Some(token) => {
@@ -53,6 +60,7 @@ impl Front {
 
 struct GuardedPut {
     front: Front,
+    caller: Principal,
     context: CallContext,
     started: Instant,
     session: Option<Vec<Bytes>>,
@@ -156,7 +164,7 @@ impl GuardedPut {
         mut transaction: Transaction,
     ) -> Result<(Option<Outcome>, Option<KeyVersion>), RequestError> {
         transaction.session = self.session.clone();
-        let mut done = self.front.transact(self.time_left()?, transaction).await?;
+        let mut done = self.front.transact(&self.caller, self.time_left()?, transaction).await?;
         self.follow(done.session);
         let outcome = match done.results {
             Some(Results::Outcomes(mut outcomes)) => Some(outcomes.pop().ok_or_else(unexpected)?),
@@ -168,7 +176,8 @@ impl GuardedPut {
 
     async fn call(&mut self, request: Request) -> Result<Outcome, RequestError> {
         let request = in_session(self.session.clone(), request);
-        let (outcome, token) = apart(self.front.call(self.time_left()?, request).await?);
+        let (outcome, token) =
+            apart(self.front.call(&self.caller, self.time_left()?, request).await?);
         self.follow(token);
         Ok(outcome)
     }

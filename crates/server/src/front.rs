@@ -1,4 +1,5 @@
-//! What all doors share: the service behind them, the limits in front of it, and the measuring.
+//! What all doors share: the service behind them, the permissions and limits in front of it, and
+//! the measuring.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use meridian_service::{
     AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, Outcome, Program,
     Publication, PutItem, Request, RequestError, Service, SessionOutcome, Shard, Step, Transaction,
-    TransactionOutcome,
+    TransactionOutcome, UserObserver,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, KeyError, Millis, RequestId, TableName};
@@ -15,6 +16,7 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 use uuid::Uuid;
 
+use crate::access::{Audit, Authenticator, Principal, permissions};
 use crate::{DoorLimits, DoorsOptions};
 
 /// Longest causal context, in bytes: one of a key with a hundred siblings has a few kilobytes.
@@ -30,6 +32,7 @@ const MAX_SHOWN: u32 = 100;
 #[derive(Clone)]
 pub(crate) struct Front {
     service: Arc<dyn Service>,
+    authenticator: Arc<Authenticator>,
     requests: Arc<Requests>,
     pub(crate) options: Arc<DoorsOptions>,
     /// Requests whose client may be gone already.
@@ -42,7 +45,14 @@ impl Front {
         requests: Arc<Requests>,
         options: Arc<DoorsOptions>,
     ) -> Self {
-        Self { service, requests, options, tasks: TaskTracker::new() }
+        let authenticator = Arc::new(Authenticator::new(options.password.clone()));
+        let observer: Arc<dyn UserObserver> = authenticator.clone();
+        service.watch_users(&observer);
+        Self { service, authenticator, requests, options, tasks: TaskTracker::new() }
+    }
+
+    pub(crate) fn authenticator(&self) -> &Arc<Authenticator> {
+        &self.authenticator
     }
 
     /// See [`Service::time`].
@@ -111,11 +121,12 @@ impl Front {
     /// Where the service does.
     pub(crate) async fn call_to_the_end(
         &self,
+        caller: Principal,
         context: CallContext,
         request: Request,
     ) -> Result<Outcome, RequestError> {
         let front = self.clone();
-        self.to_the_end(async move { front.call(context, request).await }).await
+        self.to_the_end(async move { front.call(&caller, context, request).await }).await
     }
 
     /// As [`Self::call_to_the_end`], for a request of several steps.
@@ -139,18 +150,29 @@ impl Front {
     /// Checks, serves and measures one request.
     pub(crate) async fn call(
         &self,
+        caller: &Principal,
         context: CallContext,
         request: Request,
     ) -> Result<Outcome, RequestError> {
         let started = Instant::now();
         let (operation, level) = labels(&request);
-        let result = match check(self.limits(), &request) {
-            Ok(()) => {
-                let span = span_of(&context, &request, operation, level);
-                self.service.call(context, request).instrument(span).await
-            }
-            Err(refused) => Err(refused),
-        };
+        let permission = permissions::of_request(caller, &request);
+        let audit = permissions::is_admin(permission)
+            .then(|| Audit::of_request(caller, context.id, &request));
+        let mut result =
+            match caller.check(permission).and_then(|()| check(self.limits(), &request)) {
+                Ok(()) => {
+                    let span = span_of(&context, &request, operation, level);
+                    self.service.call(context, request).instrument(span).await
+                }
+                Err(refused) => Err(refused),
+            };
+        if let Some(mut audit) = audit {
+            audit.finish(result.as_ref().err());
+        }
+        if let Ok(outcome) = &mut result {
+            permissions::hide_tables(caller, outcome);
+        }
         let ended = result_label(&context, result.as_ref().err());
         self.requests.observe(operation, level, started.elapsed(), ended);
         result
@@ -159,12 +181,14 @@ impl Front {
     /// Checks, runs and measures one transaction.
     pub(crate) async fn transact(
         &self,
+        caller: &Principal,
         context: CallContext,
         transaction: Transaction,
     ) -> Result<TransactionOutcome, RequestError> {
         let operation = if transaction.read_only { Operation::Get } else { Operation::Put };
         let labels = (operation, Level::from_number(transaction.consistency as u8));
         let run = async {
+            permissions::check_transaction(caller, &transaction)?;
             check_transaction(self.limits(), &transaction)?;
             self.service.transact(context, transaction).await
         };
@@ -174,12 +198,14 @@ impl Front {
     /// Checks, runs and measures transactions on several slots.
     pub(crate) async fn transact_all(
         &self,
+        caller: &Principal,
         context: CallContext,
         parts: Vec<Transaction>,
     ) -> Result<Vec<TransactionOutcome>, RequestError> {
         let level =
             parts.first().map_or(Level::NONE, |it| Level::from_number(it.consistency as u8));
         let run = async {
+            parts.iter().try_for_each(|part| permissions::check_transaction(caller, part))?;
             check_count(self.limits().data.batch_keys, parts.len())?;
             parts.iter().try_for_each(|part| check_transaction(self.limits(), part))?;
             self.service.transact_all(context, parts).await
@@ -206,16 +232,26 @@ impl Front {
         result
     }
 
-    /// Serves and measures one admin operation.
+    /// Checks, serves and measures one admin operation.
     pub(crate) async fn admin(
         &self,
+        caller: &Principal,
         context: CallContext,
         call: AdminCall,
     ) -> Result<Bytes, RequestError> {
         let started = Instant::now();
         let span =
             tracing::debug_span!("request", request_id = %context.id, operation = call.operation);
-        let result = self.service.admin(context, call).instrument(span).await;
+        let permission = permissions::of_operation(&call.operation);
+        let audit = permissions::is_admin(permission)
+            .then(|| Audit::of_operation(caller, context.id, &call));
+        let result = match caller.check(permission) {
+            Ok(()) => self.service.admin(context, call).instrument(span).await,
+            Err(denied) => Err(denied),
+        };
+        if let Some(mut audit) = audit {
+            audit.finish(result.as_ref().err());
+        }
         let ended = result_label(&context, result.as_ref().err());
         self.requests.observe(Operation::Admin, Level::NONE, started.elapsed(), ended);
         result

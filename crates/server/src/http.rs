@@ -15,8 +15,6 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request};
-use axum::middleware::Next;
-use axum::response::Response;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -39,18 +37,6 @@ pub(crate) const DOOR_FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
     content-type: application/problem+json\r\ncontent-length: 148\r\nconnection: close\r\n\r\n\
     {\"type\":\"urn:meridian:error:MER-0005\",\"title\":\"door_full\",\"status\":503,\
     \"detail\":\"this node has reached its connection limit\",\"effect\":\"not_applied\"}";
-
-/// Answers a request, or gives up on a client that does not send it to its end. Twice the longest
-/// timeout: a request that came in time may still take as long as it may.
-pub(crate) async fn in_time(
-    limits: &DoorLimits,
-    request: Request,
-    next: Next,
-    too_slow: impl FnOnce() -> Response,
-) -> Response {
-    let answered = tokio::time::timeout(limits.max_timeout * 2, next.run(request)).await;
-    answered.unwrap_or_else(|_elapsed| too_slow())
-}
 
 /// Records that a request has passed the login check, or needs none on this node. A connection
 /// without such a request is closed after [`DoorLimits::head_timeout`].

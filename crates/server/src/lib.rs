@@ -20,11 +20,16 @@
     reason = "a door measures how long requests take and turns relative expiries into times"
 )]
 
+mod access;
 mod clock;
 mod codes;
 mod conditional;
 mod doors;
+mod elements;
 mod front;
+#[cfg(any(test, fuzzing))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod grpc;
 mod handshake;
 mod health;

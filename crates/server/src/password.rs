@@ -1,25 +1,66 @@
-//! The password that all doors ask for, where there is one.
+//! The node's single password, which grants everything.
 
 use std::fmt;
+use std::sync::Arc;
 
-/// A shared password. Never printed.
+use arc_swap::ArcSwap;
+
+/// A password of fewer bytes causes a warning.
+const RECOMMENDED_BYTES: usize = 16;
+
+/// A shared password. Never printed. Clones share their value.
 #[derive(Clone)]
-pub struct Password(String);
+pub struct Password(Arc<ArcSwap<Current>>);
+
+struct Current {
+    /// Hashes compare in constant time, whatever the lengths of the passwords.
+    hash: blake3::Hash,
+    is_short: bool,
+    /// The number of earlier values.
+    version: u64,
+}
+
+impl Current {
+    fn new(password: &str, version: u64) -> Self {
+        let is_short = password.len() < RECOMMENDED_BYTES;
+        Self { hash: blake3::hash(password.as_bytes()), is_short, version }
+    }
+}
 
 impl Password {
     /// Takes a password.
     #[must_use]
     pub fn new(password: String) -> Self {
-        Self(password)
+        Self(Arc::new(ArcSwap::from_pointee(Current::new(&password, 0))))
     }
 
-    /// Whether this is what was given. The time taken depends on the lengths only.
+    /// Replaces the password. Connections that logged in with another value are closed before their
+    /// next command or message.
+    pub fn set(&self, password: String) {
+        if !self.accepts(password.as_bytes()) {
+            self.0.rcu(|old| Current::new(&password, old.version + 1));
+            self.warn_if_short();
+        }
+    }
+
+    /// Whether this is what was given. The time taken depends only on the length of `given`.
     #[must_use]
     pub fn accepts(&self, given: &[u8]) -> bool {
-        let mine = self.0.as_bytes();
-        let same_length = mine.len() == given.len();
-        let differing = mine.iter().zip(given).fold(0, |acc, (a, b)| acc | (a ^ b));
-        same_length & (differing == 0)
+        self.0.load().hash == blake3::hash(given)
+    }
+
+    /// Increases with every change.
+    pub(crate) fn version(&self) -> u64 {
+        self.0.load().version
+    }
+
+    pub(crate) fn warn_if_short(&self) {
+        if self.0.load().is_short {
+            tracing::warn!(
+                "`listen.password` is short and grants full access; use at least \
+                 {RECOMMENDED_BYTES} random characters"
+            );
+        }
     }
 }
 

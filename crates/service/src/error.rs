@@ -224,6 +224,7 @@ mod grpc {
     pub(super) const DEADLINE_EXCEEDED: u8 = 4;
     pub(super) const NOT_FOUND: u8 = 5;
     pub(super) const ALREADY_EXISTS: u8 = 6;
+    pub(super) const PERMISSION_DENIED: u8 = 7;
     pub(super) const RESOURCE_EXHAUSTED: u8 = 8;
     pub(super) const FAILED_PRECONDITION: u8 = 9;
     pub(super) const ABORTED: u8 = 10;
@@ -245,7 +246,11 @@ impl ErrorCode {
         Self { id, name, http, grpc, resp }
     }
 
-    /// Every code, in the order of their ids.
+    /// The code of [`RequestError::forbidden`], which only listeners return.
+    pub const FORBIDDEN: Self =
+        Self::new("MER-0010", "forbidden", 403, grpc::PERMISSION_DENIED, "NOPERM");
+
+    /// Every code of the service, in the order of their ids.
     pub const EVERY: [Self; 20] = [
         Self::new("MER-1001", "invalid_argument", 400, grpc::INVALID_ARGUMENT, "ERR"),
         Self::new("MER-1002", "key_or_value_refused", 400, grpc::INVALID_ARGUMENT, "ERR"),
@@ -273,7 +278,16 @@ impl ErrorCode {
 /// The end of the message of [`RequestError::not_upgraded`].
 const NOT_UPGRADED: &str = " must be upgraded to run transactions";
 
+/// The argument name that marks [`RequestError::forbidden`].
+const FORBIDDEN: &str = "permission denied";
+
 impl RequestError {
+    /// The refusal of a request that the client may not make. Its code is [`ErrorCode::FORBIDDEN`].
+    #[must_use]
+    pub fn forbidden(why: String) -> Self {
+        Self::InvalidArgument { what: FORBIDDEN, why }
+    }
+
     /// The refusal of a transaction whose replica still runs the first release. It has no effect.
     #[must_use]
     pub fn not_upgraded(level: ConsistencyLevel, node: &dyn fmt::Display) -> Self {
@@ -290,6 +304,7 @@ impl RequestError {
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         let at = match self {
+            Self::InvalidArgument { what: FORBIDDEN, .. } => return ErrorCode::FORBIDDEN,
             Self::InvalidArgument { .. } => 0,
             Self::Key(_) => 1,
             Self::Context(_) => 2,

@@ -20,6 +20,7 @@ mod request;
 mod shard;
 mod transaction;
 mod typed;
+mod users;
 
 pub use admin::{AdminCall, AdminServing};
 pub use channel::{Audience, Publication};
@@ -51,6 +52,7 @@ pub use typed::{
     Change, ChangeOutcome, End, KeyElement, KeyOutcome, KeyPart, Mistyped, Only, Pop, ReadKey,
     Shows, Step, StepOutcome,
 };
+pub use users::UserObserver;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -125,6 +127,10 @@ pub trait Service: Send + Sync + 'static {
 
     /// Registers the subscribers that receive messages published on other nodes.
     fn attend(&self, _audience: Arc<dyn Audience>) {}
+
+    /// Passes the user directory to `observer` before it returns, and again after every change
+    /// while the caller keeps the observer alive. The default, a service without users, does nothing.
+    fn watch_users(&self, _observer: &Arc<dyn UserObserver>) {}
 
     /// Advertises this node's Redis Cluster address to the other nodes.
     fn announce(&self, _address: String) {}

@@ -17,6 +17,9 @@
 
 mod causes;
 pub mod client;
+#[cfg(any(test, fuzzing))]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod link;
 pub mod operations;
 pub mod replica;

@@ -29,3 +29,4 @@ mod story;
 mod tls;
 mod typed;
 mod upgrade;
+mod users;

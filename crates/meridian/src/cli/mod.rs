@@ -33,6 +33,7 @@ pub(crate) mod schema;
 mod serve;
 mod session;
 pub(crate) mod show;
+mod users;
 mod verify;
 
 pub(crate) use serve::{SourceArgs, key_and_value, raise_limits};
@@ -89,6 +90,10 @@ enum Command {
     Table(schema::TableArgs),
     /// Manage keyspaces.
     Keyspace(schema::KeyspaceArgs),
+    /// Manage users and their roles.
+    User(users::UserArgs),
+    /// Manage the tokens with which programs log in.
+    Token(users::TokenArgs),
     /// Show node status, pending hints and replication lag as seen by one node.
     Status(cluster::StatusArgs),
     /// Show the value of a key on each replica.
@@ -167,6 +172,8 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Import(args) => wait(import::import(&args, output)),
         Command::Table(args) => wait(schema::tables(args, output)),
         Command::Keyspace(args) => wait(schema::keyspace(args, output)),
+        Command::User(args) => wait(users::user(args, output)),
+        Command::Token(args) => wait(users::token(args, output)),
         Command::Status(args) => wait(cluster::status(&args, output)),
         Command::Replicas(args) => wait(cluster::replicas(&args, output)),
         Command::Doctor(args) => wait(doctor::doctor(&args, output)),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, Publication, Request,
     RequestError, Service, Serving, Shard, Transacting, Transaction, TransactionOutcome,
+    UserObserver,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName};
 
@@ -73,6 +74,10 @@ impl Service for Node {
 
     fn attend(&self, audience: Arc<dyn Audience>) {
         self.subsystems.pubsub.subscribers().subscribe(audience);
+    }
+
+    fn watch_users(&self, observer: &Arc<dyn UserObserver>) {
+        self.subsystems.users.watch(observer);
     }
 
     fn announce(&self, address: String) {

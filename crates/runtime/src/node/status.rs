@@ -11,12 +11,15 @@ use crate::repair::Verified;
 
 impl Node {
     /// Waits for the first handshakes. Call it before accepting clients. It returns when a link is
-    /// up, when every peer has refused or is unreachable, or after two seconds.
+    /// up, when every peer has refused or is unreachable, or after two seconds. It then fetches
+    /// the users from the linked peers, so that clients meet no revoked or missing credentials.
     ///
     /// # Errors
     /// See [`Misplaced`].
     pub async fn first_contact(&self) -> Result<(), Misplaced> {
-        self.subsystems.identity_check.first_contact().await
+        self.subsystems.identity_check.first_contact().await?;
+        self.subsystems.users.synchronize().await;
+        Ok(())
     }
 
     /// Why this node must stop, if it must.

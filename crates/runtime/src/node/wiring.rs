@@ -8,7 +8,7 @@ use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
     Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance, Operations,
-    RepairAdmin, Schema, Status,
+    RepairAdmin, Schema, Status, UserAdmin, UserReplica,
 };
 use crate::api::data::{
     Executor, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans, SerialOps, SerialUpkeep,
@@ -86,6 +86,7 @@ pub(super) struct Subsystems {
     pub(super) status: Arc<Status>,
     pub(super) gauges: Arc<Gauges>,
     pub(super) schema: Arc<Schema>,
+    pub(super) users: Arc<UserReplica>,
     pub(super) hot_spots: Arc<HotSpots>,
     pub(super) operations: Arc<Operations>,
     pub(super) router: Arc<Router>,
@@ -208,6 +209,9 @@ impl Subsystems {
             verifier);
         let schema = build!(Schema: env store cluster rpc load catalog_sync acceptor proposer
             topology_changes);
+        let users = UserReplica::open(env.clone(), store.clone(), cluster.clone(), rpc.clone())?;
+        let users = Arc::new(users);
+        let user_admin = build!(UserAdmin: env users);
         let function_admin = build!(FunctionAdmin: env store cluster rpc merger schema);
         let hot_spots = build!(HotSpots: env store cluster rpc);
         let layout_admin = build!(LayoutAdmin: env store cluster rpc layout_chain topology_changes
@@ -218,6 +222,14 @@ impl Subsystems {
         let maintenance = build!(Maintenance: env store health cluster);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
+            .with(&user_admin, UserAdmin::create_user)
+            .with(&user_admin, UserAdmin::alter_user)
+            .with(&user_admin, UserAdmin::drop_user)
+            .with(&user_admin, UserAdmin::list_users)
+            .with(&user_admin, UserAdmin::create_token)
+            .with(&user_admin, UserAdmin::revoke_token)
+            .with(&user_admin, UserAdmin::export_users)
+            .with(&user_admin, UserAdmin::import_users)
             .with(&maintenance, Maintenance::flush)
             .with(&maintenance, Maintenance::compact)
             .with(&serial_upkeep, SerialUpkeep::convert);
@@ -266,6 +278,7 @@ impl Subsystems {
             status,
             gauges,
             schema,
+            users,
             hot_spots,
             operations,
             router,

@@ -2,7 +2,8 @@
 //!
 //! The conversions are in `meridian-wire`; here is only who is asked, and for how long.
 
-pub(crate) mod auth;
+mod elements;
+mod gate;
 mod operations;
 mod services;
 
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_types::{Millis, RequestId};
-use meridian_wire::client::{Defaults, REQUEST_ID, SESSION};
+use meridian_wire::client::{Defaults, REQUEST_ID, SESSION, status_of};
 use meridian_wire::operations::SERVICE as OPERATIONS;
 use meridian_wire::v1::admin_server::AdminServer;
 use meridian_wire::v1::conditional_server::ConditionalServer;
@@ -18,6 +19,7 @@ use meridian_wire::v1::kv_server::KvServer;
 use tokio::net::TcpListener;
 use tonic::metadata::MetadataMap;
 
+use crate::access::Principal;
 use crate::doors::DoorError;
 use crate::front::Front;
 use crate::http;
@@ -30,6 +32,9 @@ const TIMEOUT: &str = "grpc-timeout";
 const WAY_BACK_SHARE: u32 = 10;
 /// See [`WAY_BACK_SHARE`].
 const WAY_BACK_MOST: Duration = Duration::from_millis(500);
+
+/// The size limit of health and reflection requests. Health checks need no login.
+const SMALL_MESSAGE_BYTES: usize = 4 << 10;
 
 /// Tells clients of `grpc.health.v1` that the door closes.
 pub(crate) struct HealthReporter(tonic_health::server::HealthReporter);
@@ -60,6 +65,10 @@ impl Desk {
             now,
         }
     }
+}
+
+fn caller<M>(front: &Front, request: &tonic::Request<M>) -> Result<Principal, tonic::Status> {
+    crate::access::http::caller(front, request.extensions()).map_err(|error| status_of(&error))
 }
 
 fn request_id(metadata: &MetadataMap) -> Result<Option<RequestId>, tonic::Status> {
@@ -141,12 +150,12 @@ pub(crate) async fn open(
     let routes = tonic::service::Routes::new(kv)
         .add_service(admin)
         .add_service(conditional)
-        .add_service(reflection)
-        .add_service(health)
+        .add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_BYTES))
+        .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .prepare()
         .into_axum_router();
     let routes = operations::add_routes(routes, &front);
-    let router = auth::protect(routes, front.options.password.clone(), limits);
+    let router = gate::protect(routes, front);
     let inside = hall.clone();
     let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);
     hall.open(listener, welcome, http::DOOR_FULL);

@@ -11,7 +11,7 @@ use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
 
 use super::services::with_id;
-use super::{request_id, timeout};
+use super::{caller, request_id, timeout};
 use crate::front::Front;
 
 /// Adds one route for each operation.
@@ -34,11 +34,11 @@ struct Method {
 
 impl Method {
     async fn serve(self, request: Request<Bytes>) -> Result<Response<Bytes>, Status> {
-        let metadata = request.metadata();
+        let (caller, metadata) = (caller(&self.front, &request)?, request.metadata());
         let context = self.front.context(request_id(metadata)?, timeout(metadata)?);
         let node = metadata.get(NODE).map(|name| String::from_utf8_lossy(name.as_bytes()).into());
         let call = AdminCall::new(self.name, request.into_inner(), node);
-        let result = self.front.admin(context, call).await;
+        let result = self.front.admin(&caller, context, call).await;
         let response = result.map_err(|error| with_id(status_of(&error), context.id))?;
         let mut response = Response::new(response);
         if let Ok(id) = context.id.to_string().parse() {

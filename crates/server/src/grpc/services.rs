@@ -10,7 +10,7 @@ use meridian_wire::v1::kv_server::Kv;
 use tonic::metadata::BinaryMetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::{Desk, request_id, session, timeout};
+use super::{Desk, caller, request_id, session, timeout};
 use crate::codes;
 use crate::front::{apart, in_session};
 
@@ -26,9 +26,12 @@ impl Desk {
         let (id, timeout) = (request_id(request.metadata())?, timeout(request.metadata())?);
         let session = session(request.metadata())?;
         let context = self.front.context(id, timeout);
+        let caller = caller(&self.front, &request)?;
         let understood = understand(request.into_inner());
         let result = match understood {
-            Ok(request) => self.front.call_to_the_end(context, in_session(session, request)).await,
+            Ok(request) => {
+                self.front.call_to_the_end(caller, context, in_session(session, request)).await
+            }
             Err(refused) => Err(refused),
         };
         respond(result, context.id)
@@ -137,9 +140,12 @@ impl Conditional for Desk {
     async fn put_if(&self, request: Request<v1::PutIfRequest>) -> Answer<v1::WriteResponse> {
         let (id, timeout) = (request_id(request.metadata())?, timeout(request.metadata())?);
         let (context, session) = (self.front.context(id, timeout), session(request.metadata())?);
+        let caller = caller(&self.front, &request)?;
         let parts = request.into_inner().into_parts(&self.defaults());
         let result = match parts {
-            Ok((put, precondition)) => self.front.put_if(context, session, put, precondition).await,
+            Ok((put, precondition)) => {
+                self.front.put_if(caller, context, session, put, precondition).await
+            }
             Err(refused) => Err(refused),
         };
         respond(result, context.id)

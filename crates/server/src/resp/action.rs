@@ -9,6 +9,7 @@ use meridian_types::{ConsistencyLevel, TableName};
 use super::info::Info;
 use super::keys::KeyWork;
 use super::listener::Listen;
+use super::login::Login;
 use super::reply::Reply;
 use super::shards::Shown;
 use super::slow::Said;
@@ -25,6 +26,8 @@ pub(super) enum Action {
     Run(Work),
     /// Change what the connection listens to, behind all answers before it.
     Listen(Listen),
+    /// Check credentials, then answer.
+    Login(Box<Login>),
     /// Answer, then close the connection.
     Quit,
 }

@@ -19,6 +19,7 @@ use super::error::CommandError;
 use super::interpreter::SlotCalls;
 use super::keys::Place;
 use crate::DoorLimits;
+use crate::access::Principal;
 use crate::front::{Front, apart, in_session};
 use crate::token::{parse_session, session_text};
 
@@ -124,6 +125,7 @@ impl Support {
 #[derive(Clone, Copy)]
 pub(super) struct Caller<'a> {
     pub(super) front: &'a Front,
+    pub(super) principal: &'a Principal,
     pub(super) context: CallContext,
     pub(super) session: Option<&'a KeptSession>,
     /// Whether key reads run on the replica that issues key versions. A quorum read could return
@@ -137,11 +139,11 @@ impl Caller<'_> {
             Some(session) if request.may_be_in_session() => {
                 let call = |tokens| async move {
                     let inside = in_session(Some(tokens), request);
-                    self.front.call(self.context, inside).await.map(apart)
+                    self.front.call(self.principal, self.context, inside).await.map(apart)
                 };
                 Box::pin(session.around(call)).await
             }
-            _ => self.front.call(self.context, request).await,
+            _ => self.front.call(self.principal, self.context, request).await,
         }
     }
 
@@ -149,12 +151,14 @@ impl Caller<'_> {
         &self,
         mut transaction: Transaction,
     ) -> Result<TransactionOutcome, RequestError> {
-        let Self { front, context, session, is_pinned } = *self;
+        let Self { front, principal, context, session, is_pinned } = *self;
         transaction.with_versions |= is_pinned && transaction.read_only;
-        let Some(session) = session else { return front.transact(context, transaction).await };
+        let Some(session) = session else {
+            return front.transact(principal, context, transaction).await;
+        };
         let call = |tokens| async move {
             transaction.session = Some(tokens);
-            let mut outcome = front.transact(context, transaction).await?;
+            let mut outcome = front.transact(principal, context, transaction).await?;
             let token = outcome.session.take();
             Ok((outcome, token))
         };
@@ -316,11 +320,13 @@ impl<'a> Asking<'a> {
         &self,
         mut parts: Vec<Transaction>,
     ) -> Result<Vec<TransactionOutcome>, RequestError> {
-        let Caller { front, context, session, .. } = *self.caller()?;
-        let Some(session) = session else { return front.transact_all(context, parts).await };
+        let Caller { front, principal, context, session, .. } = *self.caller()?;
+        let Some(session) = session else {
+            return front.transact_all(principal, context, parts).await;
+        };
         let call = |tokens: Vec<Bytes>| async move {
             parts.iter_mut().for_each(|part| part.session = Some(tokens.clone()));
-            let outcomes = front.transact_all(context, parts).await?;
+            let outcomes = front.transact_all(principal, context, parts).await?;
             // The service returns one token for all parts.
             let token = outcomes.iter().rev().find_map(|outcome| outcome.session.clone());
             Ok((outcomes, token))

@@ -9,6 +9,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::session::Session;
+use crate::access::Principal;
+
 /// The connections of the RESP door, as many as it has places. Written to when a connection comes,
 /// goes, or changes its name or database; never on the data path.
 #[derive(Debug, Default)]
@@ -28,11 +31,18 @@ pub(super) struct Client {
     pub(super) listens: bool,
     /// Cancelled when it is to leave.
     pub(super) leaves: CancellationToken,
+    pub(super) principal: Option<Principal>,
     pub(super) name: String,
     pub(super) library: String,
     pub(super) library_version: String,
     pub(super) database: String,
     pub(super) protocol: u8,
+}
+
+impl Client {
+    pub(super) fn user(&self) -> &str {
+        self.principal.as_ref().map_or(meridian_auth::DEFAULT_USER, Principal::name)
+    }
 }
 
 impl Clients {
@@ -50,6 +60,16 @@ impl Clients {
         if let Some(client) = self.connected.lock().get_mut(&id) {
             change(client);
         }
+    }
+
+    /// Records what a connection has chosen.
+    pub(super) fn update(&self, session: &Session) {
+        self.change(session.id, |client| {
+            client.principal.clone_from(&session.principal);
+            client.name.clone_from(&session.name);
+            client.database = session.database.map_or(session.table.to_string(), |n| n.to_string());
+            client.protocol = session.protocol.version();
+        });
     }
 
     pub(super) fn count(&self) -> usize {
@@ -91,14 +111,14 @@ impl Clients {
             }
             let Client { peer, name, library, library_version, database, protocol, .. } = client;
             let here = client.here.map_or_else(String::new, |here| here.to_string());
-            let age = client.since.elapsed().as_secs();
+            let (age, user) = (client.since.elapsed().as_secs(), client.user());
             // Redis' word for those of which it does not know the last command.
             let (flags, command) = if client.listens { ("P", "subscribe") } else { ("N", "NULL") };
             // Writing to a string does not fail.
             let _ = writeln!(
                 out,
                 "id={id} addr={peer} laddr={here} name={name} age={age} flags={flags} db={database} \
-                 cmd={command} user=default resp={protocol} lib-name={library} lib-ver={library_version}"
+                 cmd={command} user={user} resp={protocol} lib-name={library} lib-ver={library_version}"
             );
         }
         out

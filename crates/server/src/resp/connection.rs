@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use meridian_types::RequestId;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
@@ -28,7 +28,9 @@ use super::command::{Desk, understand, writes_keys};
 use super::execute::{Asked, Executor};
 use super::frame::{Frame, FrameError, FrameLimits, Parser};
 use super::keys::Place;
+use super::linger::linger;
 use super::listener::{Listen, Listener};
+use super::login::{self, Login};
 use super::pipeline::{Claim, Envelope, KEYS_BESIDE_OTHERS, Pipeline};
 use super::reply::Reply;
 use super::series::Series;
@@ -48,15 +50,11 @@ const FLUSH_BYTES: usize = 256 << 10;
 const PUSH_BYTES: usize = FLUSH_BYTES / 2;
 /// How long finished answers wait for the rest of their batch.
 const FLUSH_AFTER: Duration = Duration::from_millis(1);
-/// Arguments, and bytes of each, before the password was shown: enough for `HELLO`.
-const STRANGER_ARGS: usize = 16;
-/// See [`STRANGER_ARGS`].
-const STRANGER_ARG_BYTES: usize = 16 << 10;
-/// Bytes that are still taken from a client whose input made no sense: closing at once would
-/// throw away the error that it was just sent.
-const LINGER_BYTES: usize = 64 << 20;
-/// How long such a client may take.
-const LINGER_FOR: Duration = Duration::from_secs(5);
+/// The limits of a command before the login: enough for `HELLO`.
+const BEFORE_LOGIN: FrameLimits =
+    FrameLimits { args: 16, arg_bytes: 16 << 10, inline_bytes: 32 << 10, command_bytes: 64 << 10 };
+/// The input after which a batch takes no more commands. Parsed commands are larger than their input.
+const BATCH_BYTES: usize = 256 << 10;
 
 /// Serves one client until it leaves, breaks the protocol, or the node stops.
 pub(super) async fn serve(
@@ -73,6 +71,7 @@ pub(super) async fn serve(
         since: Instant::now(),
         listens: false,
         leaves: leaves.clone(),
+        principal: None,
         name: String::new(),
         library: String::new(),
         library_version: String::new(),
@@ -82,7 +81,7 @@ pub(super) async fn serve(
     let id = executor.clients.enter(client);
     match Session::new(id, in_cluster, &executor.front.options) {
         Ok(session) => {
-            let mut connection = Connection::new(&executor, session);
+            let mut connection = Connection::new(&executor, peer.ip(), session);
             if let Err(error) = connection.talk(&mut stream, &hall, &leaves).await {
                 tracing::debug!(%peer, "client disconnected: {error}");
             }
@@ -97,24 +96,6 @@ pub(super) async fn serve(
         }
     }
     executor.clients.leave(id);
-}
-
-/// Reads on for a moment, so that the client comes to read the error.
-async fn linger(stream: &mut Stream) {
-    let drained = async {
-        stream.shutdown().await?;
-        let mut sink = vec![0; READ_BYTES];
-        let mut left = LINGER_BYTES;
-        while left > 0 {
-            match stream.read(&mut sink).await? {
-                0 => break,
-                n => left = left.saturating_sub(n),
-            }
-        }
-        Ok::<_, io::Error>(())
-    };
-    // Whether it did or did not in time, the connection ends now.
-    let _ = tokio::time::timeout(LINGER_FOR, drained).await;
 }
 
 /// A write that wrote nothing will never write anything.
@@ -155,12 +136,15 @@ enum Next {
     Work(Order),
     /// Messages are told from answers by their place: all answers before them are written first.
     Listen(Envelope, Listen),
+    /// Nothing else starts until the credentials are checked.
+    Login(Envelope, Box<Login>),
     Reply(Envelope, Reply),
     Quit(Envelope),
 }
 
 struct Connection<'a> {
     executor: &'a Executor,
+    peer: IpAddr,
     session: Session,
     /// The commands behind a `MULTI`.
     transaction: Option<Transaction>,
@@ -178,6 +162,8 @@ struct Connection<'a> {
     next_id: u128,
     /// What could not be understood; answered after everything before it.
     fault: Option<FrameError>,
+    /// When finished answers are written although others are outstanding.
+    flush_at: Option<Instant>,
     /// Whether more may come in.
     reading: bool,
     /// Whether the client broke the protocol.
@@ -185,7 +171,7 @@ struct Connection<'a> {
 }
 
 impl<'a> Connection<'a> {
-    fn new(executor: &'a Executor, session: Session) -> Self {
+    fn new(executor: &'a Executor, peer: IpAddr, session: Session) -> Self {
         let limits = executor.front.limits();
         let limits = FrameLimits {
             args: limits.data.batch_keys * 2 + 8,
@@ -195,6 +181,7 @@ impl<'a> Connection<'a> {
         };
         Self {
             executor,
+            peer,
             session,
             transaction: None,
             listener: None,
@@ -208,6 +195,7 @@ impl<'a> Connection<'a> {
             keys: Vec::new(),
             next_id: Uuid::now_v7().as_u128(),
             fault: None,
+            flush_at: None,
             reading: true,
             broken: false,
         }
@@ -221,7 +209,7 @@ impl<'a> Connection<'a> {
         leaves: &CancellationToken,
     ) -> io::Result<()> {
         let (mut reader, mut writer) = tokio::io::split(stream);
-        let mut flush_at: Option<Instant> = None;
+        let (mut login_by, patience) = (None, self.executor.front.limits().head_timeout);
         loop {
             poll_fn(|cx| {
                 self.advance(cx);
@@ -233,47 +221,101 @@ impl<'a> Connection<'a> {
                 hall.metrics.slow.inc();
                 return Err(io::Error::other("the subscriber reads messages too slowly"));
             }
-            if self.pipeline.is_idle() {
-                flush_at = None;
-                if self.output.is_empty() && !self.reading {
-                    // Also sends the last TLS records.
-                    return writer.shutdown().await;
-                }
-                if self.listener.is_none() && !self.output.is_empty() {
-                    writer.write_all_buf(&mut self.output).await?;
-                    continue;
-                }
-                let Self { input, output, reading, listener, .. } = self;
-                let may_read = *reading && output.len() < FLUSH_BYTES;
-                tokio::select! {
-                    biased;
-                    // First: messages may come without end.
-                    read = reader.read_buf(input), if may_read => *reading = read? > 0,
-                    written = writer.write_buf(output), if !output.is_empty() => progress(written?)?,
-                    () = messages(listener.as_ref()) => {}
-                    () = leaves.cancelled(), if *reading => *reading = false,
-                }
+            let is_logging_in = matches!(self.waiting, Some(Next::Login(..)));
+            if self.pipeline.is_idle() && self.output.is_empty() && !self.reading && !is_logging_in
+            {
+                // Also sends the last TLS records.
+                return writer.shutdown().await;
+            }
+            if self.session.principal.is_some() {
+                login_by = None;
+                self.wait(&mut reader, &mut writer, leaves).await?;
                 continue;
             }
-            if self.output.is_empty() {
-                flush_at = None;
-            } else {
-                flush_at.get_or_insert_with(|| Instant::now() + FLUSH_AFTER);
+            // The deadline also covers a client that keeps sending, or that never reads.
+            let deadline = *login_by.get_or_insert_with(|| Instant::now() + patience);
+            let wait = self.wait(&mut reader, &mut writer, leaves);
+            let waited = Box::pin(tokio::time::timeout_at(deadline, wait)).await;
+            match waited {
+                Ok(waited) if self.session.principal.is_some() || Instant::now() < deadline => {
+                    waited?
+                }
+                _ => return Err(io::Error::other("the client did not log in in time")),
             }
-            let full = self.output.len() >= FLUSH_BYTES;
-            let due = full || flush_at.is_some_and(|at| at <= Instant::now());
-            let may_read = self.reading && self.waiting.is_none() && !self.is_full() && !full;
-            let Self { pipeline, input, output, reading, listener, .. } = self;
+        }
+    }
+
+    /// Waits for one event: input, room for output, a finished command or a checked login.
+    async fn wait(
+        &mut self,
+        reader: &mut (impl AsyncRead + Unpin),
+        writer: &mut (impl AsyncWrite + Unpin),
+        leaves: &CancellationToken,
+    ) -> io::Result<()> {
+        if self.pipeline.is_idle() {
+            self.flush_at = None;
+            let login = self.waiting.take_if(|next| matches!(next, Next::Login(..)));
+            if let Some(Next::Login(envelope, login)) = login {
+                Box::pin(self.log_in(envelope, *login)).await;
+                return Ok(());
+            }
+            if self.listener.is_none() && !self.output.is_empty() {
+                return writer.write_all_buf(&mut self.output).await;
+            }
+            let Self { input, output, reading, listener, .. } = self;
+            let may_read = *reading && output.len() < FLUSH_BYTES;
             tokio::select! {
                 biased;
-                () = poll_fn(|cx| pipeline.poll_ended(cx)) => {}
-                written = writer.write_buf(output), if due => progress(written?)?,
+                // First: messages may come without end.
                 read = reader.read_buf(input), if may_read => *reading = read? > 0,
-                () = tokio::time::sleep_until(flush_at.unwrap_or_else(Instant::now)),
-                    if flush_at.is_some() && !due => {}
+                written = writer.write_buf(output), if !output.is_empty() => progress(written?)?,
                 () = messages(listener.as_ref()) => {}
                 () = leaves.cancelled(), if *reading => *reading = false,
             }
+            return Ok(());
+        }
+        if self.output.is_empty() {
+            self.flush_at = None;
+        } else {
+            self.flush_at.get_or_insert_with(|| Instant::now() + FLUSH_AFTER);
+        }
+        let (full, flush_at) = (self.output.len() >= FLUSH_BYTES, self.flush_at);
+        let due = full || flush_at.is_some_and(|at| at <= Instant::now());
+        let may_read = self.reading && self.waiting.is_none() && !self.is_full() && !full;
+        let Self { pipeline, input, output, reading, listener, .. } = self;
+        tokio::select! {
+            biased;
+            () = poll_fn(|cx| pipeline.poll_ended(cx)) => {}
+            written = writer.write_buf(output), if due => progress(written?)?,
+            read = reader.read_buf(input), if may_read => *reading = read? > 0,
+            () = tokio::time::sleep_until(flush_at.unwrap_or_else(Instant::now)),
+                if flush_at.is_some() && !due => {}
+            () = messages(listener.as_ref()) => {}
+            () = leaves.cancelled(), if *reading => *reading = false,
+        }
+        Ok(())
+    }
+
+    async fn log_in(&mut self, envelope: Envelope, login: Login) {
+        let replied = login.run(&self.executor.front, self.peer, &mut self.session).await;
+        self.executor.clients.update(&self.session);
+        let reply = replied.unwrap_or_else(Reply::from);
+        self.pipeline.answer(self.envelope(envelope.silent), reply, &mut self.output);
+    }
+
+    /// Admits the client if the node needs no login, and disconnects it after a revocation.
+    fn check_login(&mut self) {
+        let Executor { front, clients, .. } = self.executor;
+        let Some(principal) = &mut self.session.principal else {
+            self.session.principal = front.authenticator().anonymous(self.peer);
+            if self.session.principal.is_some() {
+                clients.update(&self.session);
+            }
+            return;
+        };
+        if !login::renew(front, principal, self.listener.is_some()) {
+            (self.session.principal, self.listener, self.waiting) = (None, None, None);
+            self.hang_up();
         }
     }
 
@@ -306,6 +348,7 @@ impl<'a> Connection<'a> {
     /// Collects finished answers and starts commands until one has to wait, or until there are as
     /// many, or as much to write, as there may be.
     fn advance(&mut self, cx: &mut Context<'_>) {
+        self.check_login();
         self.pipeline.write_answers(&mut self.output);
         if let Some(listener) = self.listener.as_ref().filter(|_| self.reading) {
             listener.write(self.session.protocol, PUSH_BYTES, &mut self.output);
@@ -317,6 +360,10 @@ impl<'a> Connection<'a> {
                 }
             } else if let Some(frame) = self.batch.frames.pop_front() {
                 self.waiting = self.understand(&frame);
+                // `RESET` has logged the connection out.
+                if self.session.principal.is_none() {
+                    self.check_login();
+                }
             } else if let Some(fault) = self.fault.take() {
                 self.broken = true;
                 let reply = Reply::Error(format!("ERR {fault}"));
@@ -337,19 +384,20 @@ impl<'a> Connection<'a> {
         self.reading = false;
         self.batch = Batch::default();
         self.input.clear();
+        self.parser = Parser::default();
     }
 
     /// Cuts whole commands off the input; whether there is something to do.
     fn parse(&mut self) -> bool {
-        let (limits, most) = if self.session.authenticated {
+        let (limits, most) = if self.session.principal.is_some() {
             (self.limits, self.executor.front.limits().pipeline.max(1))
         } else {
             // What follows `AUTH` in the same packet is read with the limits of those inside.
-            let stranger =
-                FrameLimits { args: STRANGER_ARGS, arg_bytes: STRANGER_ARG_BYTES, ..self.limits };
-            (stranger, 1)
+            (BEFORE_LOGIN, 1)
         };
-        while self.batch.frames.len() < most {
+        while self.batch.frames.len() < most
+            && (self.batch.frames.is_empty() || self.parser.whole() < BATCH_BYTES)
+        {
             match self.parser.next(&self.input, &limits) {
                 Ok(Some(Frame::Empty)) => {}
                 Ok(Some(frame)) => self.batch.frames.push_back(frame),
@@ -404,8 +452,9 @@ impl<'a> Connection<'a> {
         Some(match action {
             Ok(Action::Run(work)) => {
                 let said = args.said();
-                Next::Work(self.order(envelope, work, said))
+                Next::Work(self.order(envelope, work, said)?)
             }
+            Ok(Action::Login(login)) => Next::Login(envelope, login),
             Ok(Action::Listen(listen)) => Next::Listen(envelope, listen),
             Ok(Action::Reply(reply)) => Next::Reply(envelope, reply),
             Ok(Action::Quit) => Next::Quit(envelope),
@@ -413,7 +462,9 @@ impl<'a> Connection<'a> {
         })
     }
 
-    fn order(&mut self, envelope: Envelope, work: Work, said: Said) -> Order {
+    fn order(&mut self, envelope: Envelope, work: Work, said: Said) -> Option<Order> {
+        // No command makes work before the login.
+        let principal = self.session.principal.clone()?;
         self.next_id = self.next_id.wrapping_add(1);
         let id = RequestId(Uuid::from_u128(self.next_id));
         let context = self.executor.front.context(Some(id), None);
@@ -423,6 +474,7 @@ impl<'a> Connection<'a> {
             self.session.written.note(&self.session.table, self.session.level);
         }
         let asked = Asked {
+            principal,
             context,
             database,
             session,
@@ -432,7 +484,7 @@ impl<'a> Connection<'a> {
             work,
             said: (self.session.id, said),
         };
-        Order { envelope, asked }
+        Some(Order { envelope, asked })
     }
 
     /// Begins a command, or returns `false` and leaves it waiting for an earlier one.

@@ -4,6 +4,7 @@ use meridian_service::{Effect, Mistyped, RequestError};
 
 use super::keys::MAX_COLLECTION_BYTES;
 use super::reply::Reply;
+use crate::access::LoginError;
 use crate::codes;
 
 /// A command that was not carried out.
@@ -68,6 +69,9 @@ pub(super) enum CommandError {
     /// The password is wrong.
     #[error("WRONGPASS invalid username-password pair or user is disabled.")]
     WrongPassword,
+    /// Too many logins have failed.
+    #[error("ERR {} not_applied: {}", codes::LOGIN_THROTTLED.id, LoginError::Throttled)]
+    LoginThrottled,
     /// There is no password.
     #[error(
         "ERR AUTH <password> called without any password configured for the default user. Are you \
@@ -156,6 +160,16 @@ fn said(error: &RequestError) -> String {
         other => other.to_string(),
     };
     format!("{} {} {}: {why}", code.resp, code.id, error.effect().name())
+}
+
+impl From<LoginError> for CommandError {
+    fn from(error: LoginError) -> Self {
+        match error {
+            LoginError::Wrong => Self::WrongPassword,
+            LoginError::Throttled => Self::LoginThrottled,
+            LoginError::Request(error) => Self::Request(error),
+        }
+    }
 }
 
 impl From<CommandError> for Reply {

@@ -24,6 +24,7 @@ use super::keys::{MAX_COLLECTION_BYTES, Place};
 use super::reply::{Protocol, Reply};
 use super::slow::{SLOWER_THAN, Said, SlowLog};
 use crate::PipelineOrder;
+use crate::access::Principal;
 use crate::front::Front;
 
 /// Bits of a position on the ring that a cursor leaves out: some clients take it for a floating-point
@@ -51,6 +52,7 @@ pub(super) struct Executor {
 
 /// What a client asked for.
 pub(super) struct Asked {
+    pub(super) principal: Principal,
     pub(super) context: CallContext,
     /// The number of the database that it is about.
     pub(super) database: Option<u8>,
@@ -84,9 +86,25 @@ type Replied = Result<Reply, CommandError>;
 impl Executor {
     /// Carries out one command's work.
     pub(super) async fn run(&self, asked: Asked) -> Reply {
-        let Asked { context, database, session, is_watching, place, protocol, work, said } = asked;
+        let Asked {
+            principal,
+            context,
+            database,
+            session,
+            is_watching,
+            place,
+            protocol,
+            work,
+            said,
+        } = asked;
         let (front, session, (client, said)) = (&self.front, session.as_deref(), said);
-        let by = &Asking::Service(Caller { front, context, session, is_pinned: is_watching });
+        let by = &Asking::Service(Caller {
+            front,
+            principal: &principal,
+            context,
+            session,
+            is_pinned: is_watching,
+        });
         let setting = Setting { by, place: &place, protocol };
         let commands = match &work {
             Work::Series(commands, ..) => commands.len(),

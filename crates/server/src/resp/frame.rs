@@ -64,6 +64,9 @@ pub(super) enum FrameError {
     /// An inline command whose quotes do not close.
     #[error("Protocol error: unbalanced quotes in request")]
     Quotes,
+    /// An HTTP request. A web page can make a browser send one, with commands in its body.
+    #[error("Protocol error: this port speaks the Redis protocol, not HTTP")]
+    Http,
 }
 
 /// A command that is whole.
@@ -239,8 +242,25 @@ impl Parser {
         }
         self.at = end + 1;
         let words = words(line.strip_suffix(b"\r").unwrap_or(line))?;
+        if is_http(&words) {
+            return Err(FrameError::Http);
+        }
+        if words.len() > limits.args {
+            return Err(FrameError::Count);
+        }
         Ok(Some(if words.is_empty() { Frame::Empty } else { Frame::Inline(words) }))
     }
+}
+
+/// Whether a line is an HTTP request line or `Host` header, both of which precede the body.
+fn is_http(words: &[Bytes]) -> bool {
+    const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "PATCH", "DELETE", "OPTIONS"];
+    let Some(first) = words.first() else { return false };
+    let is_request_line = METHODS.iter().any(|method| first == method.as_bytes())
+        && words.get(2).is_some_and(|version| version.starts_with(b"HTTP/"));
+    is_request_line
+        || first.eq_ignore_ascii_case(b"post")
+        || first.get(..5).is_some_and(|name| name.eq_ignore_ascii_case(b"host:"))
 }
 
 fn printable(byte: u8) -> char {

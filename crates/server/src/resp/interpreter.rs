@@ -140,7 +140,9 @@ impl RedisInterpreter {
                     calls.drive(slot, Asking::Slot(&calls).perform(work))?
                 }
                 Ok(Action::Reply(reply)) => Ok(reply),
-                Ok(Action::Listen(_) | Action::Quit) => return Err(program::malformed()),
+                Ok(Action::Listen(_) | Action::Login(_) | Action::Quit) => {
+                    return Err(program::malformed());
+                }
                 Err(error) => Err(error),
             };
             reply.unwrap_or_else(Reply::from).encode(protocol, &mut out);

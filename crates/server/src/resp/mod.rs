@@ -14,13 +14,17 @@ mod connection;
 mod error;
 mod execute;
 mod frame;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
 mod glob;
 mod guard;
 mod info;
 mod interpreter;
 mod key_count;
 mod keys;
+mod linger;
 mod listener;
+mod login;
 mod many;
 mod perform;
 mod pipeline;
@@ -68,6 +72,7 @@ impl Resp {
 
     /// Lets clients in; `in_cluster` are those that look for each key's node.
     pub(crate) fn open(&self, hall: &Hall, listener: TcpListener, in_cluster: bool) {
+        tokio::spawn(login::close_revoked(self.0.clone(), hall.stopping.clone()));
         let (inside, executor) = (hall.clone(), self.0.clone());
         let welcome = move |stream, peer| {
             connection::serve(stream, peer, in_cluster, executor.clone(), inside.clone())

@@ -15,6 +15,13 @@ pub(super) enum Protocol {
 }
 
 impl Protocol {
+    pub(super) fn version(self) -> u8 {
+        match self {
+            Self::Resp2 => 2,
+            Self::Resp3 => 3,
+        }
+    }
+
     /// The first byte of what was not asked for.
     pub(super) fn push_mark(self) -> u8 {
         match self {

@@ -9,6 +9,7 @@ use super::reply::Protocol;
 use super::watch::Watches;
 use super::written::Written;
 use crate::DoorsOptions;
+use crate::access::Principal;
 
 /// Numbered databases, as many as Redis has by default.
 pub(super) const DATABASES: u8 = 16;
@@ -43,8 +44,8 @@ pub(super) struct Session {
     pub(super) level: ConsistencyLevel,
     /// The dialect.
     pub(super) protocol: Protocol,
-    /// Whether the password was shown, or none is needed.
-    pub(super) authenticated: bool,
+    /// The client, once it has logged in or if the node needs no login.
+    pub(super) principal: Option<Principal>,
     /// Which answers are sent.
     pub(super) answers: Answers,
     /// The session that its reads and writes are part of.
@@ -75,7 +76,7 @@ impl Session {
             database: None,
             level: options.default_consistency,
             protocol: Protocol::Resp2,
-            authenticated: options.password.is_none(),
+            principal: None,
             answers: Answers::On,
             kept: None,
             watched: Watches::default(),

@@ -16,7 +16,7 @@ use meridian_types::{KeyspaceDef, TableDef, TableEdit, TableName, TableOptions, 
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
-use super::extract::{Call, Refusal, json};
+use super::extract::{Call, Refusal};
 use super::kv::answer;
 use super::problem::invalid;
 
@@ -181,7 +181,7 @@ pub(super) async fn create_keyspace(
     body: Result<Body, BytesRejection>,
 ) -> Response {
     let request = body.map_err(Refusal::from).and_then(|body| {
-        let NewKeyspace { name, replication, if_not_exists } = json(&body)?;
+        let NewKeyspace { name, replication, if_not_exists } = call.json(&body)?;
         Ok(Request::CreateKeyspace(CreateKeyspace { name, replication, if_not_exists }))
     });
     answer(&desk, &call, request, created).await
@@ -193,7 +193,7 @@ pub(super) async fn create_table(
     body: Result<Body, BytesRejection>,
 ) -> Response {
     let request = body.map_err(Refusal::from).and_then(|body| {
-        let NewTable { name, options, if_not_exists } = json(&body)?;
+        let NewTable { name, options, if_not_exists } = call.json(&body)?;
         Ok(Request::CreateTable(CreateTable { name: table(&name)?, options, if_not_exists }))
     });
     answer(&desk, &call, request, created).await
@@ -221,7 +221,7 @@ pub(super) async fn alter(
     body: Result<Body, BytesRejection>,
 ) -> Response {
     let asked = body.map_err(Refusal::from).and_then(|body| {
-        let options: serde_json::Map<String, serde_json::Value> = json(&body)?;
+        let options: serde_json::Map<String, serde_json::Value> = call.json(&body)?;
         let edit = |(option, value)| {
             let edit = serde_json::Map::from_iter([(option, value)]);
             serde_json::from_value::<TableEdit>(edit.into())
@@ -256,7 +256,7 @@ pub(super) async fn accept_loss(
     body: Result<Body, BytesRejection>,
 ) -> Response {
     let request = body.map_err(Refusal::from).and_then(|body| {
-        let LossToAccept { node, keyspace, vnodes } = json(&body)?;
+        let LossToAccept { node, keyspace, vnodes } = call.json(&body)?;
         let vnodes = vnodes.into_iter().map(VnodeId).collect();
         Ok(Request::AcceptLoss(AcceptLoss { node, keyspace, vnodes }))
     });

@@ -7,7 +7,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
-use meridian_service::{CallContext, ErrorCode, Expiry, RequestError};
+use meridian_service::{CallContext, Expiry, RequestError};
 use meridian_types::{ConsistencyLevel, Millis, TableName};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -15,8 +15,10 @@ use serde::de::DeserializeOwned;
 use super::Desk;
 use super::problem::{Problem, invalid};
 use super::text::percent_decode;
-use crate::codes;
+use crate::access::Principal;
+pub(super) use crate::access::http::Refusal;
 use crate::token::{parse_session, parse_token};
+use crate::{access, codes, elements};
 
 /// The causal context, both ways.
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("meridian-context");
@@ -26,21 +28,6 @@ pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("meridian-requ
 pub(super) const SESSION: HeaderName = HeaderName::from_static("meridian-session");
 /// The write's id.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-
-/// A request that is refused: by the door, or with an error of the catalogue.
-#[derive(Debug)]
-pub(super) enum Refusal {
-    /// By the door.
-    Door(ErrorCode, String),
-    /// With the service's error.
-    Request(RequestError),
-}
-
-impl From<RequestError> for Refusal {
-    fn from(error: RequestError) -> Self {
-        Self::Request(error)
-    }
-}
 
 /// What follows `?`. A word that is not known is refused: a misspelt level must not be ignored.
 #[derive(Debug, Default, Deserialize)]
@@ -62,6 +49,7 @@ pub(super) struct Query {
 /// What comes with every request.
 #[derive(Debug)]
 pub(super) struct Call {
+    pub(super) caller: Principal,
     pub(super) context: CallContext,
     /// The tokens of the session that the request is part of.
     pub(super) session: Option<Vec<Bytes>>,
@@ -71,6 +59,7 @@ pub(super) struct Call {
     /// The base of relative TTLs.
     pub(super) now: Millis,
     path: String,
+    max_elements: usize,
 }
 
 impl FromRequestParts<Desk> for Call {
@@ -98,6 +87,7 @@ impl Call {
             .map(|text| text.parse().map_err(|why| invalid("request id", format!("{why}"))))
             .transpose()?;
         Ok(Self {
+            caller: access::http::caller(&desk.front, &parts.extensions)?,
             context: desk.front.context(id, timeout),
             session: session(&parts.headers)?,
             consistency,
@@ -105,6 +95,7 @@ impl Call {
             headers: parts.headers.clone(),
             now: desk.front.now(),
             path: parts.uri.path().to_owned(),
+            max_elements: elements::limit(desk.front.limits()),
         })
     }
 
@@ -170,6 +161,13 @@ impl Call {
         }
     }
 
+    /// Parses a JSON body. Fields that are not known are refused by the types themselves.
+    pub(super) fn json<T: DeserializeOwned>(&self, body: &Body) -> Result<T, Refusal> {
+        elements::check_json(body, self.max_elements)?;
+        serde_json::from_slice(body)
+            .map_err(|why| Refusal::Door(codes::MALFORMED, format!("invalid request body: {why}")))
+    }
+
     /// Whether the client wants JSON.
     pub(super) fn wants_json(&self) -> bool {
         let accepted = self.headers.get_all(axum::http::header::ACCEPT).iter();
@@ -211,14 +209,6 @@ pub(super) fn duration(what: &'static str, text: &str) -> Result<Duration, Reque
     })
 }
 
-/// A JSON body. Fields that are not known are refused by the types themselves.
-pub(super) fn json<T: DeserializeOwned>(body: &Body) -> Result<T, Refusal> {
-    let refused = |why: serde_json::Error| {
-        Refusal::Door(codes::MALFORMED, format!("invalid request body: {why}"))
-    };
-    serde_json::from_slice(body).map_err(refused)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -239,7 +229,7 @@ mod tests {
             let _ = duration("t", &text);
             let _ = percent_decode("t", &text);
             let _ = parse_token("t", &bytes);
-            let _ = json::<serde_json::Value>(&bytes.into());
+            let _ = elements::check_json(&bytes, 4);
         }
     }
 }

@@ -15,7 +15,7 @@ use meridian_types::Strength;
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
-use super::extract::{Call, Refusal, json};
+use super::extract::{Call, Refusal};
 use super::kv::answer;
 use super::problem::invalid;
 use super::text::JsonBytes;
@@ -132,7 +132,7 @@ pub(super) async fn change(
     body: Result<Body, BytesRejection>,
 ) -> Response {
     let request = body.map_err(Refusal::from).and_then(|body| {
-        Ok(Request::MergeFunctions(match json(&body)? {
+        Ok(Request::MergeFunctions(match call.json(&body)? {
             JsonStep::Register(register) => MergeFunctions::Register(register.try_into()?),
             JsonStep::Promote { name, module } => MergeFunctions::Promote { name, module },
             JsonStep::Rollback(name) => MergeFunctions::Rollback(name),

@@ -36,7 +36,10 @@ pub(super) async fn answer(
     let result = match request {
         Ok(request) => {
             let request = in_session(call.session.clone(), request);
-            desk.front.call_to_the_end(call.context, request).await.map_err(Refusal::Request)
+            desk.front
+                .call_to_the_end(call.caller.clone(), call.context, request)
+                .await
+                .map_err(Refusal::Request)
         }
         Err(refusal) => Err(refusal),
     };
@@ -205,12 +208,12 @@ async fn write(desk: &Desk, call: &Call, value: Option<Body>) -> Result<Outcome,
     if value.is_none() && precondition == Precondition::default() {
         let delete = Delete { table, key, context, write_id, consistency, report_existed: false };
         let request = in_session(session, Request::Delete(delete));
-        return Ok(desk.front.call_to_the_end(call.context, request).await?);
+        return Ok(desk.front.call_to_the_end(call.caller.clone(), call.context, request).await?);
     }
     let expiry = if value.is_some() { call.expiry()? } else { Expiry::Never };
     let item = PutItem { key, value, expiry, context, write_id };
     let put = Put { table, item, condition: None, consistency, with_context };
-    Ok(desk.front.put_if(call.context, session, put, precondition).await?)
+    Ok(desk.front.put_if(call.caller.clone(), call.context, session, put, precondition).await?)
 }
 
 fn written(outcome: Outcome, value: Option<&[u8]>) -> Option<Response> {

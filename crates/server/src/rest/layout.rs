@@ -14,7 +14,7 @@ use meridian_service::{
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
-use super::extract::{Call, Refusal, json};
+use super::extract::{Call, Refusal};
 use super::kv::answer;
 
 #[derive(Deserialize)]
@@ -211,7 +211,7 @@ pub(super) async fn change(
     body: Result<Body, BytesRejection>,
 ) -> Response {
     let request = body.map_err(Refusal::from).and_then(|body| {
-        let Wanted { datacenter, edits, gone, step } = json(&body)?;
+        let Wanted { datacenter, edits, gone, step } = call.json(&body)?;
         let edits = edits.into_iter().map(Into::into).collect();
         let step = match step {
             JsonStep::Plan => LayoutStep::Plan,

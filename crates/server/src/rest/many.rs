@@ -15,7 +15,7 @@ use meridian_types::{Millis, TableName};
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
-use super::extract::{Call, Refusal, after, json};
+use super::extract::{Call, Refusal, after};
 use super::kv::{Envelope, answer};
 use super::problem::{Problem, invalid};
 use super::text::JsonBytes;
@@ -120,13 +120,13 @@ fn understand(call: &Call, table: TableName, verb: &str, body: &Body) -> Result<
     let consistency = call.consistency;
     match verb {
         "mget" => {
-            let Keys { keys } = json(body)?;
+            let Keys { keys } = call.json(body)?;
             let keys = keys.into_iter().map(|key| key.into_bytes("keys"));
             let keys = keys.collect::<Result<_, _>>()?;
             Ok(Request::MultiGet(MultiGet { table, keys, consistency, with_context: true }))
         }
         "batch" => {
-            let Items { items, atomic } = json(body)?;
+            let Items { items, atomic } = call.json(body)?;
             if atomic {
                 let writes = items.into_iter().map(|item| item.into_write(&table, call.now));
                 let writes = writes.collect::<Result<_, _>>()?;
@@ -140,7 +140,7 @@ fn understand(call: &Call, table: TableName, verb: &str, body: &Body) -> Result<
             Ok(Request::Batch(Batch { table, items, consistency }))
         }
         "touch" => {
-            let Touched { key, ttl_ms, expires } = json(body)?;
+            let Touched { key, ttl_ms, expires } = call.json(body)?;
             let expiry = expiry(call.now, ttl_ms, expires, Expiry::Never)?;
             let key = key.into_bytes("key")?;
             Ok(Request::Touch(Touch { table, key, expiry, consistency }))

@@ -23,18 +23,19 @@ mod verify;
 
 use std::sync::Arc;
 
-use axum::extract::{DefaultBodyLimit, State};
-use axum::http::{StatusCode, Uri};
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Router, extract::Request};
+use axum::routing::{MethodRouter, get, post, put};
+use meridian_auth::Permission;
 use meridian_telemetry::Metrics;
 use meridian_wire::v1;
 use tokio::net::TcpListener;
 
+use crate::access::http::{Gate, Refusal};
 use crate::front::Front;
-use crate::grpc::auth::{bearer, why_refused};
 use crate::listener::Hall;
 use crate::{HealthSource, codes, http};
 use operations::operation;
@@ -48,42 +49,62 @@ struct Desk {
     health: Arc<dyn HealthSource>,
 }
 
+/// Who may use a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    /// Anybody, without a login.
+    Public,
+    /// Users with the role `monitor`.
+    Monitor,
+    /// Any user. The handler makes a request, whose permission `Front` checks.
+    PerRequest,
+}
+
+#[rustfmt::skip]
+fn routes() -> Vec<(&'static str, Access, MethodRouter<Desk>)> {
+    use Access::{Monitor, PerRequest, Public};
+    let table = get(catalog::describe).post(catalog::truncate).patch(catalog::alter).delete(catalog::drop_table);
+    vec![
+        ("/v1/kv/{keyspace}/{table}/{*key}", PerRequest, get(kv::get).put(kv::put).delete(kv::delete)),
+        ("/v1/kv/{keyspace}/{table}", PerRequest, get(page::scan).post(many::post)),
+        ("/v1/replicas/{keyspace}/{table}/{*key}", PerRequest, get(kv::replicas)),
+        ("/v1/keyspaces", PerRequest, get(catalog::keyspaces).post(catalog::create_keyspace)),
+        ("/v1/tables", PerRequest, get(catalog::tables).post(catalog::create_table)),
+        ("/v1/tables/{table}", PerRequest, table),
+        ("/v1/cluster", PerRequest, get(catalog::cluster)),
+        ("/v1/hot", PerRequest, get(heat::hot)),
+        ("/v1/doctor", PerRequest, get(diagnosis::diagnose)),
+        ("/v1/layout", PerRequest, get(layout::stands).post(layout::change)),
+        ("/v1/merge-functions", PerRequest, get(functions::list).post(functions::change)),
+        ("/v1/merge-functions/{name}", PerRequest, put(functions::put)),
+        ("/v1/repair/accept-loss", PerRequest, post(catalog::accept_loss)),
+        ("/v1/repair/verify", PerRequest, post(verify::verify)),
+        ("/v1/users", PerRequest, get(operation::<v1::ListUsersRequest>).post(operation::<v1::CreateUserRequest>)),
+        ("/v1/users/alter", PerRequest, post(operation::<v1::AlterUserRequest>)),
+        ("/v1/users/drop", PerRequest, post(operation::<v1::DropUserRequest>)),
+        ("/v1/users/export", PerRequest, post(operation::<v1::ExportUsersRequest>)),
+        ("/v1/users/import", PerRequest, post(operation::<v1::ImportUsersRequest>)),
+        ("/v1/tokens", PerRequest, post(operation::<v1::CreateTokenRequest>)),
+        ("/v1/tokens/revoke", PerRequest, post(operation::<v1::RevokeTokenRequest>)),
+        ("/v1/ping", PerRequest, post(operation::<v1::PingRequest>)),
+        ("/v1/flush", PerRequest, post(operation::<v1::FlushRequest>)),
+        ("/v1/compact", PerRequest, post(operation::<v1::CompactRequest>)),
+        ("/v1/convert-serial", PerRequest, post(operation::<v1::ConvertSerialRequest>)),
+        ("/metrics", Monitor, get(status::metrics)),
+        ("/health", Monitor, get(status::health)),
+        ("/health/live", Public, get(status::live)),
+        ("/health/ready", Public, get(status::ready)),
+    ]
+}
+
 fn router(desk: Desk) -> Router {
-    let body = DefaultBodyLimit::max(desk.front.limits().request_bytes);
-    Router::new()
-        .route("/v1/kv/{keyspace}/{table}/{*key}", get(kv::get).put(kv::put).delete(kv::delete))
-        .route("/v1/kv/{keyspace}/{table}", get(page::scan).post(many::post))
-        .route("/v1/replicas/{keyspace}/{table}/{*key}", get(kv::replicas))
-        .route("/v1/keyspaces", get(catalog::keyspaces).post(catalog::create_keyspace))
-        .route("/v1/tables", get(catalog::tables).post(catalog::create_table))
-        .route(
-            "/v1/tables/{table}",
-            get(catalog::describe)
-                .post(catalog::truncate)
-                .patch(catalog::alter)
-                .delete(catalog::drop_table),
-        )
-        .route("/v1/cluster", get(catalog::cluster))
-        .route("/v1/hot", get(heat::hot))
-        .route("/v1/doctor", get(diagnosis::diagnose))
-        .route("/v1/layout", get(layout::stands).post(layout::change))
-        .route("/v1/merge-functions", get(functions::list).post(functions::change))
-        .route("/v1/merge-functions/{name}", axum::routing::put(functions::put))
-        .route("/v1/repair/accept-loss", post(catalog::accept_loss))
-        .route("/v1/repair/verify", post(verify::verify))
-        .route("/v1/ping", post(operation::<v1::PingRequest>))
-        .route("/v1/flush", post(operation::<v1::FlushRequest>))
-        .route("/v1/compact", post(operation::<v1::CompactRequest>))
-        .route("/v1/convert-serial", post(operation::<v1::ConvertSerialRequest>))
-        .route("/metrics", get(status::metrics))
-        .route("/health", get(status::health))
-        .route("/health/live", get(status::live))
-        .route("/health/ready", get(status::ready))
-        .fallback(unknown)
-        .method_not_allowed_fallback(wrong_method)
-        .layer(body)
-        .layer(from_fn_with_state(desk.clone(), check))
-        .with_state(desk)
+    let gate = Gate::new(desk.front.clone(), desk.front.options.rest);
+    let checked = |access| from_fn_with_state((Arc::new(gate.clone()), access), check);
+    let mut router = Router::new().fallback(unknown).layer(checked(Access::PerRequest));
+    for (path, access, methods) in routes() {
+        router = router.route(path, methods.fallback(wrong_method).layer(checked(access)));
+    }
+    router.layer(DefaultBodyLimit::max(desk.front.limits().request_bytes)).with_state(desk)
 }
 
 async fn unknown(uri: Uri) -> Response {
@@ -98,30 +119,38 @@ async fn wrong_method(uri: Uri) -> Response {
     response
 }
 
-/// Lets in who shows the password; the two probes are open to everybody.
-async fn check(State(desk): State<Desk>, request: Request, next: Next) -> Response {
-    let limits = *desk.front.limits();
-    let too_slow = || {
-        let why = "timed out receiving or serving the request".to_owned();
-        Problem::door(codes::TOO_SLOW, why).with_unknown_effect().into_response()
+async fn check(
+    State((gate, access)): State<(Arc<Gate>, Access)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let serve = async {
+        let request = match access {
+            Access::Public => request,
+            Access::Monitor => gate.admit(request, Permission::Monitor).await?,
+            Access::PerRequest => gate.admit(request, Permission::Login).await?,
+        };
+        Ok(next.run(request).await)
     };
-    let Some(password) = &desk.front.options.password else {
-        http::mark_authenticated(&request);
-        return http::in_time(&limits, request, next, too_slow).await;
+    let mut response = match gate.in_time(serve).await {
+        Some(Ok(response)) => response,
+        Some(Err(Refusal::Request(error))) => Problem::from(&error).into_response(),
+        Some(Err(Refusal::Door(code, why))) => Problem::door(code, why).into_response(),
+        None => {
+            let why = "timed out receiving or serving the request".to_owned();
+            Problem::door(codes::TOO_SLOW, why).with_unknown_effect().into_response()
+        }
     };
-    let header = request.headers().get(axum::http::header::AUTHORIZATION);
-    let given = bearer(header.map(|value| value.as_bytes()));
-    let is_authenticated = given.is_some_and(|given| password.accepts(given));
-    if is_authenticated {
-        http::mark_authenticated(&request);
+    if response.status() == StatusCode::UNAUTHORIZED {
+        for scheme in ["Bearer", "Basic realm=\"meridian\", charset=\"UTF-8\""] {
+            response
+                .headers_mut()
+                .append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
+        }
     }
-    if is_authenticated || matches!(request.uri().path(), "/health/live" | "/health/ready") {
-        return http::in_time(&limits, request, next, too_slow).await;
-    }
-    let why = why_refused(given).to_owned();
-    let mut response = Problem::door(codes::UNAUTHENTICATED, why).into_response();
-    let wanted = axum::http::HeaderValue::from_static("Bearer");
-    response.headers_mut().insert(axum::http::header::WWW_AUTHENTICATE, wanted);
+    // A browser must not run a stored value as a page or a script.
+    let nosniff = HeaderValue::from_static("nosniff");
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
     response
 }
 
@@ -138,3 +167,6 @@ pub(crate) fn open(
     let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);
     hall.open(listener, welcome, http::DOOR_FULL);
 }
+
+#[cfg(test)]
+mod tests;

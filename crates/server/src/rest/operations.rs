@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use meridian_wire::operations::{AdminOperation, NODE};
 
 use super::Desk;
-use super::extract::{Call, Refusal, json};
+use super::extract::{Call, Refusal};
 use super::kv::with_id;
 use super::problem::Problem;
 use crate::codes;
@@ -33,9 +33,9 @@ async fn run<O: AdminOperation>(
     body: Result<Body, BytesRejection>,
 ) -> Result<Response, Refusal> {
     let body = body?;
-    let request: O = if body.is_empty() { O::default() } else { json(&body)? };
+    let request: O = if body.is_empty() { O::default() } else { call.json(&body)? };
     let node = call.headers.get(NODE).map(|name| String::from_utf8_lossy(name.as_bytes()).into());
-    let response = desk.front.admin(call.context, request.to_call(node)).await?;
+    let response = desk.front.admin(&call.caller, call.context, request.to_call(node)).await?;
     Ok(match O::decode_response(response) {
         Ok(response) => Json(response).into_response(),
         Err(why) => {

@@ -12,7 +12,7 @@ use meridian_types::VnodeId;
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
-use super::extract::{Call, Refusal, json};
+use super::extract::{Call, Refusal};
 use super::kv::{JsonReplica, answer};
 use super::text::JsonBytes;
 use crate::token::{parse_token, token};
@@ -72,7 +72,7 @@ pub(super) async fn verify(
     body: Result<Body, BytesRejection>,
 ) -> Response {
     let request = body.map_err(Refusal::from).and_then(|body| {
-        let Wanted { keyspace, table, vnodes, cursor, mend } = json(&body)?;
+        let Wanted { keyspace, table, vnodes, cursor, mend } = call.json(&body)?;
         let cursor = cursor.map(|cursor| parse_token("cursor", cursor.as_bytes())).transpose()?;
         let vnodes = vnodes.into_iter().map(VnodeId).collect();
         Ok(Request::Verify(Verify { keyspace, table, vnodes, cursor, mend }))

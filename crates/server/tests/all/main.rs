@@ -7,6 +7,7 @@
     reason = "a test: what is not as expected ends it, and the doors measure real time"
 )]
 
+mod access;
 mod channels;
 mod cluster;
 mod common;

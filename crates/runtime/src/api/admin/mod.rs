@@ -1,6 +1,6 @@
-//! The admin API: schema, layouts, merge functions, repair, maintenance, status and metrics.
+//! The admin API: schema, layouts, merge functions, repair, maintenance, users, status and metrics.
 //!
-//! Owns the last window of hot-spot statistics and the limits on running operations.
+//! Owns the user directory, the last window of hot-spot statistics and the limits on running operations.
 //!
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `repair`, `paxos`, `coordinate`,
 //! `migration` and `api::data`.
@@ -15,6 +15,7 @@ mod operations;
 mod repair;
 mod schema;
 mod status;
+mod users;
 
 use meridian_service::RequestError;
 
@@ -29,6 +30,7 @@ pub(crate) use repair::RepairAdmin;
 pub(crate) use schema::Schema;
 pub(crate) use status::Status;
 pub use status::{Condition, Lost};
+pub(crate) use users::{UserAdmin, UserReplica};
 
 /// Why a node that was asked about itself did not answer.
 fn describe_failure(error: RequestError) -> String {

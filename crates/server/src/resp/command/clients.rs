@@ -1,6 +1,6 @@
 //! `CLIENT`: this connection and the others.
 
-use super::connection::{name, ok, show};
+use super::connection::{name, ok};
 use super::{Desk, Understood, integer, unknown_part};
 use crate::resp::action::Action;
 use crate::resp::args::Args;
@@ -23,7 +23,7 @@ pub(super) fn client(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     } else if args.is(1, "SETNAME") {
         arity(args.len() == 3)?;
         desk.session.name = name(args, 2)?;
-        show(desk);
+        desk.clients.update(desk.session);
         ok()
     } else if args.is(1, "INFO") {
         Ok(Action::Reply(Reply::Verbatim(desk.clients.list(Some(&[id])))))
@@ -97,7 +97,7 @@ enum Trait {
     Peer(String),
     Here(String),
     Listens(bool),
-    User(bool),
+    User(String),
 }
 
 impl Trait {
@@ -107,7 +107,7 @@ impl Trait {
             Self::Peer(address) => client.peer.to_string() == *address,
             Self::Here(address) => client.here.is_some_and(|here| here.to_string() == *address),
             Self::Listens(listens) => client.listens == *listens,
-            Self::User(is_there) => *is_there,
+            Self::User(name) => client.user() == name,
         }
     }
 }
@@ -134,7 +134,7 @@ fn kill(desk: &Desk<'_>, args: Args<'_>) -> Understood {
                 "pubsub" => traits.push(Trait::Listens(true)),
                 _ => return Err(CommandError::Refused(format!("Unknown client type '{value}'"))),
             },
-            "USER" => traits.push(Trait::User(value == "default")),
+            "USER" => traits.push(Trait::User(value.into_owned())),
             "SKIPME" => match value.to_ascii_lowercase().as_str() {
                 "yes" => spares_itself = true,
                 "no" => spares_itself = false,

@@ -8,6 +8,7 @@ use crate::resp::action::{Action, Work};
 use crate::resp::args::Args;
 use crate::resp::asking::KeptSession;
 use crate::resp::error::CommandError;
+use crate::resp::login::Login;
 use crate::resp::reply::{Protocol, Reply};
 use crate::resp::session::{DATABASES, Session, database};
 
@@ -46,61 +47,61 @@ pub(super) fn reset(desk: &mut Desk<'_>, _: Args<'_>) -> Understood {
     *desk.session = Session { written, ..fresh };
     *desk.transaction = None;
     *desk.listener = None;
-    show(desk);
+    desk.clients.update(desk.session);
     Ok(Action::Reply(Reply::Simple("RESET")))
 }
 
-/// Writes what the connection chose into the list of clients.
-pub(super) fn show(desk: &Desk<'_>) {
-    let session = &desk.session;
-    desk.clients.change(session.id, |client| {
-        client.name.clone_from(&session.name);
-        client.database = session.database.map_or(session.table.to_string(), |n| n.to_string());
-        client.protocol = version(session.protocol);
-    });
-}
-
-fn version(protocol: Protocol) -> u8 {
-    match protocol {
-        Protocol::Resp2 => 2,
-        Protocol::Resp3 => 3,
-    }
-}
-
-fn sign_in(desk: &Desk<'_>, user: &[u8], password: &[u8]) -> Result<(), CommandError> {
-    // As in Redis, a user who has no password may give any.
-    let matches = desk.options.password.as_ref().is_none_or(|wanted| wanted.accepts(password));
-    if user == b"default" && matches { Ok(()) } else { Err(CommandError::WrongPassword) }
-}
-
-pub(super) fn auth(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
-    match args.len() {
-        2 if desk.options.password.is_none() => return Err(CommandError::NoPassword),
-        2 => sign_in(desk, b"default", args.get(1))?,
-        3 => sign_in(desk, args.get(1), args.get(2))?,
+pub(super) fn auth(_: &mut Desk<'_>, args: Args<'_>) -> Understood {
+    let (user, secret) = match args.len() {
+        2 => (None, args.bytes(1)),
+        3 => (Some(args.bytes(1)), args.bytes(2)),
         _ => return Err(CommandError::Syntax),
+    };
+    Ok(Action::Login(Box::new(Login { user, secret, hello: None })))
+}
+
+/// The changes that `HELLO` asks for.
+pub(in crate::resp) struct Hello {
+    protocol: Protocol,
+    name: Option<String>,
+}
+
+impl Hello {
+    /// Makes the changes and returns the reply.
+    pub(in crate::resp) fn apply(self, session: &mut Session) -> Reply {
+        session.protocol = self.protocol;
+        if let Some(name) = self.name {
+            session.name = name;
+        }
+        let word = Reply::word;
+        Reply::Map(vec![
+            (word("server"), word("meridian")),
+            (word("version"), word(REDIS_VERSION)),
+            (word("proto"), Reply::Integer(session.protocol.version().into())),
+            (word("id"), Reply::Integer(session.id.cast_signed())),
+            (word("mode"), word(if session.in_cluster { "cluster" } else { "standalone" })),
+            (word("role"), word("master")),
+            (word("modules"), Reply::Array(Vec::new())),
+        ])
     }
-    desk.session.authenticated = true;
-    ok()
 }
 
 pub(super) fn hello(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
-    let mut chosen = desk.session.clone();
+    let mut hello = Hello { protocol: desk.session.protocol, name: None };
     if args.len() > 1 {
-        chosen.protocol = match integer(args, 1) {
+        hello.protocol = match integer(args, 1) {
             Ok(2) => Protocol::Resp2,
             Ok(3) => Protocol::Resp3,
             _ => return Err(CommandError::NoProtocol),
         };
     }
-    let mut n = 2;
+    let (mut n, mut credentials) = (2, None);
     while n < args.len() {
         if args.is(n, "AUTH") && n + 2 < args.len() {
-            sign_in(desk, args.get(n + 1), args.get(n + 2))?;
-            chosen.authenticated = true;
+            credentials = Some((Some(args.bytes(n + 1)), args.bytes(n + 2)));
             n += 3;
         } else if args.is(n, "SETNAME") && n + 1 < args.len() {
-            chosen.name = name(args, n + 1)?;
+            hello.name = Some(name(args, n + 1)?);
             n += 2;
         } else {
             return Err(CommandError::Refused(format!(
@@ -109,21 +110,15 @@ pub(super) fn hello(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
             )));
         }
     }
-    if !chosen.authenticated {
+    if let Some((user, secret)) = credentials {
+        return Ok(Action::Login(Box::new(Login { user, secret, hello: Some(hello) })));
+    }
+    if desk.session.principal.is_none() {
         return Err(CommandError::NoAuthHello);
     }
-    *desk.session = chosen;
-    show(desk);
-    let word = Reply::word;
-    Ok(Action::Reply(Reply::Map(vec![
-        (word("server"), word("meridian")),
-        (word("version"), word(REDIS_VERSION)),
-        (word("proto"), Reply::Integer(version(desk.session.protocol).into())),
-        (word("id"), Reply::Integer(desk.session.id.cast_signed())),
-        (word("mode"), word(if desk.session.in_cluster { "cluster" } else { "standalone" })),
-        (word("role"), word("master")),
-        (word("modules"), Reply::Array(Vec::new())),
-    ])))
+    let reply = hello.apply(desk.session);
+    desk.clients.update(desk.session);
+    Ok(Action::Reply(reply))
 }
 
 pub(super) fn name(args: Args<'_>, n: usize) -> Result<String, CommandError> {
@@ -161,7 +156,7 @@ pub(super) fn select(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         let (number, table) = numbered(desk, args, 1)?;
         (desk.session.table, desk.session.database) = (table, Some(number));
     }
-    show(desk);
+    desk.clients.update(desk.session);
     ok()
 }
 

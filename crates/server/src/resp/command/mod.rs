@@ -13,6 +13,7 @@ mod counters;
 mod expire;
 mod hashes;
 mod keys;
+mod permission;
 mod scan;
 mod server;
 mod sets;
@@ -21,7 +22,8 @@ mod strings;
 mod table;
 mod transaction;
 
-pub(super) use connection::REDIS_VERSION;
+pub(super) use connection::{Hello, REDIS_VERSION};
+pub(super) use permission::channel_permission;
 use table::{COMMANDS, Command};
 
 use super::action::Action;
@@ -72,8 +74,11 @@ pub(super) fn understand(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         }
         return Err(unknown(args));
     };
-    if !desk.session.authenticated && !command.before_auth {
-        return Err(CommandError::NoAuth);
+    if let Err(denied) = permission::check(desk, command, args) {
+        if let Some(open) = desk.transaction {
+            open.fail();
+        }
+        return Err(denied);
     }
     channels::check(desk, command)?;
     if !command.accepts(args.len()) {

@@ -1,20 +1,23 @@
 //! What each command comes to.
 
 use bytes::Bytes;
+use futures::FutureExt;
 use meridian_crdt::typed::{Kind, Operation};
 use meridian_service::{Change, Condition, Expiry, KeyPart, Only, Request, Step};
 use meridian_types::{ConsistencyLevel, Millis};
 
 use super::*;
+use crate::access::tests::{PEER, add_user, front};
+use crate::clock;
+use crate::front::Front;
 use crate::resp::action::{ExpiryShape, Shape, TouchRule, Work};
 use crate::resp::keys::{Bound, Changed, Copying, Found, KeyWork, Range, Span, Then, Whole};
 use crate::resp::reply::{Protocol, Reply};
 use crate::resp::session::Answers;
-use crate::{Password, clock};
 
 pub(super) struct Bench {
     session: Session,
-    options: DoorsOptions,
+    front: Front,
     clients: Clients,
     channels: Channels,
     slow: SlowLog,
@@ -24,12 +27,11 @@ pub(super) struct Bench {
 
 impl Bench {
     pub(super) fn new(password: Option<&str>) -> Self {
-        let password = password.map(|password| Password::new(password.to_owned()));
-        let options = DoorsOptions { password, ..DoorsOptions::default() };
-        let session = Session::new(1, false, &options).unwrap();
+        let (front, _) = front(password);
+        let session = Session::new(1, false, &front.options).unwrap();
         Self {
             session,
-            options,
+            front,
             clients: Clients::default(),
             channels: Channels::default(),
             slow: SlowLog::default(),
@@ -41,17 +43,29 @@ impl Bench {
     fn tell(&mut self, line: &str) -> Understood {
         let words: Vec<_> =
             line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        let mut desk = Desk {
+        if self.session.principal.is_none() {
+            self.session.principal = self.front.authenticator().anonymous(PEER);
+        }
+        match understand(&mut self.desk(), Args::Words(&words))? {
+            Action::Login(login) => {
+                let checked = login.run(&self.front, PEER, &mut self.session).now_or_never();
+                checked.expect("the login needs no password hash").map(Action::Reply)
+            }
+            action => Ok(action),
+        }
+    }
+
+    fn desk(&mut self) -> Desk<'_> {
+        Desk {
             session: &mut self.session,
-            options: &self.options,
+            options: &self.front.options,
             clients: &self.clients,
             channels: &self.channels,
             slow: &self.slow,
             now: &clock::now,
             listener: &mut self.listener,
             transaction: &mut self.transaction,
-        };
-        understand(&mut desk, Args::Words(&words))
+        }
     }
 
     pub(super) fn work(&mut self, line: &str) -> Work {
@@ -265,7 +279,6 @@ fn nothing_is_done_before_the_password() {
     }
     let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
     assert_eq!(bench.error("AUTH wrong"), wrong);
-    assert_eq!(bench.error("AUTH someone secret"), wrong);
     assert!(bench.error("HELLO 3").starts_with("NOAUTH HELLO must be called"));
     assert_eq!(bench.error("HELLO 3 AUTH default wrong"), wrong);
     assert_eq!(bench.session.protocol, Protocol::Resp2, "a refused HELLO changes nothing");
@@ -279,6 +292,23 @@ fn nothing_is_done_before_the_password() {
     assert!(open.error("AUTH x").starts_with("ERR AUTH <password> called without any password"));
     assert_eq!(open.reply("AUTH default x"), Reply::OK);
     assert_eq!(open.error("AUTH other x"), wrong);
+}
+
+#[test]
+fn every_command_declares_a_permission() {
+    let mut bench = Bench::new(None);
+    let token = add_user(&bench.front, &[]);
+    for command in &COMMANDS {
+        let name = command.name;
+        assert_eq!(bench.reply(&format!("AUTH {token}")), Reply::OK);
+        let needs_role = permission::declared(&bench.desk(), command, Args::Words(&[]))
+            .unwrap_or_else(|| panic!("add {name} to command/permission.rs"))
+            != meridian_auth::Permission::Login;
+        assert!(needs_role || !command.has_keys() || name == "sunsubscribe", "{name}");
+        let is_denied = bench.tell(name).is_err_and(|it| it.to_string().starts_with("NOPERM"));
+        assert_eq!(is_denied, needs_role, "{name}");
+        bench.transaction = None;
+    }
 }
 
 #[test]

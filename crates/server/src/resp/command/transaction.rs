@@ -40,7 +40,9 @@ pub(super) fn exec(desk: &mut Desk<'_>, _: Args<'_>) -> Understood {
                 Reply::Null
             }
             Ok(Action::Reply(reply)) => reply,
-            Ok(Action::Listen(_) | Action::Quit) => return Err(CommandError::NoTransaction),
+            Ok(Action::Listen(_) | Action::Login(_) | Action::Quit) => {
+                return Err(CommandError::NoTransaction);
+            }
             Err(error) => error.into(),
         });
     }

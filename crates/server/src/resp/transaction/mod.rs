@@ -21,6 +21,9 @@ use crate::{DoorLimits, RespTransactions};
 /// Commands or slots of one block that are in flight at the same time.
 const AT_ONCE: usize = 64;
 
+/// The least that a queued argument counts towards the size of its block.
+const MIN_ARGUMENT_BYTES: usize = size_of::<Bytes>();
+
 /// The commands that wait for their `EXEC`.
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
@@ -38,7 +41,9 @@ impl Transaction {
         limits: &DoorLimits,
     ) -> Result<(), CommandError> {
         let (most, most_bytes) = (limits.data.batch_keys, limits.request_bytes);
-        self.bytes = self.bytes.saturating_add(words.iter().map(Bytes::len).sum());
+        // An empty argument takes memory too.
+        let bytes = words.iter().map(|word| word.len().max(MIN_ARGUMENT_BYTES)).sum();
+        self.bytes = self.bytes.saturating_add(bytes);
         if self.commands.len() < most && self.bytes <= most_bytes {
             self.commands.push(words);
             return Ok(());

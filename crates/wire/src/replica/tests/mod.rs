@@ -39,7 +39,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_are_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
-        let _ = PeerMessage::decode(bytes.into());
+        crate::fuzzing::internode(&bytes);
     }
 
     #[test]
@@ -52,7 +52,7 @@ proptest! {
         if cut {
             bytes.truncate(at);
         }
-        let _ = PeerMessage::decode(bytes.into());
+        crate::fuzzing::internode(&bytes);
     }
 }
 

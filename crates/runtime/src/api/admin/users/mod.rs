@@ -1,0 +1,247 @@
+//! The operations on users and tokens.
+//!
+//! A change needs no quorum: it is durable on this node and on every reachable peer before the
+//! response, which names the other nodes.
+
+mod replica;
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use meridian_auth::{Directory, PasswordHash, Role, Token, TokenInfo, UserError, UserInfo};
+use meridian_service::{CallContext, RequestError};
+use meridian_wire::operations::{
+    AlterUserRequest, CreateTokenRequest, CreateTokenResponse, CreateUserRequest, DropUserRequest,
+    ExportUsersRequest, ExportUsersResponse, ImportUsersRequest, ListUsersRequest,
+    ListUsersResponse, RevokeTokenRequest, User, UserToken, UsersChanged,
+};
+use tokio::sync::Semaphore;
+
+use crate::env::{Env, Host, Spawner};
+pub(crate) use replica::UserReplica;
+
+/// The size beyond which nothing may be added. The rest of an operation's size limit is left for
+/// revocations and for concurrent additions on other nodes.
+const MAX_DIRECTORY_BYTES: usize = 512 << 10;
+
+/// The most roles that one request may name.
+const MAX_ROLES: usize = 256;
+
+/// Whether a change is subject to [`MAX_DIRECTORY_BYTES`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Growth {
+    Limited,
+    /// A revocation must always be possible.
+    Unlimited,
+}
+
+/// Validates and applies the changes that clients request.
+pub(crate) struct UserAdmin {
+    env: Arc<Env>,
+    replica: Arc<UserReplica>,
+    /// Bounds the memory of password hashing.
+    hashing: Semaphore,
+}
+
+impl UserAdmin {
+    pub(crate) fn new(env: Arc<Env>, replica: Arc<UserReplica>) -> Self {
+        Self { env, replica, hashing: Semaphore::new(1) }
+    }
+
+    pub(crate) async fn create_user(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: CreateUserRequest,
+    ) -> Result<UsersChanged, RequestError> {
+        let CreateUserRequest { name, password, roles } = request;
+        let roles = parse_roles(&roles)?;
+        let (password, now) = (self.hash(password).await?, self.env.wall());
+        let create = move |directory: &mut Directory| {
+            directory.create_user(&name)?;
+            directory.set_password(&name, password, now)?;
+            roles.into_iter().try_for_each(|role| directory.grant(&name, role))
+        };
+        self.change(Growth::Limited, create).await
+    }
+
+    pub(crate) async fn alter_user(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: AlterUserRequest,
+    ) -> Result<UsersChanged, RequestError> {
+        let AlterUserRequest { name, password, remove_password, grant, revoke } = request;
+        let (grant, revoke) = (parse_roles(&grant)?, parse_roles(&revoke)?);
+        if remove_password && !password.is_empty() {
+            return Err(refused("`password` cannot be combined with `remove_password`"));
+        }
+        let sets_password = remove_password || !password.is_empty();
+        if !sets_password && grant.is_empty() && revoke.is_empty() {
+            return Err(refused("the request changes nothing"));
+        }
+        let growth = if grant.is_empty() { Growth::Unlimited } else { Growth::Limited };
+        let password = self.hash(password).await?;
+        let (now, revocation) = (self.env.wall(), self.env.random());
+        let alter = move |directory: &mut Directory| {
+            if sets_password {
+                directory.set_password(&name, password, now)?;
+            }
+            grant.into_iter().try_for_each(|role| directory.grant(&name, role))?;
+            revoke.into_iter().try_for_each(|role| directory.revoke(&name, role, revocation))
+        };
+        self.change(growth, alter).await
+    }
+
+    pub(crate) async fn drop_user(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: DropUserRequest,
+    ) -> Result<UsersChanged, RequestError> {
+        let revocation = self.env.random();
+        self.change(Growth::Unlimited, move |it| it.drop_user(&request.name, revocation)).await
+    }
+
+    pub(crate) async fn list_users(
+        self: Arc<Self>,
+        _context: CallContext,
+        _request: ListUsersRequest,
+    ) -> Result<ListUsersResponse, RequestError> {
+        let token = |token: TokenInfo| UserToken {
+            id: token.id,
+            label: token.label,
+            created_ms: token.created.0,
+            expires_ms: token.expires.map_or(0, |at| at.0),
+        };
+        let user = |user: UserInfo| User {
+            name: user.name,
+            has_password: user.has_password,
+            roles: user.roles.iter().map(Role::to_string).collect(),
+            tokens: user.tokens.into_iter().map(token).collect(),
+        };
+        let current = self.replica.current();
+        Ok(ListUsersResponse { users: current.directory.users().map(user).collect() })
+    }
+
+    pub(crate) async fn create_token(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: CreateTokenRequest,
+    ) -> Result<CreateTokenResponse, RequestError> {
+        let CreateTokenRequest { user, label, ttl_ms } = request;
+        let (token, now) = (Token::new(self.env.random(), self.random_bytes()), self.env.wall());
+        let expires = (ttl_ms > 0).then(|| now.plus(ttl_ms));
+        let add = move |it: &mut Directory| it.add_token(&user, &token, &label, (now, expires));
+        let UsersChanged { pending_nodes } = self.change(Growth::Limited, add).await?;
+        let expires_ms = expires.map_or(0, |at| at.0);
+        Ok(CreateTokenResponse { token: token.reveal(), id: token.id(), expires_ms, pending_nodes })
+    }
+
+    pub(crate) async fn revoke_token(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: RevokeTokenRequest,
+    ) -> Result<UsersChanged, RequestError> {
+        self.change(Growth::Unlimited, move |it| it.revoke_token(&request.id)).await
+    }
+
+    pub(crate) async fn export_users(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: ExportUsersRequest,
+    ) -> Result<ExportUsersResponse, RequestError> {
+        let current = self.replica.current();
+        let is_known = request.known_digest == current.digest;
+        Ok(ExportUsersResponse {
+            directory: if is_known { String::new() } else { current.encoded.clone() },
+            digest: current.digest.clone(),
+            users: u32::try_from(current.directory.users().count()).unwrap_or(u32::MAX),
+        })
+    }
+
+    pub(crate) async fn import_users(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: ImportUsersRequest,
+    ) -> Result<UsersChanged, RequestError> {
+        if request.local_only {
+            return self.replica.merge(&request.directory).await.map(|()| UsersChanged::default());
+        }
+        let imported = Directory::decode(&request.directory).map_err(refused)?;
+        let merge = move |directory: &mut Directory| {
+            directory.merge(&imported);
+            Ok(())
+        };
+        self.change(Growth::Limited, merge).await
+    }
+
+    /// Applies a change unless it overfills the directory or locks the operator out.
+    async fn change(
+        &self,
+        growth: Growth,
+        edit: impl FnOnce(&mut Directory) -> Result<(), UserError> + Send + 'static,
+    ) -> Result<UsersChanged, RequestError> {
+        let has_password = self.replica.has_password();
+        let is_manageable = move |directory: &Directory| {
+            has_password || directory.is_unused() || directory.has_admin()
+        };
+        let checked = move |directory: &mut Directory| {
+            let (was_manageable, bytes) = (is_manageable(directory), directory.encode().len());
+            edit(directory).map_err(refused)?;
+            if was_manageable && !is_manageable(directory) {
+                return Err(refused(
+                    "this node has no `listen.password`, so at least one user must have a password \
+                     and the role admin:*",
+                ));
+            }
+            if growth == Growth::Limited
+                && directory.encode().len() > bytes.max(MAX_DIRECTORY_BYTES)
+            {
+                return Err(refused(format_args!(
+                    "the directory would exceed {MAX_DIRECTORY_BYTES} bytes; drop unused users"
+                )));
+            }
+            Ok(())
+        };
+        self.replica.update(checked).await?;
+        Ok(UsersChanged { pending_nodes: self.replica.synchronize().await })
+    }
+
+    /// Hashes a new password. An empty one stands for none.
+    async fn hash(
+        self: &Arc<Self>,
+        password: String,
+    ) -> Result<Option<PasswordHash>, RequestError> {
+        if password.is_empty() {
+            return Ok(None);
+        }
+        // The semaphore is never closed.
+        let (_permit, salt) = (self.hashing.acquire().await, self.random_bytes());
+        let hash = self.off_thread(move |_| PasswordHash::new(password.as_bytes(), salt)).await;
+        hash.map_err(|_aborted| RequestError::Stopping)?.map(Some).map_err(refused)
+    }
+
+    /// The production host's generator is a stream cipher with a seed from the operating system.
+    fn random_bytes(&self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        for word in bytes.chunks_exact_mut(8) {
+            word.copy_from_slice(&self.env.random().to_be_bytes());
+        }
+        bytes
+    }
+}
+
+impl Spawner for UserAdmin {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+fn parse_roles(texts: &[String]) -> Result<Vec<Role>, RequestError> {
+    if texts.len() > MAX_ROLES {
+        return Err(refused(format_args!("one request may name at most {MAX_ROLES} roles")));
+    }
+    texts.iter().map(|text| text.parse::<Role>().map_err(refused)).collect()
+}
+
+fn refused(why: impl Display) -> RequestError {
+    RequestError::InvalidArgument { what: "user", why: why.to_string() }
+}

@@ -1,0 +1,115 @@
+//! The permission that each request and admin operation needs.
+
+use meridian_auth::{Level, Permission, Resource};
+use meridian_service::{
+    ChangeLayout, LayoutStep, MergeFunctions, Outcome, Program, Request, RequestError, Transaction,
+};
+use meridian_types::TableName;
+
+use super::Principal;
+
+/// The RPCs of `proto/meridian/v1/operations.proto`. One that is missing needs `admin:*`, and fails
+/// a test. Calls that need an admin role are audited.
+const OPERATIONS: &[(&str, Permission<'static>)] = &[
+    ("AlterUser", Permission::CLUSTER_ADMIN),
+    ("Compact", Permission::CLUSTER_ADMIN),
+    ("ConvertSerial", Permission::CLUSTER_ADMIN),
+    ("CreateToken", Permission::CLUSTER_ADMIN),
+    ("CreateUser", Permission::CLUSTER_ADMIN),
+    ("DropUser", Permission::CLUSTER_ADMIN),
+    ("ExportModule", Permission::CLUSTER_ADMIN),
+    ("ExportRows", Permission::CLUSTER_ADMIN),
+    ("ExportUsers", Permission::CLUSTER_ADMIN),
+    ("Flush", Permission::CLUSTER_ADMIN),
+    ("ImportRows", Permission::CLUSTER_ADMIN),
+    ("ImportUsers", Permission::CLUSTER_ADMIN),
+    ("ListUsers", Permission::CLUSTER_ADMIN),
+    ("Ping", Permission::Monitor),
+    ("PrepareExport", Permission::CLUSTER_ADMIN),
+    ("RevokeToken", Permission::CLUSTER_ADMIN),
+];
+
+pub(super) fn declared(operation: &str) -> Option<Permission<'static>> {
+    OPERATIONS.iter().find(|(name, _)| *name == operation).map(|(_, permission)| *permission)
+}
+
+pub(crate) fn of_operation(operation: &str) -> Permission<'static> {
+    declared(operation).unwrap_or(Permission::CLUSTER_ADMIN)
+}
+
+pub(crate) fn read(table: &TableName) -> Permission<'_> {
+    Permission::Access(Level::Read, table.into())
+}
+
+pub(crate) fn write(table: &TableName) -> Permission<'_> {
+    Permission::Access(Level::Write, table.into())
+}
+
+/// Whether a request with this permission belongs in the audit log.
+pub(crate) fn is_admin(permission: Permission<'_>) -> bool {
+    matches!(permission, Permission::Access(Level::Admin, _))
+}
+
+/// The permission that decides whether `caller` may make a request. The match has no wildcard, so a
+/// new kind of request does not compile without one.
+pub(crate) fn of_request<'a>(caller: &Principal, request: &'a Request) -> Permission<'a> {
+    let keyspace_admin = |name: &'a str| Permission::Access(Level::Admin, Resource::Keyspace(name));
+    match request {
+        Request::Get(get) | Request::Replicas(get) => read(&get.table),
+        Request::MultiGet(get) => read(&get.table),
+        Request::ReadKey(get) => read(&get.table),
+        Request::Scan(scan) => read(&scan.table),
+        Request::Put(put) => write(&put.table),
+        Request::Delete(delete) => write(&delete.table),
+        Request::Touch(touch) => write(&touch.table),
+        Request::Batch(batch) => write(&batch.table),
+        Request::Change(change) => write(&change.table),
+        Request::AtomicBatch(batch) => {
+            let mut needed = batch.writes.iter().map(|it| write(&it.table));
+            needed.find(|permission| !caller.allows(*permission)).unwrap_or(Permission::Login)
+        }
+        Request::InSession(inside) => of_request(caller, &inside.request),
+        // `hide_tables` filters the list, and `WAIT` and Redis Cluster clients need the members.
+        Request::ListTables | Request::Cluster => Permission::Login,
+        Request::DescribeTable(table) => Permission::Describe(table.into()),
+        Request::Hot(_) | Request::Diagnose(_) | Request::MergeFunctions(MergeFunctions::List) => {
+            Permission::Monitor
+        }
+        Request::ChangeLayout(change) if only_shows(change) => Permission::Monitor,
+        Request::ChangeTable(change) => Permission::Access(Level::Admin, (&change.name).into()),
+        Request::CreateTable(create) => keyspace_admin(create.name.keyspace()),
+        Request::CreateKeyspace(create) => keyspace_admin(&create.name),
+        Request::Verify(verify) => keyspace_admin(&verify.keyspace),
+        Request::AcceptLoss(_) | Request::ChangeLayout(_) | Request::MergeFunctions(_) => {
+            Permission::CLUSTER_ADMIN
+        }
+    }
+}
+
+fn only_shows(change: &ChangeLayout) -> bool {
+    change.step == LayoutStep::Plan && change.edits.is_empty() && change.gone.is_empty()
+}
+
+/// Checks a transaction. The replica that runs commands confines them to the transaction's table,
+/// and refuses their writes if it is read-only.
+pub(crate) fn check_transaction(
+    caller: &Principal,
+    transaction: &Transaction,
+) -> Result<(), RequestError> {
+    let table = &transaction.table;
+    caller.check(if transaction.read_only { read(table) } else { write(table) })?;
+    match &transaction.program {
+        Program::Requests(requests) => {
+            requests.iter().try_for_each(|request| caller.check(of_request(caller, request)))
+        }
+        Program::Commands(_) => Ok(()),
+    }
+}
+
+/// Removes the keyspaces and tables that `caller` may not describe from a list of them.
+pub(crate) fn hide_tables(caller: &Principal, outcome: &mut Outcome) {
+    if let Outcome::Tables { keyspaces, tables } = outcome {
+        keyspaces.retain(|it| caller.allows(Permission::Describe(Resource::Keyspace(&it.name))));
+        tables.retain(|it| caller.allows(Permission::Describe((&it.name).into())));
+    }
+}
