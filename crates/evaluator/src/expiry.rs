@@ -49,6 +49,9 @@ impl<S: Snapshot> Changing<'_, '_, S> {
             self.delete()?;
         } else if changed || repeats {
             self.overlay.write(self.key, None, &Operation::Expire(at))?;
+            if let Some(kind) = self.kind.filter(|_| holds(&Only::Lower, before, at)) {
+                self.overlay.mark_counters(self.key, kind)?;
+            }
         }
         let changed = changed | std::mem::take(&mut self.has_changed_ttl);
         Ok(StepOutcome { applied, existed, changed, element: None })

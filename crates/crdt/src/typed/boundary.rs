@@ -1,14 +1,14 @@
 //! Preserves the point in a counter up to which a clear or an `EXPIRE` observed it.
 //!
 //! A writer that does not know of the head row merges old increments into one step, so the boundary
-//! between observed and concurrent increments can disappear from its writes. The replica that wrote
-//! the head row still has that boundary when such a write arrives. It keeps a copy of the replaced
-//! increments under a new dot, which acts like a concurrent increment of zero.
+//! between observed and concurrent increments can disappear from its writes. A replica that still
+//! has it stores a copy of the runs as a tombstone. The copy counts nothing and expires nothing: a
+//! reader only uses it to split a merged step at a mask.
 
 use meridian_types::varint::DecodeError;
-use meridian_types::{Hlc, Millis};
+use meridian_types::{Hlc, Millis, NodeId};
 
-use super::{Cell, Element, Expiry, Mask, Subkey, cell, is_tombstone};
+use super::{Cell, Element, Expiry, Mask, Seen, Subkey, TOMBSTONE_EXPIRY, cell, is_tombstone};
 use crate::{Context, Delta, Dot, Entry, Row};
 
 /// Whether an entry, taken as a cell, may have merged increments. Only such entries need
@@ -18,15 +18,23 @@ pub fn may_lose_boundary(entry: &Entry) -> bool {
     cell::is_current(entry) && Cell::of([entry]).is_ok_and(|cell| cell.may_be_thinned())
 }
 
-/// The increments of a replaced cell, which must be written again.
+/// A copy of runs that concurrent writes continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Boundary {
-    cell: Cell,
-    /// The deadline of the entry that replaced it.
-    expires: Option<Millis>,
-}
+pub struct Boundary(Cell);
 
 impl Boundary {
+    /// The runs of a row that other nodes than `own` can continue, if there are any.
+    ///
+    /// # Errors
+    /// A value that the row cannot have.
+    pub fn of_others(subkey: &Subkey, row: &Row, own: NodeId) -> Result<Option<Self>, DecodeError> {
+        if !subkey.is_cell() || !row.entries().iter().any(cell::is_current) {
+            return Ok(None);
+        }
+        let runs = Cell::of(row.entries())?.into_runs(|actor| actor.node != own);
+        Ok((!runs.is_empty()).then_some(Self(runs)))
+    }
+
     /// The cells of `before` without which `after` shows another value, now or at a deadline of the
     /// key's `head`. `mask` hides what was cleared, and `unused` is a dot that nothing covers.
     ///
@@ -46,15 +54,12 @@ impl Boundary {
             let at = |expiry: &Expiry| Element::of(subkey, &expiry.shown(mask, subkey, row)?);
             expiries.iter().map(at).collect()
         };
-        let mut lost = Vec::new();
+        let (mut lost, without_copy) = (Vec::new(), shown(after)?);
         let is_replaced = |old: &&Entry| after.entry(old.dot).is_none() && cell::is_current(old);
-        for old in before.entries().iter().filter(is_replaced) {
-            let cell = Cell::of([old])?.into_increments();
-            let Some(successor) = successor_of(&cell, after)? else { continue };
-            let copy = Self { cell, expires: successor.expires };
-            let entries = after.entries().iter().cloned();
-            let with_copy = entries.chain([copy.delta(unused, Hlc::ZERO).entry]);
-            if shown(&Row::new(with_copy, Context::default()))? != shown(after)? {
+        for old in before.entries().iter().filter(is_replaced).filter(|old| !is_tombstone(old)) {
+            let copy = Self(Cell::of([old])?.into_runs(|_| true));
+            let entries = after.entries().iter().cloned().chain([copy.entry(unused, Hlc::ZERO)]);
+            if shown(&Row::new(entries, Context::default()))? != without_copy {
                 lost.push(copy);
             }
         }
@@ -64,22 +69,20 @@ impl Boundary {
     /// The write, which replaces nothing.
     #[must_use]
     pub fn delta(&self, dot: Dot, stamp: Hlc) -> Delta {
-        let value = Some(self.cell.to_bytes((stamp, dot)));
-        let entry = Entry { dot, stamp, expires: self.expires, value };
-        Delta { entry, context: Context::default() }
+        Delta { entry: self.entry(dot, stamp), context: Context::default() }
     }
-}
 
-/// An entry with merged increments that includes all of `old`. Beside it, a copy of `old` cannot
-/// bring anything back.
-fn successor_of<'r>(old: &Cell, row: &'r Row) -> Result<Option<&'r Entry>, DecodeError> {
-    for entry in row.entries().iter().filter(|it| !is_tombstone(it) && may_lose_boundary(it)) {
-        let increments = Cell::of([entry])?.into_increments();
-        let mut both = increments.clone();
-        both.join(old.clone());
-        if both == increments {
-            return Ok(Some(entry));
-        }
+    /// The write, which replaces only equal copies, so that repeating it does not grow the row.
+    #[must_use]
+    pub fn delta_after(&self, seen: &Seen<'_>) -> Delta {
+        let entry = self.entry(seen.dot, seen.stamp);
+        let is_equal = |old: &&Entry| is_tombstone(old) && old.value == entry.value;
+        let context = seen.row.entries().iter().filter(is_equal).map(|old| old.dot).collect();
+        Delta { entry, context }
     }
-    Ok(None)
+
+    fn entry(&self, dot: Dot, stamp: Hlc) -> Entry {
+        let value = Some(self.0.to_bytes((stamp, dot)));
+        Entry { dot, stamp, expires: Some(TOMBSTONE_EXPIRY), value }
+    }
 }

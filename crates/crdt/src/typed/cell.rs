@@ -9,6 +9,7 @@ use bytes::Bytes;
 use meridian_types::Hlc;
 use meridian_types::varint::{DecodeError, Reader};
 
+use super::TOMBSTONE_EXPIRY;
 use super::counts::Counts;
 use super::decimal::Decimal;
 use super::slots::{Amount, Slots};
@@ -77,7 +78,10 @@ impl Cell {
         for entry in entries {
             let Some(value) = &entry.value else { continue };
             let mut cell = Self::from_bytes(value, (entry.stamp, entry.dot))?;
-            if is_cleared(entry.dot) {
+            if entry.expires == Some(TOMBSTONE_EXPIRY) {
+                // The increments of a boundary only tell how much a mask has observed.
+                cell.counts.keep_observed(&is_cleared);
+            } else if is_cleared(entry.dot) {
                 cell.text = None;
                 cell.reset();
             } else if cell.is_current() {
@@ -302,9 +306,9 @@ impl Cell {
         self.counts.may_be_thinned()
     }
 
-    /// The cell with nothing but its increments in the current format.
-    pub(super) fn into_increments(self) -> Self {
-        Self { counts: self.counts, ..Self::default() }
+    /// The cell with nothing but some of its runs; see [`Counts::into_runs`].
+    pub(super) fn into_runs(self, is_wanted: impl Fn(Actor) -> bool) -> Self {
+        Self { counts: self.counts.into_runs(is_wanted), ..Self::default() }
     }
 
     /// See [`Counts::detach`].

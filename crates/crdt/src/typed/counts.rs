@@ -242,6 +242,19 @@ impl Counts {
         self.reset_folded(was_observed);
     }
 
+    /// As [`Self::reset`], and then drops the increments that were not observed.
+    pub(super) fn keep_observed(&mut self, was_observed: impl Fn(Dot) -> bool) {
+        self.reset(was_observed);
+        self.runs.iter_mut().for_each(|run| run.steps.clear());
+        self.runs.retain(|run| run.last() >= run.opened);
+    }
+
+    /// The runs that have increments and that `is_wanted` selects by their actor.
+    pub(super) fn into_runs(mut self, is_wanted: impl Fn(Actor) -> bool) -> Self {
+        self.runs.retain(|run| !run.steps.is_empty() && is_wanted(run.opened.actor));
+        Self { runs: self.runs, folded: Vec::new() }
+    }
+
     /// Resets the folded sums whose highest dots were observed.
     pub(super) fn reset_folded(&mut self, was_observed: impl Fn(Dot) -> bool) {
         for folded in &mut self.folded {

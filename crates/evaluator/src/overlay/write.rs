@@ -58,6 +58,11 @@ impl Group {
         self.bytes
     }
 
+    /// The number of deltas.
+    pub(super) const fn len(&self) -> usize {
+        self.deltas.len()
+    }
+
     /// Brings [`Self::clock`] up to date.
     fn advance_clock(&mut self, stored: &VnodeClock) {
         if self.deltas.is_empty() {

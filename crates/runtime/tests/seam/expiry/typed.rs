@@ -181,3 +181,56 @@ fn a_counter_starts_again_after_each_deadline() {
         pair.shows("key", &[]);
     }
 }
+
+/// Counts 37 in the other datacenter, then expires the key during a partition with 200 more.
+fn expire_beside_increments(pair: &Pair, count: impl Fn(u32)) {
+    (0..37).for_each(|_| count(EU));
+    pair.partition();
+    pair.expire(US, "key", Some(pair.after(2_000)));
+    (0..200).for_each(|_| count(EU));
+    pair.pass(3_000);
+}
+
+#[test]
+fn an_expiry_reaches_a_busy_counter_in_one_step() {
+    for field in [None, Some("hits")] {
+        let pair = typed();
+        let step = Step { field: field.map(Into::into), ..Step::new(Operation::Add(1)) };
+        let kind = if field.is_some() { Kind::Map } else { Kind::Value };
+        expire_beside_increments(&pair, |node| {
+            _ = pair.change(node, kind, vec![step.clone()], None)
+        });
+        let shown = |node| {
+            let mut page = pair.part(node, KeyPart::Page { after: None, limit: 1 });
+            page.elements.pop().map(|it| text(it.element)).unwrap_or_default()
+        };
+        // Only hints cross the link.
+        *pair.cluster.world.lost.lock() = Some(|body| matches!(body, PeerBody::Repair(_)));
+        pair.cluster.world.island.lock().clear();
+        let mut seen = vec![shown(EU)];
+        for _ in 0..400 {
+            pair.pass(50);
+            seen.push(shown(EU));
+        }
+        seen.dedup();
+        assert_eq!(seen, ["237", "200"], "{field:?}");
+        assert_eq!(shown(US), "200");
+    }
+}
+
+#[test]
+fn the_longer_of_concurrent_expiries_keeps_a_counter_of_another_datacenter() {
+    let pair = typed();
+    for _ in 0..30 {
+        pair.change(EU, Kind::Value, vec![Step::new(Operation::Add(1))], None);
+    }
+    pair.partition();
+    for millis in [5_000, 2_000, 3_000] {
+        pair.expire(US, "key", Some(pair.after(millis)));
+    }
+    let longest = Some(pair.after(HOUR));
+    pair.expire(EU, "key", longest);
+    pair.pass(10_000);
+    pair.heal();
+    pair.shows("key", &[("30", longest)]);
+}
