@@ -48,11 +48,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             KeyPart::Page { after, limit } => self.page(key, field, after.as_ref(), *limit)?,
         };
         if let Some(kind) = outcome.kind {
-            outcome.expires = match (field, part) {
-                (Some(_), _) => self.deadline(key, Kind::Map)?,
-                (None, KeyPart::Kind | KeyPart::Page { .. }) => self.deadline(key, kind)?,
-                (None, _) => self.deadline(key, kind)?,
-            };
+            outcome.expires = self.deadline(key, if field.is_some() { Kind::Map } else { kind })?;
         } else if field.is_some() && self.kind(key, None)?.is_some_and(|kind| kind != Kind::Map) {
             return Err(Mistyped::OtherKind.into());
         }

@@ -46,6 +46,9 @@ enum Replacement {
 }
 
 impl Rewrite {
+    /// Deletes a row that shows nothing.
+    pub const TOMBSTONE: Self = Self(Replacement::Tombstone);
+
     /// The delta that replaces `row`, which must be the row that was judged.
     #[must_use]
     pub fn delta(&self, row: &Row, clock: &VnodeClock, dot: Dot, stamp: Hlc) -> Delta {
@@ -115,7 +118,7 @@ impl Horizon {
         let reclaim = if entries.iter().all(is_gone) {
             Reclaim::Drop
         } else if Cell::under(entries, |dot| known.hides(dot))?.is_empty() {
-            Reclaim::Rewrite(Rewrite(Replacement::Tombstone))
+            Reclaim::Rewrite(Rewrite::TOMBSTONE)
         } else {
             return self.fold(subkey, row, mask);
         };

@@ -4,7 +4,9 @@
 mod expired;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Horizon, Part, Reclaim, Seen, Subkey, TOMBSTONE_EXPIRY, needs_reset};
+use meridian_crdt::typed::{
+    Horizon, Part, Reclaim, Rewrite, Seen, Subkey, TOMBSTONE_EXPIRY, needs_reset,
+};
 use meridian_crdt::{DecodeError, Delta, Dot, DotSet, Entry, Evidence, Row};
 use meridian_lsm::{Commit, Snapshot};
 use meridian_types::RowKey;
@@ -83,22 +85,7 @@ impl<'a> TypedPass<'a> {
     ) -> Result<Outcome, StoreError> {
         self.leave_heads(Some(stored), done)?;
         let subkey = self.table.subkey(stored)?.unwrap_or(Subkey::head(None));
-        let mut reclaim = self.judge(&subkey, (stored, row), cleared)?;
-        // An entry that expired by a rule or with a sibling is live to verification, which would take
-        // its absence for a loss. One replica therefore deletes it with an ordinary write.
-        if reclaim == Reclaim::Drop
-            && cleared
-                .left_of(row.clone())
-                .live(self.judged.closed.max(TOMBSTONE_EXPIRY))
-                .next()
-                .is_some()
-        {
-            self.rewrite((stored, row), done, |seen| {
-                let entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value: None };
-                Ok(Some(Delta { entry, context: seen.row.reader_context(seen.clock) }))
-            })?;
-            reclaim = Reclaim::Wait;
-        }
+        let reclaim = self.judge(&subkey, (stored, row), cleared)?;
         let outcome = match self.apply(reclaim, (stored, row), done)? {
             Outcome::Stays => {
                 let (pass, done) = ((self.table, self.part, self.judged), &mut done.collected);
@@ -124,7 +111,15 @@ impl<'a> TypedPass<'a> {
         cleared: &Cleared<impl Fn(Dot) -> bool>,
     ) -> Result<Reclaim, StoreError> {
         if self.has_expired(subkey, (stored, row), &cleared.mask())? {
-            return Ok(if self.horizon().covers(row) { Reclaim::Drop } else { Reclaim::Wait });
+            let (left, cut) = (cleared.left_of(row.clone()), self.judged.closed);
+            // An entry that expired by a rule or with a sibling is live to verification, which would
+            // take its absence for a loss. One replica therefore deletes it with an ordinary write.
+            let is_live = left.live(cut.max(TOMBSTONE_EXPIRY)).next().is_some();
+            return Ok(match self.horizon().covers(row) {
+                false => Reclaim::Wait,
+                true if is_live => Reclaim::Rewrite(Rewrite::TOMBSTONE),
+                true => Reclaim::Drop,
+            });
         }
         if !subkey.is_cell() {
             return Ok(Reclaim::Keep);
