@@ -11,7 +11,7 @@ use meridian_types::{
     TableId, VnodeId, WriteId,
 };
 
-use crate::leadership::{ForwardedTransaction, GroupWrite, Probe};
+use crate::leadership::{ForwardedTransaction, GroupWrite, Probe, ProbeReply};
 use crate::snapshot::{KeySnapshot, SnapshotRequest};
 use crate::stage::{StageRequest, StagedPart, Ticket};
 
@@ -249,8 +249,8 @@ pub enum ReplicaReply {
     Written(Written),
     /// The row.
     Row(RowVersion),
-    /// The vnode's clock. Its writes are as durable as the sync policy requires.
-    Probed(Arc<VnodeClock>),
+    /// The answer to a probe.
+    Probed(ProbeReply),
     /// The result of a forwarded transaction.
     Transacted(Box<Result<TransactionOutcome, RequestError>>),
     /// The digest of the row's entries.

@@ -11,11 +11,30 @@
 //! once. Of entries that show nothing any more it says nothing: markers and what has expired leave
 //! replicas at different times (rules 8 and 12).
 
-use meridian_types::Millis;
+use bytes::Bytes;
+use meridian_types::{Hlc, Millis};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::renewal::Renewals;
 use crate::{ConflictPolicy, Covers, Dot, DotSet, Entry, Row, RowVersion};
+
+/// Names a live entry of one replica, so that another one can check that it has not lost it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LiveEntry {
+    /// The row's name within its table.
+    pub row: Bytes,
+    /// The entry's dot.
+    pub dot: Dot,
+    /// The entry's timestamp.
+    pub stamp: Hlc,
+}
+
+impl LiveEntry {
+    /// The entries of the row `name` that are live at `cut`.
+    pub fn of<'r>(name: &'r Bytes, row: &'r Row, cut: Millis) -> impl Iterator<Item = Self> + 'r {
+        row.live(cut).map(|entry| Self { row: name.clone(), dot: entry.dot, stamp: entry.stamp })
+    }
+}
 
 impl Row {
     /// The entries that are live at a cut: values that do not expire before it, or at it.
@@ -133,8 +152,7 @@ impl RangeDigest {
 mod tests {
     use std::sync::Arc;
 
-    use bytes::Bytes;
-    use meridian_types::{Hlc, Incarnation, NodeId};
+    use meridian_types::{Incarnation, NodeId};
 
     use super::*;
     use crate::{Actor, Context, VnodeClock};

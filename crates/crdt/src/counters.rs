@@ -27,6 +27,12 @@ impl CounterSet {
         Self { ranges: smallvec![(counter, counter)] }
     }
 
+    /// Every counter from the lowest to the highest of this set.
+    pub(crate) fn without_gaps(&self) -> Self {
+        let span = self.ranges.first().map(|&(lowest, _)| (lowest, self.highest()));
+        Self { ranges: span.into_iter().collect() }
+    }
+
     /// Whether there is nothing in the set.
     #[must_use]
     pub fn is_empty(&self) -> bool {

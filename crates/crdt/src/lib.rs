@@ -75,7 +75,7 @@ mod write_contexts;
 pub use clock::VnodeClock;
 pub use closing::Closing;
 pub use context::Context;
-pub use contradiction::RangeDigest;
+pub use contradiction::{LiveEntry, RangeDigest};
 pub use counters::CounterSet;
 pub use dot::{Actor, Dot};
 pub use dotset::DotSet;

@@ -10,10 +10,13 @@
 use meridian_types::ConflictPolicy;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 
-use crate::{Context, Delta, Dot, Entry, Row};
+use crate::{Context, Delta, Dot, DotSet, Entry, Row};
 
 /// The first byte of a row that has write contexts.
 pub(crate) const ROW_WITH_WRITE_CONTEXTS: u8 = 3;
+
+/// The most ranges that a [lineage](Row::lineage) lists before its gaps are closed.
+const MAX_LINEAGE_RANGES: usize = 16;
 
 /// The contexts that some entries of a row were written with, in dot order.
 #[derive(Clone, Debug, Default)]
@@ -58,6 +61,12 @@ impl WriteContexts {
             put_bytes(out, &if context.is_empty() { Vec::new() } else { context.to_bytes() });
         }
     }
+}
+
+fn without_gaps(dots: &DotSet) -> DotSet {
+    let mut filled = dots.clone();
+    dots.actors().for_each(|(actor, it)| filled.insert_counters(actor, &it.without_gaps()));
+    filled
 }
 
 fn position(entries: &[Entry], dot: Dot) -> Option<usize> {
@@ -115,7 +124,25 @@ impl Row {
             series.union_with(before);
             series.insert(replaced.dot);
         }
-        series.is_empty() || context.dots().is_subset(series.dots())
+        series.is_empty() || context.dots().is_subset(&without_gaps(series.dots()))
+    }
+
+    /// The part of a reader's context `seen` that names this row's entries and what they replaced;
+    /// `None` unless each entry has its write context. Unlike a clock, it cannot cover a value that
+    /// the replica had lost before these entries were written.
+    #[must_use]
+    pub fn lineage(&self, seen: &Context) -> Option<Context> {
+        let mut lineage = Context::default();
+        for entry in self.entries() {
+            lineage.union_with(self.write_contexts.get(entry.dot)?);
+            lineage.insert(entry.dot);
+        }
+        let ranges: usize = lineage.dots().actors().map(|(_, it)| it.ranges().len()).sum();
+        if ranges > MAX_LINEAGE_RANGES {
+            let filled = without_gaps(lineage.dots()).intersection(seen.dots());
+            lineage.seen.union_with(&filled);
+        }
+        Some(lineage)
     }
 
     /// Whether the entry `write` of this row is known to have been written without seeing `other`.

@@ -15,6 +15,7 @@ mod hint_backlog;
 mod house;
 mod internode;
 mod lost_nodes;
+mod lost_rows;
 mod membership;
 mod operations;
 mod process_kills;

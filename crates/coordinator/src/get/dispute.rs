@@ -9,6 +9,7 @@
 //! lacks the value ([`RowVersion::contradictions`]), so that no delete can be outstanding. Holders
 //! are reread until their clocks prove this or the value is gone.
 
+use meridian_crdt::typed::TOMBSTONE_EXPIRY;
 use meridian_crdt::{ConflictPolicy, Coverage, Entry, Row, RowVersion};
 use meridian_types::{Millis, NodeId};
 use smallvec::SmallVec;
@@ -44,6 +45,8 @@ enum Verdict {
 
 /// The disputed entries among those that are live at `cut`.
 pub(super) fn disputes(policy: ConflictPolicy, versions: &Versions, cut: Millis) -> Vec<Dispute> {
+    // Only its head row tells whether a typed entry has expired, and the reader applies that.
+    let cut = if policy == ConflictPolicy::Typed { TOMBSTONE_EXPIRY } else { cut };
     let mut found: Vec<Dispute> = Vec::new();
     for (_, holder) in versions {
         let seen = Coverage { clock: Some(&holder.clock), context: holder.row.context() };

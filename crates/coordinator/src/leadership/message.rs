@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Context, Delta, VnodeClock};
+use meridian_crdt::{Context, Delta, LiveEntry, VnodeClock};
 use meridian_service::Transaction;
-use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, ReadClass, VnodeId};
+use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, ReadClass, TableId, VnodeId};
 
 use crate::message::WriteDelta;
 
@@ -20,7 +20,7 @@ pub struct ForwardedTransaction {
 }
 
 /// Asks a replica for its vnode clock.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Probe {
     /// The keyspace.
     pub keyspace: KeyspaceId,
@@ -34,6 +34,18 @@ pub struct Probe {
     pub leads: bool,
     /// Dots that the replica must have before it answers. It pulls them from the sender.
     pub needs: Option<Context>,
+    /// A transaction that the replica tries on this table without storing anything, to find
+    /// [`ProbeReply::entries`].
+    pub trial: Option<(TableId, Arc<Transaction>)>,
+}
+
+/// A replica's answer to a [`Probe`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProbeReply {
+    /// The vnode's clock. Its writes are as durable as the sync policy requires.
+    pub clock: Arc<VnodeClock>,
+    /// The live entries that the trial read under that clock. The leader must not have lost any.
+    pub entries: Vec<LiveEntry>,
 }
 
 /// The deltas of one transaction, which a replica applies atomically.

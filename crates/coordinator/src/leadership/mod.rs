@@ -13,5 +13,5 @@ mod tests;
 
 pub use history::{History, dots_of_nodes};
 pub use lease::{LEASE_MS, Lease};
-pub use message::{Basis, ForwardedTransaction, GroupWrite, Probe};
+pub use message::{Basis, ForwardedTransaction, GroupWrite, Probe, ProbeReply};
 pub use probe::ProbeRound;

@@ -1,10 +1,8 @@
 //! Collects the vnode clocks of as many replicas as a read would ask.
 
-use std::sync::Arc;
-
-use meridian_crdt::VnodeClock;
 use meridian_types::{ConsistencyLevel, Epoch, NodeId};
 
+use super::ProbeReply;
 use crate::failure::{Failure, Refusals};
 use crate::message::{ReadKind, Refusal};
 use crate::plan::ReadPlan;
@@ -18,7 +16,7 @@ pub struct ProbeRound {
     replicas: ReadSet,
     /// Requests that the caller has not taken yet. Their kind is ignored.
     asks: Asks,
-    clocks: Vec<(NodeId, Arc<VnodeClock>)>,
+    replies: Vec<(NodeId, ProbeReply)>,
     refusals: Refusals,
     is_contested: bool,
     /// A replica whose answer is awaited even if the others are enough for the level.
@@ -37,12 +35,12 @@ impl ProbeRound {
                 asks.push((replica.node, ReadKind::Data));
             }
         }
-        let (clocks, refusals) = (Vec::new(), Refusals::default());
+        let (replies, refusals) = (Vec::new(), Refusals::default());
         Self {
             level: plan.level,
             replicas,
             asks,
-            clocks,
+            replies,
             refusals,
             is_contested: false,
             wanted: None,
@@ -60,10 +58,10 @@ impl ProbeRound {
         Some((node, self.replicas.epoch_for(node)))
     }
 
-    /// Records a replica's clock.
-    pub fn answered(&mut self, from: NodeId, clock: Arc<VnodeClock>) {
+    /// Records a replica's answer.
+    pub fn answered(&mut self, from: NodeId, reply: ProbeReply) {
         if self.replicas.asked_for(from).is_some_and(|kind| self.replicas.answered(from, kind)) {
-            self.clocks.push((from, clock));
+            self.replies.push((from, reply));
         }
     }
 
@@ -105,13 +103,13 @@ impl ProbeRound {
         self.is_contested
     }
 
-    /// The clocks, by replica.
+    /// The answers, by replica.
     ///
     /// # Errors
     /// Too few replicas answered for the level.
-    pub fn finish(mut self) -> Result<Vec<(NodeId, Arc<VnodeClock>)>, Box<Failure>> {
+    pub fn finish(mut self) -> Result<Vec<(NodeId, ProbeReply)>, Box<Failure>> {
         if self.replicas.tally.verdict() == Verdict::Met {
-            return Ok(self.clocks);
+            return Ok(self.replies);
         }
         let (level, cause) = (self.level, self.refusals.take_cause());
         Err(Box::new(Failure { level, write: false, cause, tally: self.replicas.tally }))

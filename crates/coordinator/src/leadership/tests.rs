@@ -1,5 +1,3 @@
-use std::sync::Arc;
-
 use meridian_crdt::{Actor, Dot, DotSet, VnodeClock};
 use meridian_types::{ConsistencyLevel, Incarnation, Millis, NodeId};
 use proptest::prelude::*;
@@ -168,11 +166,11 @@ fn a_round_replaces_a_replica_whose_lease_another_node_holds() {
     let mut round = ProbeRound::start(&plan.unwrap(), |_| false);
     let asked: Vec<_> = std::iter::from_fn(|| round.next_request()).map(|it| it.0).collect();
     assert_eq!(asked.len(), 2);
-    round.answered(asked[0], Arc::default());
+    round.answered(asked[0], ProbeReply::default());
     round.failed(asked[1], Some(Refusal::Leased));
     let (spare, _) = round.next_request().unwrap();
     let mut failing = round.clone();
-    round.answered(spare, Arc::default());
+    round.answered(spare, ProbeReply::default());
     assert_eq!(round.finish().unwrap().len(), 2);
     failing.failed(spare, None);
     assert!(!failing.is_pending() && failing.is_contested() && failing.finish().is_err());

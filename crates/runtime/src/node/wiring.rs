@@ -159,8 +159,8 @@ impl Subsystems {
             layout_chain);
         let led_vnodes = build!(LedVnodes: env store cluster);
         let prober = build!(Prober: env store cluster rpc replica read_coordinator);
-        let follower = build!(Follower: env store rpc load replica replica_server catch_up
-            led_vnodes);
+        let follower = build!(Follower: env store cluster rpc load replica evaluator replica_server
+            catch_up led_vnodes);
         let leadership = build!(Leadership: env cluster load replica catch_up layout_chain
             write_coordinator read_coordinator led_vnodes prober);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up

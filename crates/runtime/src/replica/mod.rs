@@ -26,7 +26,7 @@ use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use wal_flusher::WalFlusher;
 
-pub(crate) use evaluate::{Attempt, Evaluated, Evaluator, Hold, LocalRead};
+pub(crate) use evaluate::{Attempt, Evaluated, Evaluator, Hold, LocalRead, trial_of};
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
 

@@ -2,8 +2,11 @@
 
 use meridian_coordinator::message::ReplicaRequest;
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Kind, Operation, Part, Subkey};
-use meridian_service::{Change, CreateTable, KeyOutcome, KeyPart, ReadKey, Scan, Shows, Step};
+use meridian_crdt::typed::{Element, Kind, Operation, Part, Subkey};
+use meridian_service::{
+    Change, ChangeOutcome, Condition, CreateTable, KeyOutcome, KeyPart, ReadKey, Scan, Shows, Step,
+    Touch,
+};
 use meridian_types::ConsistencyLevel::{All, One, Quorum};
 use meridian_types::{ConflictPolicy, RowName};
 
@@ -259,5 +262,117 @@ fn a_rebuilt_replica_does_not_outvote_the_intact_one() {
             assert_eq!(rows.get(3, key), 1, "{policy:?} {key}");
             assert_eq!(rows.stored(key.as_bytes()), [1; 3], "{policy:?} {key}");
         }
+    }
+}
+
+#[test]
+fn a_context_from_the_damaged_replica_alone_does_not_replace_the_lost_value() {
+    let rows = Rows::new(ConflictPolicy::Siblings);
+    rows.put("key", Expiry::Never);
+    rows.lose(1, b"key");
+    for round in 0..40 {
+        let get = Get { table: name(), key: "key".into(), consistency: One, with_context: true };
+        let Outcome::Got(got) = rows.ask(1, Request::Get(get)) else { panic!("not a get") };
+        rows.write("key", &round.to_string(), One, got.context.filter(|_| got.values.len() < 2));
+        // The key's dots are not consecutive.
+        rows.write("{key}other", "other", One, None);
+    }
+    rows.0.world.pass(5_000);
+    assert!(rows.values(2, "key").contains(&"value".into()));
+    rows.0.world.pass(5_000);
+    assert!(rows.values(1, "key").contains(&"value".into()));
+}
+
+#[test]
+fn writes_at_one_replace_what_they_read_and_keep_the_row_small() {
+    let rows = Rows::new(ConflictPolicy::Siblings);
+    let mut sizes = Vec::new();
+    for round in 0..60 {
+        let get = Get { table: name(), key: "key".into(), consistency: One, with_context: true };
+        let Outcome::Got(got) = rows.ask(1, Request::Get(get)) else { panic!("not a get") };
+        sizes.push(got.context.as_ref().unwrap().len());
+        rows.write("key", &round.to_string(), One, got.context);
+        rows.write("{key}other", "other", One, None);
+        // The other replicas get the first write, and then only a pull.
+        drop_replica_writes(&rows);
+    }
+    rows.0.world.pass(60_000);
+    assert_eq!(rows.stored(b"key"), [1; 3]);
+    assert_eq!(rows.values(3, "key"), ["59"]);
+    assert!(sizes[30..].iter().max() <= sizes[..30].iter().max(), "{sizes:?}");
+}
+
+impl Rows {
+    fn values(&self, node: u32, key: &'static str) -> Vec<Bytes> {
+        let get = Get { table: name(), key: key.into(), consistency: Quorum, with_context: false };
+        let Outcome::Got(got) = self.ask(node, Request::Get(get)) else { panic!("not a get") };
+        got.values.into_iter().map(|value| value.value).collect()
+    }
+
+    fn change(&self, key: &'static str, operation: Operation) -> ChangeOutcome {
+        let Request::Change(change) = add(key, &[]) else { unreachable!() };
+        let (steps, shows) = (vec![Step::new(operation)], Shows::After);
+        let change = Change { steps, shows, consistency: Quorum, ..change };
+        let Outcome::Changed(done) = self.ask(1, Request::Change(change)) else { panic!() };
+        self.0.world.pass(100);
+        done
+    }
+}
+
+fn row_of(key: &str, kind: Kind, member: &'static str) -> Bytes {
+    let subkey = Subkey { field: None, part: Part::Row(kind, member.into()) };
+    RowName::join(key.as_bytes(), &subkey.to_bytes())
+}
+
+#[test]
+fn a_command_is_not_evaluated_on_a_lost_row() {
+    let rows = Rows::new(ConflictPolicy::Typed);
+    // One of the three replicas leads these keys.
+    for (node, counter, set) in [(1, "{k}a", "{k}x"), (2, "{k}b", "{k}y"), (3, "{k}c", "{k}z")] {
+        rows.change(counter, Operation::Add(100));
+        rows.lose(node, &row_of(counter, Kind::Value, ""));
+        for sum in ["101", "102"] {
+            let done = rows.change(counter, Operation::Add(1));
+            assert_eq!(done.steps[0].element, Some(Element::Value(sum.into())), "node {node}");
+        }
+        rows.change(set, Operation::Insert("member".into()));
+        rows.lose(node, &row_of(set, Kind::Set, "member"));
+        let removed = rows.change(set, Operation::Remove("member".into()));
+        assert!(removed.steps[0].changed, "node {node}");
+    }
+}
+
+#[test]
+fn a_condition_is_not_evaluated_on_a_lost_row() {
+    for policy in [ConflictPolicy::Siblings, ConflictPolicy::Lww] {
+        let rows = Rows::new(policy);
+        for (node, key) in [(1, "{k}a"), (2, "{k}b"), (3, "{k}c")] {
+            rows.put(key, Expiry::Never);
+            rows.lose(node, key.as_bytes());
+            let Request::Put(put) = put(key, "second", Quorum) else { unreachable!() };
+            let put = Put { table: name(), condition: Some(Condition::Absent), ..put };
+            let Outcome::Put(done) = rows.ask(1, Request::Put(put)) else { panic!("not a put") };
+            assert!(!done.applied, "{policy:?} at node {node}");
+            rows.0.world.pass(5_000);
+            assert_eq!(rows.values(node, key), ["value"]);
+        }
+    }
+}
+
+#[test]
+fn a_lost_row_that_outlived_its_first_deadline_is_read_and_restored() {
+    let rows = Rows::new(ConflictPolicy::Typed);
+    let after = |millis| Expiry::At(rows.0.world.wall().plus(millis));
+    rows.put("key", after(2_000));
+    let renew =
+        Touch { table: name(), key: "key".into(), expiry: after(900_000), consistency: All };
+    rows.ask(1, Request::Touch(renew));
+    rows.0.world.pass(10_000);
+    let row = row_of("key", Kind::Value, "");
+    for node in 1..=3 {
+        rows.lose(node, &row);
+        assert_eq!(rows.get(node, "key"), 1, "node {node}");
+        rows.0.world.pass(5_000);
+        assert_eq!(rows.stored(&row), [1; 3], "node {node}");
     }
 }

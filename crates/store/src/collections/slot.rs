@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::typed::Mask;
-use meridian_crdt::{Delta, Dot, DotSet, Row, VnodeClock};
+use meridian_crdt::{Delta, Dot, DotSet, LiveEntry, Row, VnodeClock};
 use meridian_lsm::{Commit, Snapshot};
 use meridian_types::{Epoch, Hlc, Limits, Millis, RowKey, TableId, Token, VnodeId, WriteId};
 use parking_lot::MutexGuard;
@@ -158,6 +158,23 @@ impl SlotTransaction<'_> {
 
     pub(super) fn snapshot(&self) -> &Snapshot {
         self.snapshot.get_or_init(|| self.store.db.snapshot())
+    }
+
+    /// Adds the entries of a stored row that no replica may have collected, unless they are masked.
+    ///
+    /// # Errors
+    /// The key's head row cannot be read.
+    pub fn list_live(
+        &self,
+        (key, subkey, row): (&SlotKey, &[u8], &Row),
+        live: &mut Vec<LiveEntry>,
+    ) -> Result<(), StoreError> {
+        let (stored, now) = (key.stored(subkey), self.now.max(self.store.stamps.last().millis()));
+        let cut = self.table.live_cut((&stored, row), now, || self.snapshot().clone())?;
+        let position = self.table.position(&Bytes::copy_from_slice(&stored));
+        let position = position.map_err(|it| self.table.corrupt(&stored, None, it.to_string()))?;
+        live.extend(LiveEntry::of(&position.key, row, cut));
+        Ok(())
     }
 
     /// The dots that other replicas wrote to an expired key after it had expired.

@@ -185,7 +185,7 @@ impl Store {
 
 impl Inner {
     /// The clock and the snapshot of a moment, where the clock can be believed.
-    fn proven_moment(
+    pub(super) fn proven_moment(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
@@ -256,7 +256,8 @@ impl Digesting<'_> {
             let size = key.len() + value.len();
             cleared.go_to(table, &key, snapshot)?;
             let row = cleared.left_of(table.decode(&key, Some(value))?);
-            self.add(table, &key, &row)?;
+            let cut = table.live_cut((&key, &row), part.cut, || snapshot.clone())?;
+            self.add(table, &key, row.live_digest(cut))?;
             self.all.rows += 1;
             self.all.bytes += size;
             let is_long = self.all.rows >= VERIFIED_ROWS * factor
@@ -270,8 +271,13 @@ impl Digesting<'_> {
         Ok(false)
     }
 
-    fn add(&mut self, table: &Table, stored_key: &Bytes, row: &Row) -> Result<(), StoreError> {
-        let Some(digest) = row.live_digest(self.part.cut) else { return Ok(()) };
+    fn add(
+        &mut self,
+        table: &Table,
+        stored_key: &Bytes,
+        live: Option<u128>,
+    ) -> Result<(), StoreError> {
+        let Some(digest) = live else { return Ok(()) };
         self.digest.add(table.def.id.0, stored_key, digest);
         if self.part.listed {
             let position = table

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use meridian_coordinator::leadership::{Basis, ForwardedTransaction, GroupWrite, Probe};
+use meridian_coordinator::leadership::{
+    Basis, ForwardedTransaction, GroupWrite, Probe, ProbeReply,
+};
+use meridian_crdt::LiveEntry;
 use meridian_service::{
     KeyVersion, Outcome, Program, Request, RequestError, Results, Transaction, TransactionOutcome,
 };
-use meridian_types::{ConsistencyLevel, Epoch, Hlc, KeyspaceId, VnodeId};
+use meridian_types::{ConsistencyLevel, Epoch, Hlc, KeyspaceId, TableId, VnodeId};
 
 use super::WireFault;
 use super::parts::{clock, context, delta, required};
@@ -25,6 +28,8 @@ impl From<&Probe> for v1::Probe {
             epoch: probe.epoch.0,
             leads: probe.leads,
             needs: probe.needs.as_ref().map(|needs| needs.to_bytes().into()),
+            trial: probe.trial.as_ref().map(|(_, transaction)| (&**transaction).into()),
+            table: probe.trial.as_ref().map_or(0, |(table, _)| table.0),
         }
     }
 }
@@ -40,7 +45,35 @@ impl TryFrom<v1::Probe> for Probe {
             epoch: Epoch(probe.epoch),
             leads: probe.leads,
             needs: probe.needs.as_deref().map(context).transpose()?,
+            trial: match probe.trial {
+                Some(trial) => Some((TableId(probe.table), Arc::new(trial.try_into()?))),
+                None => None,
+            },
         })
+    }
+}
+
+impl From<&ProbeReply> for v1::ProbeReply {
+    fn from(reply: &ProbeReply) -> Self {
+        let entries = reply.entries.iter().map(|entry| v1::probe_reply::LiveEntry {
+            row: entry.row.clone(),
+            dot: Some(entry.dot.into()),
+            stamp: entry.stamp.0,
+        });
+        Self { clock: reply.clock.to_bytes().into(), entries: entries.collect() }
+    }
+}
+
+impl TryFrom<v1::ProbeReply> for ProbeReply {
+    type Error = WireFault;
+
+    fn try_from(reply: v1::ProbeReply) -> Result<Self, WireFault> {
+        let entries = reply.entries.into_iter().map(|entry| {
+            let dot = required(entry.dot, "dot of a live entry")?;
+            Ok(LiveEntry { row: entry.row, dot, stamp: Hlc(entry.stamp) })
+        });
+        let entries = entries.collect::<Result<_, WireFault>>()?;
+        Ok(Self { clock: Arc::new(clock(&reply.clock)?), entries })
     }
 }
 
@@ -246,9 +279,13 @@ mod tests {
     fn probes_groups_and_their_replies_round_trip() {
         let (keyspace, vnode, epoch) = (KeyspaceId(1), VnodeId(2), Epoch(3));
         let needs = Some(a_clock().to_context());
-        let probe = Probe { keyspace, vnode, class: ReadClass::One, epoch, leads: true, needs };
+        let (name, program) = ("a.b".parse().unwrap(), Program::Commands(KEY));
+        let transaction = Transaction::new(name, vec![KEY], program, ConsistencyLevel::Quorum);
+        let (class, trial) = (ReadClass::One, Some((TableId(4), Arc::new(transaction))));
+        let probe = Probe { keyspace, vnode, class, epoch, leads: true, needs, trial };
         round_trip(PeerBody::Request(ReplicaRequest::Probe(probe)));
-        round_trip(PeerBody::Reply(ReplicaReply::Probed(a_clock())));
+        let entries = vec![LiveEntry { row: KEY, dot: DOT, stamp: Hlc(4) }];
+        round_trip(PeerBody::Reply(ReplicaReply::Probed(ProbeReply { clock: a_clock(), entries })));
         for refusal in [Refusal::Leased, Refusal::Superseded] {
             round_trip(PeerBody::Reply(ReplicaReply::Refused(refusal)));
         }

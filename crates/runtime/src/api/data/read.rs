@@ -6,7 +6,7 @@ use bytes::Bytes;
 use meridian_coordinator::GetDone;
 use meridian_service::{CallContext, Get, GetOutcome, RequestError};
 use meridian_store::Store;
-use meridian_types::ConsistencyLevel;
+use meridian_types::{ConflictPolicy, ConsistencyLevel, ReadClass};
 
 use super::resolve::Resolver;
 use super::rows::RowReader;
@@ -106,7 +106,11 @@ impl Reads {
         let GetDone { row, reader, .. } = &done;
         // The context covers all siblings, also where one value is shown: a put with it replaces them.
         let context = reader.as_ref().filter(|_| with_context);
-        let context = context.map(|context| self.resolver.seal(&table, &key, context));
+        // No other replica has confirmed what a single one lacks, so its clock must not cover that.
+        let is_unconfirmed = ReadClass::of(consistency) == ReadClass::One
+            && table.def.options.policy == ConflictPolicy::Siblings;
+        let lineage = context.filter(|_| is_unconfirmed).and_then(|seen| row.lineage(seen));
+        let context = lineage.as_ref().or(context).map(|it| self.resolver.seal(&table, &key, it));
         let values = match shown {
             Shown::Merged => self.row_reader.shown_values(&table, row).await?,
             Shown::Stored => self.resolver.visible_values(row),

@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use meridian_coordinator::leadership::{Basis, GroupWrite, Probe};
+use meridian_coordinator::leadership::{Basis, GroupWrite, Probe, ProbeReply};
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_crdt::{Context, Delta, Dot, VnodeClock};
 use meridian_store::{Applied, Commit, Store, StoreError};
 use meridian_types::{KeyspaceId, NodeId, RowKey, VnodeId};
 
 use super::vnodes::LedVnodes;
+use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::Load;
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
-use crate::replica::{Replica, ReplicaServer};
+use crate::replica::{Evaluator, Replica, ReplicaServer};
 
 /// Whether this replica's acknowledgement of an applied group counts.
 enum Verdict {
@@ -27,9 +28,11 @@ enum Verdict {
 pub(crate) struct Follower {
     env: Arc<Env>,
     store: Store,
+    cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     load: Arc<Load>,
     replica: Arc<Replica>,
+    evaluator: Arc<Evaluator>,
     replica_server: Arc<ReplicaServer>,
     catch_up: Arc<CatchUp>,
     vnodes: Arc<LedVnodes>,
@@ -40,19 +43,32 @@ impl Follower {
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
+        cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         load: Arc<Load>,
         replica: Arc<Replica>,
+        evaluator: Arc<Evaluator>,
         replica_server: Arc<ReplicaServer>,
         catch_up: Arc<CatchUp>,
         vnodes: Arc<LedVnodes>,
     ) -> Self {
-        Self { env, store, rpc, load, replica, replica_server, catch_up, vnodes }
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            load,
+            replica,
+            evaluator,
+            replica_server,
+            catch_up,
+            vnodes,
+        }
     }
 
     /// Answers with this replica's clock, once a crash can no longer take any of it back.
     pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, probe: Probe) {
-        let Probe { keyspace, vnode, class, epoch, leads, needs } = probe;
+        let Probe { keyspace, vnode, class, epoch, leads, needs, trial } = probe;
         let answer = move |this: &Arc<Self>| {
             let (me, now) = (this.env.id(), this.env.now());
             let admitted = this.replica.check_read(keyspace, vnode, epoch, class).and_then(|()| {
@@ -62,11 +78,20 @@ impl Follower {
                     if leads && !led.lease.request(caller.node, me, now) {
                         return Err(Refusal::Leased);
                     }
-                    this.store.clock_with_commit(keyspace, vnode).ok_or(Refusal::Rebuilding)
+                    let tried = trial.and_then(|(id, trial)| {
+                        let table = this.cluster.table(&trial.table).ok()?;
+                        let is_here =
+                            trial.keys.first().map(|it| this.store.vnode_of(it)) == Some(vnode);
+                        (is_here && table.def.id == id)
+                            .then(|| this.evaluator.try_out(&table, &trial))?
+                    });
+                    let (clock, commit) =
+                        this.store.clock_with_commit(keyspace, vnode).ok_or(Refusal::Rebuilding)?;
+                    Ok((tried.unwrap_or(ProbeReply { clock, entries: Vec::new() }), commit))
                 })
             });
             let (reply, commit) = match admitted {
-                Ok((clock, commit)) => (ReplicaReply::Probed(clock), commit),
+                Ok((reply, commit)) => (ReplicaReply::Probed(reply), commit),
                 Err(refusal) => (ReplicaReply::Refused(refusal), Commit::default()),
             };
             this.replica_server.answer_when_committed(caller, reply, &commit);

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use meridian_coordinator::leadership::{Basis, LEASE_MS, Probe, ProbeRound};
+use meridian_coordinator::leadership::{Basis, LEASE_MS, Probe, ProbeReply, ProbeRound};
 use meridian_coordinator::{WritePlan, leaders};
 use meridian_crdt::{Context, Dot, VnodeClock};
-use meridian_service::{Effect, RequestError};
+use meridian_service::{Effect, RequestError, Transaction};
 use meridian_store::Commit;
 use meridian_types::{
     ConsistencyLevel, Epoch, KeyspaceId, Millis, NodeId, ReadClass, RowKey, VnodeId,
@@ -19,7 +19,7 @@ use crate::env::{Env, millis};
 use crate::load::{Budget, Load};
 use crate::paxos::LayoutChain;
 use crate::repair::CatchUp;
-use crate::replica::Replica;
+use crate::replica::{Replica, trial_of};
 
 /// The shortest pause before a round is repeated, in milliseconds. A random part of up to three
 /// times as much is added, so that two candidates do not keep colliding.
@@ -125,7 +125,8 @@ impl Leadership {
     }
 
     /// Catches up with the replicas that a read at `read_at` would ask. With `leads`, a quorum
-    /// level also takes their leases. An error has changed nothing.
+    /// level also takes their leases. This replica refuses to lead if it has lost a row that
+    /// `transaction` reads. An error has changed nothing.
     pub(crate) async fn prepare(
         &self,
         budget: &Budget,
@@ -133,6 +134,7 @@ impl Leadership {
         vnode: VnodeId,
         (level, read_at): (ConsistencyLevel, ConsistencyLevel),
         leads: bool,
+        transaction: Option<&Transaction>,
     ) -> Result<LeaderPermit, RequestError> {
         let (me, dc, topology) = (self.env.id(), self.env.dc(), self.cluster.topology());
         let (replicas, alive) =
@@ -149,12 +151,14 @@ impl Leadership {
         }
         self.check_intact(table, vnode, read_at)?;
         let leads = leads && is_ordered(level);
+        let (class, trial) =
+            (ReadClass::of(read_at), transaction.and_then(|it| trial_of(table, it)));
+        let probe = Probe { keyspace: place.0, vnode, class, epoch, leads, needs: None, trial };
         let mut valid_ms = LEASE_MS;
         loop {
             let started = self.env.now();
             self.load.check_time(&budget.left(started), level)?;
-            let round =
-                self.try_prepare(budget, table, &mut permit, read_at, leads.then_some(valid_ms));
+            let round = self.try_prepare(budget, table, &mut permit, (&probe, read_at), valid_ms);
             if !Box::pin(round).await? {
                 self.back_off().await;
             } else if permit.lease.is_none_or(|(_, until)| self.env.now() < until) {
@@ -265,24 +269,25 @@ impl Leadership {
         let mut round =
             ProbeRound::start(&self.read_coordinator.plan_read(table, vnode, level)?, |_| false);
         let (class, needs) = (ReadClass::of(level), Some(needs));
-        let probe = Probe { keyspace, vnode, class, epoch: permit.epoch, leads: false, needs };
+        let probe =
+            Probe { keyspace, vnode, class, epoch: permit.epoch, leads: false, needs, trial: None };
         Box::pin(self.prober.run(&budget.left(self.env.now()), &mut round, &probe)).await;
         self.finish(table, vnode, round).map(drop)
     }
 
     /// One round and the pulls that it calls for. Returns `false` if another attempt may succeed.
-    /// With `lease_ms`, the round takes the leases and the permit is valid for that long.
+    /// If the probe takes the leases, the permit is valid for `lease_ms`.
     async fn try_prepare(
         &self,
         budget: &Budget,
         table: &TableRef,
         permit: &mut LeaderPermit,
-        read_at: ConsistencyLevel,
-        lease_ms: Option<u64>,
+        (probe, read_at): (&Probe, ConsistencyLevel),
+        lease_ms: u64,
     ) -> Result<bool, RequestError> {
         let ((keyspace, vnode), me, started) = (permit.vnode, self.env.id(), self.env.now());
-        let (leads, mut takes_over, mut predecessor) = (lease_ms.is_some(), false, None);
-        let term = leads.then(|| {
+        let (mut takes_over, mut predecessor) = (false, None);
+        let term = probe.leads.then(|| {
             self.vnodes.with(permit.vnode, |led| {
                 takes_over = !led.lease.is_held_by(me, started);
                 led.lease.request(me, me, started);
@@ -295,21 +300,19 @@ impl Leadership {
         let also = |node| predecessor == Some(node) || takes_over && self.cluster.is_near(node);
         let mut round = ProbeRound::start(&plan, also);
         round.wait_for(predecessor);
-        let class = ReadClass::of(read_at);
-        let probe = Probe { keyspace, vnode, class, epoch: permit.epoch, leads, needs: None };
         let call = budget.left(started);
-        self.prober.run(&call, &mut round, &probe).await;
+        self.prober.run(&call, &mut round, probe).await;
         let is_contested = round.is_contested();
-        let mut clocks = match self.finish(table, vnode, round) {
+        let mut replies = match self.finish(table, vnode, round) {
             Err(_) if is_contested => return Ok(false),
-            clocks => clocks?,
+            replies => replies?,
         };
-        clocks.retain(|(node, _)| *node != me);
-        if predecessor.is_some_and(|predecessor| clocks.iter().all(|it| it.0 != predecessor)) {
+        replies.retain(|(node, _)| *node != me);
+        if predecessor.is_some_and(|predecessor| replies.iter().all(|it| it.0 != predecessor)) {
             return Ok(false);
         }
         let deadline = started.plus(millis(call.timeout));
-        for (node, clock) in &clocks {
+        for (node, ProbeReply { clock, .. }) in &replies {
             if !self.catch_up.reach(keyspace, vnode, &writes_of(clock), *node, deadline).await {
                 return Ok(false);
             }
@@ -317,8 +320,11 @@ impl Leadership {
         if let Some(term) = predecessor.and(term) {
             self.vnodes.with(permit.vnode, |led| led.lease.handed_over(term));
         }
-        permit.clocks = clocks.into_iter().map(|(_, clock)| clock).collect();
-        permit.lease = term.zip(lease_ms.map(|valid| started.plus(valid)));
+        if replies.iter().any(|(_, reply)| self.prober.finds_loss(probe, reply)) {
+            return Err(self.refusal(permit.plan.level, "lacks a row that another replica has"));
+        }
+        permit.clocks = replies.into_iter().map(|(_, reply)| reply.clock).collect();
+        permit.lease = term.map(|term| (term, started.plus(lease_ms)));
         Ok(true)
     }
 
@@ -327,7 +333,7 @@ impl Leadership {
         table: &TableRef,
         vnode: VnodeId,
         round: ProbeRound,
-    ) -> Result<Vec<(NodeId, Arc<VnodeClock>)>, RequestError> {
+    ) -> Result<Vec<(NodeId, ProbeReply)>, RequestError> {
         round.finish().map_err(|failure| {
             let (keyspace, table) = (table.keyspace.def.id, table.def.id);
             let row = RowKey { keyspace, table, vnode, key: bytes::Bytes::new() };
@@ -351,11 +357,14 @@ impl Leadership {
         if is_intact(&self.env.id()) || !replicas.in_dc(self.env.dc()).iter().any(is_intact) {
             return Ok(());
         }
-        let why = format!(
-            "{} is rebuilding the vnode; the request had no effect",
-            self.cluster.name_of(self.env.id())
-        );
-        Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
+        Err(self.refusal(level, "is rebuilding the vnode"))
+    }
+
+    /// The error that sends the coordinator to the next replica.
+    fn refusal(&self, level: ConsistencyLevel, reason: &str) -> RequestError {
+        let name = self.cluster.name_of(self.env.id());
+        let why = format!("{name} {reason}; the request had no effect");
+        RequestError::Failed { level, acks: Vec::new(), why, write: false }
     }
 }
 

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::leadership::{Probe, ProbeRound};
+use meridian_coordinator::leadership::{Probe, ProbeReply, ProbeRound};
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
-use meridian_crdt::VnodeClock;
 use meridian_service::CallContext;
 use meridian_store::Store;
 use meridian_transport::Class;
@@ -19,8 +18,8 @@ use crate::env::{Env, millis};
 use crate::net::Rpc;
 use crate::replica::Replica;
 
-/// A replica's clock, its refusal, or `Err(None)` if it did not answer.
-type Answer = Result<Arc<VnodeClock>, Option<Refusal>>;
+/// A replica's reply, its refusal, or `Err(None)` if it did not answer.
+type Answer = Result<ProbeReply, Option<Refusal>>;
 
 /// Asks replicas for their vnode clocks.
 pub(crate) struct Prober {
@@ -79,16 +78,29 @@ impl Prober {
         }
     }
 
+    /// Whether this replica has lost an entry that another one's trial read. Such rows are queued
+    /// for verification.
+    pub(super) fn finds_loss(&self, probe: &Probe, reply: &ProbeReply) -> bool {
+        let Some((table, _)) = probe.trial.as_ref().filter(|_| !reply.entries.is_empty()) else {
+            return false;
+        };
+        let place = (probe.keyspace, *table, probe.vnode);
+        // The evaluation reports a row that cannot be read.
+        let lost = self.store.lost_rows(place, &reply.entries, &reply.clock).unwrap_or_default();
+        lost.iter().for_each(|row| self.store.suspect_loss(row));
+        !lost.is_empty()
+    }
+
     fn answer_here(&self, probe: &Probe) -> Answer {
         self.replica.check_read(probe.keyspace, probe.vnode, probe.epoch, probe.class)?;
-        Ok(self.store.clock(probe.keyspace, probe.vnode))
+        Ok(ProbeReply { clock: self.store.clock(probe.keyspace, probe.vnode), entries: Vec::new() })
     }
 
     async fn ask(&self, call: &CallContext, node: NodeId, probe: Probe) -> Answer {
         let body = PeerBody::Request(ReplicaRequest::Probe(probe));
         match self.rpc.ask(node, Class::Foreground, Some(call.id), body, millis(call.timeout)).await
         {
-            Ok(PeerBody::Reply(ReplicaReply::Probed(clock))) => Ok(clock),
+            Ok(PeerBody::Reply(ReplicaReply::Probed(reply))) => Ok(reply),
             Ok(PeerBody::Reply(ReplicaReply::Refused(refusal))) => Err(Some(refusal)),
             Ok(_) | Err(_) => Err(None),
         }
@@ -97,7 +109,7 @@ impl Prober {
 
 fn record(round: &mut ProbeRound, node: NodeId, answer: Answer) {
     match answer {
-        Ok(clock) => round.answered(node, clock),
+        Ok(reply) => round.answered(node, reply),
         Err(refusal) => round.failed(node, refusal),
     }
 }

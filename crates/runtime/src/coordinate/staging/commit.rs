@@ -101,7 +101,8 @@ impl Stager {
                 return (Some(permit), stored);
             }
             let levels = (part.level, part.level);
-            match self.leadership.prepare(budget, &part.table, part.vnode, levels, true).await {
+            match self.leadership.prepare(budget, &part.table, part.vnode, levels, true, None).await
+            {
                 Ok(next) => permit = next,
                 Err(_) => return (None, store()),
             }

@@ -244,8 +244,9 @@ impl Stager {
         let mut preparations = 0;
         loop {
             self.load.check_time(&budget.left(self.env.now()), level)?;
-            let levels = (level, request.read_at);
-            let permit = self.leadership.prepare(budget, table, *vnode, levels, true).await?;
+            let (levels, checked) = ((level, request.read_at), Some(&request.transaction));
+            let permit =
+                self.leadership.prepare(budget, table, *vnode, levels, true, checked).await?;
             if let Some(seen) = &request.seen {
                 self.replica.require_seen((table.keyspace.def.id, *vnode), seen, level).await?;
             }

@@ -135,10 +135,11 @@ impl Verifier {
         let (catalog, now) = (self.store.catalog(), self.env.wall());
         let is_disputed = |PulledRow { table, key, row }: PulledRow| {
             let in_gap = |entry: &&Entry| self.gaps.contains(place, entry.dot);
-            let mut missing = row.live(now).filter(in_gap).peekable();
+            let name = RowKey { keyspace, table, vnode, key };
+            let cut = self.store.live_cut(&name, &row, now);
+            let mut missing = row.live(cut).filter(in_gap).peekable();
             missing.peek()?;
             let policy = catalog.tables().find(|def| def.id == table)?.options.policy;
-            let name = RowKey { keyspace, table, vnode, key };
             let own = self.store.read(&name).ok()?;
             let holder = Coverage { clock: Some(&page.clock), context: row.context() };
             let is_unexplained = |entry: &Entry| {

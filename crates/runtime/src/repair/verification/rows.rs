@@ -9,7 +9,7 @@ use futures::future::join_all;
 use meridian_crdt::RowVersion;
 use meridian_repair::message::{PulledRow, RepairReply, RepairRequest};
 use meridian_repair::verify::{Held, PutBack, Verdict, judge, put_back_with_abstention};
-use meridian_types::{KeyspaceId, Millis, NodeId, TableId, VnodeId};
+use meridian_types::{KeyspaceId, Millis, NodeId, RowKey, TableId, VnodeId};
 
 use super::Verifier;
 use super::part::CUT_AHEAD_MS;
@@ -89,10 +89,10 @@ impl Verifier {
         suspects: &Suspects,
         rows: &[Name],
     ) -> Vec<(Verdict, Vec<Held>)> {
-        let cut = suspects.cut;
-        let first = self.inspect(suspects, rows).await;
-        let mut judged: Vec<(Verdict, Vec<Held>)> =
-            first.into_iter().map(|held| (judge(&held, &held, cut), held)).collect();
+        let first = self.inspect(suspects, rows).await.into_iter().zip(rows);
+        let mut judged: Vec<(Verdict, Vec<Held>)> = first
+            .map(|(held, name)| (judge(&held, &held, self.cut_of(suspects, name, &held)), held))
+            .collect();
         for pause in PAUSES_MS {
             let open = judged.iter().enumerate().filter(|(_, (it, _))| *it == Verdict::Open);
             let open: Vec<usize> = open.map(|(at, _)| at).collect();
@@ -103,10 +103,19 @@ impl Verifier {
             let names: Vec<Name> = open.iter().map(|&at| rows[at].clone()).collect();
             let later = self.inspect(suspects, &names).await;
             for (at, later) in open.into_iter().zip(later) {
+                let cut = self.cut_of(suspects, &rows[at], &later);
                 judged[at] = (judge(&judged[at].1, &later, cut), later);
             }
         }
         judged
+    }
+
+    /// The time at which a row's entries must be live to be compared.
+    fn cut_of(&self, suspects: &Suspects, (table, key): &Name, held: &[Held]) -> Millis {
+        let (keyspace, vnode) = suspects.place;
+        let name = RowKey { keyspace, table: *table, vnode, key: key.clone() };
+        let cuts = held.iter().map(|(_, it)| self.store.live_cut(&name, &it.row, suspects.cut));
+        cuts.min().unwrap_or(suspects.cut)
     }
 
     /// Reads some rows from all replicas, in replica order.
@@ -157,8 +166,8 @@ impl Verifier {
         let (keyspace, vnode) = suspects.place;
         let (table, key) = name;
         let is_copied = |dot| self.gaps.contains(suspects.place, dot);
-        let abstention = (self.env.id(), is_copied);
-        for back in put_back_with_abstention(held, suspects.replicas, suspects.cut, abstention) {
+        let (abstention, cut) = ((self.env.id(), is_copied), self.cut_of(suspects, name, held));
+        for back in put_back_with_abstention(held, suspects.replicas, cut, abstention) {
             let PutBack { node, whole: row, clock } = back;
             let row = PulledRow { table: *table, key: key.clone(), row };
             let clock = meridian_crdt::VnodeClock::clone(&clock);

@@ -8,6 +8,7 @@ mod propose;
 mod retry;
 mod snapshot;
 mod stage;
+mod trial;
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ pub(crate) use self::holds::Hold;
 use self::holds::{KeyHolds, Release};
 use self::observed::Observed;
 use self::snapshot::SlotSnapshot;
+pub(crate) use self::trial::trial_of;
 use super::Replica;
 use crate::cluster::TableRef;
 use crate::env::{Env, Spawner};
@@ -204,7 +206,13 @@ impl Evaluator {
     ) -> Result<Attempt<T>, RequestError> {
         let place = (table.def.id, self.store.vnode_of(key));
         let done = self.store.with_slot(place, epoch, now, |slot| {
-            body(&mut SlotSnapshot { slot, evaluator: self, level, observed: None })
+            body(&mut SlotSnapshot {
+                slot,
+                evaluator: self,
+                level,
+                observed: None,
+                read_entries: None,
+            })
         });
         match done.map_err(|error| self.request_error(&error, level))? {
             Ok(attempt) => Ok(attempt),

@@ -13,6 +13,7 @@ use meridian_types::{ConsistencyLevel, Hlc};
 
 use super::Evaluator;
 use super::observed::Observed;
+use super::trial::ReadEntries;
 
 pub(super) struct SlotSnapshot<'a, 'lock> {
     pub(super) slot: &'a mut SlotTransaction<'lock>,
@@ -21,6 +22,8 @@ pub(super) struct SlotSnapshot<'a, 'lock> {
     pub(super) level: ConsistencyLevel,
     /// Set for a read whose answer is compared with those of other replicas.
     pub(super) observed: Option<RefCell<Observed>>,
+    /// Set for a trial.
+    pub(super) read_entries: Option<RefCell<ReadEntries>>,
 }
 
 impl SlotSnapshot<'_, '_> {
@@ -31,6 +34,13 @@ impl SlotSnapshot<'_, '_> {
     fn observe(&self, note: impl FnOnce(&mut Observed)) {
         if let Some(observed) = &self.observed {
             note(&mut observed.borrow_mut());
+        }
+    }
+
+    fn note_read(&self, key: &SlotKey, subkey: &[u8], row: &Row) {
+        self.observe(|observed| observed.add(row));
+        if let Some(entries) = &self.read_entries {
+            entries.borrow_mut().add(self.slot, (key, subkey, row));
         }
     }
 
@@ -54,7 +64,7 @@ impl Snapshot for SlotSnapshot<'_, '_> {
 
     fn row(&self, key: &SlotKey, subkey: &[u8]) -> Result<Row, RequestError> {
         let row = self.slot.row(key, subkey).map_err(|error| self.error(&error))?;
-        self.observe(|observed| observed.add(&row));
+        self.note_read(key, subkey, &row);
         Ok(row)
     }
 
@@ -64,10 +74,10 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         head: (&[u8], Mask),
         range: (Bound<&[u8]>, Option<&[u8]>),
     ) -> Rows<'a> {
-        let rows = self.slot.scan(key, head, range);
-        let rows = rows.inspect(|row| {
-            if let Ok((_, row)) = row {
-                self.observe(|observed| observed.add(row));
+        let (rows, key) = (self.slot.scan(key, head, range), key.clone());
+        let rows = rows.inspect(move |row| {
+            if let Ok((subkey, row)) = row {
+                self.note_read(&key, subkey, row);
             }
         });
         Box::new(rows.map(|row| row.map_err(|error| self.error(&error))))

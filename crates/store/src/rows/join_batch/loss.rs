@@ -74,7 +74,9 @@ impl Inner {
         if dropped.is_empty() {
             return;
         }
-        let cut = self.stamps.last().millis();
+        let now = self.stamps.last().millis();
+        let cut = place.table.live_cut((&place.key, before), now, || self.db.snapshot());
+        let cut = cut.unwrap_or(now);
         let live: DotSet = before.live(cut).map(|entry| entry.dot).collect();
         dropped.retain(|entry| live.contains(entry.dot));
         if let Some(clock) = source.clock() {

@@ -27,7 +27,6 @@ impl SerialOps {
         self.check_replica(target)?;
         let (budget, level) = (Budget::new(context, self.env.now()), target.quorum());
         let (table, vnode) = (&*target.table, target.key.row.vnode);
-        let turn = self.leadership.prepare(&budget, table, vnode, (level, level), false).await?;
         let read = ReadKey {
             table: table.def.name.clone(),
             key: target.name().clone(),
@@ -35,6 +34,11 @@ impl SerialOps {
             part: KeyPart::Members(Kind::Value, Vec::new()),
             consistency: level,
         };
+        let program = Program::Requests(vec![Request::ReadKey(read.clone())]);
+        let checked = Transaction::new(read.table.clone(), vec![read.key.clone()], program, level);
+        let levels = (level, level);
+        let turn =
+            self.leadership.prepare(&budget, table, vnode, levels, false, Some(&checked)).await?;
         let now = self.env.wall();
         let LocalRead { outcome, commit, clock, .. } =
             without_index(target, self.evaluator.read(table, &read, now, false)?)?;

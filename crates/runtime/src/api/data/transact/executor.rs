@@ -142,8 +142,9 @@ impl Executor {
             false => Some(Box::pin(self.plain.prepare(table, transaction)).await?),
         };
         loop {
+            let (levels, checked) = ((level, *read_at), Some(transaction));
             let permit =
-                self.leadership.prepare(budget, table, vnode, (level, *read_at), leads).await;
+                self.leadership.prepare(budget, table, vnode, levels, leads, checked).await;
             let permit = permit.map_err(|error| match *read_at == read_level(level) {
                 true => error,
                 false => raised_read_error(level, *read_at, error),

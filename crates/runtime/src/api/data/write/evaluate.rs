@@ -10,7 +10,7 @@ use meridian_service::{
     PutOutcome, Request, RequestError, Results, TouchOutcome, Transaction, TransactionOutcome,
 };
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WriteContext};
-use meridian_types::{ConsistencyLevel, Epoch, Millis};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass};
 use parking_lot::Mutex;
 
 use super::touch::plan_touch;
@@ -133,7 +133,8 @@ impl PlainEvaluator {
             }
             None if transaction.watched.iter().any(has_changed) => (None, None),
             None => {
-                let (outcome, write) = self.run(table, key, program, &found, now)?;
+                let (outcome, write) =
+                    self.run(table, (key, transaction.consistency), program, &found, now)?;
                 let mint = |write| {
                     let write = LocalWrite { write_id, epoch, ..write };
                     self.replica.timed(&name, |store| store.mint(&name, write, now))
@@ -177,13 +178,16 @@ impl PlainEvaluator {
     fn run(
         &self,
         table: &TableRef,
-        key: &Bytes,
+        (key, level): (&Bytes, ConsistencyLevel),
         program: &PlainProgram,
         RowVersion { row, clock }: &RowVersion,
         now: Millis,
     ) -> Result<(Option<Outcome>, Option<LocalWrite>), RequestError> {
         let mut got = GetOutcome { values: self.resolver.visible_values(row), context: None };
         let (exists, seen) = (!got.values.is_empty(), row.reader_context(clock));
+        // At ONE no probe has confirmed what this replica lacks.
+        let lineage = (ReadClass::of(level) == ReadClass::One).then(|| row.lineage(&seen));
+        let seen = lineage.flatten().unwrap_or(seen);
         match program {
             PlainProgram::Nothing => Ok((None, None)),
             PlainProgram::Get { with_context } => {

@@ -1,0 +1,87 @@
+//! Runs another replica's transaction without storing anything, to list the entries that it reads.
+//!
+//! Clocks cannot show that a replica has silently lost a row. The leading replica therefore checks
+//! these entries against its own rows before it evaluates.
+
+use std::sync::Arc;
+
+use meridian_coordinator::leadership::ProbeReply;
+use meridian_crdt::{LiveEntry, Row};
+use meridian_evaluator::Evaluation;
+use meridian_service::{Program, Request, Transaction};
+use meridian_store::{SlotKey, SlotTransaction};
+use meridian_types::TableId;
+
+use super::{Attempt, Evaluator};
+use crate::cluster::TableRef;
+
+/// The most bytes of entries that one trial lists, which is about what one group can overwrite.
+const MAX_BYTES: usize = 8 << 20;
+/// The encoded size of an entry without its row's name, at most.
+const ENTRY_BYTES: usize = 48;
+
+/// The live entries that a trial has read so far.
+#[derive(Debug, Default)]
+pub(super) struct ReadEntries {
+    entries: Vec<LiveEntry>,
+    bytes: usize,
+}
+
+impl ReadEntries {
+    pub(super) fn add(&mut self, slot: &SlotTransaction<'_>, row: (&SlotKey, &[u8], &Row)) {
+        let listed = self.entries.len();
+        // A row that cannot be read here proves nothing against the leader.
+        if row.2.entries().is_empty()
+            || self.bytes > MAX_BYTES
+            || slot.list_live(row, &mut self.entries).is_err()
+        {
+            return;
+        }
+        let added = self.entries[listed..].iter().map(|entry| ENTRY_BYTES + entry.row.len());
+        self.bytes += added.sum::<usize>();
+    }
+}
+
+/// What the other replicas must try before `transaction` is evaluated; `None` for unconditional
+/// puts, whose effect does not depend on the rows that they replace.
+pub(crate) fn trial_of(
+    table: &TableRef,
+    transaction: &Transaction,
+) -> Option<(TableId, Arc<Transaction>)> {
+    let program = match &transaction.program {
+        _ if !table.is_typed() => Program::Requests(Vec::new()),
+        Program::Requests(requests) if requests.iter().all(is_blind_put) => return None,
+        program => program.clone(),
+    };
+    let (name, keys) = (transaction.table.clone(), transaction.keys.clone());
+    Some((table.def.id, Arc::new(Transaction::new(name, keys, program, transaction.consistency))))
+}
+
+fn is_blind_put(request: &Request) -> bool {
+    matches!(request, Request::Put(put) if put.condition.is_none() && put.item.value.is_some())
+}
+
+impl Evaluator {
+    /// The entries that a transaction reads here, and the clock of that moment. A program that
+    /// stops early still yields what it has read.
+    pub(crate) fn try_out(&self, table: &TableRef, trial: &Transaction) -> Option<ProbeReply> {
+        let (key, now) = (trial.keys.first()?, self.env.wall());
+        if !table.is_typed() {
+            let read = self.store.read(&self.store.row_key(&table.def, key.clone())).ok()?;
+            let entries = LiveEntry::of(key, &read.row, now).collect();
+            return Some(ProbeReply { clock: read.clock, entries });
+        }
+        let tried = self.with_snapshot(table, (key, trial.consistency), None, now, |snapshot| {
+            snapshot.read_entries = Some(ReadEntries::default().into());
+            let (settings, interpreter) =
+                (self.settings(table, &trial.table, now), self.interpreter.read());
+            drop(
+                Evaluation::new(snapshot, settings)
+                    .run_program(&trial.program, interpreter.as_deref()),
+            );
+            let entries = snapshot.read_entries.take().unwrap_or_default().into_inner().entries;
+            Ok(Attempt::Done(ProbeReply { clock: snapshot.slot.clock().clone(), entries }))
+        });
+        if let Ok(Attempt::Done(reply)) = tried { Some(reply) } else { None }
+    }
+}
