@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use meridian_crdt::Dot;
-use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, Hlc, Millis};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, Hlc, Millis, ReadClass};
 
 use crate::history::{
     Answer, Attempt, Key, Observation, Oracle, Seen, Sure, What, Write, WriteKind,
@@ -87,6 +87,7 @@ fn sight_of_sibling(oracle: &Oracle, read: &Read, write: &Write) -> Sight {
     }
     if let Some(token) = &seen.context
         && !write.dots.iter().any(|dot| token.contains(*dot))
+        && !(ReadClass::of(read.level) == ReadClass::One && may_be_collected(oracle, read, write))
     {
         return Sight::Missed("the returned context does not cover the write".to_owned());
     }
@@ -114,6 +115,19 @@ fn sight_of_sibling(oracle: &Oracle, read: &Read, write: &Write) -> Sight {
     } else {
         Sight::Missed("the read missed the write, which had not been replaced".to_owned())
     }
+}
+
+/// Whether a write, or one that replaced it, may have been collected before a read returned. A
+/// context that was read at ONE names only what the stored entries replaced.
+fn may_be_collected(oracle: &Oracle, read: &Read, write: &Write) -> bool {
+    let is_gone = |it: &Write| {
+        it.invoked() <= read.returned
+            && (it.is_delete() || may_have_ended(oracle, it, read.returned))
+    };
+    let replacing = oracle
+        .covering(read.key)
+        .filter(|by| write.dots.iter().any(|dot| oracle.covers(by, *dot) > Sure::No));
+    is_gone(write) || replacing.filter_map(|by| oracle.write(by.write?)).any(is_gone)
 }
 
 fn sight_of_last(oracle: &Oracle, read: &Read, write: &Write, stamp: Hlc) -> Sight {
