@@ -32,7 +32,8 @@ impl Health {
     /// What is wrong, as the page says; nothing where all is well or nothing is said.
     pub(super) fn complaint(&self) -> Option<String> {
         let page: Value = serde_json::from_str(&self.body).ok()?;
-        if page.get("status")? == "ok" {
+        // The status of a refusal, such as 401, is a number and says nothing about the node.
+        if page.get("status")?.as_str()? == "ok" {
             return None;
         }
         let reasons = page.as_object()?.iter().filter_map(|(check, said)| {
