@@ -1,1 +1,29 @@
 //! Backup and restore, to directories and S3.
+//!
+//! A backup holds the logical records of each table, which a client pages out of a running cluster
+//! and later writes into any other (ADR 0051). `docs/formats/backup.md` describes the files.
+#![deny(missing_docs)]
+#![allow(clippy::disallowed_methods, reason = "backups are named and locked by the system clock")]
+
+mod chunk;
+mod connection;
+mod create;
+mod error;
+mod job;
+mod lease;
+mod manifest;
+mod object;
+mod prune;
+mod repository;
+mod restore;
+mod verify;
+
+pub use connection::{CallError, Connection};
+pub use create::{CreateOptions, create};
+pub use error::BackupError;
+pub use job::{Job, Progress};
+pub use manifest::{Listed, Summary, list};
+pub use prune::{PruneOptions, Pruned, prune};
+pub use repository::Repository;
+pub use restore::{RestoreOptions, Restored, Selection, restore};
+pub use verify::{Verified, verify};

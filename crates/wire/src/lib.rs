@@ -22,6 +22,7 @@ pub mod client;
 pub mod fuzzing;
 pub mod link;
 pub mod operations;
+pub mod records;
 pub mod replica;
 
 pub use causes::{causes, why};

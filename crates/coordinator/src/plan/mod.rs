@@ -3,6 +3,7 @@
 //! A plan is made from the preference list and the control plane's view of who is alive. What cannot be met
 //! is refused here, before anything is sent, so that the refusal can say "nothing was written".
 
+mod exhaustive;
 mod segments;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! The command line: what may be asked, and where it is answered.
 
 mod alter;
+mod backup;
 mod batch;
 mod cert;
 mod chaos;
@@ -86,6 +87,13 @@ enum Command {
     /// import; the exit code is then 1. The import stops if no node responds. Repeating an import
     /// into an lww table is safe.
     Import(import::ImportArgs),
+    /// Create, list, verify and prune backups in a directory or an S3 bucket.
+    Backup(backup::BackupArgs),
+    /// Restore a backup, or one of its keyspaces or tables, into a running cluster.
+    ///
+    /// The backup is verified first, and nothing is changed if it is damaged or a target table
+    /// holds data. Repeat the command to continue an interrupted restore.
+    Restore(backup::RestoreArgs),
     /// Manage tables.
     Table(schema::TableArgs),
     /// Manage keyspaces.
@@ -170,6 +178,8 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Batch(args) => wait(batch::batch(&args, output)),
         Command::Scan(args) => wait(scan::scan(&args, output)),
         Command::Import(args) => wait(import::import(&args, output)),
+        Command::Backup(args) => backup::backup(args, output),
+        Command::Restore(args) => backup::restore(args, output),
         Command::Table(args) => wait(schema::tables(args, output)),
         Command::Keyspace(args) => wait(schema::keyspace(args, output)),
         Command::User(args) => wait(users::user(args, output)),

@@ -117,7 +117,7 @@ enum KeyspaceCommand {
     },
 }
 
-fn replicas(text: &str) -> Result<(String, u8), String> {
+pub(super) fn replicas(text: &str) -> Result<(String, u8), String> {
     let parts = text.split_once('=').and_then(|(dc, n)| Some((dc.to_owned(), n.parse().ok()?)));
     parts.ok_or_else(|| format!("expected DATACENTER=FACTOR, such as us=3, but got `{text}`"))
 }

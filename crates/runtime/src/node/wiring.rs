@@ -11,8 +11,8 @@ use crate::api::admin::{
     RepairAdmin, Schema, Status, UserAdmin, UserReplica,
 };
 use crate::api::data::{
-    Executor, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans, SerialOps, SerialUpkeep,
-    SiblingCaps, Transactions, TypedWrites, Writes,
+    Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
+    SerialOps, SerialUpkeep, SiblingCaps, Transactions, TypedWrites, Writes,
 };
 use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, KnownTopology, Peers};
@@ -201,6 +201,9 @@ impl Subsystems {
         let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
             row_reader sibling_caps reads typed_writes transactions);
         let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
+        let exporter = build!(Exporter: env store cluster catalog_sync modes read_coordinator);
+        let importer = build!(Importer: env store cluster rpc load modes write_coordinator reads
+            writes transactions);
         let multi_key = build!(MultiKey: env store cluster batches resolver sibling_caps reads
             writes staged transactions);
         let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
@@ -232,6 +235,10 @@ impl Subsystems {
             .with(&user_admin, UserAdmin::import_users)
             .with(&maintenance, Maintenance::flush)
             .with(&maintenance, Maintenance::compact)
+            .with(&exporter, Exporter::prepare)
+            .with(&exporter, Exporter::rows)
+            .with(&exporter, Exporter::module)
+            .with_bulk(&importer, Importer::rows)
             .with(&serial_upkeep, SerialUpkeep::convert);
         let operations = build!(Operations: env cluster rpc; handlers);
         let router = build!(Router: env cluster load resolver reads typed_writes writes scans

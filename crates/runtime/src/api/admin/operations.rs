@@ -15,8 +15,13 @@ use crate::net::{Rpc, operation_failed};
 /// The maximum number of operations that run on one node at a time.
 const MAX_RUNNING: u16 = 16;
 
+/// The maximum request size of a bulk operation: the largest value in base64, with its key.
+const MAX_BULK_BYTES: usize = 12 << 20;
+
 struct Handler {
     read_only: bool,
+    /// Whether the operation carries table data, in large and frequent requests.
+    is_bulk: bool,
     run: Box<dyn Fn(CallContext, Bytes) -> AdminServing<'static> + Send + Sync>,
 }
 
@@ -44,8 +49,26 @@ impl Handlers {
                 Ok(O::encode_response(&response))
             })
         };
-        self.0.insert(O::NAME, Handler { read_only: O::READ_ONLY, run: Box::new(run) });
+        let handler = Handler { read_only: O::READ_ONLY, is_bulk: false, run: Box::new(run) };
+        self.0.insert(O::NAME, handler);
         self
+    }
+
+    /// As [`Self::with`], for an operation that carries table data. Its requests may be larger, and
+    /// only its failures are logged.
+    pub(crate) fn with_bulk<C, O, F>(
+        self,
+        component: &Arc<C>,
+        method: fn(Arc<C>, CallContext, O) -> F,
+    ) -> Self
+    where
+        C: Send + Sync + 'static,
+        O: AdminOperation,
+        F: Future<Output = Result<O::Response, RequestError>> + Send + 'static,
+    {
+        let mut handlers = self.with(component, method);
+        handlers.0.entry(O::NAME).and_modify(|handler| handler.is_bulk = true);
+        handlers
     }
 }
 
@@ -81,13 +104,15 @@ impl Operations {
         if self.env.is_stopping() {
             return Err(RequestError::Stopping);
         }
-        let (bytes, limit) = (call.request.len(), AdminCall::MAX_REQUEST_BYTES);
+        let handler = self.handlers.0.get(call.operation.as_str());
+        let is_bulk = handler.is_some_and(|handler| handler.is_bulk);
+        let limit = if is_bulk { MAX_BULK_BYTES } else { AdminCall::MAX_REQUEST_BYTES };
+        let bytes = call.request.len();
         if bytes > limit {
             let why = format!("{bytes} bytes; at most {limit} are allowed");
             return Err(RequestError::InvalidArgument { what: "request", why });
         }
         let me = self.cluster.name_of(self.env.id());
-        let handler = self.handlers.0.get(call.operation.as_str());
         let handler = handler.ok_or_else(|| call.unsupported(me))?;
         context.timeout = context.timeout.min(self.env.options().max_timeout);
         let Some(name) = call.node.as_deref().filter(|name| *name != me) else {
@@ -114,10 +139,10 @@ impl Operations {
         let AdminCall { operation, request, .. } = call;
         let (sender, result) = oneshot::channel();
         let (running, read_only) = ((handler.run)(context, request), handler.read_only);
-        let name = operation.clone();
+        let (name, is_bulk) = (operation.clone(), handler.is_bulk);
         self.env.host().spawn(Box::pin(async move {
             let result = running.await;
-            if !read_only {
+            if !read_only && (!is_bulk || result.is_err()) {
                 let error = result.as_ref().err().map(tracing::field::display);
                 let request_id = context.id;
                 tracing::info!(operation = name, %request_id, error, "admin operation ended");

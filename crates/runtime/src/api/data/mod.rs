@@ -4,6 +4,7 @@
 //!
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `paxos` and `coordinate`.
 
+mod backup;
 mod batch;
 mod many;
 mod parts;
@@ -19,6 +20,7 @@ mod write;
 
 use meridian_service::RequestError;
 
+pub(crate) use backup::{Exporter, Importer};
 pub(crate) use batch::MultiKey;
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::message::{ReadKind, Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::{
-    Failure, GetAction, GetActions, GetDone, GetEvent, GetMachine, GetOptions,
+    Failure, GetAction, GetActions, GetDone, GetEvent, GetMachine, GetOptions, ReadPlan,
 };
 use meridian_crdt::{Context, Row};
 use meridian_service::{CallContext, RequestError};
@@ -80,9 +80,22 @@ impl ReadCoordinator {
         seen: Option<Arc<Context>>,
     ) -> Result<Waiting<GetAnswer>, RequestError> {
         let row = self.store.row_key(&table.def, key);
-        let class = ReadClass::of(level);
         let plan = self.plan_read(table, row.vnode, level)?;
-        self.load.check_time(call, level)?;
+        self.get_by_plan(call, table, row, &plan, with_context, seen)
+    }
+
+    /// Reads one row from the replicas of a plan.
+    pub(crate) fn get_by_plan(
+        self: &Arc<Self>,
+        call: &CallContext,
+        table: &TableRef,
+        row: RowKey,
+        plan: &ReadPlan,
+        with_context: bool,
+        seen: Option<Arc<Context>>,
+    ) -> Result<Waiting<GetAnswer>, RequestError> {
+        let class = ReadClass::of(plan.level);
+        self.load.check_time(call, plan.level)?;
         self.rpc.check_room()?;
         let now = self.env.now();
         let options = GetOptions {
@@ -92,7 +105,7 @@ impl ReadCoordinator {
             hedge_at: self.schedule_hedge(now),
         };
         let mut actions = GetActions::new();
-        let machine = GetMachine::start_in_session(&plan, options, seen.clone(), &mut actions);
+        let machine = GetMachine::start_in_session(plan, options, seen.clone(), &mut actions);
         let mut get = Running::new(machine, call.id, options.deadline);
         get.machine.set_wall_clock(self.env.wall());
         let epoch = get.machine.epoch_for(self.env.id());

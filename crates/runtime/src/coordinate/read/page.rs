@@ -60,8 +60,19 @@ impl ReadCoordinator {
         level: ConsistencyLevel,
     ) -> PageAnswer {
         // Planned for the first vnode only; a replica that refuses another one is replaced.
-        let mut plan = self.plan_read(table, segment.vnode, level)?;
-        self.load.check_time(call, level)?;
+        let plan = self.plan_read(table, segment.vnode, level)?;
+        self.page_by_plan(call, segment, request, plan).await
+    }
+
+    /// Reads a page of one segment from the replicas of a plan.
+    pub(crate) async fn page_by_plan(
+        self: &Arc<Self>,
+        call: &CallContext,
+        segment: Segment,
+        request: PageRequest,
+        mut plan: ReadPlan,
+    ) -> PageAnswer {
+        self.load.check_time(call, plan.level)?;
         self.rpc.check_room()?;
         let deadline = self.env.now().plus(millis(call.timeout));
         let mut answer = self.run_page(call, &plan, request.clone(), deadline).await;

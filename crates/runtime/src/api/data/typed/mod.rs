@@ -4,6 +4,7 @@
 
 mod change;
 mod count;
+mod export;
 mod plain;
 mod read;
 mod scan;
@@ -15,6 +16,8 @@ use std::sync::Arc;
 use super::resolve::Resolver;
 use super::transact::Transactions;
 use crate::env::Env;
+
+pub(super) use export::{KeyExport, OpenKey};
 
 /// Serves changes of typed keys.
 pub(crate) struct TypedWrites {

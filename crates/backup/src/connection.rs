@@ -1,0 +1,54 @@
+//! The calls that backup and restore make to a cluster.
+
+use meridian_service::{ClusterView, Outcome, Request};
+use meridian_types::{KeyspaceDef, TableDef};
+use meridian_wire::operations::AdminOperation;
+
+/// A failed call.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct CallError {
+    /// The error, for people.
+    pub message: String,
+    /// Whether the call may succeed later.
+    pub is_retryable: bool,
+}
+
+impl CallError {
+    pub(crate) fn unexpected() -> Self {
+        Self { message: "the node sent an unexpected response".to_owned(), is_retryable: false }
+    }
+}
+
+/// A connection to the nodes of one datacenter.
+pub trait Connection {
+    /// Sends a request.
+    fn call(&self, request: Request) -> impl Future<Output = Result<Outcome, CallError>>;
+
+    /// Runs an admin operation on any node.
+    fn admin<O: AdminOperation>(
+        &self,
+        request: &O,
+    ) -> impl Future<Output = Result<O::Response, CallError>>;
+}
+
+pub(crate) async fn describe_cluster(cluster: &impl Connection) -> Result<ClusterView, CallError> {
+    match cluster.call(Request::Cluster).await? {
+        Outcome::Cluster(view) => Ok(view),
+        _ => Err(CallError::unexpected()),
+    }
+}
+
+pub(crate) async fn list_tables(
+    cluster: &impl Connection,
+) -> Result<(Vec<KeyspaceDef>, Vec<TableDef>), CallError> {
+    match cluster.call(Request::ListTables).await? {
+        Outcome::Tables { keyspaces, tables } => Ok((keyspaces, tables)),
+        _ => Err(CallError::unexpected()),
+    }
+}
+
+/// Distinguishes a table from a truncated or altered one, and from its namesake in another cluster.
+pub(crate) fn identity_of(table: &TableDef) -> String {
+    format!("{:08x}-{:016x}", table.id.0, table.version.stamp.0)
+}

@@ -1,0 +1,287 @@
+//! Takes a backup.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_service::{MergeFunctions, ModuleState, Outcome, Request};
+use meridian_types::{TableDef, TableName};
+use meridian_wire::operations::{
+    ExportModuleRequest, ExportRowsRequest, ExportUsersRequest, PrepareExportRequest,
+};
+use meridian_wire::records::{Records, from_base64};
+
+use crate::chunk::{PartWriter, undamaged};
+use crate::connection::{describe_cluster, identity_of, list_tables};
+use crate::error::Result;
+use crate::job::{compute, retry};
+use crate::lease::{Holder, Lease};
+use crate::manifest::{Folder, Function, Manifest, Part, Source, Table, new_id, unix_millis};
+use crate::object::Object;
+use crate::{BackupError, CallError, Connection, Job, Listed, Repository};
+
+/// A table is saved as this many equal ranges, which are the units of concurrency and resumption.
+const PARTS: usize = 16;
+const PART_TOKENS: u64 = u64::MAX / PARTS as u64 + 1;
+
+/// The shortest time between two saves of the incomplete manifest.
+const SAVE_EVERY: Duration = Duration::from_secs(2);
+
+/// What to back up, and how.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct CreateOptions {
+    /// The keyspace; `None` for the whole cluster.
+    pub keyspace: Option<String>,
+    /// The replicas that must answer: `local`, `local-quorum` or `all`.
+    pub replicas: String,
+    /// Whether to write every file again instead of building on earlier backups.
+    pub full: bool,
+    /// Whether to continue the newest interrupted backup of the same source, if there is one.
+    pub resume: bool,
+}
+
+impl Default for CreateOptions {
+    fn default() -> Self {
+        Self { keyspace: None, replicas: "local".to_owned(), full: false, resume: false }
+    }
+}
+
+/// Takes a backup of a running cluster.
+///
+/// # Errors
+/// The backup could not be completed. What it has saved stays as an incomplete backup.
+pub async fn create(
+    cluster: &impl Connection,
+    repository: &Repository,
+    options: &CreateOptions,
+    job: &Job,
+) -> Result<Listed> {
+    let lease = Lease::acquire(repository, Holder::Backup).await?;
+    let backup = Backup { cluster, repository, options, job, lease: &lease };
+    lease.hold(Box::pin(backup.run())).await
+}
+
+struct Backup<'a, C> {
+    cluster: &'a C,
+    repository: &'a Repository,
+    options: &'a CreateOptions,
+    job: &'a Job,
+    lease: &'a Lease<'a>,
+}
+
+impl<C: Connection> Backup<'_, C> {
+    async fn run(&self) -> Result<Listed> {
+        let (mut manifest, tables) = self.job.unless_stopped(self.prepare()).await?;
+        self.save(Folder::Incomplete, &manifest).await?;
+        let mut result = self.job.unless_stopped(self.copy(&mut manifest, &tables)).await;
+        if result.is_ok() {
+            result = self.save(Folder::Complete, &manifest).await;
+        }
+        if let Err(error) = result {
+            // The last saved manifest is valid too, and the first error matters more.
+            drop(self.save(Folder::Incomplete, &manifest).await);
+            let id = &manifest.id;
+            return Err(error.leaving(format!("{id} is incomplete; continue it with --resume")));
+        }
+        // Readers ignore it now, and a prune deletes it.
+        drop(self.repository.delete(&Folder::Incomplete.file(&manifest.id)).await);
+        Ok(manifest.listed(Folder::Complete))
+    }
+
+    async fn save(&self, folder: Folder, manifest: &Manifest) -> Result<()> {
+        self.lease.check()?;
+        self.repository.write_manifest(folder, manifest).await
+    }
+
+    /// Reads the schema. The definitions are in the order of the manifest's tables.
+    async fn prepare(&self) -> Result<(Manifest, Vec<TableDef>)> {
+        let (started, CreateOptions { keyspace, replicas, .. }) =
+            (SystemTime::now(), self.options.clone());
+        let request = PrepareExportRequest {
+            keyspace: keyspace.clone().unwrap_or_default(),
+            replicas: replicas.clone(),
+        };
+        let prepared = self.cluster.admin(&request).await?;
+        let is_wanted = |name: &str| keyspace.as_ref().is_none_or(|wanted| wanted == name);
+        let (mut keyspaces, mut tables) = list_tables(self.cluster).await?;
+        keyspaces.retain(|def| is_wanted(&def.name));
+        tables.retain(|def| is_wanted(def.name.keyspace()));
+        let ids: BTreeMap<_, _> = tables.iter().map(|it| (it.name.to_string(), it.id.0)).collect();
+        if ids != prepared.tables {
+            let why = "a table was created, truncated or dropped just now; retry";
+            return Err(BackupError::Refused(why.to_owned()));
+        }
+        let table = |def: &TableDef| Table {
+            name: def.name.clone(),
+            options: def.options.clone(),
+            identity: identity_of(def),
+            parts: vec![None; PARTS],
+        };
+        let cluster = describe_cluster(self.cluster).await?.name;
+        let mut manifest = Manifest {
+            id: new_id(started)?,
+            started_ms: unix_millis(started),
+            source: Source { cluster, datacenter: prepared.datacenter, keyspace, replicas },
+            keyspaces: keyspaces.into_iter().map(|def| (def.name, def.replication)).collect(),
+            functions: self.save_functions(&tables).await?,
+            users: self.save_users().await?,
+            tables: tables.iter().map(table).collect(),
+        };
+        if self.options.resume {
+            self.resume(&mut manifest).await?;
+        }
+        Ok((manifest, tables))
+    }
+
+    async fn save_functions(&self, tables: &[TableDef]) -> Result<Vec<Function>> {
+        let request = Request::MergeFunctions(MergeFunctions::List);
+        let Outcome::Functions(registered) = self.cluster.call(request).await? else {
+            return Err(CallError::unexpected().into());
+        };
+        let mut functions = Vec::new();
+        for function in registered {
+            let mut merges = tables.iter().filter_map(|def| def.options.merge.as_ref());
+            if self.options.keyspace.is_some() && !merges.any(|it| it.function == function.name) {
+                continue;
+            }
+            let active = function.modules.iter().find(|it| it.state == ModuleState::Active);
+            let active = active.ok_or_else(CallError::unexpected)?;
+            let request = ExportModuleRequest { id: active.id.to_string() };
+            let exported = retry(|| self.cluster.admin(&request)).await?;
+            let package = from_base64(&exported.module).ok_or_else(CallError::unexpected)?;
+            let package = self.repository.write_object(package).await?;
+            functions.push(Function { name: function.name, strength: active.strength, package });
+        }
+        Ok(functions)
+    }
+
+    /// Users belong to the cluster, so the backup of a keyspace has none.
+    async fn save_users(&self) -> Result<Option<Object>> {
+        if self.options.keyspace.is_some() {
+            return Ok(None);
+        }
+        let exported = self.cluster.admin(&ExportUsersRequest::default()).await?;
+        if exported.users == 0 {
+            return Ok(None);
+        }
+        self.repository.write_object(exported.directory.into()).await.map(Some)
+    }
+
+    /// Adopts the id, start time and intact parts of an interrupted backup, unless a later backup
+    /// of the same source is complete.
+    async fn resume(&self, manifest: &mut Manifest) -> Result<()> {
+        for (id, folder) in self.repository.backups().await? {
+            let earlier = undamaged(self.repository.read_manifest(folder, &id).await)?;
+            let Some(earlier) = earlier.filter(|it| it.source == manifest.source) else { continue };
+            if folder == Folder::Complete {
+                break;
+            }
+            for table in &mut manifest.tables {
+                let is_same =
+                    |it: &&Table| it.identity == table.identity && it.parts.len() == PARTS;
+                let Some(saved) = earlier.table(&table.name).filter(is_same) else { continue };
+                for (part, saved) in table.parts.iter_mut().zip(&saved.parts) {
+                    if let Some(saved) = saved
+                        && self.is_intact(saved).await?
+                    {
+                        *part = Some(*saved);
+                    }
+                }
+            }
+            (manifest.id, manifest.started_ms) = (earlier.id, earlier.started_ms);
+            self.job.note(format!("continuing the backup {id}"));
+            break;
+        }
+        Ok(())
+    }
+
+    async fn is_intact(&self, part: &Part) -> Result<bool> {
+        let Some(chunks) = undamaged(self.repository.read_index(part).await)? else {
+            return Ok(false);
+        };
+        let checks = stream::iter(&chunks).map(|it| self.repository.has_objects(&it.objects));
+        checks.buffer_unordered(PARTS).try_all(async |is_there| is_there).await
+    }
+
+    /// The parts of each table in the newest complete backup that has it.
+    async fn earlier_parts(&self, of: &Manifest) -> Result<BTreeMap<TableName, Vec<Option<Part>>>> {
+        let mut found = BTreeMap::new();
+        if self.options.full {
+            return Ok(found);
+        }
+        for id in self.repository.ids(Folder::Complete).await? {
+            if found.len() == of.tables.len() {
+                break;
+            }
+            let earlier = undamaged(self.repository.read_manifest(Folder::Complete, &id).await)?;
+            let earlier = earlier.filter(|earlier| earlier.source.cluster == of.source.cluster);
+            for table in earlier.into_iter().flat_map(|earlier| earlier.tables) {
+                if of.table(&table.name).is_some() {
+                    found.entry(table.name).or_insert(table.parts);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Saves the missing parts.
+    async fn copy(&self, manifest: &mut Manifest, tables: &[TableDef]) -> Result<()> {
+        let (earlier, source) = (&self.earlier_parts(manifest).await?, &manifest.source.clone());
+        let all = (0..tables.len()).flat_map(|table| (0..PARTS).map(move |part| (table, part)));
+        let missing: Vec<_> =
+            all.filter(|(table, part)| manifest.tables[*table].parts[*part].is_none()).collect();
+        self.job.begin("backing up", missing.len() as u64);
+        let copies = stream::iter(missing).map(|(table, part)| async move {
+            let def = &tables[table];
+            let first_token = part as u64 * PART_TOKENS;
+            let request = ExportRowsRequest {
+                table: def.name.to_string(),
+                table_id: def.id.0,
+                datacenter: source.datacenter.clone(),
+                replicas: source.replicas.clone(),
+                first_token,
+                last_token: first_token + (PART_TOKENS - 1),
+                cursor: String::new(),
+            };
+            let earlier = earlier.get(&def.name).and_then(|parts| parts.get(part)?.as_ref());
+            self.copy_part(request, earlier).await.map(|saved| (table, part, saved))
+        });
+        let mut copies = copies.buffer_unordered(self.job.concurrency());
+        let mut saved_at = Instant::now();
+        while let Some((table, part, saved)) = copies.try_next().await? {
+            manifest.tables[table].parts[part] = Some(saved);
+            self.job.advance(1, 0);
+            if saved_at.elapsed() >= SAVE_EVERY {
+                self.save(Folder::Incomplete, manifest).await?;
+                saved_at = Instant::now();
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_part(
+        &self,
+        mut request: ExportRowsRequest,
+        earlier: Option<&Part>,
+    ) -> Result<Part> {
+        let mut writer = PartWriter::new(self.repository, earlier).await?;
+        loop {
+            let page = retry(|| self.cluster.admin(&request)).await?;
+            request.cursor = page.cursor;
+            let records = compute(move || from_base64(&page.records)).await?;
+            let records = records.ok_or_else(CallError::unexpected)?;
+            for record in Records::new(&records) {
+                let (record, encoded) = record.map_err(|_invalid| CallError::unexpected())?;
+                if writer.push(&record, encoded) {
+                    writer.flush().await?;
+                }
+            }
+            self.job.advance(0, records.len() as u64);
+            self.job.throttle(records.len()).await;
+            if request.cursor.is_empty() {
+                return writer.finish(earlier).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Manifests: the schema of one backup and the indexes of its tables.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use futures::TryStreamExt;
+use meridian_types::{Strength, TableName, TableOptions};
+use serde::{Deserialize, Serialize};
+
+use crate::error::Result;
+use crate::object::{Digest, Object};
+use crate::{BackupError, Repository};
+
+const MAGIC: &str = "meridian-backup";
+const VERSION: &str = "1";
+const SUFFIX: &str = ".manifest";
+
+/// Far more than the manifest of the most tables that a cluster can have.
+const MAX_BYTES: u64 = 256 << 20;
+
+/// Where a manifest is stored. A backup exists once its manifest is in `backups`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Folder {
+    Complete,
+    Incomplete,
+}
+
+impl Folder {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Complete => "backups",
+            Self::Incomplete => "incomplete",
+        }
+    }
+
+    pub(crate) fn file(self, id: &str) -> String {
+        format!("{}/{id}{SUFFIX}", self.name())
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) id: String,
+    pub(crate) started_ms: u64,
+    pub(crate) source: Source,
+    /// The replication factors of each keyspace.
+    pub(crate) keyspaces: BTreeMap<String, BTreeMap<String, u8>>,
+    pub(crate) functions: Vec<Function>,
+    pub(crate) users: Option<Object>,
+    pub(crate) tables: Vec<Table>,
+}
+
+/// What a backup was taken from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Source {
+    pub(crate) cluster: String,
+    pub(crate) datacenter: String,
+    pub(crate) keyspace: Option<String>,
+    pub(crate) replicas: String,
+}
+
+/// The active module of a merge function.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Function {
+    pub(crate) name: String,
+    pub(crate) strength: Strength,
+    pub(crate) package: Object,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Table {
+    pub(crate) name: TableName,
+    pub(crate) options: TableOptions,
+    pub(crate) identity: String,
+    /// Equal ranges of the ring. `None` until the range has been saved.
+    pub(crate) parts: Vec<Option<Part>>,
+}
+
+/// One range of a table.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Part {
+    /// The list of its chunks; `None` if it has no records.
+    pub(crate) index: Option<Object>,
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+    /// The size of the files that were written for it.
+    pub(crate) added_bytes: u64,
+}
+
+/// The description of a backup.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// When the backup began, in milliseconds since 1970.
+    pub started_ms: u64,
+    /// The name of the source cluster.
+    pub cluster: String,
+    /// The datacenter that was read.
+    pub datacenter: String,
+    /// The keyspace, unless the whole cluster was saved.
+    pub keyspace: Option<String>,
+    /// The replicas that had to answer.
+    pub replicas: String,
+    /// The tables.
+    pub tables: Vec<TableName>,
+    /// The number of values, siblings and elements.
+    pub records: u64,
+    /// Their uncompressed size.
+    pub bytes: u64,
+    /// The size of the files that this backup added for them.
+    pub added_bytes: u64,
+}
+
+/// A backup in a repository.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Listed {
+    /// Its id. Ids sort by time.
+    pub id: String,
+    /// `complete`, `incomplete` (running or interrupted) or `damaged`.
+    pub state: &'static str,
+    /// Its description, unless the manifest is damaged.
+    #[serde(flatten)]
+    pub summary: Option<Summary>,
+    /// What is wrong with a damaged manifest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+impl Table {
+    pub(crate) fn saved_parts(&self) -> impl Iterator<Item = &Part> {
+        self.parts.iter().flatten()
+    }
+}
+
+impl Manifest {
+    pub(crate) fn table(&self, name: &TableName) -> Option<&Table> {
+        self.tables.iter().find(|table| table.name == *name)
+    }
+
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.tables.iter().flat_map(Table::saved_parts)
+    }
+
+    /// The objects of the merge functions and the users.
+    pub(crate) fn schema_objects(&self) -> impl Iterator<Item = Object> {
+        self.functions.iter().map(|function| function.package).chain(self.users)
+    }
+
+    pub(crate) fn listed(&self, folder: Folder) -> Listed {
+        let Source { cluster, datacenter, keyspace, replicas } = self.source.clone();
+        let summary = Summary {
+            started_ms: self.started_ms,
+            cluster,
+            datacenter,
+            keyspace,
+            replicas,
+            tables: self.tables.iter().map(|table| table.name.clone()).collect(),
+            records: self.parts().map(|part| part.records).sum(),
+            bytes: self.parts().map(|part| part.bytes).sum(),
+            added_bytes: self.parts().map(|part| part.added_bytes).sum(),
+        };
+        let state = if folder == Folder::Complete { "complete" } else { "incomplete" };
+        Listed { id: self.id.clone(), state, summary: Some(summary), error: None }
+    }
+
+    fn decode(bytes: &[u8]) -> std::result::Result<Self, String> {
+        let text = std::str::from_utf8(bytes).unwrap_or_default();
+        let (header, body) = text.split_once('\n').unwrap_or_default();
+        match header.split(' ').collect::<Vec<_>>()[..] {
+            [MAGIC, VERSION, hash] if hash == Digest::of(body.as_bytes()).to_string() => {
+                serde_json::from_str(body).map_err(|why| format!("cannot be read: {why}"))
+            }
+            [MAGIC, VERSION, ..] => Err("is damaged: its BLAKE3 hash does not match".to_owned()),
+            [MAGIC, ..] => Err("has a format version that this program cannot read".to_owned()),
+            _ => Err("is damaged: it is not a manifest".to_owned()),
+        }
+    }
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> Result<String> {
+    serde_json::to_string(value).map_err(|why| BackupError::Refused(why.to_string()))
+}
+
+pub(crate) fn unix_millis(time: SystemTime) -> u64 {
+    let elapsed = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    elapsed.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+/// A name that sorts by time, such as `20261226T063400.123Z-5f0c`.
+pub(crate) fn new_id(now: SystemTime) -> Result<String> {
+    let random = getrandom::u32().map_err(|why| BackupError::Refused(why.to_string()))?;
+    let time = humantime::format_rfc3339_millis(now).to_string().replace(['-', ':'], "");
+    Ok(format!("{time}-{:04x}", random >> 16))
+}
+
+impl Repository {
+    pub(crate) async fn write_manifest(&self, folder: Folder, manifest: &Manifest) -> Result<()> {
+        let body = to_json(manifest)? + "\n";
+        let text = format!("{MAGIC} {VERSION} {}\n{body}", Digest::of(body.as_bytes()));
+        self.write(&folder.file(&manifest.id), text.into()).await
+    }
+
+    pub(crate) async fn read_manifest(&self, folder: Folder, id: &str) -> Result<Manifest> {
+        let file = folder.file(id);
+        let Some(bytes) = self.read(&file, MAX_BYTES).await? else {
+            let is_incomplete = self.size_of(&Folder::Incomplete.file(id)).await?.is_some();
+            let why = if is_incomplete { "the backup is incomplete" } else { "no such backup" };
+            return Err(self.damaged(&file, format_args!("is missing: {why}")));
+        };
+        let manifest = Manifest::decode(&bytes).map_err(|why| self.damaged(&file, why))?;
+        let has_gaps = manifest.tables.iter().any(|table| table.parts.iter().any(Option::is_none));
+        if manifest.id != id {
+            Err(self.damaged(&file, "is the manifest of another backup"))
+        } else if folder == Folder::Complete && has_gaps {
+            Err(self.damaged(&file, "describes an incomplete backup"))
+        } else {
+            Ok(manifest)
+        }
+    }
+
+    /// The ids of the manifests in a folder, newest first.
+    pub(crate) async fn ids(&self, folder: Folder) -> Result<Vec<String>> {
+        let files: Vec<_> = self.list(folder.name()).try_collect().await?;
+        let names = files.iter().filter_map(|file| file.location.filename()?.strip_suffix(SUFFIX));
+        let mut ids: Vec<String> = names.map(str::to_owned).collect();
+        ids.sort_by(|one, other| other.cmp(one));
+        Ok(ids)
+    }
+
+    /// All backups, newest first. One whose incomplete manifest was left behind appears once.
+    pub(crate) async fn backups(&self) -> Result<Vec<(String, Folder)>> {
+        let mut all = BTreeMap::new();
+        for folder in [Folder::Incomplete, Folder::Complete] {
+            all.extend(self.ids(folder).await?.into_iter().map(|id| (id, folder)));
+        }
+        Ok(all.into_iter().rev().collect())
+    }
+
+    pub(crate) fn no_backup(&self, of_what: &str) -> BackupError {
+        BackupError::Refused(format!("{} has no complete backup{of_what}", self.location()))
+    }
+}
+
+/// Lists the backups, oldest first. Only the manifests are checked.
+///
+/// # Errors
+/// The repository cannot be read.
+pub async fn list(repository: &Repository) -> Result<Vec<Listed>> {
+    let mut all = Vec::new();
+    for (id, folder) in repository.backups().await?.into_iter().rev() {
+        all.push(match repository.read_manifest(folder, &id).await {
+            Ok(manifest) => manifest.listed(folder),
+            Err(error @ BackupError::Damaged { .. }) => {
+                Listed { id, state: "damaged", summary: None, error: Some(error.to_string()) }
+            }
+            Err(error) => return Err(error),
+        });
+    }
+    Ok(all)
+}

@@ -1,0 +1,172 @@
+//! Removes old backups, and the files that no remaining backup needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures::TryStreamExt;
+use futures::future::ready;
+use object_store::ObjectMeta;
+use serde::Serialize;
+
+use crate::error::Result;
+use crate::lease::{Holder, Lease};
+use crate::manifest::{Folder, Manifest, unix_millis};
+use crate::object::{Digest, OBJECTS};
+use crate::restore::CHECKPOINTS;
+use crate::{BackupError, Job, Repository};
+
+/// The number of files that are deleted at once.
+const AT_ONCE: usize = 16;
+
+/// Which backups to keep. A backup stays if either rule keeps it, or if neither rule is given.
+///
+/// The rules apply separately to the backups of each cluster and of each keyspace, and always keep
+/// the newest complete one.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct PruneOptions {
+    /// Keeps this many of the newest complete backups.
+    pub keep: Option<usize>,
+    /// Keeps the backups that are at most this old.
+    pub keep_within: Option<Duration>,
+    /// The ids of backups to remove whatever the rules say.
+    pub remove: Vec<String>,
+    /// Whether to only report what would be removed.
+    pub dry_run: bool,
+}
+
+/// The result of a prune.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Pruned {
+    /// The ids of the removed backups.
+    pub removed: Vec<String>,
+    /// The ids of the remaining ones.
+    pub kept: Vec<String>,
+    /// The number of deleted data files.
+    pub files: u64,
+    /// Their size.
+    pub bytes: u64,
+}
+
+/// Removes backups and the files that only they need.
+///
+/// # Errors
+/// Another command is running, the manifest or an index of a remaining backup is damaged, or the
+/// storage fails. No remaining backup is affected.
+pub async fn prune(repository: &Repository, options: &PruneOptions, job: &Job) -> Result<Pruned> {
+    if options.dry_run {
+        return job.unless_stopped(run(repository, options, job, None)).await;
+    }
+    let lease = Lease::acquire(repository, Holder::Prune).await?;
+    lease.hold(job.unless_stopped(run(repository, options, job, Some(&lease)))).await
+}
+
+/// Deletes nothing without a lease.
+async fn run(
+    repository: &Repository,
+    options: &PruneOptions,
+    job: &Job,
+    lease: Option<&Lease<'_>>,
+) -> Result<Pruned> {
+    let marked = mark(repository, options, job).await;
+    let (mut pruned, needed) = marked.map_err(|error| error.leaving("nothing was removed"))?;
+    let delete = async |file: &str| match lease {
+        Some(lease) => lease.check().map(|()| repository.delete(file))?.await,
+        None => Ok(()),
+    };
+    // Manifests go first, so that an interruption leaves no backup without its files.
+    for id in repository.ids(Folder::Incomplete).await? {
+        let is_complete = repository.size_of(&Folder::Complete.file(&id)).await?.is_some();
+        if is_complete || pruned.removed.contains(&id) {
+            delete(&Folder::Incomplete.file(&id)).await?;
+        }
+    }
+    for id in &pruned.removed {
+        delete(&Folder::Complete.file(id)).await?;
+    }
+    for file in repository.list(CHECKPOINTS).try_collect::<Vec<_>>().await? {
+        let name = file.location.filename().unwrap_or_default();
+        if pruned.removed.iter().any(|id| name.starts_with(id)) {
+            delete(file.location.as_ref()).await?;
+        }
+    }
+    let is_unused = |file: &ObjectMeta| {
+        let name = file.location.filename().unwrap_or_default().to_owned();
+        let hash = Digest::try_from(name).ok().filter(|hash| hash.file() == file.location.as_ref());
+        ready(hash.is_some_and(|hash| !needed.contains(&hash)))
+    };
+    job.begin("deleting", 0);
+    let (delete, unused) = (&delete, repository.list(OBJECTS).try_filter(is_unused));
+    let deletes = unused
+        .map_ok(|file| async move { delete(file.location.as_ref()).await.map(|()| file.size) });
+    let mut deletes = Box::pin(deletes.try_buffer_unordered(AT_ONCE));
+    while let Some(bytes) = deletes.try_next().await? {
+        (pruned.files, pruned.bytes) = (pruned.files + 1, pruned.bytes + bytes);
+        job.advance(0, bytes);
+    }
+    Ok(pruned)
+}
+
+/// Decides which backups stay, and collects their objects.
+async fn mark(
+    repository: &Repository,
+    options: &PruneOptions,
+    job: &Job,
+) -> Result<(Pruned, BTreeSet<Digest>)> {
+    let backups = repository.backups().await?;
+    if let Some(id) = options.remove.iter().find(|id| backups.iter().all(|(it, _)| it != *id)) {
+        return Err(BackupError::Refused(format!("there is no backup {id}")));
+    }
+    job.begin("reading manifests", backups.len() as u64);
+    let (mut pruned, mut needed, mut newer) = (Pruned::default(), BTreeSet::new(), BTreeMap::new());
+    for (id, folder) in backups {
+        job.advance(1, 0);
+        if options.remove.contains(&id) {
+            pruned.removed.push(id);
+            continue;
+        }
+        let advise = |error: BackupError| match error {
+            BackupError::Damaged { .. } => error.leaving(format!("pass --remove {id} to drop it")),
+            other => other,
+        };
+        let manifest = repository.read_manifest(folder, &id).await.map_err(advise)?;
+        let scope = (manifest.source.cluster.clone(), manifest.source.keyspace.clone());
+        let newer: &mut usize = newer.entry(scope).or_default();
+        let stays = *newer == 0 || folder == Folder::Complete && options.keeps(&manifest, *newer);
+        *newer += usize::from(folder == Folder::Complete);
+        if stays {
+            collect_objects(repository, &manifest, &mut needed).await.map_err(advise)?;
+            pruned.kept.push(id);
+        } else {
+            pruned.removed.push(id);
+        }
+    }
+    Ok((pruned, needed))
+}
+
+impl PruneOptions {
+    /// Whether a complete backup stays, given the number of newer ones.
+    fn keeps(&self, manifest: &Manifest, newer: usize) -> bool {
+        let since = |age| unix_millis(SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH));
+        self.keep.is_none() && self.keep_within.is_none()
+            || self.keep.is_some_and(|count| newer < count)
+            || self.keep_within.is_some_and(|age| manifest.started_ms >= since(age))
+    }
+}
+
+async fn collect_objects(
+    repository: &Repository,
+    manifest: &Manifest,
+    needed: &mut BTreeSet<Digest>,
+) -> Result<()> {
+    needed.extend(manifest.schema_objects().map(|object| object.hash));
+    for part in manifest.parts() {
+        // Backups share the indexes of unchanged ranges.
+        if part.index.is_some_and(|index| needed.insert(index.hash)) {
+            let chunks = repository.read_index(part).await?;
+            needed.extend(chunks.iter().flat_map(|chunk| &chunk.objects).map(|it| it.hash));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! Restores a backup into a running cluster.
+
+mod checkpoint;
+mod rows;
+mod schema;
+mod select;
+
+use std::collections::BTreeMap;
+
+use meridian_types::{ConsistencyLevel, TableName};
+use serde::Serialize;
+
+use crate::error::Result;
+use crate::lease::{Holder, Lease};
+use crate::manifest::Manifest;
+use crate::verify::find_damage;
+use crate::{BackupError, Connection, Job, Repository};
+use checkpoint::Checkpoint;
+use select::Plan;
+
+pub(crate) use checkpoint::CHECKPOINTS;
+pub use select::Selection;
+
+/// What to restore, and how.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The backup's id; `None` for the newest complete backup that has the selection.
+    pub backup: Option<String>,
+    /// The part of the backup to restore.
+    pub selection: Selection,
+    /// The replication factors of new keyspaces. If empty, they are derived from the backup.
+    pub replication: BTreeMap<String, u8>,
+    /// The consistency level of the writes, which must be a quorum level or `ALL`.
+    pub consistency: ConsistencyLevel,
+    /// Whether to write into tables that already hold data.
+    pub allow_non_empty: bool,
+    /// Whether to leave out the users when everything else is restored.
+    pub skip_users: bool,
+}
+
+impl Default for RestoreOptions {
+    fn default() -> Self {
+        Self {
+            backup: None,
+            selection: Selection::Everything,
+            replication: BTreeMap::new(),
+            consistency: ConsistencyLevel::EachQuorum,
+            allow_non_empty: false,
+            skip_users: false,
+        }
+    }
+}
+
+/// The result of a restore.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The backup's id.
+    pub id: String,
+    /// The tables that were written.
+    pub tables: Vec<TableName>,
+    /// The number of records that this run wrote.
+    pub records: u64,
+    /// The number of records that it skipped because they had expired.
+    pub expired: u64,
+    /// Whether it continued an interrupted restore.
+    pub resumed: bool,
+}
+
+/// Verifies a backup and restores it, or continues an interrupted restore of it.
+///
+/// # Errors
+/// The error says whether the cluster was changed.
+pub async fn restore(
+    cluster: &impl Connection,
+    repository: &Repository,
+    options: &RestoreOptions,
+    job: &Job,
+) -> Result<Restored> {
+    let mut restore = Restore { cluster, repository, options, job, is_writable: true };
+    match Lease::acquire(repository, Holder::Restore).await {
+        Ok(lease) => lease.hold(Box::pin(restore.run())).await,
+        Err(error @ BackupError::Storage { action: "write", .. }) => {
+            job.note(format!(
+                "{error}; continuing without a lock, and without recording the progress"
+            ));
+            restore.is_writable = false;
+            Box::pin(restore.run()).await
+        }
+        Err(error) => Err(error),
+    }
+}
+
+struct Restore<'a, C> {
+    cluster: &'a C,
+    repository: &'a Repository,
+    options: &'a RestoreOptions,
+    job: &'a Job,
+    /// Whether the repository accepts a lock and a checkpoint.
+    is_writable: bool,
+}
+
+impl<C: Connection> Restore<'_, C> {
+    async fn run(&self) -> Result<Restored> {
+        let unchanged = |error: BackupError| error.leaving("nothing was changed");
+        let manifest = self.job.unless_stopped(self.choose()).await.map_err(unchanged)?;
+        let plan = Plan::new(&manifest, &self.options.selection).map_err(unchanged)?;
+        let earlier = self.job.unless_stopped(self.check(&plan)).await.map_err(unchanged)?;
+        let flag = if self.is_writable { "" } else { " and --allow-non-empty" };
+        let advice = format!(
+            "the restore is incomplete; repeat the command with --backup {}{flag} to finish it",
+            manifest.id
+        );
+        self.write(&plan, earlier).await.map_err(|error| error.leaving(advice))
+    }
+
+    async fn choose(&self) -> Result<Manifest> {
+        let RestoreOptions { backup, selection, .. } = self.options;
+        selection.choose(self.repository, backup.as_deref()).await
+    }
+
+    /// Checks the backup and the cluster. Returns the checkpoint of an interrupted restore.
+    async fn check(&self, plan: &Plan<'_>) -> Result<Option<Checkpoint>> {
+        use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
+        if !matches!(self.options.consistency, LocalQuorum | Quorum | EachQuorum | All) {
+            let why = "a restore writes at local-quorum, quorum, each-quorum or all";
+            return Err(BackupError::Refused(why.to_owned()));
+        }
+        self.check_cluster(plan).await?;
+        let tables: Vec<_> = plan.tables.iter().map(|target| target.source).collect();
+        let damaged = find_damage(self.repository, plan.manifest, &tables, self.job).await?;
+        if let Some(first) = damaged.first() {
+            let (id, others) = (&plan.manifest.id, damaged.len() - 1);
+            let more =
+                if others > 0 { format!(" (and {others} more files)") } else { <_>::default() };
+            return Err(BackupError::Refused(format!("cannot restore {id}: {first}{more}")));
+        }
+        // The verification can take hours.
+        self.check_cluster(plan).await
+    }
+
+    async fn write(&self, plan: &Plan<'_>, earlier: Option<Checkpoint>) -> Result<Restored> {
+        let resumed = earlier.is_some();
+        let tables = self.job.unless_stopped(self.create_schema(plan, resumed)).await?;
+        let checkpoint = earlier.unwrap_or_else(|| Checkpoint::new(plan, &tables));
+        self.save(&checkpoint).await?;
+        let is_repeat = resumed || self.options.allow_non_empty;
+        let copy = async {
+            let counts = self.copy_rows(plan, &tables, &checkpoint, is_repeat).await?;
+            // Users come last, because the cluster may then refuse this connection.
+            self.import_users(plan).await.map(|()| counts)
+        };
+        let counts = match self.job.unless_stopped(copy).await {
+            Ok(counts) => counts,
+            Err(error) => {
+                // The last saved checkpoint is valid too, and the first error matters more.
+                drop(self.save(&checkpoint).await);
+                return Err(error);
+            }
+        };
+        if self.is_writable {
+            checkpoint.delete(self.repository).await?;
+        }
+        Ok(Restored {
+            id: plan.manifest.id.clone(),
+            tables: tables.into_iter().map(|def| def.name).collect(),
+            records: counts.sent.saturating_sub(counts.expired),
+            expired: counts.expired,
+            resumed,
+        })
+    }
+
+    async fn save(&self, checkpoint: &Checkpoint) -> Result<()> {
+        if self.is_writable { checkpoint.save(self.repository).await } else { Ok(()) }
+    }
+}

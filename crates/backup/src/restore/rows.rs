@@ -1,0 +1,129 @@
+//! Sends the records of a backup to the cluster.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_types::TableDef;
+use meridian_wire::operations::ImportRowsRequest;
+use meridian_wire::records::{Records, to_base64};
+
+use super::Restore;
+use super::checkpoint::Checkpoint;
+use super::select::Plan;
+use crate::Connection;
+use crate::error::Result;
+use crate::job::{compute, retry};
+use crate::manifest::Part;
+
+/// A request stays within both limits, unless it is a single record.
+const REQUEST_RECORDS: u64 = 1_000;
+const REQUEST_BYTES: usize = 1 << 20;
+
+const SAVE_EVERY: Duration = Duration::from_secs(2);
+
+/// Numbers of records.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    pub(super) sent: u64,
+    pub(super) expired: u64,
+}
+
+/// The records of one request.
+struct Batch {
+    base64: String,
+    records: u64,
+    bytes: usize,
+}
+
+/// Splits verified records into requests.
+fn batches(content: &Bytes) -> Vec<Batch> {
+    let (mut batches, mut start, mut end, mut records) = (Vec::new(), 0, 0, 0);
+    let mut cut = |bytes: &[u8], records| {
+        batches.push(Batch { base64: to_base64(bytes), records, bytes: bytes.len() });
+    };
+    for (_, encoded) in Records::new(content).flatten() {
+        if records == REQUEST_RECORDS || records > 0 && end - start + encoded.len() > REQUEST_BYTES
+        {
+            cut(&content[start..end], records);
+            (start, records) = (end, 0);
+        }
+        (end, records) = (end + encoded.len(), records + 1);
+    }
+    cut(&content[start..], records);
+    batches
+}
+
+impl<C: Connection> Restore<'_, C> {
+    /// Writes the chunks that the checkpoint does not list, and keeps saving it.
+    pub(super) async fn copy_rows(
+        &self,
+        plan: &Plan<'_>,
+        tables: &[TableDef],
+        checkpoint: &Checkpoint,
+        is_repeat: bool,
+    ) -> Result<Counts> {
+        let parts = || {
+            let tables = plan.tables.iter().zip(tables);
+            tables.flat_map(|(target, def)| target.source.saved_parts().map(move |it| (def, it)))
+        };
+        self.job.begin("restoring", parts().map(|(_, part)| part.bytes).sum());
+        let copies = stream::iter(parts().enumerate()).map(|(number, (def, part))| {
+            let request = ImportRowsRequest {
+                table: def.name.to_string(),
+                table_id: def.id.0,
+                consistency: self.options.consistency.to_string(),
+                is_repeat,
+                ..ImportRowsRequest::default()
+            };
+            self.copy_part(request, (number, part), checkpoint)
+        });
+        let add = async |all: Counts, part: Counts| {
+            Ok(Counts { sent: all.sent + part.sent, expired: all.expired + part.expired })
+        };
+        let copy = copies.buffer_unordered(self.job.concurrency()).try_fold(Counts::default(), add);
+        let keep_saving = async {
+            loop {
+                tokio::time::sleep(SAVE_EVERY).await;
+                // An outdated checkpoint only costs repeated writes.
+                drop(self.save(checkpoint).await);
+            }
+        };
+        tokio::select! {
+            counts = copy => counts,
+            never = keep_saving => never,
+        }
+    }
+
+    /// Sends a part's records in order, because siblings are listed oldest first.
+    async fn copy_part(
+        &self,
+        template: ImportRowsRequest,
+        (number, part): (usize, &Part),
+        checkpoint: &Checkpoint,
+    ) -> Result<Counts> {
+        let (mut counts, written) = (Counts::default(), checkpoint.written(number));
+        for (at, chunk) in self.repository.read_index(part).await?.iter().enumerate() {
+            if at < written {
+                self.job.advance(chunk.length(), 0);
+                continue;
+            }
+            let content = self.repository.read_chunk(chunk).await?;
+            for Batch { base64, records, bytes } in compute(move || batches(&content)).await? {
+                self.job.throttle(bytes).await;
+                let mut is_repeat = template.is_repeat;
+                let attempt = || {
+                    let (records, is_repeat) =
+                        (base64.clone(), std::mem::replace(&mut is_repeat, true));
+                    let request = ImportRowsRequest { records, is_repeat, ..template.clone() };
+                    async move { self.cluster.admin(&request).await }
+                };
+                counts.expired += retry(attempt).await?.expired;
+                counts.sent += records;
+                self.job.advance(bytes as u64, bytes as u64);
+            }
+            checkpoint.advance(number);
+        }
+        Ok(counts)
+    }
+}

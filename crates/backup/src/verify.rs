@@ -1,0 +1,105 @@
+//! Reads every file that a backup needs, and checks it.
+
+use std::collections::BTreeSet;
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_wire::records::Records;
+use serde::Serialize;
+
+use crate::chunk::Chunk;
+use crate::error::Result;
+use crate::job::compute;
+use crate::manifest::{Folder, Manifest, Part, Table};
+use crate::{BackupError, Job, Repository};
+
+/// The check ends after this many damaged files.
+const MAX_DAMAGED: usize = 100;
+
+/// The result of checking one backup.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Verified {
+    /// The backup's id.
+    pub id: String,
+    /// One message for each missing or damaged file. The backup can be restored if there is none.
+    pub damaged: BTreeSet<String>,
+}
+
+/// Checks the backups with these ids, or else every complete one, oldest first.
+///
+/// # Errors
+/// The repository cannot be read, or it has no complete backup.
+pub async fn verify(repository: &Repository, ids: &[String], job: &Job) -> Result<Vec<Verified>> {
+    let mut ids = ids.to_vec();
+    if ids.is_empty() {
+        ids.extend(repository.ids(Folder::Complete).await?.into_iter().rev());
+    }
+    if ids.is_empty() {
+        return Err(repository.no_backup(""));
+    }
+    let mut all = Vec::new();
+    for id in ids {
+        let mut damaged = BTreeSet::new();
+        let manifest = repository.read_manifest(Folder::Complete, &id).await;
+        if let Some(manifest) = note_damage(manifest, &mut damaged)? {
+            let tables: Vec<_> = manifest.tables.iter().collect();
+            damaged = job.unless_stopped(find_damage(repository, &manifest, &tables, job)).await?;
+        }
+        all.push(Verified { id, damaged });
+    }
+    Ok(all)
+}
+
+/// Checks the schema of a backup and some of its tables.
+pub(crate) async fn find_damage(
+    repository: &Repository,
+    manifest: &Manifest,
+    tables: &[&Table],
+    job: &Job,
+) -> Result<BTreeSet<String>> {
+    let parts = || tables.iter().flat_map(|table| table.saved_parts());
+    job.begin("verifying", parts().map(|part| part.bytes).sum());
+    let mut damaged = BTreeSet::new();
+    for object in manifest.schema_objects() {
+        note_damage(repository.read_objects(&[object]).await, &mut damaged)?;
+    }
+    let checks = stream::iter(parts()).map(|part| check_part(repository, part, job));
+    let mut checks = checks.buffer_unordered(job.concurrency());
+    while damaged.len() < MAX_DAMAGED
+        && let Some(found) = checks.try_next().await?
+    {
+        damaged.extend(found);
+    }
+    Ok(damaged)
+}
+
+async fn check_part(repository: &Repository, part: &Part, job: &Job) -> Result<BTreeSet<String>> {
+    let mut damaged = BTreeSet::new();
+    let chunks = note_damage(repository.read_index(part).await, &mut damaged)?;
+    for chunk in chunks.iter().flatten() {
+        note_damage(check_chunk(repository, chunk).await, &mut damaged)?;
+        job.advance(chunk.length(), chunk.length());
+        if damaged.len() == MAX_DAMAGED {
+            break;
+        }
+    }
+    Ok(damaged)
+}
+
+async fn check_chunk(repository: &Repository, chunk: &Chunk) -> Result<()> {
+    let records = repository.read_chunk(chunk).await?;
+    match compute(move || Records::new(&records).all(|record| record.is_ok())).await? {
+        true => Ok(()),
+        false => Err(repository.damaged_chunk(chunk, "holds an invalid record")),
+    }
+}
+
+fn note_damage<T>(result: Result<T>, damaged: &mut BTreeSet<String>) -> Result<Option<T>> {
+    match result {
+        Err(damage @ BackupError::Damaged { .. }) => {
+            damaged.insert(damage.to_string());
+            Ok(None)
+        }
+        other => other.map(Some),
+    }
+}

@@ -1,0 +1,136 @@
+//! A cluster with at most one table, whose keys are their own tokens.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use meridian_backup::{CallError, Connection};
+use meridian_base::random::SplitMix64;
+use meridian_service::{ClusterView, Outcome, Request, ScanOutcome, ScanRow};
+use meridian_types::catalog::Version;
+use meridian_types::{Catalog, ConsistencyLevel, NodeId, TableDef, TableOptions};
+use meridian_wire::operations::{
+    AdminOperation, ExportRowsRequest, ExportRowsResponse, ExportUsersRequest, ImportRowsRequest,
+    ImportRowsResponse, PrepareExportRequest, PrepareExportResponse,
+};
+use meridian_wire::records::{Record, Records, from_base64, to_base64};
+
+const PAGE_ROWS: usize = 700;
+
+#[derive(Clone, Default)]
+pub(crate) struct Fake {
+    pub(crate) table: RefCell<Option<TableDef>>,
+    pub(crate) rows: RefCell<BTreeMap<u64, Bytes>>,
+    /// The number of exports or imports that succeed before all fail.
+    pub(crate) calls_left: Cell<Option<usize>>,
+    /// Whether the last import was marked as a repetition.
+    pub(crate) was_repeat: Cell<bool>,
+}
+
+fn catalog() -> Catalog {
+    let (mut catalog, version) = (Catalog::default(), Version::default());
+    catalog.create_keyspace("app", [("dc".to_owned(), 1)].into(), version).unwrap();
+    catalog.create_table(&"app.rows".parse().unwrap(), TableOptions::default(), version).unwrap();
+    catalog
+}
+
+impl Fake {
+    pub(crate) fn with_table() -> Self {
+        Self { table: catalog().tables().next().cloned().into(), ..Self::default() }
+    }
+
+    /// Writes an incompressible value.
+    pub(crate) fn put(&self, key: u64, bytes: usize, random: &mut SplitMix64) {
+        let words = (0..bytes / 8).flat_map(|_| random.next_u64().to_le_bytes());
+        self.rows.borrow_mut().insert(key, words.collect());
+    }
+
+    pub(crate) fn truncate(&self) {
+        self.table.borrow_mut().as_mut().unwrap().id.0 += 1;
+        self.rows.borrow_mut().clear();
+    }
+
+    fn spend_call(&self) -> Result<(), CallError> {
+        match self.calls_left.replace(self.calls_left.get().map(|left| left.saturating_sub(1))) {
+            Some(0) => Err(CallError { message: "gone".to_owned(), is_retryable: false }),
+            _ => Ok(()),
+        }
+    }
+
+    fn export(&self, request: &ExportRowsRequest) -> ExportRowsResponse {
+        let (rows, mut bytes) = (self.rows.borrow(), Vec::new());
+        let first = request.cursor.parse().unwrap_or(request.first_token);
+        let mut range = rows.range(first..=request.last_token);
+        for (key, value) in range.by_ref().take(PAGE_ROWS) {
+            let key = key.to_be_bytes().to_vec().into();
+            Record { key, value: value.clone(), ..Record::default() }.encode(&mut bytes);
+        }
+        let cursor = range.next().map(|(key, _)| key.to_string()).unwrap_or_default();
+        ExportRowsResponse { records: to_base64(&bytes), cursor }
+    }
+
+    fn import(&self, request: &ImportRowsRequest) -> ImportRowsResponse {
+        self.was_repeat.set(request.is_repeat);
+        for record in Records::new(&from_base64(&request.records).unwrap()) {
+            let (Record { key, value, .. }, _) = record.unwrap();
+            self.rows.borrow_mut().insert(u64::from_be_bytes(key[..].try_into().unwrap()), value);
+        }
+        ImportRowsResponse::default()
+    }
+}
+
+impl Connection for Fake {
+    async fn call(&self, request: Request) -> Result<Outcome, CallError> {
+        Ok(match request {
+            Request::Cluster => Outcome::Cluster(ClusterView {
+                name: "fake".to_owned(),
+                answered_by: NodeId(1),
+                default_consistency: ConsistencyLevel::LocalQuorum,
+                datacenters: Vec::new(),
+                nodes: Vec::new(),
+                verified: None,
+                differing_rows: 0,
+            }),
+            Request::ListTables => Outcome::Tables {
+                keyspaces: catalog().keyspaces().cloned().collect(),
+                tables: self.table.borrow().iter().cloned().collect(),
+            },
+            Request::MergeFunctions(_) => Outcome::Functions(Vec::new()),
+            Request::CreateTable(_) => {
+                self.table.replace(Self::with_table().table.take());
+                Outcome::Created { new: true }
+            }
+            Request::Scan(_) => {
+                let row = |_| ScanRow { key: Bytes::new(), values: Vec::new() };
+                let rows = self.rows.borrow().keys().take(1).map(row).collect();
+                Outcome::Page(ScanOutcome { rows, next: None })
+            }
+            other => panic!("unexpected request {other:?}"),
+        })
+    }
+
+    async fn admin<O: AdminOperation>(&self, request: &O) -> Result<O::Response, CallError> {
+        let bytes = request.to_call(None).request;
+        let response = match O::NAME {
+            PrepareExportRequest::NAME => {
+                let table = self.table.borrow();
+                let tables = table.iter().map(|def| (def.name.to_string(), def.id.0)).collect();
+                let datacenter = "dc".to_owned();
+                PrepareExportRequest::encode_response(&PrepareExportResponse { datacenter, tables })
+            }
+            ExportUsersRequest::NAME => Bytes::new(),
+            ExportRowsRequest::NAME => {
+                self.spend_call()?;
+                let request = ExportRowsRequest::decode_request(bytes).unwrap();
+                ExportRowsRequest::encode_response(&self.export(&request))
+            }
+            ImportRowsRequest::NAME => {
+                self.spend_call()?;
+                let request = ImportRowsRequest::decode_request(bytes).unwrap();
+                ImportRowsRequest::encode_response(&self.import(&request))
+            }
+            other => panic!("unexpected operation {other}"),
+        };
+        Ok(O::decode_response(response).unwrap())
+    }
+}

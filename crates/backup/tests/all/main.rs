@@ -1,0 +1,226 @@
+//! The repository's behaviour, with a cluster that is a map in memory.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod fake;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use fake::Fake;
+use meridian_backup::{
+    BackupError, CreateOptions, Job, Listed, PruneOptions, Pruned, Repository, RestoreOptions,
+    Restored, create, list, prune, restore, verify,
+};
+use meridian_base::random::SplitMix64;
+use tempfile::TempDir;
+
+struct Folder {
+    repository: Repository,
+    directory: TempDir,
+}
+
+impl Folder {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let repository = Repository::open(directory.path().to_str().unwrap(), None).unwrap();
+        Self { repository, directory }
+    }
+
+    async fn create(
+        &self,
+        cluster: &Fake,
+        full: bool,
+        resume: bool,
+    ) -> Result<Listed, BackupError> {
+        let mut options = CreateOptions::default();
+        (options.full, options.resume) = (full, resume);
+        create(cluster, &self.repository, &options, &Job::new(1, None)).await
+    }
+
+    /// Takes a backup, and returns its id and the bytes that it added.
+    async fn back_up(&self, cluster: &Fake) -> (String, u64) {
+        let created = self.create(cluster, false, false).await.unwrap();
+        (created.id, created.summary.unwrap().added_bytes)
+    }
+
+    async fn restore(&self, cluster: &Fake, id: &str) -> Result<Restored, BackupError> {
+        let mut options = RestoreOptions::default();
+        options.backup = Some(id.to_owned());
+        restore(cluster, &self.repository, &options, &Job::new(1, None)).await
+    }
+
+    async fn assert_holds(&self, id: &str, source: &Fake) {
+        let target = Fake::default();
+        self.restore(&target, id).await.unwrap();
+        assert!(target.rows == source.rows, "{id} differs from its source");
+    }
+
+    async fn prune(&self, set: impl FnOnce(&mut PruneOptions)) -> Result<Pruned, BackupError> {
+        let mut options = PruneOptions::default();
+        set(&mut options);
+        prune(&self.repository, &options, &Job::new(1, None)).await
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        fn below(path: &Path) -> Vec<PathBuf> {
+            let Ok(entries) = std::fs::read_dir(path) else { return vec![path.to_owned()] };
+            entries.flat_map(|entry| below(&entry.unwrap().path())).collect()
+        }
+        below(self.directory.path())
+    }
+}
+
+#[tokio::test]
+async fn scattered_changes_add_little_and_every_backup_stays_restorable() {
+    let (folder, source, mut random) = (Folder::new(), Fake::with_table(), SplitMix64::new(1));
+    // Keys below 2^60 share a range, which then has several chunks.
+    let keys: Vec<u64> = (0..4_000).map(|_| random.next_u64() >> 4).collect();
+    keys.iter().for_each(|key| source.put(*key, 1_000, &mut random));
+    let (_, full) = folder.back_up(&source).await;
+    assert_eq!(folder.back_up(&source).await.1, 0);
+    let mut history = Vec::new();
+    // More rounds than a chain has patches.
+    for round in 0..8 {
+        for _ in 0..10 {
+            source.put(keys[random.index(keys.len())], 900, &mut random);
+            source.put(random.next_u64() >> 4, 1_000, &mut random);
+            source.rows.borrow_mut().remove(&keys[random.index(keys.len())]);
+        }
+        let (id, added) = folder.back_up(&source).await;
+        assert!(round >= 6 || added < full / 3, "round {round} added {added} of {full} bytes");
+        assert!(round > 0 || added < full / 50, "the first round added {added} of {full} bytes");
+        history.push((id, source.clone()));
+    }
+    let files = folder.files();
+    let dry = folder.prune(|it| (it.keep, it.dry_run) = (Some(3), true)).await.unwrap();
+    assert_eq!(folder.files(), files);
+    let hour = Some(Duration::from_secs(3_600));
+    let young = folder.prune(|it| (it.keep, it.keep_within) = (Some(1), hour)).await.unwrap();
+    assert_eq!((young.removed.len(), young.files), (0, 0));
+    let pruned = folder.prune(|it| it.keep = Some(3)).await.unwrap();
+    assert_eq!((pruned.removed.len(), pruned.files), (7, dry.files));
+    assert!(pruned.files > 0);
+    for (id, source) in &history[5..] {
+        folder.assert_holds(id, source).await;
+    }
+}
+
+#[tokio::test]
+async fn damage_to_any_file_is_named_before_the_cluster_changes() {
+    let (folder, source, mut random) = (Folder::new(), Fake::with_table(), SplitMix64::new(2));
+    (0..20).for_each(|key| source.put(key, 100, &mut random));
+    let (first, _) = folder.back_up(&source).await;
+    source.put(3, 100, &mut random);
+    let (id, _) = folder.back_up(&source).await;
+    folder.prune(|it| it.remove = vec![first]).await.unwrap();
+    let files = folder.files();
+    assert_eq!(files.len(), 4, "a manifest, an index, a chunk and a patch: {files:?}");
+    for file in &files {
+        let intact = std::fs::read(file).unwrap();
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 2] ^= 4;
+        let (cut, longer) = (intact[..intact.len() - 1].to_vec(), [&intact[..], b" "].concat());
+        for content in [Some(flipped), Some(cut), Some(longer), Some(Vec::new()), None] {
+            content
+                .map_or_else(|| std::fs::remove_file(file), |it| std::fs::write(file, it))
+                .unwrap();
+            let (target, name) = (Fake::default(), file.to_str().unwrap());
+            let error = folder.restore(&target, &id).await.unwrap_err().to_string();
+            assert!(error.contains(name) && error.ends_with("nothing was changed"), "{error}");
+            assert!(target.table.borrow().is_none());
+            let ids = std::slice::from_ref(&id);
+            let found = verify(&folder.repository, ids, &Job::new(1, None)).await.unwrap();
+            assert!(found[0].damaged.first().unwrap().contains(name), "{found:?}");
+        }
+        std::fs::write(file, intact).unwrap();
+    }
+
+    // A later backup does not build on missing files, and a prune does not guess what they needed.
+    files
+        .iter()
+        .filter(|it| it.extension().is_none())
+        .for_each(|it| std::fs::remove_file(it).unwrap());
+    let (later, _) = folder.back_up(&source).await;
+    folder.assert_holds(&later, &source).await;
+    let error = folder.prune(|it| it.keep = Some(2)).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("--remove {id}")), "{error}");
+}
+
+#[tokio::test]
+async fn an_interrupted_backup_survives_a_prune_and_is_continued() {
+    let (folder, source, mut random) = (Folder::new(), Fake::with_table(), SplitMix64::new(3));
+    (0..16).for_each(|part| source.put(part << 60, 100, &mut random));
+    source.calls_left.set(Some(10));
+    folder.create(&source, false, false).await.unwrap_err();
+    let Listed { id, state, .. } = list(&folder.repository).await.unwrap().remove(0);
+    assert_eq!(state, "incomplete");
+    let error = folder.restore(&Fake::default(), &id).await.unwrap_err().to_string();
+    assert!(
+        error.contains(&format!("{id}.manifest is missing: the backup is incomplete")),
+        "{error}"
+    );
+    assert_eq!(folder.prune(|it| it.keep = Some(1)).await.unwrap().files, 0);
+
+    source.calls_left.set(Some(6));
+    assert_eq!(folder.create(&source, false, true).await.unwrap().id, id);
+    folder.assert_holds(&id, &source).await;
+
+    // The parts of a table that was truncated since are not reused.
+    source.calls_left.set(Some(10));
+    folder.create(&source, true, false).await.unwrap_err();
+    source.calls_left.set(None);
+    source.truncate();
+    let resumed = folder.create(&source, false, true).await.unwrap();
+    assert_eq!(resumed.summary.unwrap().records, 0);
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_is_continued_only_in_the_same_table() {
+    let (folder, source, mut random) = (Folder::new(), Fake::with_table(), SplitMix64::new(4));
+    (0..16).for_each(|part| source.put(part << 60, 100, &mut random));
+    let ((id, _), target) = (folder.back_up(&source).await, Fake::default());
+    for (truncates, calls) in [(false, 6), (true, 16)] {
+        target.calls_left.set(Some(10));
+        folder.restore(&target, &id).await.unwrap_err();
+        if truncates {
+            target.truncate();
+        }
+        target.calls_left.set(Some(calls));
+        assert_eq!(folder.restore(&target, &id).await.unwrap().resumed, !truncates);
+        assert_eq!((target.was_repeat.get(), target.rows == source.rows), (!truncates, true));
+        let error = folder.restore(&target, &id).await.unwrap_err().to_string();
+        assert!(error.contains("is not empty"), "{error}");
+        target.truncate();
+    }
+}
+
+#[tokio::test]
+async fn a_prune_waits_for_a_running_backup_but_not_for_an_expired_lock() {
+    let (folder, source, mut random) = (Folder::new(), Fake::with_table(), SplitMix64::new(5));
+    source.put(0, 10_000, &mut random);
+    // At this rate the backup would take hours.
+    let (options, job) = (CreateOptions::default(), Job::new(1, Some(1)));
+    let meanwhile = async {
+        while job.progress().bytes == 0 {
+            tokio::task::yield_now().await;
+        }
+        let refused = folder.prune(|it| it.keep = Some(1)).await.unwrap_err().to_string();
+        job.stop();
+        refused
+    };
+    let (stopped, refused) =
+        tokio::join!(create(&source, &folder.repository, &options, &job), meanwhile);
+    assert!(refused.starts_with("a backup is running"), "{refused}");
+    assert!(stopped.unwrap_err().to_string().starts_with("interrupted"));
+    folder.prune(|it| it.keep = Some(1)).await.unwrap();
+
+    let lock = std::fs::File::create(folder.directory.path().join("locks/killed.prune")).unwrap();
+    let refused = folder.create(&source, false, false).await.unwrap_err().to_string();
+    assert!(refused.starts_with("a prune is running"), "{refused}");
+    let written = lock.metadata().unwrap().modified().unwrap();
+    lock.set_modified(written - Duration::from_secs(301)).unwrap();
+    folder.back_up(&source).await;
+    let pruned = folder.prune(|it| it.keep = Some(5)).await.unwrap();
+    assert_eq!(pruned.removed.len(), 1, "the interrupted backup is superseded");
+    assert!(folder.files().iter().all(|file| !file.to_str().unwrap().contains("locks")));
+}

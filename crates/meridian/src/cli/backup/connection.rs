@@ -1,0 +1,47 @@
+//! Gives the backup library the CLI's connection.
+
+use std::time::Duration;
+
+use meridian_backup::{CallError, Connection};
+use meridian_client::ClientError;
+use meridian_client::operations::AdminOperation;
+use meridian_service::{Outcome, Request};
+
+use crate::cli::connect::{ConnectArgs, Session};
+use crate::cli::output::Failure;
+
+/// One request reads or writes thousands of rows, so the usual timeout is too short.
+const MIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Cluster(Session);
+
+impl Cluster {
+    pub(super) async fn open(mut connect: ConnectArgs) -> Result<Self, Failure> {
+        connect.timeout = connect.timeout.max(MIN_TIMEOUT);
+        connect.open().await.map(Self)
+    }
+}
+
+impl Connection for Cluster {
+    async fn call(&self, request: Request) -> Result<Outcome, CallError> {
+        Box::pin(self.0.call(request)).await.map_err(call_error)
+    }
+
+    async fn admin<O: AdminOperation>(&self, request: &O) -> Result<O::Response, CallError> {
+        Box::pin(self.0.admin(None, request)).await.map_err(call_error)
+    }
+}
+
+fn call_error(failure: Failure) -> CallError {
+    let is_retryable = match &failure {
+        // The code and effect of one request would misdescribe the whole command.
+        Failure::Request(error) => {
+            return CallError { message: error.to_string(), is_retryable: error.is_retryable() };
+        }
+        Failure::Other(error) => {
+            matches!(error.downcast_ref::<ClientError>(), Some(ClientError::NoAnswer { .. }))
+        }
+        other => matches!(other, Failure::Unreachable(_) | Failure::Unknown(_)),
+    };
+    CallError { message: failure.to_string(), is_retryable }
+}

@@ -1,0 +1,253 @@
+//! `meridian backup` and `meridian restore`.
+
+mod connection;
+mod progress;
+mod restore;
+
+use std::time::{Duration, Instant};
+
+use clap::{ArgGroup, Args, Subcommand};
+use indicatif::HumanBytes;
+use meridian_backup::{BackupError, CreateOptions, Job, Listed, PruneOptions, Repository};
+use meridian_types::Millis;
+use serde_json::json;
+
+use super::connect::{ConnectArgs, duration};
+use super::output::{Failure, Output, table};
+use super::show;
+use connection::Cluster;
+use progress::watch;
+
+pub(super) use restore::{RestoreArgs, restore};
+
+/// The number of ranges that are copied or checked at once by default.
+const CONCURRENCY: u8 = 4;
+
+#[derive(Debug, Args)]
+pub(super) struct BackupArgs {
+    #[command(subcommand)]
+    command: BackupCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Back up a running cluster or one keyspace.
+    ///
+    /// Reads the replicas in the datacenter of the contacted node, and stores only what has changed
+    /// since the previous backup in LOCATION.
+    Create(Box<CreateArgs>),
+    /// List the backups, oldest first.
+    List(LocationArgs),
+    /// Read every file of the backups and check its BLAKE3 hash.
+    ///
+    /// Exits with 1, and names the files, if one is missing or damaged.
+    Verify {
+        #[command(flatten)]
+        location: LocationArgs,
+        /// Check only this backup; repeat to check several. Default: all complete backups.
+        #[arg(long, value_name = "ID")]
+        backup: Vec<String>,
+    },
+    /// Remove old backups and the files that no other backup needs.
+    ///
+    /// A backup stays if --keep or --keep-within keeps it. Backups of the cluster and of each
+    /// keyspace are counted separately, and the newest of each always stays. The command refuses to
+    /// run during a backup or restore.
+    Prune(PruneArgs),
+}
+
+/// Where the backups are.
+#[derive(Debug, Args)]
+struct LocationArgs {
+    /// A directory, or s3://BUCKET/PREFIX with credentials in the AWS_* environment variables.
+    location: String,
+    /// URL of an S3-compatible server. Default: Amazon S3.
+    #[arg(long, value_name = "URL", env = "MERIDIAN_S3_ENDPOINT")]
+    s3_endpoint: Option<String>,
+}
+
+/// How much load a command puts on the cluster.
+#[derive(Debug, Args)]
+struct ThrottleArgs {
+    /// Maximum rate in MiB of uncompressed data per second. Default: unlimited.
+    #[arg(long, value_name = "MIB", value_parser = bytes_per_second)]
+    rate_mb: Option<u64>,
+    /// Number of token ranges to copy at once, from 1 to 8.
+    #[arg(long, default_value_t = CONCURRENCY, value_parser = clap::value_parser!(u8).range(1..=8))]
+    concurrency: u8,
+}
+
+#[derive(Debug, Args)]
+struct CreateArgs {
+    #[command(flatten)]
+    location: LocationArgs,
+    /// Back up only this keyspace.
+    #[arg(long, value_parser = keyspace_name)]
+    keyspace: Option<String>,
+    /// Replicas that must answer: all in this datacenter, a majority of those, or all in the
+    /// cluster.
+    #[arg(long, default_value = "local", value_parser = ["local", "local-quorum", "all"])]
+    replicas: String,
+    /// Write all data again, without building on earlier backups.
+    #[arg(long)]
+    full: bool,
+    /// Continue the last backup if it was interrupted. It keeps its id and start time.
+    #[arg(long)]
+    resume: bool,
+    #[command(flatten)]
+    throttle: ThrottleArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("rule").required(true).multiple(true)))]
+struct PruneArgs {
+    #[command(flatten)]
+    location: LocationArgs,
+    /// Keep this many of the newest complete backups.
+    #[arg(long, group = "rule", value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    keep: Option<u16>,
+    /// Keep the backups that began within this time, such as 36h or 30d.
+    #[arg(long, group = "rule", value_name = "AGE", value_parser = duration)]
+    keep_within: Option<Duration>,
+    /// Remove this backup, even if it is the newest or damaged; repeat to remove several.
+    #[arg(long, group = "rule", value_name = "ID")]
+    remove: Vec<String>,
+    /// Only print what would be removed.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn keyspace_name(text: &str) -> Result<String, String> {
+    let checked = meridian_types::key::check_keyspace_name(text);
+    checked.map(|()| text.to_owned()).map_err(|why| why.to_string())
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "a fraction of a byte does not matter")]
+fn bytes_per_second(text: &str) -> Result<u64, String> {
+    let rate = text.parse::<f64>().ok().filter(|rate| rate.is_finite() && *rate >= 0.001);
+    let rate = rate.ok_or("expected a positive number of MiB per second, such as 50 or 0.5")?;
+    Ok((rate * f64::from(1 << 20)) as u64)
+}
+
+impl LocationArgs {
+    fn open(&self) -> Result<Repository, BackupError> {
+        Repository::open(&self.location, self.s3_endpoint.as_deref())
+    }
+}
+
+impl ThrottleArgs {
+    fn job(&self) -> Job {
+        Job::new(self.concurrency.into(), self.rate_mb)
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        Self::Other(error.into())
+    }
+}
+
+pub(super) fn backup(args: BackupArgs, output: Output) -> Result<(), Failure> {
+    match args.command {
+        BackupCommand::Create(args) => run(args.throttle.concurrency, create(*args, output)),
+        BackupCommand::List(location) => run(1, list(&location, output)),
+        BackupCommand::Verify { location, backup } => {
+            run(CONCURRENCY, verify(&location, &backup, output))
+        }
+        BackupCommand::Prune(args) => run(CONCURRENCY, prune(args, output)),
+    }
+}
+
+/// Runs a command with one blocking thread per range. The allocator keeps freed buffers for each
+/// thread, so unlimited threads and huge pages would multiply the memory use.
+fn run(ranges: u8, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    // A refusal only costs memory.
+    #[cfg(target_os = "linux")]
+    let _refused = rustix::thread::disable_transparent_huge_pages(true);
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(2).max_blocking_threads(ranges.into()).enable_all();
+    builder.build()?.block_on(Box::pin(command))
+}
+
+async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
+    let CreateArgs { location, keyspace, replicas, full, resume, throttle, connect } = args;
+    let cluster = Cluster::open(connect).await?;
+    let repository =
+        Repository::open_or_create(&location.location, location.s3_endpoint.as_deref())?;
+    let mut options = CreateOptions::default();
+    (options.keyspace, options.replicas) = (keyspace, replicas);
+    (options.full, options.resume) = (full, resume);
+    let (job, begun) = (throttle.job(), Instant::now());
+    let create = meridian_backup::create(&cluster, &repository, &options, &job);
+    let created = watch(&job, output, create).await?;
+    let described = created.summary.as_ref().map(|summary| {
+        format!(
+            "{} tables, {} records, {} of data, {} written",
+            summary.tables.len(),
+            summary.records,
+            HumanBytes(summary.bytes),
+            HumanBytes(summary.added_bytes)
+        )
+    });
+    let (described, seconds) = (described.unwrap_or_default(), begun.elapsed().as_secs_f64());
+    let text = format_args!("created backup {} in {seconds:.1} s: {described}", created.id);
+    output.answer(&json!(created), text)
+}
+
+async fn list(location: &LocationArgs, output: Output) -> Result<(), Failure> {
+    let backups = meridian_backup::list(&location.open()?).await?;
+    let mut rows =
+        table(["id", "state", "started", "source", "keyspace", "tables", "data", "written"]);
+    for Listed { id, state, summary, error, .. } in &backups {
+        let mut row = vec![id.clone(), (*state).to_owned()];
+        if let Some(summary) = summary {
+            row.extend([
+                show::time(Millis(summary.started_ms)),
+                format!("{}/{}", summary.cluster, summary.datacenter),
+                summary.keyspace.clone().unwrap_or_else(|| "(all)".to_owned()),
+                summary.tables.len().to_string(),
+                HumanBytes(summary.bytes).to_string(),
+                HumanBytes(summary.added_bytes).to_string(),
+            ]);
+        }
+        rows.add_row(row.iter().map(|cell| show::text(cell.as_bytes())));
+        error.iter().for_each(|error| output.note(error));
+    }
+    output.answer(&json!({ "backups": backups }), rows)
+}
+
+async fn verify(location: &LocationArgs, ids: &[String], output: Output) -> Result<(), Failure> {
+    let (repository, job) = (location.open()?, Job::new(CONCURRENCY.into(), None));
+    let backups = watch(&job, output, meridian_backup::verify(&repository, ids, &job)).await?;
+    let mut lines = Vec::new();
+    for backup in &backups {
+        let verdict = if backup.damaged.is_empty() { "ok" } else { "cannot be restored" };
+        lines.push(format!("{}: {verdict}", backup.id));
+        lines.extend(backup.damaged.iter().map(|why| format!("  {why}")));
+    }
+    output.answer(&json!({ "backups": backups }), lines.join("\n"))?;
+    match backups.iter().filter(|backup| !backup.damaged.is_empty()).count() {
+        0 => Ok(()),
+        count => Err(Failure::Partial(format!(
+            "{count} of {} backups cannot be restored; take a new one with `meridian backup create \
+             --full`",
+            backups.len()
+        ))),
+    }
+}
+
+async fn prune(args: PruneArgs, output: Output) -> Result<(), Failure> {
+    let PruneArgs { location, keep, keep_within, remove, dry_run } = args;
+    let (repository, job) = (location.open()?, Job::new(CONCURRENCY.into(), None));
+    let mut options = PruneOptions::default();
+    (options.keep, options.keep_within) = (keep.map(usize::from), keep_within);
+    (options.remove, options.dry_run) = (remove, dry_run);
+    let pruned = watch(&job, output, meridian_backup::prune(&repository, &options, &job)).await?;
+    let verb = if dry_run { "would remove" } else { "removed" };
+    let mut lines: Vec<_> = pruned.removed.iter().map(|id| format!("{verb} backup {id}")).collect();
+    let (files, bytes, kept) = (pruned.files, HumanBytes(pruned.bytes), pruned.kept.len());
+    lines.push(format!("{verb} {files} files ({bytes}); {kept} backups remain"));
+    output.answer(&json!(pruned), lines.join("\n"))
+}

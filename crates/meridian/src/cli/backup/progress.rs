@@ -1,0 +1,94 @@
+//! Shows the progress of a backup command, and stops it cleanly on a signal.
+
+use std::io::IsTerminal;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use meridian_backup::{BackupError, Job, Progress};
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::cli::output::{Failure, Output, say};
+
+const REDRAW_EVERY: Duration = Duration::from_millis(200);
+
+/// The interval between progress lines when standard error is not a terminal.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+
+struct Display {
+    output: Output,
+    bar: ProgressBar,
+    stage: &'static str,
+    stage_begun: Instant,
+    logged: Instant,
+}
+
+impl Display {
+    fn new(output: Output) -> Self {
+        let is_shown = !output.json && std::io::stderr().is_terminal();
+        let bar = if is_shown { ProgressBar::new(0) } else { ProgressBar::hidden() };
+        if let Ok(style) = ProgressStyle::with_template("{bar:30} {msg}  {eta} left") {
+            bar.set_style(style);
+        }
+        Self { output, bar, stage: "", stage_begun: Instant::now(), logged: Instant::now() }
+    }
+
+    fn update(&mut self, job: &Job) {
+        for note in job.take_notes() {
+            match self.output.json {
+                true => say(json!({ "note": note })),
+                false => self.bar.suspend(|| say(note)),
+            }
+        }
+        let Progress { stage, done, total, bytes, .. } = job.progress();
+        if stage.is_empty() {
+            return;
+        }
+        if std::mem::replace(&mut self.stage, stage) != stage {
+            self.stage_begun = Instant::now();
+            self.bar.reset();
+        }
+        let percent = (done * 100).checked_div(total).map(|percent| format!("{percent}%, "));
+        let rate = HumanBytes(bytes / self.stage_begun.elapsed().as_secs().max(1));
+        let text =
+            format!("{stage}: {}{}, {rate}/s", percent.unwrap_or_default(), HumanBytes(bytes));
+        if self.bar.is_hidden() && self.logged.elapsed() >= LOG_EVERY {
+            self.logged = Instant::now();
+            self.output.note(&text);
+        }
+        self.bar.set_length(total);
+        self.bar.set_position(done);
+        self.bar.set_message(text);
+    }
+}
+
+/// Runs a command. The first SIGINT or SIGTERM lets it save its progress; a second one ends it.
+pub(super) async fn watch<T>(
+    job: &Job,
+    output: Output,
+    command: impl Future<Output = Result<T, BackupError>>,
+) -> Result<T, Failure> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let (mut display, mut redraw) = (Display::new(output), tokio::time::interval(REDRAW_EVERY));
+    let (mut command, mut is_stopping) = (pin!(command), false);
+    let result = loop {
+        tokio::select! {
+            result = &mut command => break result,
+            _ = redraw.tick() => {
+                display.update(job);
+                continue;
+            }
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+        if std::mem::replace(&mut is_stopping, true) {
+            break Err(BackupError::Stopped);
+        }
+        job.stop();
+    };
+    display.update(job);
+    display.bar.finish_and_clear();
+    Ok(result?)
+}

@@ -1,0 +1,89 @@
+//! `meridian restore`.
+
+use std::time::Instant;
+
+use clap::{ArgGroup, Args};
+use meridian_backup::{RestoreOptions, Restored, Selection};
+use meridian_types::{ConsistencyLevel, TableName};
+use serde_json::json;
+
+use super::connection::Cluster;
+use super::progress::watch;
+use super::{LocationArgs, ThrottleArgs, keyspace_name, run};
+use crate::cli::connect::ConnectArgs;
+use crate::cli::output::{Failure, Output};
+use crate::cli::schema::replicas;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("selection")))]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    location: LocationArgs,
+    /// The backup to restore. Default: the newest complete one that has the keyspace or table.
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Restore only this keyspace.
+    #[arg(long, group = "selection", value_parser = keyspace_name)]
+    keyspace: Option<String>,
+    /// Restore only this table, as keyspace.table.
+    #[arg(long, group = "selection")]
+    table: Option<TableName>,
+    /// New name for the keyspace or table.
+    #[arg(long = "as", value_name = "NAME", requires = "selection")]
+    new_name: Option<String>,
+    /// Replication factors of new keyspaces, such as us=3,eu=3. Default: as in the backup if the
+    /// cluster has those datacenters, otherwise the cluster's default.
+    #[arg(long, value_delimiter = ',', value_parser = replicas)]
+    replication: Vec<(String, u8)>,
+    /// Consistency level of the writes: local-quorum, quorum, each-quorum or all.
+    #[arg(long, default_value = "each-quorum", value_name = "LEVEL")]
+    consistency: ConsistencyLevel,
+    /// Write into tables that hold data. The backup's values overwrite or join those of the same
+    /// keys; other keys stay.
+    #[arg(long)]
+    allow_non_empty: bool,
+    /// Do not restore the users. They are never restored with --keyspace or --table.
+    #[arg(long)]
+    skip_users: bool,
+    #[command(flatten)]
+    throttle: ThrottleArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl RestoreArgs {
+    fn selection(&self) -> anyhow::Result<Selection> {
+        Ok(match (self.keyspace.clone(), self.table.clone(), self.new_name.as_deref()) {
+            (Some(name), _, target) => {
+                Selection::Keyspace { target: target.unwrap_or(&name).to_owned(), name }
+            }
+            (_, Some(name), target) => {
+                Selection::Table { target: target.unwrap_or(name.as_str()).parse()?, name }
+            }
+            (None, None, _) => Selection::Everything,
+        })
+    }
+}
+
+pub(crate) fn restore(args: RestoreArgs, output: Output) -> Result<(), Failure> {
+    run(args.throttle.concurrency, restore_backup(args, output))
+}
+
+async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure> {
+    let mut options = RestoreOptions::default();
+    (options.selection, options.backup) = (args.selection()?, args.backup);
+    options.replication = args.replication.into_iter().collect();
+    (options.consistency, options.allow_non_empty) = (args.consistency, args.allow_non_empty);
+    options.skip_users = args.skip_users;
+    let (repository, job) = (args.location.open()?, args.throttle.job());
+    let (cluster, begun) = (Cluster::open(args.connect).await?, Instant::now());
+    let restore = meridian_backup::restore(&cluster, &repository, &options, &job);
+    let restored = watch(&job, output, restore).await?;
+    let Restored { id, tables, records, expired, .. } = &restored;
+    let (tables, seconds) = (tables.len(), begun.elapsed().as_secs_f64());
+    let text = format_args!(
+        "restored backup {id} in {seconds:.1} s: {tables} tables, {records} records written, \
+         {expired} expired"
+    );
+    output.answer(&json!(restored), text)
+}

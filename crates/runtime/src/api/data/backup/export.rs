@@ -1,0 +1,242 @@
+//! The admin operations that a backup reads with.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use meridian_coordinator::ReadPlan;
+use meridian_service::{CallContext, Effect, RequestError};
+use meridian_store::Store;
+use meridian_types::{ConsistencyLevel, ModuleId, NodeId, RingPosition, VnodeId};
+use meridian_wire::operations::{
+    ExportModuleRequest, ExportModuleResponse, ExportRowsRequest, ExportRowsResponse,
+    PrepareExportRequest, PrepareExportResponse,
+};
+use meridian_wire::records::to_base64;
+
+use super::cursor::Cursor;
+use super::range::RangeReader;
+use super::{check_converted, invalid, same_table};
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::ReadCoordinator;
+use crate::env::{Env, Host, Spawner, millis};
+use crate::load::Budget;
+use crate::net::operation_failed;
+use crate::paxos::{CatalogSync, TableModes};
+
+/// A response ends with the first page that brings it to this size.
+const RESPONSE_BYTES: usize = 1 << 20;
+
+/// The polling interval while a starting node waits for gossip.
+const POLL_MS: u64 = 20;
+
+/// The replicas that must answer an export.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sources {
+    Local,
+    LocalQuorum,
+    All,
+}
+
+impl Sources {
+    fn parse(name: &str) -> Result<Self, RequestError> {
+        match name {
+            "local" => Ok(Self::Local),
+            "local-quorum" => Ok(Self::LocalQuorum),
+            "all" => Ok(Self::All),
+            _ => Err(invalid("replicas", "use `local`, `local-quorum` or `all`")),
+        }
+    }
+}
+
+/// Serves the reads of a backup.
+pub(crate) struct Exporter {
+    pub(super) env: Arc<Env>,
+    pub(super) store: Store,
+    cluster: Arc<ClusterView>,
+    catalog_sync: Arc<CatalogSync>,
+    modes: Arc<TableModes>,
+    pub(super) read_coordinator: Arc<ReadCoordinator>,
+}
+
+impl Exporter {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        catalog_sync: Arc<CatalogSync>,
+        modes: Arc<TableModes>,
+        read_coordinator: Arc<ReadCoordinator>,
+    ) -> Self {
+        Self { env, store, cluster, catalog_sync, modes, read_coordinator }
+    }
+
+    /// Refuses, before anything is copied, a backup that could not be complete.
+    pub(crate) async fn prepare(
+        self: Arc<Self>,
+        context: CallContext,
+        request: PrepareExportRequest,
+    ) -> Result<PrepareExportResponse, RequestError> {
+        let sources = Sources::parse(&request.replicas)?;
+        self.await_serial_marks(&context).await?;
+        self.update_catalog().await?;
+        let (catalog, keyspace) = (self.store.catalog(), request.keyspace.as_str());
+        if !keyspace.is_empty() && catalog.keyspace(keyspace).is_none() {
+            return Err(invalid("keyspace", format!("`{keyspace}` does not exist")));
+        }
+        let (mut tables, mut checked) = (BTreeMap::new(), None);
+        for def in catalog.tables() {
+            if !keyspace.is_empty() && def.name.keyspace() != keyspace {
+                continue;
+            }
+            let table = self.cluster.table(&def.name)?;
+            check_converted(&self.modes, &table)?;
+            if checked.replace(def.keyspace) != Some(def.keyspace) {
+                self.check_replicas(&table, sources)?;
+            }
+            tables.insert(def.name.to_string(), table.def.id.0);
+        }
+        let datacenter = self.cluster.dc_name_of(self.env.id()).to_owned();
+        Ok(PrepareExportResponse { datacenter, tables })
+    }
+
+    /// Waits until gossip has said which tables have separate SERIAL values.
+    async fn await_serial_marks(&self, context: &CallContext) -> Result<(), RequestError> {
+        let until = self.env.now().plus(millis(context.timeout) / 2);
+        let peers: Vec<NodeId> = self.cluster.others().map(|peer| peer.id).collect();
+        loop {
+            if !self.cluster.all_upgraded() && self.cluster.has_old_peer() {
+                return Err(invalid("cluster", "upgrade every node before taking a backup"));
+            }
+            if self.cluster.is_informed() && self.modes.has_heard(&peers) {
+                return Ok(());
+            }
+            if self.env.now() >= until {
+                let why = "the node has not heard from its peers yet; retry".to_owned();
+                return Err(operation_failed(why, false));
+            }
+            self.env.pause(POLL_MS).await;
+        }
+    }
+
+    /// An acknowledged schema change has reached a majority of the nodes in every datacenter.
+    async fn update_catalog(&self) -> Result<(), RequestError> {
+        let nodes = self.cluster.topology().nodes_in(self.env.dc());
+        let nodes: Vec<NodeId> = nodes.map(|node| node.id).collect();
+        let compare = |node: NodeId| async move {
+            node == self.env.id()
+                || self.cluster.is_alive(node) && self.catalog_sync.compare_catalog(node).await
+        };
+        let answers = join_all(nodes.iter().copied().map(compare)).await;
+        let answered = answers.into_iter().filter(|has_answered| *has_answered).count();
+        if 2 * answered >= nodes.len() {
+            return Ok(());
+        }
+        let why = format!(
+            "the schema may be outdated: only {answered} of the datacenter's {} nodes answered",
+            nodes.len()
+        );
+        Err(operation_failed(why, false))
+    }
+
+    fn check_replicas(&self, table: &TableRef, sources: Sources) -> Result<(), RequestError> {
+        let mut segments = table.keyspace.segments().iter();
+        match segments.try_for_each(|segment| self.plan(table, segment.vnode, sources).map(drop)) {
+            Err(RequestError::Unavailable { .. }) => {
+                let down = self.cluster.down().into_iter().map(|node| self.cluster.name_of(node));
+                let advice = match sources {
+                    Sources::LocalQuorum => "",
+                    _ => ", or pass `--replicas local-quorum` to save only writes at quorum levels",
+                };
+                let why = format!(
+                    "a backup of keyspace {} would be incomplete while {} cannot be reached; start \
+                     the missing nodes{advice}",
+                    table.def.name.keyspace(),
+                    down.collect::<Vec<_>>().join(", "),
+                );
+                Err(invalid("replicas", why))
+            }
+            result => result,
+        }
+    }
+
+    /// Plans a read of a vnode. One without local replicas is read from the other datacenters.
+    pub(super) fn plan(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        sources: Sources,
+    ) -> Result<ReadPlan, RequestError> {
+        let dc = self.env.dc();
+        let is_local = !table.keyspace.placement.replicas(vnode).in_dc(dc).is_empty();
+        let plan = |level| self.read_coordinator.plan_read(table, vnode, level);
+        match (sources, is_local) {
+            (Sources::Local, true) => {
+                plan(ConsistencyLevel::LocalQuorum)?.requiring_all_in(dc, self.cluster.topology())
+            }
+            (Sources::LocalQuorum, true) => plan(ConsistencyLevel::LocalQuorum),
+            (Sources::LocalQuorum, false) => plan(ConsistencyLevel::EachQuorum),
+            (Sources::Local | Sources::All, _) => plan(ConsistencyLevel::All),
+        }
+    }
+
+    pub(crate) async fn rows(
+        self: Arc<Self>,
+        context: CallContext,
+        request: ExportRowsRequest,
+    ) -> Result<ExportRowsResponse, RequestError> {
+        let sources = Sources::parse(&request.replicas)?;
+        let (here, wanted) = (self.cluster.dc_name_of(self.env.id()), &request.datacenter);
+        if here != wanted {
+            let why = format!("this node is in {here}; use only addresses of nodes in {wanted}");
+            return Err(invalid("datacenter", why));
+        }
+        let table = same_table(&self.cluster, &request.table, request.table_id)?;
+        check_converted(&self.modes, &table)?;
+        let start = match request.cursor.as_str() {
+            "" => Some(Cursor::at(RingPosition { token: request.first_token, key: Bytes::new() })),
+            text => Cursor::decode(text),
+        };
+        let range = request.first_token..=request.last_token;
+        let mut cursor = start.filter(|cursor| range.contains(&cursor.after.token));
+        if cursor.is_none() {
+            return Err(invalid("cursor", "use a valid range and the previous response's cursor"));
+        }
+        let budget = Budget::new(&context, self.env.now());
+        let pause_at = self.env.now().plus(millis(context.timeout) / 4);
+        let last_token = request.last_token;
+        let reader = RangeReader { exporter: &self, table, sources, last_token, budget };
+        let mut records = Vec::new();
+        while let Some(at) = cursor {
+            cursor = Box::pin(reader.export_page(at, &mut records)).await?;
+            if records.len() >= RESPONSE_BYTES || self.env.now() >= pause_at {
+                break;
+            }
+        }
+        let cursor = cursor.as_ref().map(Cursor::encode).unwrap_or_default();
+        Ok(ExportRowsResponse { records: to_base64(&records), cursor })
+    }
+
+    pub(crate) async fn module(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: ExportModuleRequest,
+    ) -> Result<ExportModuleResponse, RequestError> {
+        let id = request.id.parse::<ModuleId>().map_err(|why| invalid("id", why))?;
+        let stored = self.off_thread(move |this| this.store.module(id)).await;
+        match stored.map_err(|_aborted| RequestError::Stopping)? {
+            Ok(Some(package)) => Ok(ExportModuleResponse { module: to_base64(&package) }),
+            Ok(None) => Err(operation_failed(format!("this node lacks the module {id}"), false)),
+            Err(error) => {
+                Err(RequestError::Storage { why: error.to_string(), effect: Effect::NotApplied })
+            }
+        }
+    }
+}
+
+impl Spawner for Exporter {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

@@ -1,0 +1,229 @@
+//! Rebuilds typed keys from their records, with commands that have no effect when repeated.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey};
+use meridian_service::{
+    Change, Only, Outcome, Program, Request, RequestError, Results, Shows, Step, Transaction,
+};
+use meridian_types::{ConsistencyLevel, VnodeId};
+use meridian_wire::records::Record;
+
+use super::import::Import;
+use crate::api::data::many::sent_together;
+use crate::load::Forwarded;
+use crate::net::operation_failed;
+
+/// The maximum number of records in one transaction, which holds its vnode's lock.
+const GROUP_RECORDS: usize = 256;
+
+/// A transaction ends with the record that brings it to this size.
+const GROUP_BYTES: usize = 256 << 10;
+
+/// The number of transactions of one request that run at once.
+const AT_ONCE: usize = 32;
+
+/// How a record is written.
+enum Write {
+    /// An idempotent step.
+    Step(Step),
+    /// One of the concurrent values of a multi-value register.
+    Version { field: Option<Bytes> },
+    /// A grow-only counter.
+    Total { field: Option<Bytes>, total: u64 },
+}
+
+/// `None` if the record is not valid on a typed table.
+fn write_of(Record { subkey, value, .. }: &Record) -> Option<Write> {
+    let Subkey { field, part: Part::Row(kind, member) } = Subkey::from_bytes(subkey).ok()? else {
+        return None;
+    };
+    let operation = match kind {
+        Kind::Value => Operation::Set(value.clone()),
+        Kind::MvRegister => return Some(Write::Version { field }),
+        Kind::Flag => Operation::Switch(true),
+        Kind::GCounter => return Some(Write::Total { field, total: parse_total(value)? }),
+        Kind::Set => Operation::Insert(member),
+        Kind::GSet => Operation::InsertForGood(member),
+        Kind::SortedSet => Operation::Score(member, f64::from_be_bytes(value[..].try_into().ok()?)),
+        Kind::HyperLogLog => {
+            Operation::Absorb(*member.first()?, Box::new(Registers::from_bytes(value).ok()?))
+        }
+        Kind::Map => return None,
+    };
+    Some(Write::Step(Step { field, operation, only: Only::Always }))
+}
+
+fn parse_total(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+pub(super) fn check_typed(record: &Record) -> bool {
+    write_of(record).is_some()
+}
+
+pub(super) fn is_version(record: &Record) -> bool {
+    matches!(write_of(record), Some(Write::Version { .. }))
+}
+
+/// The steps of one transaction, each key's with its first record.
+#[derive(Default)]
+struct Group<'a> {
+    keys: Vec<(&'a Record, Vec<Step>)>,
+    records: usize,
+    bytes: usize,
+}
+
+impl<'a> Group<'a> {
+    fn add(&mut self, record: &'a Record, step: Step) {
+        self.records += 1;
+        self.bytes += record.key.len() + step.bytes();
+        match self.keys.last_mut() {
+            Some((first, steps)) if first.key == record.key => steps.push(step),
+            _ => self.keys.push((record, vec![step])),
+        }
+    }
+}
+
+impl Import<'_> {
+    /// Returns the register values that must still be added as siblings.
+    pub(super) async fn write_typed(
+        &self,
+        records: &[Record],
+    ) -> Result<Vec<Record>, RequestError> {
+        let mut groups: BTreeMap<VnodeId, Vec<Group<'_>>> = BTreeMap::new();
+        let (mut versions, mut totals, most) = (Vec::new(), Vec::new(), self.max_steps());
+        for record in records {
+            match write_of(record) {
+                Some(Write::Step(step)) => {
+                    let groups =
+                        groups.entry(self.importer.store.vnode_of(&record.key)).or_default();
+                    if groups.last().is_none_or(|it| it.records >= most || it.bytes >= GROUP_BYTES)
+                    {
+                        groups.push(Group::default());
+                    }
+                    let last = groups.len() - 1;
+                    groups[last].add(record, step);
+                }
+                Some(Write::Version { field }) => versions.push(self.assign(record, field)),
+                Some(Write::Total { field, total }) => totals.push(self.grow(record, field, total)),
+                None => {}
+            }
+        }
+        let groups: Vec<_> = groups.into_values().flatten().map(|it| self.commit(it)).collect();
+        sent_together(stream::iter(groups).buffer_unordered(AT_ONCE).try_collect::<()>()).await?;
+        stream::iter(totals).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        stream::iter(versions).buffer_unordered(AT_ONCE).try_concat().await
+    }
+
+    /// Leaves room for the step that sets the deadline.
+    fn max_steps(&self) -> usize {
+        self.importer.env.options().limits.batch_keys.saturating_sub(1).clamp(1, GROUP_RECORDS)
+    }
+
+    async fn commit(&self, group: Group<'_>) -> Result<(), RequestError> {
+        let keys = group.keys.iter().map(|(record, _)| record.key.clone()).collect();
+        let changes = group.keys.into_iter();
+        let changes = changes.map(|(record, steps)| self.change(record, steps, Shows::Nothing));
+        self.transact(keys, changes.collect(), self.level).await.map(drop)
+    }
+
+    /// Assigns a register's value if it has none, because an assignment replaces all others.
+    /// Returns the record if the register has only other values.
+    async fn assign(
+        &self,
+        record: &Record,
+        field: Option<Bytes>,
+    ) -> Result<Vec<Record>, RequestError> {
+        let step =
+            Step { field, operation: Operation::Assign(record.value.clone()), only: Only::Absent };
+        Ok(match self.apply(record, vec![step], self.level).await? {
+            Some(Element::Versions(all)) if !all.contains(&record.value) => vec![record.clone()],
+            _ => Vec::new(),
+        })
+    }
+
+    /// Raises a counter to `total`. Each increment is conditional on the value before it.
+    async fn grow(
+        &self,
+        record: &Record,
+        field: Option<Bytes>,
+        total: u64,
+    ) -> Result<(), RequestError> {
+        // The increments of an interrupted attempt may exist on only one replica.
+        let level = if self.is_repeat { ConsistencyLevel::All } else { self.level };
+        let mut current: Option<u64> = None;
+        loop {
+            let mut steps = Vec::new();
+            while steps.len() < self.max_steps() && current.is_none_or(|now| now < total) {
+                let before = current.unwrap_or(0);
+                let by = u32::try_from(total - before).unwrap_or(u32::MAX);
+                let only = current.map_or(Only::Absent, |_| Only::Value(before.to_string().into()));
+                steps.push(Step { field: field.clone(), operation: Operation::Grow(by), only });
+                current = Some(before + u64::from(by));
+            }
+            if steps.is_empty() {
+                return Ok(());
+            }
+            match self.apply(record, steps, level).await? {
+                Some(Element::Value(text)) => current = parse_total(&text),
+                // The key has expired meanwhile.
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Runs steps on one key, and returns the element that the last of them leaves.
+    async fn apply(
+        &self,
+        record: &Record,
+        steps: Vec<Step>,
+        level: ConsistencyLevel,
+    ) -> Result<Option<Element>, RequestError> {
+        let last = steps.len() - 1;
+        let change = self.change(record, steps, Shows::After);
+        match self.transact(vec![record.key.clone()], vec![change], level).await?.pop() {
+            Some(Outcome::Changed(done)) if last < done.steps.len() => {
+                Ok(done.steps[last].element.clone())
+            }
+            _ => Err(operation_failed("the leading replica sent no outcome".to_owned(), true)),
+        }
+    }
+
+    /// Every piece of a key sets the deadline, so an interrupted restore leaves none without it.
+    fn change(&self, record: &Record, mut steps: Vec<Step>, shows: Shows) -> Request {
+        let is_string = record.subkey[..] == [Kind::Value as u8];
+        if record.expires.is_some() || is_string {
+            steps.push(Step::new(Operation::Expire(record.expires)));
+        }
+        Request::Change(Change {
+            table: self.table.def.name.clone(),
+            key: record.key.clone(),
+            kind: None,
+            replaces: true,
+            condition: None,
+            steps,
+            pop: None,
+            shows,
+            consistency: self.level,
+            write_id: None,
+        })
+    }
+
+    async fn transact(
+        &self,
+        keys: Vec<Bytes>,
+        changes: Vec<Request>,
+        level: ConsistencyLevel,
+    ) -> Result<Vec<Outcome>, RequestError> {
+        let (table, left) = (self.table.def.name.clone(), self.left());
+        let transaction = Transaction::new(table, keys, Program::Requests(changes), level);
+        let run = self.importer.transactions.run(&left, transaction, Forwarded::No, None);
+        match Box::pin(run).await?.results {
+            Some(Results::Outcomes(outcomes)) => Ok(outcomes),
+            _ => Err(operation_failed("the leading replica sent no outcome".to_owned(), true)),
+        }
+    }
+}

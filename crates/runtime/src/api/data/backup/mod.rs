@@ -1,0 +1,45 @@
+//! Exports tables as logical records and imports them again (ADR 0051).
+
+mod cursor;
+mod export;
+mod import;
+mod import_typed;
+mod range;
+
+use std::sync::Arc;
+
+use meridian_service::RequestError;
+use meridian_types::TableNameError;
+
+use crate::cluster::{ClusterView, TableRef};
+use crate::paxos::{Mode, TableModes};
+
+pub(crate) use export::Exporter;
+pub(crate) use import::Importer;
+
+fn invalid(what: &'static str, why: impl ToString) -> RequestError {
+    RequestError::InvalidArgument { what, why: why.to_string() }
+}
+
+/// Resolves a table that must still have the id with which the backup or restore began.
+fn same_table(cluster: &ClusterView, name: &str, id: u32) -> Result<Arc<TableRef>, RequestError> {
+    let name = name.parse().map_err(|why: TableNameError| invalid("table", why))?;
+    let table = cluster.table(&name)?;
+    if table.def.id.0 != id {
+        return Err(invalid("table", format!("{name} was truncated or recreated meanwhile")));
+    }
+    Ok(table)
+}
+
+/// Refuses a table whose SERIAL values are not in its rows.
+fn check_converted(modes: &TableModes, table: &TableRef) -> Result<(), RequestError> {
+    if modes.of(table.def.id).is_none_or(|mode| mode == Mode::Converted) {
+        return Ok(());
+    }
+    let name = &table.def.name;
+    let why = format!(
+        "{name} keeps SERIAL values outside its rows, as the first release did; run `meridian \
+         table alter {name} --convert-serial` first"
+    );
+    Err(invalid("table", why))
+}

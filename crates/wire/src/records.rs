@@ -1,0 +1,81 @@
+//! The logical records of a table, which backups store (`docs/formats/backup.md`).
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use meridian_types::Millis;
+use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
+
+/// The maximum number of records in one `ImportRows` request.
+pub const MAX_IMPORTED: usize = 10_000;
+
+/// One sibling of a key, or one element of a typed key. It holds no dot, clock or timestamp.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    /// The key.
+    pub key: Bytes,
+    /// The encoded [`meridian_crdt::typed::Subkey`] on a typed table; otherwise empty.
+    pub subkey: Bytes,
+    /// When the sibling or the typed key expires.
+    pub expires: Option<Millis>,
+    /// The value. On a typed table its form depends on the subkey.
+    pub value: Bytes,
+}
+
+impl Record {
+    /// Appends the record to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_bytes(out, &self.key);
+        put_bytes(out, &self.subkey);
+        put_u64(out, self.expires.map_or(0, |at| at.0.max(1)));
+        put_bytes(out, &self.value);
+    }
+}
+
+/// Iterates over encoded records, and yields each with its encoding. It ends after an error.
+#[derive(Clone, Debug)]
+pub struct Records<'a> {
+    bytes: &'a Bytes,
+    reader: Reader<'a>,
+}
+
+impl<'a> Records<'a> {
+    /// Starts at the first record.
+    #[must_use]
+    pub fn new(bytes: &'a Bytes) -> Self {
+        Self { bytes, reader: Reader::new(bytes) }
+    }
+
+    fn read(&mut self) -> Result<(Record, &'a [u8]), DecodeError> {
+        let (bytes, start) = (self.bytes, self.reader.position());
+        let key = self.reader.shared_bytes(bytes, "key")?;
+        let subkey = self.reader.shared_bytes(bytes, "subkey")?;
+        let expires = Some(Millis(self.reader.u64("deadline")?)).filter(|at| at.0 != 0);
+        let value = self.reader.shared_bytes(bytes, "value")?;
+        Ok((Record { key, subkey, expires, value }, &bytes[start..self.reader.position()]))
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Result<(Record, &'a [u8]), DecodeError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let next = (self.reader.remaining() > 0).then(|| self.read())?;
+        if next.is_err() {
+            self.reader = Reader::new(&[]);
+        }
+        Some(next)
+    }
+}
+
+/// Encodes bytes for a string field of an admin operation.
+#[must_use]
+pub fn to_base64(bytes: &[u8]) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// Reverses [`to_base64`]; `None` if the text is not base64.
+#[must_use]
+pub fn from_base64(text: &str) -> Option<Bytes> {
+    STANDARD.decode(text).ok().map(Bytes::from)
+}
