@@ -52,9 +52,7 @@ impl Shown {
     /// What the pages before have found the key to be.
     pub(super) fn goes_on_as(&mut self, kind: Option<Kind>) {
         let Some(kind) = kind else { return };
-        let field = (kind == Kind::Map).then(Bytes::new);
-        let part = if kind == Kind::Map { Kind::Value } else { kind };
-        self.reading.shows(&Subkey { field, part: Part::Row(part, Bytes::new()) });
+        self.reading.shows(&Subkey { field: None, part: Part::Row(kind, Bytes::new()) });
         self.outcome.kind = Some(kind);
     }
 
