@@ -8,6 +8,7 @@ mod chaos_run;
 mod cli;
 mod clocks;
 mod conditions;
+mod config_keys;
 mod datacenters;
 mod disk_faults;
 mod docs;

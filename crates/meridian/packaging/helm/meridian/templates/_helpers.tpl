@@ -1,0 +1,102 @@
+{{- define "meridian.selector" -}}
+app.kubernetes.io/name: meridian
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "meridian.labels" -}}
+{{ include "meridian.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{/* Takes a list of the root context and a datacenter. */}}
+{{- define "meridian.datacenterSelector" -}}
+{{ include "meridian.selector" (first .) }}
+app.kubernetes.io/component: {{ (last .).name | quote }}
+{{- end }}
+
+{{/* The domain in which each pod has its name. */}}
+{{- define "meridian.domain" -}}
+{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "meridian.secretName" -}}
+{{ .Values.existingSecret | default (printf "%s-secrets" .Release.Name) }}
+{{- end }}
+
+{{/*
+The initial topology. A running cluster must get the same text from every later chart version.
+A pod's zone is unknown until it is scheduled, so a datacenter has one rack.
+*/}}
+{{- define "meridian.topology" -}}
+{{- $initial := list }}
+{{- range .Values.datacenters }}
+  {{- if gt (int .initialNodes) 0 }}{{ $initial = append $initial . }}{{ end }}
+{{- end }}
+{{- if not $initial }}{{ fail "at least one datacenter needs initialNodes above 0" }}{{ end -}}
+name = "{{ .Release.Name }}"
+about = "the initial nodes of the Helm release"
+
+[replication]
+{{- range $initial }}
+{{- $factor := int (.replicationFactor | default (min 3 .initialNodes)) }}
+{{- if gt $factor (int .initialNodes) }}
+  {{- fail (printf "datacenter %s: replicationFactor is greater than initialNodes" .name) }}
+{{- end }}
+{{ .name }} = {{ $factor }}
+{{- end }}
+{{- range $index, $dc := $initial }}
+
+[[datacenters]]
+name = "{{ $dc.name }}"
+nodes = [
+{{- range until (int $dc.initialNodes) }}
+    { name = "{{ $.Release.Name }}-{{ $dc.name }}-{{ . }}", rack = "default" },
+{{- end }}
+]
+{{- range slice $initial 0 $index }}
+
+[[links]]
+between = ["{{ .name }}", "{{ $dc.name }}"]
+latency_ms = 40
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Writes a map as dotted TOML keys. Takes a list of the prefix and the map. */}}
+{{- define "meridian.keys" -}}
+{{- range $key, $value := last . }}
+  {{- if kindIs "map" $value }}
+    {{- include "meridian.keys" (list (printf "%s%s." (first $) $key) $value) }}
+  {{- else }}
+    {{- printf "\n%s%s = %s" (first $) $key (toJson $value) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The configuration that all nodes share. Each pod's environment has the rest. */}}
+{{- define "meridian.config" -}}
+cluster.name = "{{ .Release.Name }}"
+cluster.topology = "topology.toml"
+cluster.seeds = "{{ include "meridian.domain" . }}:5001"
+cluster.secret_file = "/etc/meridian/secrets/cluster.secret"
+node.data_dir = "/var/lib/meridian"
+node.rack = "default"
+internode.listen = "0.0.0.0:5001"
+listen.resp = "0.0.0.0:7001"
+listen.rest = "0.0.0.0:8001"
+listen.grpc = "0.0.0.0:9001"
+listen.password_file = "/etc/meridian/secrets/password"
+{{- if .Values.tls.enabled }}
+tls.ca_file = "/etc/meridian/tls/ca.crt"
+{{- else }}
+internode.allow_unauthenticated = true
+{{- end }}
+{{- include "meridian.keys" (list "" .Values.config) }}
+{{- end }}
+
+{{- define "meridian.clientPorts" -}}
+- {name: resp, port: 7001, targetPort: resp}
+- {name: rest, port: 8001, targetPort: rest}
+- {name: grpc, port: 9001, targetPort: grpc}
+{{- end }}

@@ -1,0 +1,136 @@
+{{- $repository := required "set image.repository to your image of Meridian" .Values.image.repository }}
+{{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled }}
+{{- range .Values.datacenters }}
+{{- $name := printf "%s-%s" $.Release.Name .name }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,43}$" $name) }}
+  {{- fail (printf "%s must start with a letter and have at most 44 characters from a-z, 0-9 and -" $name) }}
+{{- end }}
+{{- $selector := include "meridian.datacenterSelector" (list $ .) }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "meridian.labels" $ | nindent 4 }}
+spec:
+  serviceName: {{ $.Release.Name }}-nodes
+  replicas: {{ int (ternary .replicas .initialNodes (hasKey . "replicas")) }}
+  # The first pod is not ready until others run. Updates still go one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- $selector | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $selector | nindent 8 }}
+      annotations:
+        checksum/config: {{ include "meridian.config" $ | sha256sum | quote }}
+        {{- with $.Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      automountServiceAccountToken: false
+      # Variables of services could be taken for configuration keys.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 120
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      imagePullSecrets: {{ toJson $.Values.image.pullSecrets }}
+      nodeSelector: {{ toJson (.nodeSelector | default dict) }}
+      tolerations: {{ toJson (.tolerations | default list) }}
+      affinity:
+        podAntiAffinity:
+          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (fromYaml $selector)) }}
+          {{- if eq $.Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: {{- list $term | toYaml | nindent 12 }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {{- toYaml $term | nindent 16 }}
+          {{- end }}
+      containers:
+        - name: meridian
+          image: {{ printf "%s:%s" $repository ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
+          imagePullPolicy: {{ $.Values.image.pullPolicy }}
+          args: [server, --config, /etc/meridian/config/meridian.toml]
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: MERIDIAN_NODE__NAME, value: "$(POD_NAME)"}
+            - {name: MERIDIAN_NODE__DATACENTER, value: {{ quote .name }}}
+            - {name: MERIDIAN_INTERNODE__ADVERTISE, value: "$(POD_NAME).{{ include "meridian.domain" $ }}"}
+            {{- if $.Values.tls.enabled }}
+            - {name: MERIDIAN_TLS__CERT_FILE, value: "/etc/meridian/tls/{{ $.Values.tls.certFile }}"}
+            - {name: MERIDIAN_TLS__KEY_FILE, value: "/etc/meridian/tls/{{ $.Values.tls.keyFile }}"}
+            {{- end }}
+            # For `meridian` commands under `kubectl exec`.
+            - {name: MERIDIAN_ADDRESS, value: "$(POD_NAME).{{ include "meridian.domain" $ }}:9001"}
+            - {name: MERIDIAN_PASSWORD_FILE, value: /etc/meridian/secrets/password}
+            {{- if $.Values.tls.enabled }}
+            - {name: MERIDIAN_TLS_CA, value: /etc/meridian/tls/ca.crt}
+            {{- end }}
+            {{- with $.Values.env }}{{ toYaml . | nindent 12 }}{{ end }}
+          ports:
+            - {name: internode, containerPort: 5001}
+            - {name: resp, containerPort: 7001}
+            - {name: rest, containerPort: 8001}
+            - {name: grpc, containerPort: 9001}
+          # A node listens only after it has replayed its WAL, which may take minutes.
+          startupProbe:
+            httpGet: {path: /health/live, port: rest, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: {path: /health/live, port: rest, scheme: {{ $scheme }}}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /health/ready, port: rest, scheme: {{ $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 4
+            failureThreshold: 3
+          lifecycle:
+            # Lets the Service drop the pod before its listeners close.
+            preStop: {exec: {command: [sleep, "5"]}}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          resources: {{ toJson $.Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/meridian}
+            - {name: tmp, mountPath: /tmp}
+            - {name: config, mountPath: /etc/meridian/config, readOnly: true}
+            - {name: secrets, mountPath: /etc/meridian/secrets, readOnly: true}
+            {{- if $.Values.tls.enabled }}
+            - {name: tls, mountPath: /etc/meridian/tls, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        - name: config
+          projected:
+            sources:
+              - configMap: {name: {{ $.Release.Name }}-config}
+              - configMap: {name: {{ $.Release.Name }}-topology}
+        # 288 is the mode 0440.
+        - name: secrets
+          secret: {secretName: {{ include "meridian.secretName" $ | quote }}, defaultMode: 288}
+        {{- if $.Values.tls.enabled }}
+        - name: tls
+          secret: {secretName: {{ $.Values.tls.secretName | default (printf "%s-tls" $.Release.Name) | quote }}, defaultMode: 288}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .storageClass | default $.Values.storage.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources: {requests: {storage: {{ quote $.Values.storage.size }}}}
+{{- end }}
