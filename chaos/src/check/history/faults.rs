@@ -37,6 +37,7 @@ pub(super) fn check(history: &History) -> Option<CheckResult> {
     if !unverified.is_empty() {
         detail += &format!("; cannot be verified: {}", Vec::from_iter(unverified).join(", "));
     }
+    detail.extend(missing.iter().map(|text| format!("; {text}")));
     let verdict = match missing.is_empty() {
         true => Verdict::Pass,
         false => Verdict::Unknown(missing.join("; ")),
