@@ -22,8 +22,11 @@ use crate::schedule::Schedule;
 /// The pause between two rounds of probes.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A round trip is the fastest of this many pings, so that load is not mistaken for a fault.
+/// A round trip is the fastest of at least this many pings.
 const PINGS: usize = 3;
+
+/// How long a link must stay slow, so that a burst of load is not mistaken for a fault.
+const SLOW_FOR: Duration = Duration::from_secs(1);
 
 /// The smallest added latency that can be told from noise.
 const MIN_DELAY: Duration = Duration::from_millis(10);
@@ -49,7 +52,8 @@ impl Observer {
                 pairs.extend(sample(ways));
             }
         }
-        let measured = join_all(pairs.iter().map(|pair| observer.round_trip(*pair))).await;
+        let measured =
+            join_all(pairs.iter().map(|pair| observer.round_trip(*pair, Duration::ZERO))).await;
         let measured = pairs.into_iter().zip(measured);
         observer.baseline = measured.filter_map(|(pair, time)| Some((pair, time?))).collect();
         observer
@@ -142,7 +146,7 @@ impl Observer {
         if pairs.is_empty() {
             return FaultEffect::Unverified("the links answered no ping before the run".to_owned());
         }
-        let times = join_all(pairs.iter().map(|(pair, _)| self.round_trip(*pair))).await;
+        let times = join_all(pairs.iter().map(|(pair, _)| self.round_trip(*pair, SLOW_FOR))).await;
         for (((a, b), before), time) in pairs.into_iter().zip(times) {
             if let Some(time) = time.filter(|time| *time < before + delay / 2) {
                 let (a, b) = (self.name(a), self.name(b));
@@ -154,16 +158,17 @@ impl Observer {
         FaultEffect::Observed("round trips take longer".to_owned())
     }
 
-    /// The time of a ping that one node forwards to another. `None` if no ping was answered.
-    async fn round_trip(&self, (from, to): Pair) -> Option<Duration> {
+    /// The extra time of a ping that one node forwards to another, over one that it answers itself.
+    /// `None` if no ping was answered.
+    async fn round_trip(&self, (from, to): Pair, ping_for: Duration) -> Option<Duration> {
         let (from, to) = (self.nodes.get(&from)?, self.name(to));
-        let mut times = Vec::new();
-        for _ in 0..PINGS {
-            let sent = Instant::now();
-            let answer = from.probe.admin_on(to, &PingRequest::default()).await;
-            times.extend(answer.is_ok().then(|| sent.elapsed()));
+        let (began, mut times) = (Instant::now(), Vec::new());
+        while times.len() < PINGS || began.elapsed() < ping_for {
+            let (forwarded, direct) = tokio::join!(ping(from, to), ping(from, &from.name));
+            times.push(forwarded.map(|time| time.saturating_sub(direct.unwrap_or_default())));
+            sleep(PAUSE.min(ping_for)).await;
         }
-        times.into_iter().min()
+        times.into_iter().flatten().min()
     }
 
     async fn status(&self, node: NodeId) -> Status {
@@ -182,6 +187,12 @@ impl Observer {
     fn name(&self, node: NodeId) -> &str {
         self.nodes.get(&node).map_or("", |node| &node.name)
     }
+}
+
+/// The time of a ping that is sent through `node` to the node `target`, if it is answered.
+async fn ping(node: &Remote, target: &str) -> Option<Duration> {
+    let (sent, request) = (Instant::now(), PingRequest::default());
+    node.probe.admin_on(target, &request).await.ok().map(|_| sent.elapsed())
 }
 
 /// A node's reply to a status request.
