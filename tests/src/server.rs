@@ -25,6 +25,8 @@ pub struct Server {
     pub resp: String,
     /// The address of the REST listener.
     pub rest: String,
+    /// The address of the gRPC listener.
+    pub grpc: String,
     log: PathBuf,
 }
 
@@ -42,11 +44,13 @@ impl Server {
             .stdin(Stdio::piped())
             .stderr(File::create(&log)?)
             .spawn()?;
-        let mut server = Self { process, resp: String::new(), rest: String::new(), log };
+        let [resp, rest, grpc] = Default::default();
+        let mut server = Self { process, resp, rest, grpc, log };
         let line = server.logged("listening for clients").await?;
         let fields = serde_json::from_str::<Value>(&line)?["fields"].take();
         let address = |name: &str| fields[name].as_str().map(str::to_owned).context("no address");
         (server.resp, server.rest) = (address("resp")?, address("rest")?);
+        server.grpc = address("grpc")?;
         Ok(server)
     }
 

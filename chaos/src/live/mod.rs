@@ -20,7 +20,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use meridian_client::ClientError;
+use meridian_client::{ClientError, Password, Security};
+use meridian_tls::{TlsError, TlsOptions};
 use meridian_types::{Millis, NodeId, TableId, TableName, TableNameError};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -44,13 +45,35 @@ pub struct Endpoints {
     pub resp: String,
 }
 
+/// How clients encrypt their connections and log in.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// `None` for plaintext.
+    pub tls: Option<TlsOptions>,
+    /// The user to log in as.
+    pub user: Option<String>,
+    /// The user's password, a token, or the cluster's single password.
+    pub secret: Option<Password>,
+}
+
+impl Access {
+    fn security(&self) -> Security {
+        let security = match (&self.user, self.secret.clone()) {
+            (Some(user), Some(password)) => Security::default().with_user(user, password),
+            (None, Some(token)) => Security::default().with_token(token),
+            (_, None) => Security::default(),
+        };
+        self.tls.iter().cloned().fold(security, Security::with_tls)
+    }
+}
+
 /// A running cluster with the topology of the scenario.
 #[derive(Clone)]
 pub struct Deployment {
     /// Every node, including those that join later.
     pub nodes: BTreeMap<NodeId, Endpoints>,
-    /// The password of the client listeners.
-    pub password: Option<String>,
+    /// What the client listeners require.
+    pub access: Access,
     /// The keyspace for the run's tables. It is created if it does not exist.
     pub keyspace: String,
     /// Appended to the table names, so that runs do not share data.
@@ -126,6 +149,9 @@ pub enum SetupError {
     /// The keyspace or a table has an invalid name.
     #[error(transparent)]
     Name(#[from] TableNameError),
+    /// A TLS file is unusable.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     /// A request failed.
     #[error("cannot {action} on {node}: {source}")]
     Request {
@@ -157,14 +183,14 @@ impl Experiment {
     /// Prepares a run without contacting the cluster.
     ///
     /// # Errors
-    /// A name, an address or the password is malformed.
+    /// A name, an address, the login or a TLS file is malformed.
     pub fn new(
         scenario: Arc<Scenario>,
         seed: u64,
         schedule: Schedule,
         deployment: &Deployment,
     ) -> Result<Self, SetupError> {
-        let Deployment { keyspace, suffix, password, .. } = deployment;
+        let Deployment { keyspace, suffix, access, .. } = deployment;
         let mut tables = Vec::new();
         for (spec, id) in scenario.tables.iter().zip(1..) {
             let name = TableName::new(keyspace, &format!("{}_{suffix}", spec.name))?;
@@ -176,7 +202,7 @@ impl Experiment {
             let missing = || SetupError::Mismatch(format!("{} has no address", node.name));
             let endpoints = deployment.nodes.get(&node.id).ok_or_else(missing)?;
             let timeout = scenario.workload.deadline;
-            nodes.push(Arc::new(Remote::new(node, endpoints, password.as_deref(), timeout)?));
+            nodes.push(Arc::new(Remote::new(node, endpoints, access, timeout)?));
         }
         let skew = deployment.skew + Micros::from_millis(crate::world::skew_ms(&scenario, seed));
         Ok(Self { scenario, seed, schedule, nodes, tables, probes, skew })

@@ -7,7 +7,7 @@ use meridian_service::{CallContext, Effect, Outcome, Request};
 use meridian_topology::NodeInfo;
 use meridian_types::{DcId, NodeId};
 
-use super::{Endpoints, SetupError, resp};
+use super::{Access, Endpoints, SetupError, resp};
 use crate::history::{Command, Failure, Reply};
 use crate::sim::Micros;
 use crate::workload::commands::{Connection, Target};
@@ -40,18 +40,13 @@ impl Remote {
     pub(super) fn new(
         node: &NodeInfo,
         endpoints: &Endpoints,
-        password: Option<&str>,
+        access: &Access,
         timeout: Micros,
     ) -> Result<Self, SetupError> {
         let client = |timeout, attempts| {
-            let password = password.map(Into::into);
-            let defaults = ClientOptions::new([&endpoints.grpc]);
-            let client = Client::without_connection(ClientOptions {
-                timeout,
-                attempts,
-                password,
-                ..defaults
-            });
+            let options =
+                ClientOptions { timeout, attempts, ..ClientOptions::new([&endpoints.grpc]) };
+            let client = Client::without_connection_with(options, &access.security());
             client.map_err(|error| SetupError::Request {
                 action: "create a client".to_owned(),
                 node: node.name.clone(),
@@ -65,7 +60,7 @@ impl Remote {
             grpc: client(Duration::from_micros(timeout.0), 1)?,
             setup: client(SETUP_TIMEOUT, 3)?,
             probe: client(PROBE_TIMEOUT, 1)?,
-            resp: resp::Pool::new(&endpoints.resp, password),
+            resp: resp::Pool::new(&endpoints.resp, access)?,
         })
     }
 }

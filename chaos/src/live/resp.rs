@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use meridian_service::{Effect, ErrorCode};
+use meridian_tls::{Connector, Stream, TlsError};
 use meridian_types::{ConsistencyLevel, TableId};
 use parking_lot::Mutex;
 use redis_protocol::resp2::decode::decode_bytes_mut;
@@ -14,6 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::Access;
 use super::remote::NOT_REACHED;
 use crate::history::{Command, DataType, Failure, Op, Reply};
 use crate::workload::commands::Target;
@@ -30,20 +32,26 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The connections to one node.
 pub(super) struct Pool {
     address: String,
-    password: Option<Bytes>,
+    tls: Option<Connector>,
+    /// The `AUTH` command.
+    login: Option<Vec<Bytes>>,
     idle: Mutex<Vec<Socket>>,
 }
 
 struct Socket {
-    stream: TcpStream,
+    stream: Stream<TcpStream>,
     received: BytesMut,
     selected: Option<(TableId, ConsistencyLevel)>,
 }
 
 impl Pool {
-    pub(super) fn new(address: &str, password: Option<&str>) -> Self {
-        let password = password.map(word);
-        Self { address: address.to_owned(), password, idle: Mutex::default() }
+    pub(super) fn new(address: &str, access: &Access) -> Result<Self, TlsError> {
+        let tls = access.tls.as_ref().map(|tls| Connector::new(tls, None)).transpose()?;
+        let login = access.secret.as_ref().map(|secret| {
+            let words = [Some("AUTH"), access.user.as_deref(), Some(secret.reveal())];
+            words.into_iter().flatten().map(word).collect()
+        });
+        Ok(Self { address: address.to_owned(), tls, login, idle: Mutex::default() })
     }
 
     /// Checks that the node accepts connections.
@@ -117,9 +125,13 @@ impl Pool {
     async fn connect(&self) -> io::Result<Socket> {
         let stream = TcpStream::connect(&self.address).await?;
         stream.set_nodelay(true)?;
+        let stream = match &self.tls {
+            Some(tls) => tls.connect(&self.address, stream).await.map_err(io::Error::other)?,
+            None => Stream::plain(stream),
+        };
         let mut socket = Socket { stream, received: BytesMut::new(), selected: None };
-        if let Some(password) = &self.password {
-            socket.expect(&[vec![word("AUTH"), password.clone()]]).await?;
+        if let Some(login) = &self.login {
+            socket.expect(std::slice::from_ref(login)).await?;
         }
         Ok(socket)
     }
@@ -127,7 +139,10 @@ impl Pool {
 
 impl Socket {
     fn is_open(&self) -> bool {
-        self.stream.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        self.stream
+            .socket()
+            .try_read(&mut [0])
+            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// Sends commands that must succeed.
@@ -148,6 +163,7 @@ impl Socket {
             extend_encode(&mut out, &frame, false).map_err(invalid)?;
         }
         self.stream.write_all(&out).await?;
+        self.stream.flush().await?;
         let mut frames = Vec::new();
         while frames.len() < requests.len() {
             if let Some((frame, ..)) = decode_bytes_mut(&mut self.received).map_err(invalid)? {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use meridian_client::{Client, ClientOptions};
-use meridian_tests::{Cluster, Node, binary, eventually};
+use meridian_tests::{Cluster, Node, Server, binary, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -196,7 +196,7 @@ async fn fault_commands_must_take_effect() {
     }
     let link = "from = 'us'\nto = 'eu'";
     let faults = [
-        ("slow", format!("{link}\nby = '200ms'"), "slow us eu --by $CHAOS_BY", "heal"),
+        ("slow", format!("{link}\nby = '400ms'"), "slow us eu --by $CHAOS_BY", "heal"),
         ("lossy", format!("{link}\nppm = 10000"), "lossy us eu --percent 1", "heal"),
         ("cut", link.to_owned(), "partition $CHAOS_FROM $CHAOS_TO", "heal --wait"),
         ("kill", "node = 'eu-1'".to_owned(), "kill $CHAOS_NODE", "start $CHAOS_NODE"),
@@ -231,6 +231,29 @@ async fn fault_commands_must_take_effect() {
     let ended = run(binary().unwrap().to_str().unwrap(), 100);
     assert_eq!(ended.code, 0, "{}", ended.text);
     assert_eq!(ended.check("faults", "")["detail"], "3 of 4 observed; cannot be verified: lossy");
+}
+
+#[tokio::test]
+async fn a_users_cluster_may_require_tls_and_a_password() {
+    let workspace = Workspace::with_scenario("");
+    workspace.write("test.toml", &format!("{ONE_NODE}{STRINGS}").replace("\"4s\"", "\"1s\""));
+    for command in [&["cert", "ca"][..], &["cert", "node", "local-1"]] {
+        assert!(workspace.command(command).output().unwrap().status.success());
+    }
+    workspace.write("secret", "0123456789abcdef\n");
+    workspace.write(
+        "node.toml",
+        "cluster.secret_file = 'secret'\nlisten.password_file = 'secret'\n[tls]\n\
+         ca_file = 'certs/ca.crt'\n\
+         cert_file = 'certs/node-local-1.crt'\nkey_file = 'certs/node-local-1.key'\n",
+    );
+    let server = Server::start(workspace.0.path()).await.unwrap();
+    let node = format!("name = 'local-1'\ngrpc = '{}'\nresp = '{}'", server.grpc, server.resp);
+    let file = format!("replication = {{ local = 1 }}\n[[node]]\ndatacenter = 'local'\n{node}");
+    workspace.write("cluster.toml", &file);
+    let run = "run test.toml --cluster cluster.toml --tls-ca certs/ca.crt --password-file secret";
+    let ended = workspace.chaos(&Vec::from_iter(run.split(' ')));
+    assert_eq!(ended.code, 0, "{}", ended.text);
 }
 
 #[test]

@@ -101,6 +101,11 @@ impl Credentials {
         Ok(Self { tls: tls.zip(connector.map_err(anyhow::Error::from)?), user, secret })
     }
 
+    /// `None` for plaintext.
+    pub(crate) fn tls(&self) -> Option<&TlsOptions> {
+        self.tls.as_ref().map(|(options, _)| options)
+    }
+
     /// The same settings for the SDK.
     pub(crate) fn security(&self) -> Security {
         let security = match (&self.user, self.secret.clone()) {

@@ -28,9 +28,6 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 const DEFAULT_SKEW: Micros = Micros::from_millis(500);
 
-/// The variable with the cluster's password, as for the other commands.
-const PASSWORD_VARIABLE: &str = "MERIDIAN_PASSWORD";
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
@@ -66,7 +63,6 @@ struct Commands {
 pub(super) struct External {
     pub(super) shape: Shape,
     pub(super) addresses: BTreeMap<NodeId, Addresses>,
-    pub(super) password: Option<String>,
     pub(super) keyspace: String,
     pub(super) skew: Micros,
     commands: BTreeMap<String, Commands>,
@@ -96,7 +92,6 @@ impl External {
         Ok(Self {
             addresses: addresses.collect(),
             shape,
-            password: std::env::var(PASSWORD_VARIABLE).ok(),
             keyspace: file.keyspace.unwrap_or_else(|| KEYSPACE.to_owned()),
             skew: file.max_skew.unwrap_or(DEFAULT_SKEW),
             commands: file.faults.into_iter().map(|(kind, it)| (kind.into_inner(), it)).collect(),

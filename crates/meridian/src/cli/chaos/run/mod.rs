@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use clap::Args;
 use meridian_chaos::history::History;
-use meridian_chaos::live::{Deployment, Endpoints, Experiment, Injector, Start, updates};
+use meridian_chaos::live::{Access, Deployment, Endpoints, Experiment, Injector, Start, updates};
 use meridian_chaos::scenario::{self as library, Mode, Scenario};
 use meridian_chaos::schedule::Schedule;
 use meridian_chaos::sim::Micros;
@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use super::check::{ReportArgs, finish};
 use super::scenario;
 use super::watch::Interruption;
+use crate::cli::credentials::CredentialArgs;
 use crate::cli::output::{Failure, Output, say, table};
 use crate::cli::{key_and_value, raise_limits, runtime};
 use crate::dev::{Addresses, Settings, Testbed};
@@ -34,6 +35,9 @@ use progress::Progress;
 /// The difference between clocks on one machine: timestamps are rounded, and the wall clock may be
 /// slewed during a run.
 const LOCAL_SKEW: Micros = Micros::from_millis(10);
+
+/// The variable with the password of the user's cluster, as for the other commands.
+const PASSWORD_VARIABLE: &str = "MERIDIAN_PASSWORD";
 
 const KEYSPACE: &str = "chaos";
 
@@ -69,6 +73,8 @@ pub(super) struct RunArgs {
     /// must exit with 0.
     #[arg(last = true, value_name = "COMMAND")]
     application: Vec<String>,
+    #[command(flatten, next_help_heading = "Access to --cluster")]
+    credentials: CredentialArgs,
 }
 
 /// What is known before a cluster is contacted.
@@ -160,7 +166,9 @@ impl Runner<'_> {
     async fn on_testbed(&self, testbed: &Testbed) -> Result<History, Failure> {
         let clock_skew = self.scenario.node.clock_skew.unwrap_or_default();
         let (addresses, skew) = (testbed.addresses(), LOCAL_SKEW + clock_skew + clock_skew);
-        let experiment = self.experiment(&addresses, testbed.password.clone(), KEYSPACE, skew)?;
+        let access =
+            Access { secret: testbed.password.clone().map(Into::into), ..Access::default() };
+        let experiment = self.experiment(&addresses, access, KEYSPACE, skew)?;
         self.unless_interrupted(testbed.start()).await?;
         self.create_tables(&experiment).await?;
         let restarting =
@@ -175,8 +183,11 @@ impl Runner<'_> {
     }
 
     async fn on_external(&self, cluster: &External) -> Result<History, Failure> {
-        let External { addresses, password, keyspace, skew, .. } = cluster;
-        let experiment = self.experiment(addresses, password.clone(), keyspace, *skew)?;
+        let External { addresses, keyspace, skew, .. } = cluster;
+        let password = std::env::var(PASSWORD_VARIABLE).ok();
+        let given = self.args.credentials.resolve(password.as_deref(), None)?;
+        let access = Access { tls: given.tls().cloned(), user: given.user, secret: given.secret };
+        let experiment = self.experiment(addresses, access, keyspace, *skew)?;
         self.output.note(format_args!("creating tables in keyspace {keyspace} ..."));
         let result = match self.create_tables(&experiment).await {
             Ok(()) => self.record(&experiment, addresses, cluster).await,
@@ -191,15 +202,14 @@ impl Runner<'_> {
     fn experiment(
         &self,
         addresses: &BTreeMap<NodeId, Addresses>,
-        password: Option<String>,
+        access: Access,
         keyspace: &str,
         skew: Micros,
     ) -> Result<Experiment, Failure> {
         let endpoints = |it: &Addresses| Endpoints { grpc: it.grpc.clone(), resp: it.resp.clone() };
         let nodes = addresses.iter().map(|(id, it)| (*id, endpoints(it))).collect();
         let suffix = format!("{:08x}", getrandom::u32().context("cannot draw a table name")?);
-        let deployment =
-            Deployment { nodes, password, keyspace: keyspace.to_owned(), suffix, skew };
+        let deployment = Deployment { nodes, access, keyspace: keyspace.to_owned(), suffix, skew };
         let (scenario, schedule) = (Arc::clone(&self.scenario), self.schedule.clone());
         let experiment = Experiment::new(scenario, self.args.seed, schedule, &deployment);
         Ok(experiment.map_err(|error| anyhow::anyhow!("{error}"))?)
