@@ -10,6 +10,8 @@
 
 mod bench;
 mod cli;
+#[cfg(test)]
+mod config_keys;
 mod dev;
 mod logging;
 mod permissions;

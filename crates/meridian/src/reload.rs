@@ -4,13 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use meridian_options::Loaded;
+use meridian_server::Password;
+use meridian_tls::NodeTls;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cli::SourceArgs;
 use crate::logging::LogLevel;
 
-/// The keys that a reload applies.
-const RELOADED: [&str; 1] = ["telemetry.level"];
+/// What a reload can replace in the listeners.
+pub(crate) struct Replaceable {
+    pub(crate) password: Option<Password>,
+    pub(crate) tls: Option<NodeTls>,
+}
 
 /// Reloads the configuration on each SIGHUP.
 pub(crate) struct Reloader {
@@ -29,21 +34,27 @@ impl Reloader {
     }
 
     /// Serves signals for as long as it is polled.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(mut self, running: Replaceable) {
         while self.hangup.recv().await.is_some() {
-            if let Err(error) = tokio::task::block_in_place(|| self.apply()) {
+            if let Err(error) = tokio::task::block_in_place(|| self.apply(&running)) {
                 tracing::error!("cannot reload; the configuration is unchanged: {error:#}");
             }
         }
     }
 
-    fn apply(&self) -> Result<()> {
+    fn apply(&self, running: &Replaceable) -> Result<()> {
+        // This logs its own errors, and does not depend on a valid configuration.
+        drop(running.tls.as_ref().map(NodeTls::reload));
         let new = self.sources.load()?;
+        let mut keys = changed_keys(&self.started, &new);
         let level = &new.options.telemetry.level;
         self.log.set(level)?;
+        keys.remove("telemetry.level");
+        if let (Some(password), Some(new)) = (&running.password, &new.options.doors.password) {
+            password.set(new.expose().to_owned());
+            keys.retain(|key| !["listen.password", "listen.password_file"].contains(key));
+        }
         tracing::info!(log_level = level, "reloaded the configuration");
-        let mut keys = changed_keys(&self.started, &new);
-        keys.retain(|key| !RELOADED.contains(key));
         if !keys.is_empty() {
             let keys = Vec::from_iter(keys).join(", ");
             tracing::warn!(keys, "changed configuration keys need a restart");

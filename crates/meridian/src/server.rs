@@ -22,7 +22,7 @@ use meridian_types::{Catalog, ConflictPolicy, Hlc, NodeId, TableName, TableOptio
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::readiness::ReadinessProbe;
-use crate::reload::Reloader;
+use crate::reload::{Reloader, Replaceable};
 
 /// The keyspace of RESP's numbered databases.
 const RESP_KEYSPACE: &str = "redis";
@@ -47,6 +47,45 @@ pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
     settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
     settings.tls = tls.clone();
     let node = Node::start_with(node_options(&options)?, settings, Arc::clone(&metrics)).await?;
+    log_opened(&node, &options);
+    if let Err(why) = check_against_peers(&node).await {
+        node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
+        return Err(why);
+    }
+    let node = Arc::new(node);
+    let health = Arc::new(NodeHealth(Arc::clone(&node), ReadinessProbe::default()));
+    let listeners = doors_options(&options);
+    let replaceable = Replaceable { password: listeners.password.clone(), tls: tls.clone() };
+    let mut settings = ListenerSettings::default();
+    (settings.order, settings.tls) = (order, tls);
+    let doors = Doors::open_with(node.clone(), metrics, health, listeners, settings).await?;
+    let addresses = doors.addresses();
+    tracing::info!(
+        resp = addresses.resp.map(tracing::field::display),
+        resp_cluster = addresses.resp_cluster.map(tracing::field::display),
+        rest = addresses.rest.map(tracing::field::display),
+        grpc = addresses.grpc.map(tracing::field::display),
+        links = node.link_address().map(tracing::field::display),
+        "listening for clients"
+    );
+    let failed = tokio::select! {
+        _ = terminate.recv() => None,
+        _ = interrupt.recv() => None,
+        () = reloader.run(replaceable) => None,
+        why = broken(&node) => Some(why),
+    };
+    tracing::info!("shutting down");
+    node.announce_stop();
+    doors.close().await;
+    // The doors have let go of the node; a client that still waits holds it a moment longer.
+    node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
+    match failed {
+        Some(why) => Err(why.context("the node shut down after a fatal error")),
+        None => Ok(()),
+    }
+}
+
+fn log_opened(node: &Node, options: &Options) {
     let opened = node.opened();
     tracing::info!(
         node = options.node.name,
@@ -68,40 +107,6 @@ pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
             %lost, vnodes = opened.reset_vnodes,
             "some stored data is unreadable; rebuilding it from other replicas"
         );
-    }
-    if let Err(why) = check_against_peers(&node).await {
-        node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
-        return Err(why);
-    }
-    let node = Arc::new(node);
-    let health = Arc::new(NodeHealth(Arc::clone(&node), ReadinessProbe::default()));
-    let mut settings = ListenerSettings::default();
-    (settings.order, settings.tls) = (order, tls);
-    let doors =
-        Doors::open_with(node.clone(), metrics, health, doors_options(&options), settings).await?;
-    let addresses = doors.addresses();
-    tracing::info!(
-        resp = addresses.resp.map(tracing::field::display),
-        resp_cluster = addresses.resp_cluster.map(tracing::field::display),
-        rest = addresses.rest.map(tracing::field::display),
-        grpc = addresses.grpc.map(tracing::field::display),
-        links = node.link_address().map(tracing::field::display),
-        "listening for clients"
-    );
-    let failed = tokio::select! {
-        _ = terminate.recv() => None,
-        _ = interrupt.recv() => None,
-        () = reloader.run() => None,
-        why = broken(&node) => Some(why),
-    };
-    tracing::info!("shutting down");
-    node.announce_stop();
-    doors.close().await;
-    // The doors have let go of the node; a client that still waits holds it a moment longer.
-    node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
-    match failed {
-        Some(why) => Err(why.context("the node shut down after a fatal error")),
-        None => Ok(()),
     }
 }
 
@@ -155,7 +160,7 @@ impl HealthSource for NodeHealth {
     }
 }
 
-fn node_options(options: &Options) -> Result<NodeOptions> {
+pub(crate) fn node_options(options: &Options) -> Result<NodeOptions> {
     let shape = &options.cluster.shape;
     let topology = shape.topology();
     let replication = &options.replication;
@@ -243,11 +248,11 @@ fn initial_catalog(options: &Options) -> Result<Catalog> {
     Ok(catalog)
 }
 
-fn pipeline_order(loaded: &Loaded) -> PipelineOrder {
+pub(crate) fn pipeline_order(loaded: &Loaded) -> PipelineOrder {
     if loaded.has_unordered_pipelines() { PipelineOrder::Unordered } else { PipelineOrder::Ordered }
 }
 
-fn doors_options(options: &Options) -> DoorsOptions {
+pub(crate) fn doors_options(options: &Options) -> DoorsOptions {
     let doors = &options.doors;
     DoorsOptions {
         resp: doors.resp,

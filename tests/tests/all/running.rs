@@ -54,6 +54,28 @@ async fn sighup_reloads_the_log_level_and_names_the_keys_that_need_a_restart() {
 }
 
 #[tokio::test]
+async fn sighup_replaces_the_password_but_never_removes_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let set_password = |text: &str| fs::write(folder.path().join("password"), text).unwrap();
+    set_password("the first long password\n");
+    configure(folder.path(), &format!("{SECRET}listen.password_file = 'password'"));
+    let server = Server::start(folder.path()).await.unwrap();
+    let accepts = |password| resp(&server.resp, &["AUTH", password]).unwrap() == "+OK";
+    assert!(accepts("the first long password"));
+
+    set_password("the second long password\n");
+    hang_up(&server);
+    server.logged("reloaded the configuration").await.unwrap();
+    assert!(accepts("the second long password") && !accepts("the first long password"));
+
+    configure(folder.path(), SECRET);
+    hang_up(&server);
+    let warning = server.logged("need a restart").await.unwrap();
+    assert!(warning.contains(r#""keys":"listen.password, listen.password_file""#), "{warning}");
+    assert!(resp(&server.resp, &["GET", "k"]).unwrap().starts_with("-NOAUTH"));
+}
+
+#[tokio::test]
 async fn data_is_private_even_if_an_earlier_release_left_it_open() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("meridian-data");
