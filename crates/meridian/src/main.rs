@@ -18,6 +18,7 @@ mod permissions;
 mod readiness;
 mod reload;
 mod resident;
+mod seeds;
 mod server;
 
 use std::process::ExitCode;

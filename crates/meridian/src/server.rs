@@ -35,7 +35,7 @@ const RESP_DATABASES: usize = 16;
 /// # Errors
 /// What keeps the node from starting, or made it stop.
 pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
-    let (order, options) = (pipeline_order(&loaded), loaded.options);
+    let (order, mut options) = (pipeline_order(&loaded), loaded.options);
     // Listening for signals comes first: a node that is told to stop while it opens must hear it.
     let mut terminate = signal(SignalKind::terminate()).context("cannot install signal handler")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install signal handler")?;
@@ -46,6 +46,11 @@ pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
     let mut settings = StartSettings::default();
     settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
     settings.tls = tls.clone();
+    tokio::select! {
+        found = crate::seeds::bootstrap(&mut options, tls.clone()) => settings.bootstrap = Some(found?),
+        _ = terminate.recv() => return Ok(()),
+        _ = interrupt.recv() => return Ok(()),
+    }
     let node = Node::start_with(node_options(&options)?, settings, Arc::clone(&metrics)).await?;
     log_opened(&node, &options);
     if let Err(why) = check_against_peers(&node).await {

@@ -94,6 +94,9 @@ fn effective(layers: &Layers, options: &Options) -> Vec<Effective> {
             let value = match layers.last(key.path) {
                 Some(given) => shown(key.path, &given.value),
                 None if key.path == "node.name" => format!("{:?}", options.node.name),
+                None if options.discovery.comes_from_seeds(key.path) => {
+                    "(from the seeds)".to_owned()
+                }
                 None => match key.default {
                     Default::Text(text) => format!("{text:?}"),
                     default => default.to_string(),

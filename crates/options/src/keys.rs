@@ -114,15 +114,27 @@ pub const KEYS: &[Key] = &[
         Default::Required(
             "add the node's name in the topology under [node], such as name = \"us-1\"",
         ),
-        "Name of this node in the topology. Optional if the topology has only one node.",
+        "Name of this node, unique in the cluster. Optional if the topology has only one node.",
+    ),
+    key(
+        "node.datacenter",
+        Kind::Text,
+        Default::Unset,
+        "Datacenter of this node. Required for a node that gets its ID from the seeds.",
+    ),
+    key(
+        "node.rack",
+        Kind::Text,
+        Default::Unset,
+        "Rack of this node. Required for a node that gets its ID from the seeds.",
     ),
     key(
         "node.join_as",
         Kind::Text,
         Default::Unset,
-        "Only for a node that is not in the initial topology: its `datacenter/rack/node-id`, such \
-         as `eu/r2/10`. The ID must never have been used by another node. Pass the same values to \
-         `meridian layout join`.",
+        "Assigns an ID by hand to a node that is not in the initial topology: its \
+         `datacenter/rack/node-id`, such as `eu/r2/10`. The ID must never have been used by \
+         another node. Not needed with `cluster.seeds`.",
     ),
     key(
         "node.data_dir",
@@ -141,7 +153,8 @@ pub const KEYS: &[Key] = &[
         "cluster.name",
         Kind::Text,
         Default::Text("meridian"),
-        "Cluster name. Peers and data directories with a different cluster name are rejected.",
+        "Cluster name. Peers and data directories with a different cluster name are rejected. A \
+         node that gets its ID from the seeds uses their cluster's name by default.",
     ),
     key(
         "cluster.secret",
@@ -166,7 +179,20 @@ pub const KEYS: &[Key] = &[
         Default::Text("one-node"),
         "Initial datacenters, racks, nodes and default replication factors: the name of a \
          built-in topology, the path of a topology file (ending in `.toml`), or its contents as a \
-         multi-line string.",
+         multi-line string. If it is not set and `seeds` is, the node gets it from a seed.",
+    ),
+    key(
+        "cluster.seeds",
+        Kind::Text,
+        Default::Unset,
+        "Internode addresses (`host:port`) of up to 16 nodes, as a list or separated by commas. A \
+         node asks them for the addresses of the others and, unless `topology` names it, for its ID.",
+    ),
+    number(
+        "cluster.seed_timeout_s",
+        [1, 5, 3_600],
+        "seconds",
+        "How long a node with an empty data directory waits for a seed to accept it before it exits.",
     ),
     key(
         "internode.listen",
@@ -174,6 +200,13 @@ pub const KEYS: &[Key] = &[
         Default::Text("127.0.0.1:5001"),
         "Listen address for connections from other nodes. Other nodes can join a one-node \
          topology only if this key is set explicitly.",
+    ),
+    key(
+        "internode.advertise",
+        Kind::Text,
+        Default::Unset,
+        "The `host` or `host:port` at which other nodes reach this one, if it differs from \
+         `listen`. Required if that is a wildcard address and `cluster.seeds` is set.",
     ),
     number(
         "internode.keep_alive_ms",
@@ -222,7 +255,7 @@ pub const KEYS: &[Key] = &[
         Kind::Text,
         Default::Unset,
         "The `host:port` advertised to Redis Cluster clients, if it differs from `resp_cluster`. \
-         Required if that is a wildcard address.",
+         Required if that is a wildcard address and `advertise` is not set.",
     ),
     key(
         "listen.rest",
@@ -235,6 +268,13 @@ pub const KEYS: &[Key] = &[
         Kind::Switchable,
         Default::Text("127.0.0.1:9001"),
         "Listen address for gRPC, which the Rust client and the CLI use.",
+    ),
+    key(
+        "listen.advertise",
+        Kind::Text,
+        Default::Unset,
+        "The host at which clients reach this node, as `meridian nodes` shows it. Default: each \
+         listener's address, or the internode host for a wildcard address.",
     ),
     key(
         "listen.resp_transactions",

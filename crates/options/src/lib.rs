@@ -16,6 +16,7 @@
 
 mod alias;
 mod check;
+mod discovery;
 mod error;
 mod keys;
 mod log_level;
@@ -33,6 +34,7 @@ mod tests;
 
 pub use alias::key_alias;
 pub use check::{Effective, Loaded};
+pub use discovery::{DiscoveryOptions, Enrollment};
 pub use error::OptionsError;
 pub use keys::{Default, KEYS, Key, Kind};
 pub use options::{

@@ -10,6 +10,8 @@ use meridian_tls::NodeTlsOptions;
 use meridian_topology::{DcInfo, NodeInfo, Shape};
 use meridian_types::{ConsistencyLevel, DcId, Limits, NodeId};
 
+use crate::DiscoveryOptions;
+
 /// A text that is never shown.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
@@ -41,9 +43,10 @@ pub struct Options {
     pub node: NodeOptions,
     /// Its cluster.
     pub cluster: ClusterOptions,
-    /// Where the other nodes listen for this one: `host:port`, by number. Every node of the shape
-    /// but this one is there.
+    /// The `[peers]` table: the `host:port` at which this node dials other nodes, by ID.
     pub peers: BTreeMap<NodeId, String>,
+    /// Seeds and advertised addresses.
+    pub discovery: DiscoveryOptions,
     /// The links between nodes.
     pub links: LinksOptions,
     /// The doors for clients.

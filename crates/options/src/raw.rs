@@ -35,10 +35,25 @@ macro_rules! section {
     };
 }
 
-section!(Node { name: String, join_as: String, data_dir: String, worker_threads: u64 });
-section!(Cluster { name: String, secret: String, secret_file: String, topology: String });
+section!(Node {
+    name: String,
+    datacenter: String,
+    rack: String,
+    join_as: String,
+    data_dir: String,
+    worker_threads: u64
+});
+section!(Cluster {
+    name: String,
+    secret: String,
+    secret_file: String,
+    topology: String,
+    seeds: String,
+    seed_timeout_s: u64
+});
 section!(Links {
     listen: String,
+    advertise: String,
     keep_alive_ms: u64,
     down_after_ms: u64,
     gossip_interval_ms: u64,
@@ -50,6 +65,7 @@ section!(Doors {
     resp_cluster_announced: String,
     rest: String,
     grpc: String,
+    advertise: String,
     resp_transactions: String,
     resp_pipelines: String,
     password: String,

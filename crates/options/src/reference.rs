@@ -27,6 +27,7 @@ data_dir = "/var/lib/meridian"
 name = "shop"
 secret = "replace with a long random string"
 topology = "three-node"       # built in; or the path of a .toml file
+seeds = ["10.0.0.1:5001", "10.0.0.2:5001"]
 
 [internode]
 listen = "10.0.0.1:5001"
@@ -41,18 +42,15 @@ password = "replace with the client password"
 cert_file = "certs/node-local-1.crt"
 key_file = "certs/node-local-1.key"
 ca_file = "certs/ca.crt"
-
-[peers]
-local-2 = "10.0.0.2:5001"
-local-3 = "10.0.0.3:5001"
 ```
 "#;
 
 const TAIL: &str = "
 ## `[peers]`
 
-One key for each other node of the initial topology: the `host:port` of its internode listener. All are required.
-A node ignores its own entry, so all nodes can share one table.
+Optional with `cluster.seeds`. A key names a node of the initial topology, and its value is the `host:port` at which
+this node dials it, for example through a tunnel. The entry takes precedence over the address that the node advertises,
+unless it is one that the node advertised earlier. A node ignores its own entry, so all nodes can share one table.
 
 ## Memory use
 

@@ -186,10 +186,18 @@ fn read_file(path: &Path, text: &str, given: &mut Vec<Given>) -> Result<(), Opti
         };
         for (key, value) in keys {
             let name = format!("{section_name}.{}", key.get_ref());
-            given.push(Given::new(name, scalar(value), origin(key.span().start)));
+            let list = comma_separated(value).filter(|_| name == "cluster.seeds");
+            let value = list.unwrap_or_else(|| scalar(value));
+            given.push(Given::new(name, value, origin(key.span().start)));
         }
     }
     Ok(())
+}
+
+/// An array of strings, in the form that the environment and flags use.
+fn comma_separated(value: &Spanned<DeValue<'_>>) -> Option<ValueKind> {
+    let items = value.get_ref().as_array()?.iter().map(|item| item.get_ref().as_str());
+    Some(ValueKind::String(items.collect::<Option<Vec<_>>>()?.join(",")))
 }
 
 /// Every allowed value is a text, a whole number or a switch; what is none of them becomes a text

@@ -178,9 +178,10 @@ fn errors_between_keys_name_both() {
             "node.toml:7: `peers.local-2` is \"10.0.0.2\"; allowed: host:port",
         ),
         (
-            three_node().replace("local-3 =", "local-1 ="),
-            "`peers.local-3` is not set in node.toml; add local-3 = \"host:port\" under [peers] \
-             (or set MERIDIAN_PEERS__LOCAL_3 in the environment, or pass --set peers.local-3=...)",
+            three_node().replace("local-2 =", "local-1 =").replace("local-3 =", "# local-3 ="),
+            "`cluster.seeds` is not set in node.toml; add seeds = [\"host:port\"] under [cluster], \
+             with the internode addresses of a few nodes (or set MERIDIAN_CLUSTER__SEEDS in the \
+             environment, or pass --set cluster.seeds=...)",
         ),
     ]);
 }
@@ -315,7 +316,7 @@ fn the_example_of_the_reference_page_loads() {
     let page = reference();
     let (example, _) = page.split_once("```toml\n").unwrap().1.split_once("```").unwrap();
     let (_folder, sources) = file(example);
-    assert_eq!(Options::load(&sources).unwrap().options.peers.len(), 2);
+    assert_eq!(Options::load(&sources).unwrap().options.discovery.seeds.len(), 2);
 }
 
 /// Sets keys through the file, the environment and flags in turn; returns the three results.

@@ -10,6 +10,7 @@ use meridian_types::catalog::number_of_datacenter;
 use meridian_types::{Limits, NodeId};
 
 use crate::OptionsError;
+use crate::discovery::{DiscoveryOptions, shape_of};
 use crate::keys::PEERS;
 use crate::options::{
     ClusterOptions, DoorsOptions, ForgettingOptions, LimitsOptions, LinksOptions, LogFormat,
@@ -31,33 +32,38 @@ impl<'a> Validation<'a> {
         Self { layers, sources }
     }
 
-    pub(crate) fn options(&self, raw: Raw) -> Result<Options, OptionsError> {
+    pub(crate) fn options(&self, mut raw: Raw) -> Result<Options, OptionsError> {
+        let client_host = self.client_host(&mut raw.listen)?;
         // What is wrong is said before what is missing: it cannot be right by accident.
         let mut tls = self.tls(&raw.tls)?;
         let (open_clients, open_internode) = self.exposure(&raw, tls.as_ref());
-        let doors = self.doors(raw.listen, open_clients)?;
+        let doors = self.doors(std::mem::take(&mut raw.listen), open_clients)?;
         let storage = self.storage(&raw.storage)?;
         let replication = self.replication(&raw.replication)?;
         let forgetting = self.forgetting(&raw.gc)?;
         let verification = self.verification(&raw.verification)?;
-        let telemetry = self.telemetry(raw.telemetry)?;
+        let telemetry = self.telemetry(std::mem::take(&mut raw.telemetry))?;
         let limits = self.limits(&raw.limits)?;
         let threads = self.size("node.worker_threads", raw.node.worker_threads)?;
-        let data_dir = self.path("node.data_dir", raw.node.data_dir)?;
-        let shape = self.shape(raw.cluster.topology.as_deref())?;
+        let data_dir = self.path("node.data_dir", raw.node.data_dir.take())?;
+        let (shape, mut discovery) = self.discovery(&raw)?;
         let joins = self.newcomer(raw.node.join_as.as_deref(), raw.node.name.as_ref(), &shape)?;
-        let (newcomer, new_dc) = joins.unzip();
-        let links = self.links(&raw.internode, &shape, newcomer.is_some(), open_internode)?;
+        let (newcomer, new_dc) = joins.or_else(|| discovery.placeholder(&raw.node)).unzip();
+        let joins = newcomer.is_some() || !discovery.seeds.is_empty();
+        let links = self.links(&raw.internode, &shape, joins, open_internode)?;
+        self.advertise(&mut discovery, &raw.internode, &links, &doors, client_host)?;
         let me = match &newcomer {
             Some(me) => me,
             None => self.node(raw.node.name.as_deref(), &shape)?,
         };
-        let peers = self.peers(&raw.peers, me.id, shape.topology())?;
+        self.check_place(&raw.node, me, new_dc.as_ref(), &shape)?;
+        let peers = self.peers(&raw.peers, me.id, shape.topology(), &discovery)?;
         if let Some(tls) = &mut tls {
             tls.node.clone_from(&me.name);
         }
         Ok(Options {
             peers,
+            discovery,
             links,
             node: NodeOptions {
                 name: me.name.clone(),
@@ -84,24 +90,24 @@ impl<'a> Validation<'a> {
         })
     }
 
-    fn shape(&self, given: Option<&str>) -> Result<Shape, OptionsError> {
+    /// The topology, and its source: the text of its file, or the name of a built-in one.
+    pub(crate) fn shape(&self, given: Option<&str>) -> Result<(Shape, String), OptionsError> {
         let key = "cluster.topology";
         let text = given.unwrap_or("one-node");
-        let failed = |file: String| {
-            move |error| {
-                let (origin, error) = (self.layers.origin(key), Box::new(error));
-                OptionsError::Shape { origin, file, error }
-            }
+        let is_path = !text.contains('\n') && Path::new(text).extension() == Some("toml".as_ref());
+        let (source, file) = if is_path {
+            let path = self.relative(key, text);
+            (read_text("the topology file", &path)? + "\n", format!(" ({})", path.display()))
+        } else {
+            (text.to_owned(), String::new())
         };
-        if text.contains('\n') {
-            return Shape::parse(text).map_err(failed(String::new()));
+        match shape_of(&source) {
+            Ok(shape) => Ok((shape, source)),
+            Err(error) => {
+                let (origin, error) = (self.layers.origin(key), Box::new(error));
+                Err(OptionsError::Shape { origin, file, error })
+            }
         }
-        if Path::new(text).extension().is_none_or(|ending| ending != "toml") {
-            return Shape::named(text).map_err(failed(String::new()));
-        }
-        let path = self.relative(key, text);
-        let content = read_text("the topology file", &path)?;
-        Shape::parse(&content).map_err(failed(format!(" ({})", path.display())))
     }
 
     /// A node that the shape does not name, and its datacenter, which it may not name either.
@@ -160,10 +166,16 @@ impl<'a> Validation<'a> {
         given: &BTreeMap<String, String>,
         me: NodeId,
         topology: &Topology,
+        discovery: &DiscoveryOptions,
     ) -> Result<BTreeMap<NodeId, String>, OptionsError> {
         let mut peers = BTreeMap::new();
         for (name, address) in given {
             let key = format!("{PEERS}.{name}");
+            if discovery.enrollment.as_ref().is_some_and(|it| !it.has_topology) {
+                let why = "[peers] needs `cluster.topology`; set that, or list the address in \
+                           `cluster.seeds`";
+                return Err(self.conflict(&key, format!("{address:?}"), why.to_owned()));
+            }
             let node = topology.node_named(name).ok_or_else(|| {
                 let names: Vec<_> = topology.nodes().iter().map(|n| n.name.as_str()).collect();
                 self.invalid(&key, format!("{address:?}"), format!("keys for {}", names.join(", ")))
@@ -174,11 +186,11 @@ impl<'a> Validation<'a> {
             peers.insert(node.id, address.clone());
         }
         peers.remove(&me);
-        for node in topology.nodes() {
-            if node.id != me && !peers.contains_key(&node.id) {
-                let how = format!("add {} = \"host:port\" under [peers]", node.name);
-                return Err(self.missing(&format!("{PEERS}.{}", node.name), &how));
-            }
+        let has_others = topology.nodes().iter().any(|node| node.id != me);
+        if has_others && peers.is_empty() && discovery.seeds.is_empty() {
+            let how = "add seeds = [\"host:port\"] under [cluster], with the internode addresses \
+                       of a few nodes";
+            return Err(self.missing("cluster.seeds", how));
         }
         Ok(peers)
     }
@@ -348,7 +360,7 @@ impl<'a> Validation<'a> {
     }
 }
 
-fn is_host_and_port(address: &str) -> bool {
+pub(crate) fn is_host_and_port(address: &str) -> bool {
     let Some((host, port)) = address.rsplit_once(':') else { return false };
     !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
 }

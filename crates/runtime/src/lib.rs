@@ -51,8 +51,9 @@ pub use env::{
     PlacementCache, StartError, StopError, TokioHost, VerificationSettings,
 };
 pub use meridian_crdt::SessionLimits;
+pub use meridian_transport::DiscoveryClient;
 pub use migration::{ChangeError, OwnersChange};
-pub use net::Misplaced;
+pub use net::{Bootstrap, DiscoverySettings, Misplaced, SeedError};
 pub use node::{Node, Parts, StartSettings, Transport};
 pub use paxos::{BeginError, DecideError, LearnError};
 pub use repair::Verified;

@@ -22,6 +22,7 @@ use tonic::codegen::{Service, http};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::activity::Activity;
+use crate::discovery::{self, Responder};
 use crate::fragments::{MAX_FRAGMENTED_BYTES, Reassembly, message_size};
 use crate::incumbent::Process;
 use crate::links::Shared;
@@ -165,8 +166,12 @@ async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, shared:
             Err(_elapsed) => return,
         };
     let of_requests = caller.clone();
+    let responder = Responder::service(Arc::clone(&shared));
     let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(of_requests.clone());
+        if request.uri().path() == discovery::PATH {
+            return responder.clone().call(request);
+        }
         service.clone().call(Activity::watch(request))
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());

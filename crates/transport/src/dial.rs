@@ -36,7 +36,7 @@ use crate::{Class, HandshakeRefusal, LinkOptions, LinkProblem, NodeProfile, Sock
 const MAX_ANSWER_BYTES: usize = 4 << 10;
 
 /// The name that the far side sees; nodes are told apart by their handshakes.
-const ORIGIN: &str = "http://peer.meridian";
+pub(crate) const ORIGIN: &str = "http://peer.meridian";
 
 /// Keeps the stream of one class to one peer, until the peer is stopped.
 pub(crate) struct Dialer {
@@ -284,7 +284,7 @@ impl Dialer {
 }
 
 /// The requests of one connection.
-struct Sender(http2::SendRequest<Body>);
+pub(crate) struct Sender(pub(crate) http2::SendRequest<Body>);
 
 impl Service<http::Request<Body>> for Sender {
     type Response = http::Response<hyper::body::Incoming>;
@@ -302,7 +302,7 @@ impl Service<http::Request<Body>> for Sender {
 
 /// The task that moves a connection's bytes. Dropped, the socket is closed at once: a connection
 /// that is silent would not notice a polite end.
-struct Connection(JoinHandle<()>);
+pub(crate) struct Connection(pub(crate) JoinHandle<()>);
 
 impl Drop for Connection {
     fn drop(&mut self) {

@@ -34,6 +34,7 @@ mod activity;
 mod backoff;
 mod class;
 mod dial;
+mod discovery;
 mod error;
 mod fragments;
 mod incumbent;
@@ -52,6 +53,7 @@ mod tls;
 mod together;
 
 pub use class::Class;
+pub use discovery::{DiscoveryClient, DiscoveryError};
 pub use error::{HandshakeRefusal, LinkProblem, SendRefused, TransportError};
 pub use fragments::MAX_FRAGMENTED_BYTES;
 pub use links::{Inbound, Links};

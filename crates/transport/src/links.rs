@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use meridian_tls::{Mode, NodeTls};
 use meridian_types::NodeId;
+use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
@@ -45,6 +46,12 @@ pub trait Inbound: Send + Sync + 'static {
     /// What this node presents in handshakes. Called once, when the links start. Without a profile
     /// the node compares only its [`Handshake`](crate::Handshake).
     fn profile(&self) -> Option<NodeProfile> {
+        None
+    }
+
+    /// Answers a discovery request whose sender knows the secret of [`Self::profile`], and whose
+    /// name matches its certificate. `None` if the node does not use discovery.
+    fn discover(&self, _request: DiscoveryRequest) -> Option<DiscoveryResponse> {
         None
     }
 }

@@ -49,6 +49,11 @@ impl NodeProfile {
         self
     }
 
+    /// A hasher that is keyed with the secret.
+    pub(crate) fn hasher(&self) -> blake3::Hasher {
+        blake3::Hasher::new_keyed(&self.key)
+    }
+
     pub(crate) fn write_to(&self, metadata: &mut MetadataMap) {
         metadata.insert_bin(METADATA_KEY, MetadataValue::from_bytes(&self.public.encode_to_vec()));
     }

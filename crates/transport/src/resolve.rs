@@ -41,14 +41,24 @@ impl Resolver {
 
     fn start(&self, address: Arc<str>) -> Lookup {
         let (sockets, limit) = (Arc::clone(&self.sockets), self.limit);
-        let task = self.runtime.spawn(async move {
-            match timeout(limit, sockets.resolve(&address)).await {
-                Ok(Ok(found)) => Ok(found.into_iter().take(MAX_ADDRESSES).collect()),
-                Ok(Err(error)) => Err(format!("name resolution failed: {error}")),
-                Err(_elapsed) => Err(format!("name resolution timed out after {limit:?}")),
-            }
-        });
+        let task = self.runtime.spawn(async move { look_up(&*sockets, &address, limit).await });
         let found = task.map(|joined| joined.unwrap_or_else(|error| Err(error.to_string())));
         found.map(|found| found.map_err(LinkProblem::NotReached)).boxed().shared()
+    }
+}
+
+/// The socket addresses of a `host:port`. A peer whose address is not known yet has an empty one.
+pub(crate) async fn look_up(
+    sockets: &dyn Sockets,
+    address: &str,
+    limit: Duration,
+) -> Result<Vec<String>, String> {
+    if address.is_empty() {
+        return Err("the peer has not advertised an address yet".to_owned());
+    }
+    match timeout(limit, sockets.resolve(address)).await {
+        Ok(Ok(found)) => Ok(found.into_iter().take(MAX_ADDRESSES).collect()),
+        Ok(Err(error)) => Err(format!("name resolution failed: {error}")),
+        Err(_elapsed) => Err(format!("name resolution timed out after {limit:?}")),
     }
 }

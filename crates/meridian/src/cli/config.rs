@@ -56,6 +56,10 @@ fn check(sources: &SourceArgs, output: Output) -> Result<(), Failure> {
         listing.add_row([row.key.as_str(), value, &row.origin.to_string()]);
     }
     output.line(listing)?;
+    if loaded.options.discovery.enrollment.is_some() {
+        let name = &loaded.options.node.name;
+        return output.line(format_args!("ok: node {name}, which gets its ID from the seeds"));
+    }
     output.line(format_args!(
         "ok: node {} of cluster {} ({})",
         loaded.options.node.name,

@@ -12,6 +12,7 @@ use meridian_service::{
 use serde_json::{Value, json};
 
 use super::connect::{ConnectArgs, Session};
+use super::members::describe_new_node;
 use super::output::{Failure, Output, table};
 
 /// How often it is asked how far a change is.
@@ -39,11 +40,13 @@ enum LayoutCommand {
         how: ChangeArgs,
     },
     /// Add a new or previously decommissioned node and stream its share of the data to it.
+    ///
+    /// Start a new node first; the cluster then knows its ID, datacenter, rack and address.
     Join {
         /// Node name.
         node: String,
-        /// Create the datacenter named by --datacenter, with this node as its first member.
-        #[arg(long, requires_all = ["number", "datacenter"])]
+        /// Create the node's datacenter, with this node as its first member.
+        #[arg(long)]
         new_datacenter: bool,
         #[command(flatten)]
         new: NewNodeArgs,
@@ -137,7 +140,7 @@ struct StatusArgs {
 /// What the cluster must know of a node that is new to it.
 #[derive(Debug, Args)]
 struct NewNodeArgs {
-    /// Numeric ID of a new node; it must never have been used by another node.
+    /// ID of a new node that is not running yet: the one in its `node.join_as`.
     #[arg(long = "node-id", visible_alias = "number", value_name = "ID", requires_all = ["rack", "links"])]
     number: Option<u32>,
     /// Rack of a new node.
@@ -177,6 +180,8 @@ struct ChangeArgs {
 }
 
 pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failure> {
+    let is_new_datacenter =
+        matches!(args.command, LayoutCommand::Join { new_datacenter: true, .. });
     let (edit, how) = match args.command {
         LayoutCommand::Status(args) => return stands(args, LayoutStep::Plan, output).await,
         LayoutCommand::Stop(args) => return stands(args, LayoutStep::Stop, output).await,
@@ -206,7 +211,8 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
     let ChangeArgs { gone, commit, wait, status: StatusArgs { datacenter, connect } } = how;
     let session = connect.open().await?;
     let step = if commit { LayoutStep::Commit } else { LayoutStep::Plan };
-    let change = ChangeLayout { datacenter, edits: vec![edit], gone, step };
+    let mut change = ChangeLayout { datacenter, edits: vec![edit], gone, step };
+    describe_new_node(&session, &mut change, is_new_datacenter, output).await?;
     let mut view = ask(&session, change).await?;
     if wait {
         wait_for_end(&session, &mut view, output).await?;

@@ -17,11 +17,13 @@ mod documented;
 mod figures;
 mod hot;
 mod import;
+mod init;
 mod kv;
 mod layout;
 mod lsm;
 mod maintenance;
 mod man;
+mod members;
 mod merge;
 mod nodes;
 pub(crate) mod output;
@@ -68,6 +70,11 @@ struct Cli {
 enum Command {
     /// Start or control a local development cluster.
     Dev(crate::dev::DevArgs),
+    /// Write the configuration files, secrets and certificates for a cluster or for one more node.
+    ///
+    /// Existing files are never overwritten. Files that hold secrets are readable only by their
+    /// owner.
+    Init(init::InitArgs),
     /// Run a node.
     Server(serve::ServerArgs),
     /// Read a key and print its value (or siblings) and causal context.
@@ -104,6 +111,8 @@ enum Command {
     Token(users::TokenArgs),
     /// Show node status, pending hints and replication lag as seen by one node.
     Status(cluster::StatusArgs),
+    /// List the members with their advertised addresses, and the nodes that wait to join.
+    Nodes(members::NodesArgs),
     /// Show the value of a key on each replica.
     Replicas(cluster::ReplicasArgs),
     /// Check all nodes for problems and suggest fixes.
@@ -171,6 +180,7 @@ pub(crate) fn run() -> ExitCode {
 fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
     match command {
         Command::Dev(args) => crate::dev::run(args, output),
+        Command::Init(args) => init::run(&args, output),
         Command::Server(args) => serve::run(&args),
         Command::Get(args) => wait(kv::get(&args, output)),
         Command::Put(args) => wait(kv::put(&args, output)),
@@ -185,6 +195,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::User(args) => wait(users::user(args, output)),
         Command::Token(args) => wait(users::token(args, output)),
         Command::Status(args) => wait(cluster::status(&args, output)),
+        Command::Nodes(args) => wait(members::nodes(&args, output)),
         Command::Replicas(args) => wait(cluster::replicas(&args, output)),
         Command::Doctor(args) => wait(doctor::doctor(&args, output)),
         Command::Layout(args) => wait(layout::layout(args, output)),

@@ -1,10 +1,11 @@
 //! The cluster view: which nodes exist, which are reachable, and which vnodes they own.
 //!
-//! Owns the topology, the known layouts, the catalog view and the per-peer state. Requests read
-//! immutable snapshots of them. This subsystem sends no messages.
+//! Owns the topology, the known layouts, the catalog view, the address book and the per-peer
+//! state. Requests read immutable snapshots of them. This subsystem sends no messages.
 //!
 //! Calls `env`.
 
+mod addresses;
 mod catalog;
 mod labels;
 mod layouts;
@@ -30,6 +31,7 @@ use planned::Planned;
 use shards::RespListeners;
 use upgrade::Upgrade;
 
+pub(crate) use addresses::{AddressBook, is_well_formed};
 pub(crate) use catalog::{CatalogView, KeyspaceView, TableRef};
 pub use layouts::KnownLayouts;
 pub(crate) use layouts::{chain_of, dc_of, stored_decree};

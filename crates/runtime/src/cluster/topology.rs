@@ -10,9 +10,10 @@ use meridian_topology::{Capacity, DcInfo, NodeInfo, Topology, TopologyError};
 use meridian_transport::Peer;
 use meridian_types::catalog::number_of_datacenter;
 use meridian_types::{Catalog, DcId, FirstNode, NodeId};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::ClusterView;
+use super::addresses::AddressBook;
 use super::layouts::AllLayouts;
 use crate::env::{AppendOnly, ControlEvent, NodeOptions, StartError};
 
@@ -21,8 +22,10 @@ pub(crate) struct KnownTopology {
     /// The initial topology, extended by the initial state of each later datacenter.
     founders: AppendOnly<Topology>,
     now: AppendOnly<Topology>,
-    /// Serialises updates of the two topologies.
+    /// Serialises updates of the two topologies and of the transport's list of peers.
     showing: Mutex<()>,
+    /// `None` on a host without discovery, such as the simulator.
+    addresses: Option<Mutex<AddressBook>>,
     /// Whether the node has learned the current layouts from a peer. That is necessary when the
     /// node or its disk is new, or an older copy was restored. A new disk looks like a new cluster,
     /// and a restored copy like a crash.
@@ -38,11 +41,12 @@ impl KnownTopology {
         store: &Store,
         registers: &Registers,
         opened: &Opened,
+        addresses: Option<AddressBook>,
     ) -> Result<(Self, AllLayouts), StartError> {
         let catalog = store.catalog();
         let founders = initial_topology(options, &catalog)?;
         let layouts = AllLayouts::open(registers, &founders)?;
-        let now = present(options, &founders, &catalog, &layouts)?;
+        let now = present(options, &founders, &catalog, &layouts, addresses.as_ref())?;
         // The node that added this one to a layout has informed it, or will.
         let own_dc = options.own_node().map(|node| node.dc);
         let is_named = own_dc.is_some_and(|dc| layouts.of(dc).is_some());
@@ -52,7 +56,8 @@ impl KnownTopology {
         let is_informed = AtomicBool::new(remembers && (is_as_it_was || is_alone));
         let (founders, now, showing) =
             (AppendOnly::new(founders), AppendOnly::new(now), Mutex::default());
-        Ok((Self { founders, now, showing, is_informed, remembers }, layouts))
+        let addresses = addresses.map(Mutex::new);
+        Ok((Self { founders, now, showing, addresses, is_informed, remembers }, layouts))
     }
 
     /// The current topology.
@@ -75,24 +80,39 @@ impl ClusterView {
         self.topology.is_informed.store(true, Ordering::Release);
     }
 
-    /// The peers to connect to, at the addresses from the configuration or else from the layouts.
+    /// The peers and the addresses at which to dial them.
     pub(crate) fn link_peers(&self) -> Vec<Peer> {
-        let dc = |id| self.topology().dc_of(id).unwrap_or(self.env.dc());
-        let is_there = |(id, _): &&(NodeId, String)| self.topology().node(*id).is_some();
-        let configured = self.env.options().peers.iter().filter(is_there);
-        let mut peers: Vec<Peer> = configured
-            .map(|(id, address)| Peer { id: *id, address: address.clone(), dc: dc(*id) })
-            .collect();
         let (layouts, catalog) = (self.layouts(), self.store.catalog());
-        let told = layouts.nodes().filter_map(|node| Some((node.id, node.address.as_ref()?)));
         let first = catalog.datacenters().filter_map(|def| def.first.as_ref());
-        for (id, address) in told.chain(first.map(|node| (node.id, &node.address))) {
-            let is_known = id == self.env.id() || peers.iter().any(|peer| peer.id == id);
-            if !is_known && self.topology().node(id).is_some() {
-                peers.push(Peer { id, address: address.clone(), dc: dc(id) });
-            }
-        }
-        peers
+        let joined = layouts.nodes().filter_map(|node| Some((node.id, node.address.as_deref()?)));
+        let decided: BTreeMap<NodeId, &str> =
+            first.map(|node| (node.id, node.address.as_str())).chain(joined).collect();
+        let configured: BTreeMap<NodeId, &str> =
+            self.env.options().peers.iter().map(|(id, address)| (*id, address.as_str())).collect();
+        let book = self.address_book();
+        let peer = |&NodeInfo { id, dc, .. }: &NodeInfo| {
+            let (configured, decided) = (configured.get(&id).copied(), decided.get(&id).copied());
+            let address = match &book {
+                // A member without an address is still listed, or its handshakes would be refused
+                // as those of a removed node.
+                Some(book) => book.dial_address(id, configured, decided).unwrap_or_default(),
+                None => configured.or(decided)?,
+            };
+            Some(Peer { id, address: address.to_owned(), dc })
+        };
+        let others = self.topology().nodes().iter().filter(|node| node.id != self.env.id());
+        others.filter_map(peer).collect()
+    }
+
+    /// The advertised addresses. Release them before the topology or the links are refreshed.
+    pub(crate) fn address_book(&self) -> Option<MutexGuard<'_, AddressBook>> {
+        self.topology.addresses.as_ref().map(Mutex::lock)
+    }
+
+    /// Runs `relink` so that it cannot overwrite the peers of a concurrent topology change.
+    pub(crate) fn refresh_addresses(&self, relink: impl FnOnce()) {
+        let _one_at_a_time = self.topology.showing.lock();
+        relink();
     }
 
     /// The cluster as it is known now.
@@ -123,12 +143,14 @@ impl ClusterView {
         if founders != *self.initial_topology() {
             self.topology.founders.push(founders);
         }
-        let now = match present(
+        let now = present(
             self.env.options(),
             self.initial_topology(),
             &catalog,
             &self.layouts(),
-        ) {
+            self.address_book().as_deref(),
+        );
+        let now = match now {
             Ok(now) if now == *self.topology() => return,
             Ok(now) => now,
             Err(error) => {
@@ -194,6 +216,7 @@ fn present(
     founders: &Topology,
     catalog: &Catalog,
     layouts: &AllLayouts,
+    addresses: Option<&AddressBook>,
 ) -> Result<Topology, TopologyError> {
     let own_dc = options.own_node().map(|node| node.dc);
     let mut nodes: BTreeMap<NodeId, NodeInfo> =
@@ -209,6 +232,16 @@ fn present(
     }
     let mut dcs = founders.dcs().to_vec();
     dcs.extend(options.new_dc.clone().filter(|new| founders.dc_name(new.id).is_none()));
+    // Until the layouts arrive, peers' reports stand in for them: the initial nodes may all have
+    // been replaced, and this node needs a link to learn that.
+    for member in addresses.into_iter().flat_map(AddressBook::members).filter(|it| it.joined) {
+        let dc = dcs.iter().find(|dc| dc.name == member.datacenter).map(|dc| dc.id);
+        let Some(dc) = dc.filter(|dc| layouts.version(*dc) <= 1) else { continue };
+        if nodes.values().all(|node| node.name != member.name) {
+            let (id, name, rack) = (NodeId(member.id), member.name.clone(), member.rack.clone());
+            nodes.entry(id).or_insert(NodeInfo { id, name, dc, rack, capacity: Capacity::ONE });
+        }
+    }
     let removed: BTreeSet<&str> =
         catalog.datacenters().filter(|def| def.removed).map(|def| def.name.as_str()).collect();
     // The same for a datacenter.

@@ -7,7 +7,7 @@ use meridian_node::layouts::{MovesReply, MovesRequest};
 use meridian_service::RequestError;
 use meridian_topology::change::{KeyspaceNow, SetOffError};
 use meridian_topology::plan::{Edit, Knowledge, Plan};
-use meridian_topology::{DcLayouts, KeyspaceMap, PlacementError, Transition};
+use meridian_topology::{DcLayouts, KeyspaceMap, PlacementError, TopologyError, Transition};
 use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, DcId, KeyspaceDef, KeyspaceId, NodeId, WriteId};
 use meridian_wire::replica::PeerBody;
@@ -196,6 +196,7 @@ impl TopologyChanges {
         edits: &[Edit],
         known: &Knowledge,
     ) -> Result<(DcLayouts, Vec<(KeyspaceId, Plan)>), ChangeError> {
+        check_new_ids(latest, edits)?;
         let view = self.cluster.catalog();
         let keyspaces: Result<Vec<_>, ChangeError> =
             view.keyspaces().map(|keyspace| self.keyspace_now(latest, keyspace)).collect();
@@ -221,5 +222,36 @@ impl TopologyChanges {
         let map: Option<Vec<_>> = layouts.iter().map(replicas).collect();
         let map = KeyspaceMap::new(map.ok_or_else(uneven)?);
         Ok(KeyspaceNow { id, layouts, map })
+    }
+}
+
+/// Refuses a new node whose ID a member has. This runs inside the Paxos decision, so of two
+/// concurrent joins with one ID only the first succeeds.
+fn check_new_ids(latest: &DcLayouts, edits: &[Edit]) -> Result<(), SetOffError> {
+    for edit in edits {
+        if let Edit::Join(new) | Edit::Replace { by: new, .. } = edit
+            && let Some(member) = latest.nodes().get(&new.id).filter(|it| it.name != new.name)
+        {
+            let what = format!("node id {} of `{}` and `{}`", new.id, member.name, new.name);
+            return Err(TopologyError::Duplicate { what }.into());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_topology::{NodeInfo, Shape};
+
+    use super::*;
+
+    #[test]
+    fn a_members_id_cannot_join_under_another_name() {
+        let shape = Shape::named("three-node").unwrap();
+        let member = shape.topology().nodes()[0].clone();
+        let latest = DcLayouts::initial(shape.topology(), member.dc);
+        let other = NodeInfo { name: "other".to_owned(), ..member.clone() };
+        assert!(check_new_ids(&latest, &[Edit::Join(other)]).is_err());
+        assert!(check_new_ids(&latest, &[Edit::Join(member)]).is_ok());
     }
 }

@@ -87,7 +87,7 @@ fn remedy(refusal: &HandshakeRefusal) -> Option<&'static str> {
         }
         HandshakeRefusal::OtherCluster { .. } => "check cluster.name and the addresses in [peers]",
         HandshakeRefusal::OtherNode { .. } | HandshakeRefusal::Malformed => {
-            "check the addresses in [peers]"
+            "check the addresses in [peers] and in `meridian nodes`"
         }
         HandshakeRefusal::OtherProtocol { .. } => "upgrade the older node",
         // Normal just before a node joins and just after it is removed.

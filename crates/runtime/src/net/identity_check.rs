@@ -45,8 +45,8 @@ pub enum Misplaced {
     },
     /// The address of another node leads here.
     #[error(
-        "{address} is the address of {owner}, but this node ({me}) is listening on it. Start {owner} \
-         there, or give {me} its own address in internode.listen and in [peers] on all other nodes"
+        "{address} is the address of {owner} in [peers], but this node ({me}) is listening on it. \
+         Correct that entry, or give {me} its own address in internode.listen"
     )]
     OthersAddress {
         /// The address.
@@ -60,7 +60,8 @@ pub enum Misplaced {
     #[error(
         "{me} was removed from the cluster while it was down: {peer} no longer lists it as a member. \
          Its data is no longer needed. To add it again, run `meridian layout join {me} --commit` \
-         against another node (see `meridian layout join --help`), and then start it"
+         against another node, and then start it. If the initial topology does not name it, start it \
+         with an empty data directory before that command"
     )]
     Removed {
         /// This node.
@@ -223,7 +224,11 @@ impl IdentityCheck {
                     data_dir,
                 })
             }
-            HandshakeRefusal::OtherNode { wanted, found } if *found == self.env.id() => {
+            // An advertised address can pass from one node to another; discovery then corrects it.
+            HandshakeRefusal::OtherNode { wanted, found }
+                if *found == self.env.id()
+                    && self.env.options().peers.contains(&(peer.id, address.clone())) =>
+            {
                 Some(Misplaced::OthersAddress {
                     address,
                     owner: name(*wanted),

@@ -1,12 +1,13 @@
 //! Communication with peers.
 //!
 //! Owns the links, the table of requests that wait for replies, and the local subscribers. It
-//! also sends gossip, compares clocks and interprets refused handshakes. Waiting requests are
-//! held as [`Exchange`] objects, so this subsystem does not know their protocols.
+//! also finds peers, sends gossip, compares clocks and interprets refused handshakes. Waiting
+//! requests are held as [`Exchange`] objects, so this subsystem does not know their protocols.
 //!
 //! Calls `env` and `cluster`.
 
 mod clock_poll;
+mod discovery;
 mod handshake;
 mod identity_check;
 mod membership;
@@ -16,6 +17,8 @@ mod tls;
 mod upgrade;
 
 pub(crate) use clock_poll::ClockPoller;
+pub(crate) use discovery::Discovery;
+pub use discovery::{Bootstrap, DiscoverySettings, SeedError};
 pub(crate) use handshake::{handshake_findings, handshake_profile};
 pub(crate) use identity_check::IdentityCheck;
 pub use identity_check::Misplaced;

@@ -12,6 +12,7 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.rpc).wake_requests());
         tasks.spawn(host, self.replica.flush_wal());
         tasks.spawn(host, Arc::clone(&self.load).watch());
+        tasks.spawn(host, Arc::clone(&self.discovery).run());
         tasks.spawn(host, Arc::clone(&self.clock_poller).run());
         tasks.spawn(host, Arc::clone(&self.catalog_sync).compare_catalogs());
         tasks.spawn(host, Arc::clone(&self.schema).finish_catalog_changes());

@@ -30,6 +30,7 @@ use crate::env::{
     Clock, DiskReserve, Env, Host, Linker, NodeOptions, Spawner, StartError, StopError, Tasks,
     control_queue,
 };
+use crate::net::Bootstrap;
 use peer_handler::WeakPeerHandler;
 use wiring::{Storage, Subsystems};
 
@@ -82,7 +83,8 @@ impl Node {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let reserve = DiskReserve::new(&options.data_dir);
         let start = async {
-            Self::start_on(Parts::of_process(&options, &settings)?, options, metrics).await
+            let parts = Parts::of_process(&options, &settings)?;
+            Self::begin_boxed(parts, options, settings.bootstrap, metrics).await
         };
         let node = reserve.lend_to(start).await?;
         let host = node.subsystems.env.host();
@@ -94,18 +96,28 @@ impl Node {
     ///
     /// # Errors
     /// See [`StartError`]. The data is unchanged.
-    // Boxed, so that the node's code is compiled in this crate and not in each caller.
     pub fn start_on(
         parts: Parts,
         options: NodeOptions,
         metrics: Arc<Metrics>,
     ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
-        Box::pin(Self::begin(parts, options, metrics))
+        Self::begin_boxed(parts, options, None, metrics)
+    }
+
+    /// Boxed, so that the node's code is compiled in this crate and not in each caller.
+    fn begin_boxed(
+        parts: Parts,
+        options: NodeOptions,
+        bootstrap: Option<Bootstrap>,
+        metrics: Arc<Metrics>,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
+        Box::pin(Self::begin(parts, options, bootstrap, metrics))
     }
 
     async fn begin(
         parts: Parts,
         options: NodeOptions,
+        bootstrap: Option<Bootstrap>,
         metrics: Arc<Metrics>,
     ) -> Result<Self, StartError> {
         let Parts { host, fs, metadata, hints, batches, registers, links } = parts;
@@ -116,7 +128,7 @@ impl Node {
         let (store, opened) = open_store(&options, &*clock, fs, metadata)?;
         let env = Arc::new(Env::new(own, options, clock, metrics, control));
         let storage = Storage { store, hints, batches, registers };
-        let subsystems = Subsystems::wire(env, storage, &opened)?;
+        let subsystems = Subsystems::wire(env, storage, &opened, bootstrap)?;
         subsystems.applier.publish_catalog();
         subsystems.merger.load_at_startup()?;
         // This precedes all requests, because a vnode that may have lost data must not serve reads.

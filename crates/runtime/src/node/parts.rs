@@ -21,6 +21,7 @@ use meridian_vfs::{Fs, StdFs};
 use tokio::runtime::Handle;
 
 use crate::env::{Host, Linker, Network, NodeOptions, StartError, TokioHost, block_in_place};
+use crate::net::Bootstrap;
 
 /// Further settings of a production node. Start from the default.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +31,9 @@ pub struct StartSettings {
     pub hint_memory: HintMemory,
     /// The node's certificates, for its links and for `doctor`.
     pub tls: Option<NodeTls>,
+    /// Enables seeds and advertised addresses. Without it, the node dials only the addresses in its
+    /// options and in the layouts.
+    pub bootstrap: Option<Bootstrap>,
 }
 
 /// The resources that a node runs on. Two running nodes must not share any of them.

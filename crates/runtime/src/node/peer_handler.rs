@@ -12,6 +12,7 @@ use meridian_store::Store;
 use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
 use meridian_types::{Millis, NodeId, TableId};
 use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMessage};
+use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
 use crate::api::admin::Operations;
 use crate::api::{Router, TransactApi};
@@ -20,7 +21,7 @@ use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads
 use crate::env::{ControlEvent, Env, Host, Spawner};
 use crate::load::{Forwarded, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
-use crate::net::{Caller, PubSub, Rpc, handshake_profile};
+use crate::net::{Caller, Discovery, PubSub, Rpc, handshake_profile};
 use crate::paxos::{Acceptor, CatalogSync};
 use crate::repair::RepairServer;
 use crate::replica::ReplicaServer;
@@ -70,6 +71,10 @@ impl Inbound for WeakPeerHandler {
         Some(handshake_profile(handler.env.options(), handler.env.random()))
     }
 
+    fn discover(&self, request: DiscoveryRequest) -> Option<DiscoveryResponse> {
+        self.0.upgrade()?.discovery.answer(request)
+    }
+
     fn link_changed(&self, peer: NodeId, state: LinkState) {
         if let Some(handler) = self.0.upgrade() {
             handler.link_changed(peer, state);
@@ -97,6 +102,7 @@ pub(crate) struct PeerHandler {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     pubsub: Arc<PubSub>,
+    discovery: Arc<Discovery>,
     load: Arc<Load>,
     replica_server: Arc<ReplicaServer>,
     repair_server: Arc<RepairServer>,
@@ -122,6 +128,7 @@ impl PeerHandler {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         pubsub: Arc<PubSub>,
+        discovery: Arc<Discovery>,
         load: Arc<Load>,
         replica_server: Arc<ReplicaServer>,
         repair_server: Arc<RepairServer>,
@@ -144,6 +151,7 @@ impl PeerHandler {
             cluster,
             rpc,
             pubsub,
+            discovery,
             load,
             replica_server,
             repair_server,

@@ -7,8 +7,8 @@ use meridian_store::{Batches, HintLog, Opened, Registers, Store};
 use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
-    Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance, Operations,
-    RepairAdmin, Schema, Status, UserAdmin, UserReplica,
+    Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance, NodeList,
+    Operations, RepairAdmin, Schema, Status, UserAdmin, UserReplica,
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
@@ -26,7 +26,9 @@ use crate::load::Load;
 use crate::migration::{
     CatalogServer, ChangeApplier, ReplicationFactors, TopologyChanges, VnodeMigration,
 };
-use crate::net::{ClockPoller, Gossiper, IdentityCheck, PubSub, Rpc, UpgradeWatch};
+use crate::net::{
+    Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, Rpc, UpgradeWatch,
+};
 use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
     TableModes,
@@ -61,6 +63,7 @@ pub(super) struct Subsystems {
     pub(super) cluster: Arc<ClusterView>,
     pub(super) rpc: Arc<Rpc>,
     pub(super) pubsub: Arc<PubSub>,
+    pub(super) discovery: Arc<Discovery>,
     pub(super) clock_poller: Arc<ClockPoller>,
     pub(super) identity_check: Arc<IdentityCheck>,
     pub(super) load: Arc<Load>,
@@ -103,9 +106,12 @@ impl Subsystems {
         env: Arc<Env>,
         storage: Storage,
         opened: &Opened,
+        bootstrap: Option<Bootstrap>,
     ) -> Result<Self, StartError> {
         let Storage { store, hints, batches, registers } = storage;
-        let (topology, layouts) = KnownTopology::open(env.options(), &store, &registers, opened)?;
+        let addresses = bootstrap.as_ref().map(Bootstrap::address_book);
+        let (topology, layouts) =
+            KnownTopology::open(env.options(), &store, &registers, opened, addresses)?;
         let peers = Peers::new(env.id(), topology.now(), env.metrics(), env.now());
         let observer = Arc::new(ObserverSlot::default());
         let batchlog = Arc::new(Batchlog::new(batches));
@@ -118,6 +124,7 @@ impl Subsystems {
         let rpc = build!(Rpc: env store cluster);
         let pubsub = build!(PubSub: cluster rpc);
         let gossiper = build!(Gossiper: env store cluster rpc);
+        let discovery = build!(Discovery: env store cluster rpc; bootstrap);
         let upgrade = build!(UpgradeWatch: env store cluster rpc; opened.first);
         let clock_poller = build!(ClockPoller: env store health cluster rpc);
         let identity_check = build!(IdentityCheck: env store cluster rpc; opened.first);
@@ -223,8 +230,10 @@ impl Subsystems {
             migration resolver);
         let diagnostics = build!(Diagnostics: env cluster rpc status layout_admin);
         let maintenance = build!(Maintenance: env store health cluster);
+        let node_list = build!(NodeList: cluster discovery);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
+            .with(&node_list, NodeList::list)
             .with(&user_admin, UserAdmin::create_user)
             .with(&user_admin, UserAdmin::alter_user)
             .with(&user_admin, UserAdmin::drop_user)
@@ -245,9 +254,9 @@ impl Subsystems {
             multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
         let transact = build!(TransactApi: env cluster load resolver transactions);
 
-        let peer_handler = build!(PeerHandler: env store cluster rpc pubsub load replica_server
-            repair_server catalog_sync acceptor snapshots stager pending batches follower migration
-            catalog_server operations router transact);
+        let peer_handler = build!(PeerHandler: env store cluster rpc pubsub discovery load
+            replica_server repair_server catalog_sync acceptor snapshots stager pending batches
+            follower migration catalog_server operations router transact);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
             handoff rebuild_state anti_entropy rebuilder modes reconfiguration led_vnodes migration);
 
@@ -260,6 +269,7 @@ impl Subsystems {
             cluster,
             rpc,
             pubsub,
+            discovery,
             clock_poller,
             identity_check,
             load,

@@ -23,6 +23,7 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("Flush", Permission::CLUSTER_ADMIN),
     ("ImportRows", Permission::CLUSTER_ADMIN),
     ("ImportUsers", Permission::CLUSTER_ADMIN),
+    ("ListNodes", Permission::Monitor),
     ("ListUsers", Permission::CLUSTER_ADMIN),
     ("Ping", Permission::Monitor),
     ("PrepareExport", Permission::CLUSTER_ADMIN),

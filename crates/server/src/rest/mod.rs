@@ -72,6 +72,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Desk>)> {
         ("/v1/tables", PerRequest, get(catalog::tables).post(catalog::create_table)),
         ("/v1/tables/{table}", PerRequest, table),
         ("/v1/cluster", PerRequest, get(catalog::cluster)),
+        ("/v1/nodes", PerRequest, get(operation::<v1::ListNodesRequest>)),
         ("/v1/hot", PerRequest, get(heat::hot)),
         ("/v1/doctor", PerRequest, get(diagnosis::diagnose)),
         ("/v1/layout", PerRequest, get(layout::stands).post(layout::change)),

@@ -83,7 +83,8 @@ async fn every_rpc_checks_a_permission() {
     let files = FileDescriptorSet::decode(meridian_wire::FILE_DESCRIPTOR_SET).unwrap().file;
     let messages: Vec<_> = files.iter().flat_map(|file| file.message_type.clone()).collect();
     // Only the internode listener serves these.
-    let files = files.iter().filter(|file| !file.name().ends_with("/link.proto"));
+    let internode = ["meridian/v1/discovery.proto", "meridian/v1/link.proto"];
+    let files = files.iter().filter(|file| !internode.contains(&file.name()));
     let mut not_denied = Vec::new();
     for service in files.flat_map(|file| &file.service) {
         for rpc in &service.method {

@@ -42,31 +42,47 @@ impl Deployment {
 
     /// Starts a node's process. `overrides` are `KEY=VALUE` settings.
     pub(super) fn spawn(&self, node: usize, overrides: &[String]) -> Result<Server> {
-        let (grpc, rest, resp) = (free_address()?, free_address()?, free_address()?);
+        let mut settings = vec![format!("cluster.shape={}", self.topology)];
+        settings.extend(self.addresses.iter().enumerate().map(|(n, address)| match n == node {
+            true => format!("links.listen={address}"),
+            false => format!("peers.n{n}={address}"),
+        }));
+        self.spawn_with(node, &[&settings[..], overrides].concat())
+    }
+
+    /// Starts a node that is configured with seeds in place of the topology, at a new address.
+    pub(super) fn spawn_seeded(
+        &self,
+        node: usize,
+        seed: &str,
+        overrides: &[&str],
+    ) -> Result<Server> {
         let mut settings = vec![
+            "node.datacenter=dc".to_owned(),
+            format!("node.rack=r{node}"),
+            format!("cluster.seeds={seed}"),
+            // Unoptimised nodes start slowly on a busy machine.
+            "cluster.seed_timeout_s=60".to_owned(),
+            format!("internode.listen={}", free_address()?),
+        ];
+        settings.extend(overrides.iter().map(|setting| (*setting).to_owned()));
+        self.spawn_with(node, &settings)
+    }
+
+    fn spawn_with(&self, node: usize, overrides: &[String]) -> Result<Server> {
+        let (grpc, rest, resp) = (free_address()?, free_address()?, free_address()?);
+        let settings = [
             format!("node.name=n{node}"),
             format!("node.data_dir={}", self.data_dir(node).display()),
             format!("cluster.secret={SECRET}"),
-            format!("cluster.shape={}", self.topology),
             format!("doors.grpc={grpc}"),
             format!("doors.rest={rest}"),
             format!("doors.resp={resp}"),
             // Unoptimised builds move large values slowly.
             "replication.request_timeout_ms=60000".to_owned(),
         ];
-        settings.extend(self.addresses.iter().enumerate().map(|(n, address)| match n == node {
-            true => format!("links.listen={address}"),
-            false => format!("peers.n{n}={address}"),
-        }));
-        let log = NamedTempFile::new()?;
-        let process = Command::new(binary()?)
-            .args(["server", "--stop-with-input"])
-            .args(settings.iter().chain(overrides).flat_map(|setting| ["--set", setting]))
-            .stdin(Stdio::piped())
-            .stdout(log.as_file().try_clone()?)
-            .stderr(log.as_file().try_clone()?)
-            .spawn()?;
-        Ok(Server { process: RefCell::new(process), log, grpc, rest, resp })
+        let arguments = settings.iter().chain(overrides).flat_map(|setting| ["--set", setting]);
+        Server::spawn(arguments, [grpc, rest, resp])
     }
 
     /// Starts the first `N` nodes, and waits for the links between them.
@@ -89,6 +105,22 @@ pub(super) struct Server {
 }
 
 impl Server {
+    /// Runs `meridian server`. The addresses are those that the arguments configure.
+    pub(super) fn spawn<'a>(
+        arguments: impl IntoIterator<Item = &'a str>,
+        [grpc, rest, resp]: [String; 3],
+    ) -> Result<Self> {
+        let log = NamedTempFile::new()?;
+        let process = Command::new(binary()?)
+            .args(["server", "--stop-with-input"])
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .stdout(log.as_file().try_clone()?)
+            .stderr(log.as_file().try_clone()?)
+            .spawn()?;
+        Ok(Self { process: RefCell::new(process), log, grpc, rest, resp })
+    }
+
     pub(super) fn log(&self) -> String {
         std::fs::read_to_string(self.log.path()).unwrap_or_default()
     }
@@ -157,11 +189,16 @@ impl Drop for Server {
     }
 }
 
-/// An address that stays free while its node is down: the port is below the ephemeral range and
-/// the ranges of `meridian dev`, and this process hands it out only once.
+/// A loopback address that no other test process uses.
+pub(super) fn host(number: u8) -> String {
+    let [_, _, high, low] = std::process::id().to_be_bytes();
+    format!("127.{}.{low}.{number}", 128 + high % 64)
+}
+
+/// An address that stays free while its node is down: the host is this process's own, the port is
+/// below the ephemeral range, and it is handed out only once.
 pub(super) fn free_address() -> Result<String> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let first = 2_000 + std::process::id() % 14 * 200;
-    let next = |_| format!("127.0.0.1:{}", first + NEXT.fetch_add(1, Ordering::Relaxed));
+    static NEXT: AtomicU32 = AtomicU32::new(2_000);
+    let next = |_| format!("{}:{}", host(100), NEXT.fetch_add(1, Ordering::Relaxed));
     (0..1_000).map(next).find(|address| TcpListener::bind(address).is_ok()).context("no free port")
 }
