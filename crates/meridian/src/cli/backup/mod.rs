@@ -244,7 +244,8 @@ async fn prune(args: PruneArgs, output: Output) -> Result<(), Failure> {
     let mut options = PruneOptions::default();
     (options.keep, options.keep_within) = (keep.map(usize::from), keep_within);
     (options.remove, options.dry_run) = (remove, dry_run);
-    let pruned = watch(&job, output, meridian_backup::prune(&repository, &options, &job)).await?;
+    let pruned =
+        watch(&job, output, Box::pin(meridian_backup::prune(&repository, &options, &job))).await?;
     let verb = if dry_run { "would remove" } else { "removed" };
     let mut lines: Vec<_> = pruned.removed.iter().map(|id| format!("{verb} backup {id}")).collect();
     let (files, bytes, kept) = (pruned.files, HumanBytes(pruned.bytes), pruned.kept.len());

@@ -234,6 +234,10 @@ impl Bootstrap {
     }
 
     /// Asks the seeds for an ID until one grants it or refuses for good.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "runs on real sockets, before the node has a host"
+    )]
     async fn enroll(&self, limit: Duration) -> Result<DiscoveryResponse, SeedError> {
         if self.seeds.is_empty() {
             return Err(SeedError::NoOtherSeed);
