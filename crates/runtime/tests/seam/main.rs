@@ -24,6 +24,7 @@ mod paused_replica;
 mod pops;
 mod registered;
 mod replicas;
+mod scans;
 mod selections;
 mod serial;
 mod serial_owners;

@@ -13,7 +13,7 @@ use meridian_coordinator::page::PageItem;
 use meridian_crdt::{Context, Row};
 use meridian_service::{CallContext, Outcome, RequestError, Scan, ScanOutcome, ScanRow};
 use meridian_store::Store;
-use meridian_types::{ConsistencyLevel, Epoch, ReadClass, RingPosition, RowName, VnodeId};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, RowName, VnodeId};
 
 use super::many::{MAX_ANSWER_BYTES, read_in_order};
 use super::read::Reads;
@@ -21,7 +21,7 @@ use super::resolve::Resolver;
 use super::rows::RowReader;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{MaybeSession, ReadCoordinator};
-use crate::env::Env;
+use crate::env::{Env, millis};
 use crate::load::Budget;
 
 /// The maximum number of rows that one page examines, including tombstones and expired rows. A page
@@ -36,6 +36,19 @@ pub(super) struct Progress<'a> {
     pub(super) bytes: usize,
     pub(super) examined: usize,
     pub(super) at: At,
+    /// A page visits one segment after another, which can take longer than any timeout in a large
+    /// ring. It starts no segment after this time.
+    pause_at: Millis,
+}
+
+impl Progress<'_> {
+    /// Whether the page must end here, with a cursor.
+    pub(super) fn must_pause(&self, limit: usize, now: Millis) -> bool {
+        self.rows.len() >= limit
+            || self.bytes >= MAX_ANSWER_BYTES
+            || self.examined >= MAX_EXAMINED
+            || now > self.pause_at
+    }
 }
 
 /// The position of a scan.
@@ -97,17 +110,17 @@ impl Scans {
         let table = self.cluster.table(&scan.table)?;
         let start = scan.cursor.as_ref().map_or(Ok(RingPosition::default()), position_of)?;
         let budget = Budget::new(context, self.env.now());
+        let (at, pause_at) = (At::After(start), self.env.now().plus(millis(context.timeout) / 2));
         let mut progress =
-            Progress { session, rows: Vec::new(), bytes: 0, examined: 0, at: At::After(start) };
+            Progress { session, rows: Vec::new(), bytes: 0, examined: 0, at, pause_at };
         if table.is_typed() {
             return Box::pin(self.scan_keys(&budget, &table, scan, progress)).await;
         }
         while let At::After(after) = &progress.at {
-            let wanted = scan.limit - progress.rows.len();
-            let is_full = wanted == 0 || progress.bytes >= MAX_ANSWER_BYTES;
-            if is_full || progress.examined >= MAX_EXAMINED {
+            if progress.must_pause(scan.limit, self.env.now()) {
                 break;
             }
+            let wanted = scan.limit - progress.rows.len();
             let after = after.clone();
             let left = budget.left(self.env.now());
             let items = self.next_items(&left, &table, &scan, after, wanted, &mut progress).await?;

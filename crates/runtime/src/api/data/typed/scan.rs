@@ -11,8 +11,7 @@ use meridian_service::{
 };
 use meridian_types::{RingPosition, RowName};
 
-use crate::api::data::many::MAX_ANSWER_BYTES;
-use crate::api::data::scan::{At, MAX_EXAMINED, Progress, Scans, cursor_of};
+use crate::api::data::scan::{At, Progress, Scans, cursor_of};
 use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
 use crate::load::Budget;
@@ -30,11 +29,10 @@ impl Scans {
     ) -> Result<Outcome, RequestError> {
         let rows = Scan { prefix: in_names(&scan.prefix), ..scan.clone() };
         while let At::After(after) = &progress.at {
-            let wanted = scan.limit - progress.rows.len();
-            let is_full = wanted == 0 || progress.bytes >= MAX_ANSWER_BYTES;
-            if is_full || progress.examined >= MAX_EXAMINED {
+            if progress.must_pause(scan.limit, self.env.now()) {
                 break;
             }
+            let wanted = scan.limit - progress.rows.len();
             let (left, after) = (budget.left(self.env.now()), after.clone());
             let items = self.next_items(&left, table, &rows, after, wanted, &mut progress).await?;
             let mut keys: Vec<(u64, Bytes)> = Vec::new();
