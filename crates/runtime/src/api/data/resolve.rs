@@ -43,13 +43,19 @@ impl Resolver {
         Err(RequestError::InvalidArgument { what: "keys", why })
     }
 
-    /// The live values of a row now, each as it was written.
+    /// The live values of a row now. Equal siblings appear once, with the latest of their deadlines.
     pub(crate) fn visible_values(&self, row: &Row) -> Vec<ReadValue> {
+        let (row, now) = (row.renewed(), self.env.wall());
         let value = |entry: &meridian_crdt::Entry| {
-            let value = entry.value.clone()?;
-            Some(ReadValue { value, stamp: entry.stamp, expires: entry.expires })
+            let mut expires = entry.expires;
+            if expires.is_some() {
+                for equal in row.live(now).filter(|other| other.value == entry.value) {
+                    expires = expires.zip(equal.expires).map(|(one, other)| one.max(other));
+                }
+            }
+            Some(ReadValue { value: entry.value.clone()?, stamp: entry.stamp, expires })
         };
-        row.renewed().visible(self.env.wall()).filter_map(value).collect()
+        row.visible(now).filter_map(value).collect()
     }
 
     pub(super) fn seal(&self, table: &TableRef, key: &[u8], context: &Context) -> Bytes {

@@ -113,3 +113,20 @@ fn a_merged_value_is_renewed_with_all_its_siblings() {
     pair.pass(2_000);
     pair.shows("key", &[]);
 }
+
+#[test]
+fn equal_siblings_report_the_deadline_of_the_one_that_lives_longest() {
+    let pair = Pair::new(TableOptions::default());
+    let (soon, late) = (pair.after(60_000), pair.after(HOUR));
+    pair.partition();
+    for (short, long, keys) in [(US, EU, ["a", "b"]), (EU, US, ["c", "d"])] {
+        for (key, longer) in keys.into_iter().zip([Expiry::Never, Expiry::At(late)]) {
+            pair.set(short, key, "same", Expiry::At(soon));
+            pair.set(long, key, "same", longer);
+        }
+    }
+    pair.heal();
+    for (key, until) in [("a", None), ("b", Some(late)), ("c", None), ("d", Some(late))] {
+        pair.shows(key, &[("same", until)]);
+    }
+}
