@@ -43,7 +43,7 @@ fn is_known_in_the_end(
 ) -> Result<(), Violation> {
     let Some((ack, at, _)) = write.acked() else { return Ok(()) };
     report.checked += 1;
-    if write.dots.iter().any(|dot| oracle.is_alive(write.key, *dot)) {
+    if oracle.carriers(write).iter().any(|dot| oracle.is_alive(write.key, *dot)) {
         return Ok(());
     }
     if oracle.write_may_be_lost(write) {

@@ -34,6 +34,8 @@ pub struct Oracle {
     /// The same by key: checks look a key's dots up far more often than there are any.
     mints_of: BTreeMap<Key, BTreeMap<Dot, usize>>,
     writes_of: BTreeMap<Key, BTreeSet<WriteName>>,
+    /// The dots that typed commands minted for other rows than their own.
+    auxiliary: BTreeMap<WriteName, BTreeSet<Dot>>,
     losses: Vec<Loss>,
     replaced: BTreeMap<NodeId, BTreeSet<LossCause>>,
     acks_are_told: bool,
@@ -55,6 +57,7 @@ impl Oracle {
             minted: BTreeMap::new(),
             mints_of: BTreeMap::new(),
             writes_of: BTreeMap::new(),
+            auxiliary: BTreeMap::new(),
             losses: Vec::new(),
             replaced: BTreeMap::new(),
             acks_are_told: false,
@@ -122,6 +125,13 @@ impl Oracle {
     #[must_use]
     pub fn write(&self, name: WriteName) -> Option<&Write> {
         self.writes.get(&name)
+    }
+
+    /// The dots that carry a write. An `EXPIRE` whose deadline has passed deletes a string in the
+    /// string's row, and writes no head row.
+    pub(crate) fn carriers<'w>(&'w self, write: &'w Write) -> &'w BTreeSet<Dot> {
+        let may_delete = matches!(write.kind, super::WriteKind::End(_)) && write.dots.is_empty();
+        self.auxiliary.get(&write.name).filter(|_| may_delete).unwrap_or(&write.dots)
     }
 
     /// Whether an attempt succeeded and found nothing to do.
@@ -328,7 +338,10 @@ impl Oracle {
         let is_auxiliary = |write: &Write| {
             mint.key.row != KeyRow::Only && write.key != mint.key && !write.is_delete()
         };
-        mint.write = mint.write.filter(|name| !self.writes.get(name).is_some_and(is_auxiliary));
+        let auxiliary = mint.write.take_if(|name| self.writes.get(name).is_some_and(is_auxiliary));
+        if let Some(name) = auxiliary {
+            self.auxiliary.entry(name).or_default().insert(mint.dot);
+        }
         let Some(place) = self.place(mint.key, mint.dot) else { return };
         if let Some(write) = mint.write.and_then(|name| self.writes.get_mut(&name)) {
             write.dots.insert(mint.dot);
