@@ -59,6 +59,7 @@ impl<C: Connection> Restore<'_, C> {
         {
             return Ok(Some(checkpoint));
         }
+        self.job.begin("checking that the tables are empty", existing.len() as u64);
         for TableDef { name, .. } in existing.iter().filter(|_| !self.options.allow_non_empty) {
             if !self.is_empty(name).await? {
                 return Err(BackupError::Refused(format!(
@@ -66,6 +67,7 @@ impl<C: Connection> Restore<'_, C> {
                      pass --allow-non-empty"
                 )));
             }
+            self.job.advance(1, 0);
         }
         Ok(None)
     }

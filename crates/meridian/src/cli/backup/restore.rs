@@ -81,8 +81,9 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     let restored = watch(&job, output, restore).await?;
     let Restored { id, tables, records, expired, .. } = &restored;
     let (tables, seconds) = (tables.len(), begun.elapsed().as_secs_f64());
+    let plural = if tables == 1 { "" } else { "s" };
     let text = format_args!(
-        "restored backup {id} in {seconds:.1} s: {tables} tables, {records} records written, \
+        "restored backup {id} in {seconds:.1} s: {tables} table{plural}, {records} records written, \
          {expired} expired"
     );
     output.answer(&json!(restored), text)
