@@ -1,11 +1,11 @@
 //! Nodes that a cluster began without.
 
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 
+use crate::release::free_address;
 use crate::{Cluster, binary, eventually};
 
 /// A node that runs, and that the cluster may not know yet.
@@ -73,8 +73,4 @@ impl Newcomer {
             .spawn()?;
         Ok(Self { process, links, grpc, log: log_path })
     }
-}
-
-fn free_address() -> Result<String> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
 }
