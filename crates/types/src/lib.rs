@@ -25,7 +25,7 @@ pub mod varint;
 pub use catalog::{
     Catalog, CatalogError, Compaction, Compression, ConflictPolicy, DatacenterDef, FirstNode,
     FunctionDef, KeyspaceDef, ModuleDef, ModuleId, OnMergeFault, Replication, Strength, TableDef,
-    TableEdit, TableMerge, TableOptions,
+    TableEdit, TableMerge, TableOptions, TableSettings,
 };
 pub use closing::{Asked, EndedLives, Lives, Verdict};
 pub use consistency::{ConsistencyLevel, ParseConsistencyLevelError};

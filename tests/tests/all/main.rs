@@ -29,6 +29,7 @@ mod serial;
 mod serial_conversion;
 mod sessions;
 mod story;
+mod table_settings;
 mod tls;
 mod typed;
 mod upgrade;

@@ -11,6 +11,7 @@ use super::connect::{ConnectArgs, duration};
 use super::convert::convert;
 use super::output::{Failure, Output};
 use super::schema::{is_new, millis};
+use super::table_settings;
 
 #[derive(Debug, Args)]
 pub(super) struct AlterArgs {
@@ -37,9 +38,15 @@ pub(super) struct AlterArgs {
         requires = "merge"
     )]
     on_merge_fault: OnMergeFault,
+    /// Table setting, such as block_size=16KiB. May be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = table_settings::setting)]
+    set: Vec<(String, String)>,
+    /// Table setting that returns to its default. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    reset: Vec<String>,
     /// Move the SERIAL values that the first release stored separately into the table's rows. Lists
     /// the keys that have two values, and stops if there are any.
-    #[arg(long, conflicts_with_all = ["ttl", "compression", "compaction", "merge"])]
+    #[arg(long, conflicts_with_all = ["ttl", "compression", "compaction", "merge", "set", "reset"])]
     convert_serial: bool,
     /// Value to keep where a key has two. The other value is lost.
     #[arg(long, value_name = "SIDE", value_parser = ["serial", "plain"], requires = "convert_serial")]
@@ -106,12 +113,18 @@ pub(super) async fn alter(args: AlterArgs, output: Output) -> Result<(), Failure
         return convert(&args.name, args.keep.as_deref(), &args.connect, output).await;
     }
     let edits = args.edits();
-    if edits.is_empty() {
+    if edits.is_empty() && args.set.is_empty() && args.reset.is_empty() {
         return Err(anyhow!("no changes specified; see `meridian table alter --help`").into());
     }
-    let change =
-        ChangeTable { name: args.name, change: TableChange::Alter(edits), if_exists: false };
-    ask(&args.connect, change, "altered", output).await
+    let AlterArgs { name, set, reset, connect, .. } = args;
+    let session = connect.open().await?;
+    let mut changed = table_settings::alter(&session, &name, set, reset).await?;
+    if !edits.is_empty() {
+        let change = TableChange::Alter(edits);
+        let change = ChangeTable { name: name.clone(), change, if_exists: false };
+        changed |= session.ask(Request::ChangeTable(change), is_new).await?;
+    }
+    report(&name, changed, "altered", output)
 }
 
 pub(super) async fn truncate(args: TruncateArgs, output: Output) -> Result<(), Failure> {
@@ -145,6 +158,10 @@ async fn ask(
     let name = change.name.clone();
     let session = connect.open().await?;
     let changed = session.ask(Request::ChangeTable(change), is_new).await?;
+    report(&name, changed, done, output)
+}
+
+fn report(name: &TableName, changed: bool, done: &str, output: Output) -> Result<(), Failure> {
     let said = if changed { done } else { "nothing to do:" };
     output.answer(&json!({ "changed": changed }), format_args!("{said} table {name}"))
 }

@@ -36,6 +36,7 @@ pub(crate) mod schema;
 mod serve;
 mod session;
 pub(crate) mod show;
+mod table_settings;
 mod users;
 mod verify;
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::alter::{AlterArgs, DropArgs, TruncateArgs, alter, drop_table, truncate};
 use super::connect::{ConnectArgs, Session, duration};
 use super::output::{Failure, Output, table};
+use super::table_settings;
 
 #[derive(Debug, Args)]
 pub(super) struct TableArgs {
@@ -49,6 +50,9 @@ enum TableCommand {
         /// Compaction strategy: leveled, size_tiered, time_window or hybrid.
         #[arg(long, default_value = "leveled")]
         compaction: Compaction,
+        /// Table setting, such as block_size=16KiB. May be repeated.
+        #[arg(long, value_name = "NAME=VALUE", value_parser = table_settings::setting)]
+        set: Vec<(String, String)>,
         /// Succeed if the table already exists, even with different options.
         #[arg(long)]
         if_not_exists: bool,
@@ -139,6 +143,7 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
             ttl,
             compression,
             compaction,
+            set,
             if_not_exists,
             connect,
         } => {
@@ -153,6 +158,12 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
             };
             let policy = options.policy_name();
             let new = create(&session, &name, options, if_not_exists, output).await?;
+            if new && let Err(failure) = table_settings::alter(&session, &name, set, vec![]).await {
+                output.note(format_args!(
+                    "created table {name}, but its settings failed; use `meridian table alter --set`"
+                ));
+                return Err(failure);
+            }
             created(&format!("table {name} ({policy})"), new, output)
         }
         TableCommand::Alter(args) => alter(args, output).await,
@@ -171,7 +182,7 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
         TableCommand::Describe { name, connect } => {
             let session = connect.open().await?;
             let view = describe(&session, &name).await?;
-            description(&view, output)
+            description(&view, table_settings::get(&session, &name).await, output)
         }
     }
 }
@@ -264,11 +275,16 @@ fn ttl_text(millis: Option<u64>) -> String {
     millis.map_or_else(|| "-".to_owned(), |millis| format!("{:?}", Duration::from_millis(millis)))
 }
 
-fn description(view: &TableView, output: Output) -> Result<(), Failure> {
+fn description(
+    view: &TableView,
+    settings: Option<BTreeMap<String, String>>,
+    output: Output,
+) -> Result<(), Failure> {
     let TableView { def, replication, estimated_rows, disk_bytes } = view;
     if output.json {
         let mut value = serde_json::to_value(def).map_err(anyhow::Error::from)?;
         value["replication"] = json!(replication);
+        value["settings"] = json!(settings);
         value["estimated_rows"] = Value::from(*estimated_rows);
         value["disk_bytes"] = Value::from(*disk_bytes);
         return output.line(value);
@@ -282,6 +298,9 @@ fn description(view: &TableView, output: Output) -> Result<(), Failure> {
     rows.add_row(["default TTL", &ttl_text(def.options.default_ttl_ms)]);
     rows.add_row(["compression", def.options.compression.name()]);
     rows.add_row(["compaction", def.options.compaction.name()]);
+    for (name, value) in settings.iter().flatten() {
+        rows.add_row([name, value]);
+    }
     rows.add_row(["estimated rows on this node", &estimated_rows.to_string()]);
     rows.add_row(["disk bytes on this node", &disk_bytes.to_string()]);
     output.line(rows)

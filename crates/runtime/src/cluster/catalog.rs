@@ -14,7 +14,7 @@ use meridian_topology::{
 };
 use meridian_types::{
     Catalog, ConflictPolicy, DcId, Epoch, KeyspaceDef, KeyspaceId, NodeId, TableDef, TableName,
-    VnodeId,
+    TableSettings, VnodeId,
 };
 
 use super::ClusterView;
@@ -139,6 +139,7 @@ impl PlacementInputs<'_> {
 #[derive(Debug)]
 pub(crate) struct TableRef {
     pub(crate) def: Arc<TableDef>,
+    pub(crate) settings: TableSettings,
     pub(crate) keyspace: Arc<KeyspaceView>,
 }
 
@@ -178,7 +179,8 @@ impl CatalogView {
         }
         let tables = catalog.tables_in_use().into_values().filter_map(|def| {
             let keyspace = Arc::clone(keyspaces.get(&def.keyspace)?);
-            let table = TableRef { def: Arc::new(def.clone()), keyspace };
+            let settings = catalog.table_settings(&def.name);
+            let table = TableRef { def: Arc::new(def.clone()), settings, keyspace };
             Some((def.name.clone(), Arc::new(table)))
         });
         let has_changed =

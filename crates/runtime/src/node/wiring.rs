@@ -8,7 +8,7 @@ use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
     Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance, NodeList,
-    Operations, RepairAdmin, Schema, Status, UserAdmin, UserReplica,
+    Operations, RepairAdmin, Schema, SettingsAdmin, Status, UserAdmin, UserReplica,
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
@@ -230,6 +230,7 @@ impl Subsystems {
             migration resolver);
         let diagnostics = build!(Diagnostics: env cluster rpc status layout_admin);
         let maintenance = build!(Maintenance: env store health cluster);
+        let settings_admin = build!(SettingsAdmin: env store cluster schema);
         let node_list = build!(NodeList: cluster discovery);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
@@ -242,6 +243,8 @@ impl Subsystems {
             .with(&user_admin, UserAdmin::revoke_token)
             .with(&user_admin, UserAdmin::export_users)
             .with(&user_admin, UserAdmin::import_users)
+            .with(&settings_admin, SettingsAdmin::get)
+            .with(&settings_admin, SettingsAdmin::alter)
             .with(&maintenance, Maintenance::flush)
             .with(&maintenance, Maintenance::compact)
             .with(&exporter, Exporter::prepare)

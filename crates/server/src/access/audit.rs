@@ -7,8 +7,9 @@ use meridian_service::{
 };
 use meridian_types::RequestId;
 use meridian_wire::operations::{
-    AdminOperation, AlterUserRequest, CompactRequest, ConvertSerialRequest, CreateTokenRequest,
-    CreateUserRequest, DropUserRequest, RevokeTokenRequest,
+    AdminOperation, AlterTableSettingsRequest, AlterUserRequest, CompactRequest,
+    ConvertSerialRequest, CreateTokenRequest, CreateUserRequest, DropUserRequest,
+    RevokeTokenRequest,
 };
 
 use super::principal::{Identity, Principal};
@@ -133,6 +134,9 @@ fn describe_operation(call: &AdminCall) -> Option<String> {
         RevokeTokenRequest::NAME => {
             decode(call).map(|it: RevokeTokenRequest| it.id.chars().take(16).collect())
         }
+        AlterTableSettingsRequest::NAME => decode(call).map(|it: AlterTableSettingsRequest| {
+            format!("{} set={:?} reset={:?}", it.table, it.set, it.reset)
+        }),
         CompactRequest::NAME => decode(call).map(|it: CompactRequest| it.table),
         ConvertSerialRequest::NAME => decode(call).map(|it: ConvertSerialRequest| it.table),
         _ => None,

@@ -11,6 +11,7 @@ use super::Principal;
 /// The RPCs of `proto/meridian/v1/operations.proto`. One that is missing needs `admin:*`, and fails
 /// a test. Calls that need an admin role are audited.
 const OPERATIONS: &[(&str, Permission<'static>)] = &[
+    ("AlterTableSettings", Permission::CLUSTER_ADMIN),
     ("AlterUser", Permission::CLUSTER_ADMIN),
     ("Compact", Permission::CLUSTER_ADMIN),
     ("ConvertSerial", Permission::CLUSTER_ADMIN),
@@ -21,6 +22,7 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("ExportRows", Permission::CLUSTER_ADMIN),
     ("ExportUsers", Permission::CLUSTER_ADMIN),
     ("Flush", Permission::CLUSTER_ADMIN),
+    ("GetTableSettings", Permission::Monitor),
     ("ImportRows", Permission::CLUSTER_ADMIN),
     ("ImportUsers", Permission::CLUSTER_ADMIN),
     ("ListNodes", Permission::Monitor),

@@ -71,6 +71,8 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Desk>)> {
         ("/v1/keyspaces", PerRequest, get(catalog::keyspaces).post(catalog::create_keyspace)),
         ("/v1/tables", PerRequest, get(catalog::tables).post(catalog::create_table)),
         ("/v1/tables/{table}", PerRequest, table),
+        ("/v1/table-settings", PerRequest, post(operation::<v1::GetTableSettingsRequest>)),
+        ("/v1/table-settings/alter", PerRequest, post(operation::<v1::AlterTableSettingsRequest>)),
         ("/v1/cluster", PerRequest, get(catalog::cluster)),
         ("/v1/nodes", PerRequest, get(operation::<v1::ListNodesRequest>)),
         ("/v1/hot", PerRequest, get(heat::hot)),

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use meridian_lsm::{Compaction, Compression, Tiers, TreeConfig};
+use meridian_lsm::{Blobs, Compaction, Compression, Tiers, TreeConfig};
 use meridian_types::{
     Catalog, Compaction as TableCompaction, Compression as TableCompression, TableDef,
+    TableSettings,
 };
 use meridian_vfs::Fs;
 
@@ -134,10 +135,10 @@ impl Inner {
         for def in catalog.tables_in_use().into_values() {
             // The keyspace of a table may arrive after it.
             let Some(vnodes) = keyspaces.get(&def.keyspace) else { continue };
-            let known = before.tables.get(&def.id).filter(|known| *known.def == *def);
-            let table = match known {
+            let (known, settings) = (before.tables.get(&def.id), catalog.table_settings(&def.name));
+            let table = match known.filter(|it| *it.def == *def && it.settings == settings) {
                 Some(table) => table.clone(),
-                None => Arc::new(self.table(def, before.tables.get(&def.id), vnodes.clone())?),
+                None => Arc::new(self.table(def, settings, known, vnodes.clone())?),
             };
             tables.insert(def.id, table);
         }
@@ -151,6 +152,7 @@ impl Inner {
     fn table(
         &self,
         def: &TableDef,
+        settings: TableSettings,
         before: Option<&Arc<Table>>,
         vnodes: Arc<Vnodes>,
     ) -> Result<Table, StoreError> {
@@ -158,8 +160,14 @@ impl Inner {
             Some(table) => table.policy.clone(),
             None => SharedPolicy::new(def.options.policy),
         };
+        let defaults = TreeConfig::new(records::tree_name(def.id));
+        let blobs = |threshold| Blobs { threshold, ..Blobs::default() };
         let config = TreeConfig {
-            memtable_bytes: self.memtable_bytes,
+            memtable_bytes: settings
+                .bytes(TableSettings::MEMTABLE_SIZE)
+                .unwrap_or(self.memtable_bytes),
+            block_bytes: settings.bytes(TableSettings::BLOCK_SIZE).unwrap_or(defaults.block_bytes),
+            blobs: settings.bytes(TableSettings::BLOB_THRESHOLD).map(blobs),
             compression: match def.options.compression {
                 TableCompression::None => Compression::None,
                 TableCompression::Lz4 => Compression::Lz4,
@@ -167,12 +175,11 @@ impl Inner {
                 TableCompression::Zstd => Compression::Zstd(ZSTD_LEVEL),
             },
             compaction: compaction_of(def),
-            ..TreeConfig::new(records::tree_name(def.id))
-                .with_merge(Arc::new(RowMerge::new(policy.clone())))
+            ..defaults.with_merge(Arc::new(RowMerge::new(policy.clone())))
         };
         let tree = self.db.create_tree(config)?;
         policy.set(def.options.policy);
-        Ok(Table { def: Arc::new(def.clone()), tree, policy, vnodes })
+        Ok(Table { def: Arc::new(def.clone()), settings, tree, policy, vnodes })
     }
 }
 

@@ -10,7 +10,8 @@ use meridian_crdt::{ConflictPolicy, DecodeError, Row};
 use meridian_lsm::{Snapshot, Tree};
 use meridian_topology::VnodeCount;
 use meridian_types::{
-    Catalog, KeyspaceId, Limits, RingPosition, RowKey, RowName, TableDef, TableId, Token, VnodeId,
+    Catalog, KeyspaceId, Limits, RingPosition, RowKey, RowName, TableDef, TableId, TableSettings,
+    Token, VnodeId,
 };
 
 use crate::error::{CorruptRow, StoreError};
@@ -32,6 +33,7 @@ pub(crate) struct View {
 /// A table and its tree.
 pub(crate) struct Table {
     pub(crate) def: Arc<TableDef>,
+    pub(crate) settings: TableSettings,
     pub(crate) tree: Tree,
     pub(crate) policy: SharedPolicy,
     pub(crate) vnodes: Arc<Vnodes>,

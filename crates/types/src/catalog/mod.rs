@@ -15,6 +15,7 @@ mod function;
 mod merge;
 mod options;
 mod replication;
+mod settings;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ pub use function::{ActiveModule, FunctionDef, ModuleDef, ModuleId, NoModuleId, S
 pub use merge::{OnMergeFault, TableMerge};
 pub use options::{Compaction, Compression, ConflictPolicy, TableOptions};
 pub use replication::Replication;
+pub use settings::{InvalidSetting, TableSettings};
 pub use table::TableEdit;
 
 /// A keyspace: which datacenters hold how many replicas.
@@ -91,6 +93,8 @@ pub struct Catalog {
     functions: BTreeMap<String, FunctionDef>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     datacenters: BTreeMap<String, DatacenterDef>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    settings: BTreeMap<TableName, TableSettings>,
 }
 
 impl Catalog {
@@ -312,6 +316,9 @@ impl Catalog {
             mine.wanted = wanted;
         }
         self.join_tables(other);
+        for (name, settings) in &other.settings {
+            self.restore_table_settings(name.clone(), settings.clone());
+        }
         for (name, function) in &other.functions {
             let mine = self.functions.entry(name.clone()).or_insert_with(|| function.clone());
             mine.join(function);

@@ -126,6 +126,7 @@ impl Catalog {
     /// Drops a table; whether there was one. Its rows go, and no later table of the name has them.
     pub fn drop_table(&mut self, name: &TableName) -> bool {
         let Some(def) = self.tables.remove(name) else { return false };
+        self.clear_table_settings(name);
         self.dropped.insert(def.name, def.generation.saturating_add(1));
         true
     }
@@ -145,6 +146,7 @@ impl Catalog {
         let mut next = self.clone();
         next.drop_table(name);
         next.create_table(name, options, version.after(before))?;
+        next.settings.clone_from(&self.settings);
         *self = next;
         Ok(true)
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_types::catalog::ActiveModule;
 use meridian_types::{
     Catalog, DatacenterDef, FirstNode, FunctionDef, KeyspaceDef, KeyspaceId, ModuleDef, ModuleId,
-    NodeId, TableDef, TableName,
+    NodeId, TableDef, TableName, TableSettings,
 };
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_128;
@@ -46,12 +46,18 @@ impl From<&Catalog> for v1::Catalog {
             functions: catalog.functions().map(Into::into).collect(),
             datacenters: catalog.datacenters().cloned().map(Into::into).collect(),
             dropped: catalog.dropped().map(dropped).collect(),
+            settings: catalog.all_table_settings().map(settings).collect(),
         }
     }
 }
 
 fn dropped((name, times): (&TableName, u32)) -> v1::DroppedTables {
     v1::DroppedTables { name: name.to_string(), times }
+}
+
+fn settings((name, settings): (&TableName, &TableSettings)) -> v1::CatalogTableSettings {
+    let (values, version) = (settings.values().clone(), Some(settings.version().into()));
+    v1::CatalogTableSettings { name: name.to_string(), values, version }
 }
 
 impl From<DatacenterDef> for v1::DatacenterDef {
@@ -105,6 +111,11 @@ impl TryFrom<v1::Catalog> for Catalog {
         for def in catalog.tables {
             let def = TableDef::try_from(def).map_err(malformed)?;
             ours.restore_table(def).map_err(|why| refused("table", why))?;
+        }
+        for v1::CatalogTableSettings { name, values, version } in catalog.settings {
+            let name = name.parse::<TableName>().map_err(|why| refused("table", why))?;
+            let settings = TableSettings::new(values, version.unwrap_or_default().into());
+            ours.restore_table_settings(name, settings);
         }
         for function in catalog.functions {
             let function = FunctionDef::try_from(function)?;

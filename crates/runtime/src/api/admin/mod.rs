@@ -16,6 +16,7 @@ mod operations;
 mod repair;
 mod schema;
 mod status;
+mod table_settings;
 mod users;
 
 use meridian_service::RequestError;
@@ -32,6 +33,7 @@ pub(crate) use repair::RepairAdmin;
 pub(crate) use schema::Schema;
 pub(crate) use status::Status;
 pub use status::{Condition, Lost};
+pub(crate) use table_settings::SettingsAdmin;
 pub(crate) use users::{UserAdmin, UserReplica};
 
 /// Why a node that was asked about itself did not answer.

@@ -1,0 +1,91 @@
+//! Reads and changes the settings of tables.
+
+use std::sync::Arc;
+
+use meridian_service::{CallContext, RequestError};
+use meridian_store::Store;
+use meridian_types::catalog::Version;
+use meridian_types::{Catalog, TableName, TableNameError, TableSettings};
+use meridian_wire::operations::{
+    AlterTableSettingsRequest, GetTableSettingsRequest, TableSettingsResponse,
+};
+
+use super::Schema;
+use crate::cluster::ClusterView;
+use crate::env::{Env, millis};
+
+/// Validates table settings and commits them to the catalog.
+pub(crate) struct SettingsAdmin {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    schema: Arc<Schema>,
+}
+
+impl SettingsAdmin {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        schema: Arc<Schema>,
+    ) -> Self {
+        Self { env, store, cluster, schema }
+    }
+
+    pub(crate) async fn get(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: GetTableSettingsRequest,
+    ) -> Result<TableSettingsResponse, RequestError> {
+        self.response(&table_name(&request.table)?, false)
+    }
+
+    pub(crate) async fn alter(
+        self: Arc<Self>,
+        context: CallContext,
+        request: AlterTableSettingsRequest,
+    ) -> Result<TableSettingsResponse, RequestError> {
+        let AlterTableSettingsRequest { table, set, reset } = request;
+        let name = table_name(&table)?;
+        self.cluster.known_table(&name)?;
+        let values = set.iter().map(|(name, value)| (name, Some(value.as_str())));
+        for (name, value) in values.chain(reset.iter().map(|name| (name, None))) {
+            TableSettings::check(name, value).map_err(|why| invalid(why.to_string()))?;
+        }
+        // An older node would drop the settings from every catalog that it passes on.
+        self.cluster.await_versions(self.env.now().plus(millis(context.timeout) / 2)).await;
+        if !self.cluster.all_upgraded() {
+            return Err(invalid("upgrade and start every node before changing them".to_owned()));
+        }
+        let alter = |catalog: &mut Catalog, version| {
+            catalog.alter_table_settings(&name, &set, &reset, version)
+        };
+        let changed = alter(&mut Catalog::clone(&self.store.catalog()), Version::default());
+        // Also without a change, because this node's catalog may be out of date.
+        let define = |catalog: &mut Catalog, version| {
+            alter(catalog, version);
+            Ok(None)
+        };
+        self.schema.define(&context, false, None, define).await?;
+        self.response(&name, changed)
+    }
+
+    fn response(
+        &self,
+        name: &TableName,
+        changed: bool,
+    ) -> Result<TableSettingsResponse, RequestError> {
+        let settings = self.cluster.known_table(name)?.settings.values().clone();
+        Ok(TableSettingsResponse { settings, changed })
+    }
+}
+
+fn table_name(text: &str) -> Result<TableName, RequestError> {
+    let invalid =
+        |why: TableNameError| RequestError::InvalidArgument { what: "table", why: why.to_string() };
+    text.parse().map_err(invalid)
+}
+
+fn invalid(why: String) -> RequestError {
+    RequestError::InvalidArgument { what: "settings", why }
+}

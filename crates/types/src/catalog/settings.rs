@@ -1,0 +1,206 @@
+//! Table settings: named values that tune a table and that a release can add to.
+//!
+//! They are kept beside [`super::TableDef`], whose fields are frozen. A node validates the settings
+//! that a client sends, and keeps the unknown ones that arrive from a newer peer.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, Version};
+use crate::TableName;
+
+type Check = fn(&str) -> Result<(), String>;
+
+/// Every setting that this release accepts, with the check of its value.
+const KNOWN: &[(&str, Check)] = &[
+    (TableSettings::BLOB_THRESHOLD, |value| check_size(value, 1 << 10..=64 << 20)),
+    (TableSettings::BLOCK_SIZE, |value| check_size(value, 1 << 10..=64 << 10)),
+    (TableSettings::MEMTABLE_SIZE, |value| check_size(value, 1 << 20..=1 << 30)),
+];
+
+const MAX_VALUE_BYTES: usize = 1 << 10;
+
+const UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
+
+/// The settings of one table. A setting that is absent has its default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableSettings {
+    values: BTreeMap<String, String>,
+    version: Version,
+}
+
+/// A setting that is unknown or has an invalid value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidSetting(String);
+
+impl TableSettings {
+    /// The size from which a stored row goes to a blob file.
+    pub const BLOB_THRESHOLD: &'static str = "blob_threshold";
+    /// The uncompressed size of an SSTable block.
+    pub const BLOCK_SIZE: &'static str = "block_size";
+    /// The size at which the table's memtable is flushed.
+    pub const MEMTABLE_SIZE: &'static str = "memtable_size";
+
+    /// Settings as another catalog holds them.
+    #[must_use]
+    pub fn new(values: BTreeMap<String, String>, version: Version) -> Self {
+        Self { values, version }
+    }
+
+    /// Checks a setting from a client. A `value` of `None` checks only the name.
+    ///
+    /// # Errors
+    /// The name is unknown or the value is invalid.
+    pub fn check(name: &str, value: Option<&str>) -> Result<(), InvalidSetting> {
+        let Some((_, check)) = KNOWN.iter().find(|(known, _)| *known == name) else {
+            let known: Vec<_> = KNOWN.iter().map(|(name, _)| *name).collect();
+            let (name, known) = (name.escape_debug(), known.join(", "));
+            return Err(InvalidSetting(format!("unknown setting `{name}`; use one of {known}")));
+        };
+        let checked = match value {
+            Some(value) if value.len() > MAX_VALUE_BYTES => {
+                Err(format!("use at most {MAX_VALUE_BYTES} bytes"))
+            }
+            Some(value) => check(value),
+            None => Ok(()),
+        };
+        checked.map_err(|why| InvalidSetting(format!("invalid value of `{name}`: {why}")))
+    }
+
+    /// The value of a setting.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(String::as_str)
+    }
+
+    /// The value of a size setting, in bytes.
+    #[must_use]
+    pub fn bytes(&self, name: &str) -> Option<usize> {
+        usize::try_from(parse_size(self.get(name)?)?).ok()
+    }
+
+    /// All settings that are set, by name.
+    #[must_use]
+    pub fn values(&self) -> &BTreeMap<String, String> {
+        &self.values
+    }
+
+    /// Orders two sets of settings of one table.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.version
+    }
+}
+
+/// Parses `4096`, `16KiB` or `1 GiB`.
+fn parse_size(text: &str) -> Option<u64> {
+    let with_unit = UNITS.iter().find_map(|(unit, bytes)| Some((text.strip_suffix(unit)?, *bytes)));
+    let (number, unit) = with_unit.unwrap_or((text, 1));
+    number.trim_end().parse::<u64>().ok()?.checked_mul(unit)
+}
+
+fn check_size(text: &str, allowed: RangeInclusive<u64>) -> Result<(), String> {
+    if parse_size(text).is_some_and(|bytes| allowed.contains(&bytes)) {
+        return Ok(());
+    }
+    let show = |bytes: u64| {
+        let (unit, size) = UNITS.into_iter().find(|(_, size)| bytes >= *size).unwrap_or(("B", 1));
+        format!("{}{unit}", bytes / size)
+    };
+    Err(format!("use a size from {} to {}", show(*allowed.start()), show(*allowed.end())))
+}
+
+impl Catalog {
+    /// The settings of a table; empty if it has none.
+    #[must_use]
+    pub fn table_settings(&self, name: &TableName) -> TableSettings {
+        self.settings.get(name).cloned().unwrap_or_default()
+    }
+
+    /// The settings of every table name that ever had any.
+    pub fn all_table_settings(&self) -> impl Iterator<Item = (&TableName, &TableSettings)> {
+        self.settings.iter()
+    }
+
+    /// Removes the settings in `reset`, then applies `set`. Returns whether anything changed; a
+    /// table that does not exist is left alone. See [`TableSettings::check`] for validation.
+    pub fn alter_table_settings(
+        &mut self,
+        name: &TableName,
+        set: &BTreeMap<String, String>,
+        reset: &[String],
+        version: Version,
+    ) -> bool {
+        let before = self.table_settings(name);
+        let mut values = before.values.clone();
+        values.retain(|name, _| !reset.contains(name));
+        values.extend(set.clone());
+        if values == before.values || !self.tables.contains_key(name) {
+            return false;
+        }
+        let version = version.after(before.version);
+        self.settings.insert(name.clone(), TableSettings { values, version });
+        true
+    }
+
+    /// Takes the settings that another catalog holds, unless this one has later ones.
+    pub fn restore_table_settings(&mut self, name: TableName, settings: TableSettings) {
+        let mine = self.settings.entry(name).or_default();
+        if (mine.version, &mine.values) < (settings.version, &settings.values) {
+            *mine = settings;
+        }
+    }
+
+    /// Empties the settings of a dropped table. The entry stays, so that a join cannot revive them.
+    pub(super) fn clear_table_settings(&mut self, name: &TableName) {
+        if let Some(settings) = self.settings.get_mut(name) {
+            *settings =
+                TableSettings::new(BTreeMap::new(), settings.version.after(settings.version));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::TableOptions;
+
+    #[test]
+    fn settings_survive_a_truncate_and_end_with_a_drop() {
+        let (name, version): (TableName, _) = ("app.kv".parse().unwrap(), Version::default());
+        let set = BTreeMap::from([("block_size".to_owned(), "16KiB".to_owned())]);
+        let block_size = |catalog: &Catalog| catalog.table_settings(&name).bytes("block_size");
+        let mut catalog = Catalog::default();
+        catalog.create_keyspace("app", [("eu".to_owned(), 1)].into(), version).unwrap();
+        assert!(!catalog.alter_table_settings(&name, &set, &[], version));
+        catalog.create_table(&name, TableOptions::default(), version).unwrap();
+        let mut peer = catalog.clone();
+
+        assert!(catalog.alter_table_settings(&name, &set, &[], version));
+        assert!(!catalog.alter_table_settings(&name, &set, &[], version));
+        catalog.truncate_table(&name, version).unwrap();
+        assert!(peer.join(&catalog));
+        assert_eq!(block_size(&peer), Some(16 << 10));
+
+        catalog.drop_table(&name);
+        catalog.create_table(&name, TableOptions::default(), version).unwrap();
+        assert!(!catalog.join(&peer));
+        peer.join(&catalog);
+        assert_eq!((block_size(&peer), &peer), (None, &catalog));
+    }
+
+    #[test]
+    fn unknown_names_and_bad_sizes_are_refused() {
+        for good in ["1024", "64KiB", "2 KiB", "4096B"] {
+            assert_eq!(TableSettings::check("block_size", Some(good)), Ok(()));
+        }
+        for bad in ["", "1023", "65KiB", "-1", "4kb", "18446744073709551615GiB"] {
+            let error = TableSettings::check("block_size", Some(bad)).unwrap_err();
+            assert!(error.to_string().ends_with("use a size from 1KiB to 64KiB"), "{error}");
+        }
+        assert!(TableSettings::check("blocksize", None).is_err());
+    }
+}
