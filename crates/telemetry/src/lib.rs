@@ -12,6 +12,7 @@
 #![deny(missing_docs)]
 
 mod admission;
+mod caches;
 mod doors;
 mod hints;
 mod histogram;
@@ -25,6 +26,7 @@ mod storage;
 mod verification;
 
 pub use admission::AdmissionMetrics;
+pub use caches::{CacheMetrics, Caches};
 pub use doors::{Door, DoorMetrics};
 pub use hints::{HintFate, HintMetrics};
 pub use histogram::{Histogram, Snapshot};

@@ -7,8 +7,8 @@ use prometheus_client::registry::Registry;
 use crate::doors::Doors;
 use crate::names::PREFIX;
 use crate::{
-    AdmissionMetrics, Door, DoorMetrics, HintMetrics, Merges, Peers, RepairMetrics, Requests,
-    StorageMetrics, VerificationMetrics,
+    AdmissionMetrics, Caches, Door, DoorMetrics, HintMetrics, Merges, Peers, RepairMetrics,
+    Requests, StorageMetrics, VerificationMetrics,
 };
 
 /// All metrics of one node, behind one registry.
@@ -17,6 +17,7 @@ pub struct Metrics {
     registry: Registry,
     requests: Arc<Requests>,
     admission: AdmissionMetrics,
+    caches: Caches,
     doors: Doors,
     peers: Peers,
     repairs: RepairMetrics,
@@ -42,6 +43,8 @@ impl Metrics {
         registry.register_collector(Box::new(requests.clone()));
         let admission = AdmissionMetrics::default();
         admission.register(&mut registry);
+        let caches = Caches::default();
+        caches.register(&mut registry);
         let doors = Doors::default();
         doors.register(&mut registry);
         let peers = Peers::default();
@@ -58,6 +61,7 @@ impl Metrics {
             registry,
             requests,
             admission,
+            caches,
             doors,
             peers,
             repairs,
@@ -78,6 +82,12 @@ impl Metrics {
     #[must_use]
     pub fn admission(&self) -> &AdmissionMetrics {
         &self.admission
+    }
+
+    /// Hits, misses and sizes of the caches.
+    #[must_use]
+    pub fn caches(&self) -> &Caches {
+        &self.caches
     }
 
     /// The counters of one door. Make it once and keep it.

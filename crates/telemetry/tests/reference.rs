@@ -21,6 +21,7 @@ fn scrape() -> String {
     for result in [RequestResult::Ok, failed] {
         metrics.requests().observe(Operation::Get, level, Duration::from_millis(1), result);
     }
+    metrics.caches().level("l1").hits.inc();
     metrics.door(Door::Resp).accepted.inc();
     metrics.peers().peer("eu-1", "eu").acks.inc();
     metrics.merges().function("max").siblings.inc();
