@@ -117,6 +117,16 @@ impl Row {
         self.apply(policy, delta);
     }
 
+    /// As [`Self::apply_keeping_context`], but only for a [lineage](Self::lineage). On a typed table
+    /// every new member of a collection replaces nothing, and would otherwise carry a whole clock.
+    pub fn apply_keeping_lineage(&mut self, policy: ConflictPolicy, delta: Delta) {
+        let replaces = self.entries().iter().any(|entry| delta.context.contains(entry.dot));
+        match replaces || delta.context.is_empty() {
+            true => self.apply_keeping_context(policy, delta),
+            false => self.apply(policy, delta),
+        }
+    }
+
     fn is_unread_by(&self, context: &Context) -> bool {
         let mut series = Context::default();
         for replaced in self.entries().iter().filter(|entry| context.contains(entry.dot)) {

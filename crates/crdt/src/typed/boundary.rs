@@ -20,7 +20,7 @@ pub fn may_lose_boundary(entry: &Entry) -> bool {
 
 /// A copy of runs that concurrent writes continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Boundary(Cell);
+pub struct Boundary(pub(super) Cell);
 
 impl Boundary {
     /// The runs of a row that other nodes than `own` can continue, if there are any.
@@ -35,15 +35,31 @@ impl Boundary {
         Ok((!runs.is_empty()).then_some(Self(runs)))
     }
 
-    /// The cells of `before` without which `after` shows another value, now or at a deadline of the
-    /// key's `head`. `mask` hides what was cleared, and `unused` is a dot that nothing covers.
+    /// The cells of `before` that `after` has replaced and [needs](Self::needed).
     ///
     /// # Errors
     /// A value that the rows cannot have.
     pub fn lost(
-        (head, mask, now): (&[Entry], &Mask, Millis),
+        key: (&[Entry], &Mask, Millis),
         subkey: &Subkey,
         (before, after): (&Row, &Row),
+        unused: Dot,
+    ) -> Result<Vec<Self>, DecodeError> {
+        let is_replaced = |old: &&Entry| after.entry(old.dot).is_none() && cell::is_current(old);
+        let replaced = before.entries().iter().filter(is_replaced).filter(|old| !is_tombstone(old));
+        let copies = replaced.map(|old| Ok(Self(Cell::of([old])?.into_runs(|_| true))));
+        Self::needed(key, (subkey, after), copies.collect::<Result<_, DecodeError>>()?, unused)
+    }
+
+    /// The `copies` without which `row` shows another value, now or at a deadline of the key's
+    /// `head`. `mask` hides what was cleared, and `unused` is a dot that nothing covers.
+    ///
+    /// # Errors
+    /// A value that the rows cannot have.
+    pub fn needed(
+        (head, mask, now): (&[Entry], &Mask, Millis),
+        (subkey, row): (&Subkey, &Row),
+        copies: Vec<Self>,
         unused: Dot,
     ) -> Result<Vec<Self>, DecodeError> {
         let current = Expiry::at(head, now)?;
@@ -54,16 +70,14 @@ impl Boundary {
             let at = |expiry: &Expiry| Element::of(subkey, &expiry.shown(mask, subkey, row)?);
             expiries.iter().map(at).collect()
         };
-        let (mut lost, without_copy) = (Vec::new(), shown(after)?);
-        let is_replaced = |old: &&Entry| after.entry(old.dot).is_none() && cell::is_current(old);
-        for old in before.entries().iter().filter(is_replaced).filter(|old| !is_tombstone(old)) {
-            let copy = Self(Cell::of([old])?.into_runs(|_| true));
-            let entries = after.entries().iter().cloned().chain([copy.entry(unused, Hlc::ZERO)]);
+        let (mut needed, without_copy) = (Vec::new(), shown(row)?);
+        for copy in copies {
+            let entries = row.entries().iter().cloned().chain([copy.entry(unused, Hlc::ZERO)]);
             if shown(&Row::new(entries, Context::default()))? != without_copy {
-                lost.push(copy);
+                needed.push(copy);
             }
         }
-        Ok(lost)
+        Ok(needed)
     }
 
     /// The write, which replaces nothing.

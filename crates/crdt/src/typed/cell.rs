@@ -311,6 +311,12 @@ impl Cell {
         Self { counts: self.counts.into_runs(is_wanted), ..Self::default() }
     }
 
+    /// See [`Counts::into_checkpoint`].
+    pub(super) fn into_checkpoint(self, dot: Dot) -> Option<(Dot, u64, Self)> {
+        let (opened, next, counts) = self.counts.into_checkpoint(dot)?;
+        Some((opened, next, Self { counts, ..Self::default() }))
+    }
+
     /// See [`Counts::detach`].
     pub(super) fn detach(&mut self, void: Dot) -> Option<bool> {
         self.counts.detach(void)

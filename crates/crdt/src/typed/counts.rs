@@ -184,6 +184,18 @@ impl Counts {
         self.runs.iter().any(|run| run.steps.len() > EXACT_STEPS)
     }
 
+    /// The total of the run that ends with `dot`, up to the step that the next increments may merge,
+    /// as a run of one step. Also returns the run's first dot and the counter of the following step.
+    pub(super) fn into_checkpoint(self, dot: Dot) -> Option<(Dot, u64, Self)> {
+        let mut run = self.runs.into_iter().find(|run| run.last() == dot)?;
+        let exact = run.steps.len().checked_sub(EXACT_STEPS).filter(|at| *at > 0)?;
+        let next = run.steps[exact].counter;
+        run.steps.truncate(exact);
+        let total = Step { counter: run.last().counter, amount: run.reset.amount.plus(&run.sum()) };
+        let run = Run { reset: Step::default(), steps: vec![total], ..run };
+        Some((run.opened, next, Self { runs: vec![run], folded: Vec::new() }))
+    }
+
     /// Moves the increment of a void write into a run of its own; `None` if there is none. The
     /// actor's other increments may be void too. They are dropped, and the result says if there were any.
     pub(super) fn detach(&mut self, void: Dot) -> Option<bool> {

@@ -15,6 +15,7 @@
 
 mod boundary;
 mod cell;
+mod checkpoint;
 mod counts;
 mod decimal;
 mod element;
@@ -32,6 +33,7 @@ mod tally;
 
 pub use boundary::{Boundary, may_lose_boundary};
 pub use cell::{Cell, Refused};
+pub use checkpoint::{Checkpoint, observed_by};
 pub use element::{Element, Reading};
 #[cfg(any(test, fuzzing))]
 pub(crate) use expiry::fuzz_lifetime;

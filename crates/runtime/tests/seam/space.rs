@@ -1,7 +1,7 @@
 //! Counters across datacenters, and the space of deleted and expired keys, at default intervals.
 
 use meridian_coordinator::message::ReplicaRequest;
-use meridian_crdt::typed::{Element, Operation};
+use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_service::{Change, KeyPart, ReadKey, Shows, Step};
 use meridian_store::Verifying;
 use meridian_types::ConsistencyLevel::{All, LocalQuorum};
@@ -14,6 +14,9 @@ const MINUTE_MS: u64 = 60_000;
 /// The only node of the second datacenter.
 const FAR: u32 = 4;
 
+/// A name that sorts after the others, as a member and as a length-prefixed field.
+const LAST: &str = "zzzzzzzz";
+
 /// A cluster with a typed table.
 struct Keys(Cluster);
 
@@ -23,6 +26,14 @@ fn of_key(operation: Operation) -> Step {
 
 fn of_field(field: &'static str, operation: Operation) -> Step {
     Step::of_field(field.into(), operation)
+}
+
+fn text(element: Element) -> String {
+    match element {
+        Element::Value(text) | Element::Member(text) => text.escape_ascii().to_string(),
+        Element::Scored(_, score) => score.to_string(),
+        other => panic!("unexpected {other:?}"),
+    }
 }
 
 impl Keys {
@@ -37,11 +48,20 @@ impl Keys {
     fn collecting(replicas: u8) -> Self {
         let (dcs, replication) = ([(DcId(1), "dc", 3)], [("dc", replicas)]);
         // Only durable writes are collected, and this world has no thread for the periodic sync.
-        let mut cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::Always);
+        Self::restarted(Cluster::replicated(&dcs, &replication, SyncPolicy::Always))
+    }
+
+    fn collecting_in_two_dcs() -> Self {
+        let dcs = [(DcId(1), "dc", 3), (DcId(2), "far", 1)];
+        Self::restarted(Cluster::replicated(&dcs, &[("dc", 3), ("far", 1)], SyncPolicy::Always))
+    }
+
+    /// Restarts every node with tombstone collection.
+    fn restarted(mut cluster: Cluster) -> Self {
         create(&cluster);
         cluster.world.pass(30_000);
         cluster.collects = true;
-        for node in (1..=3).map(NodeId) {
+        for node in Vec::from_iter(cluster.nodes.keys().copied()) {
             cluster.stop(node);
             cluster.start(node, 1);
             cluster.world.pass(5_000);
@@ -72,11 +92,6 @@ impl Keys {
             let read = ReadKey { table: sets(), key, field: None, part, consistency: All };
             let outcome = self.0.world.run(self.0.call(node.0, Request::ReadKey(read))).unwrap();
             let Outcome::Key(found) = outcome else { panic!("not a key") };
-            let text = |element| match element {
-                Element::Value(text) | Element::Member(text) => text.escape_ascii().to_string(),
-                Element::Scored(_, score) => score.to_string(),
-                other => panic!("unexpected {other:?}"),
-            };
             found.elements.into_iter().map(|it| text(it.element)).collect::<Vec<_>>().join(" ")
         };
         let mut shown: Vec<String> = self.0.nodes.keys().map(at).collect();
@@ -169,8 +184,8 @@ fn a_deletion_removes_exactly_the_increments_that_it_has_seen() {
 /// Increments a field, a score and a string in the second datacenter.
 fn count_far(keys: &Keys, times: usize) {
     for _ in 0..times {
-        keys.run(FAR, "hash", [of_field("z", Operation::Add(1))]);
-        keys.run(FAR, "scores", [of_key(Operation::Raise("z".into(), 1.0))]);
+        keys.run(FAR, "hash", [of_field(LAST, Operation::Add(1))]);
+        keys.run(FAR, "scores", [of_key(Operation::Raise(LAST.into(), 1.0))]);
         keys.run(FAR, "string", [of_key(Operation::Add(1))]);
     }
 }
@@ -178,7 +193,7 @@ fn count_far(keys: &Keys, times: usize) {
 /// Runs `end` on three busy counters during a partition in which they get 200 more increments.
 fn concurrent_increments_after(keys: &Keys, end: Operation) -> [String; 3] {
     const NAMES: [&str; 3] = ["hash", "scores", "string"];
-    keys.run(FAR, "hash", [of_field("z", Operation::Set("1000".into()))]);
+    keys.run(FAR, "hash", [of_field(LAST, Operation::Set("1000".into()))]);
     count_far(keys, 37);
     keys.0.world.pass(1_000);
     *keys.0.world.island.lock() = [NodeId(FAR)].into();
@@ -189,28 +204,106 @@ fn concurrent_increments_after(keys: &Keys, end: Operation) -> [String; 3] {
     NAMES.map(|key| keys.shown(key))
 }
 
-#[test]
-fn deleting_a_large_collection_keeps_exactly_the_concurrent_increments() {
-    let keys = Keys::in_two_dcs();
+/// Gives the hash and the sorted set more rows than a `DEL` examines, all before the counter [`LAST`].
+fn enlarge(keys: &Keys) {
     for batch in 0..11 {
         let names = || (0..100).map(|n| Bytes::from(format!("{batch}-{n}")));
         keys.run(1, "hash", names().map(|it| Step::of_field(it, Operation::Set("x".into()))));
         keys.run(1, "scores", names().map(|it| of_key(Operation::Raise(it, 1.0))));
     }
+}
+
+#[test]
+fn deleting_a_large_collection_keeps_exactly_the_concurrent_increments() {
+    let keys = Keys::in_two_dcs();
+    enlarge(&keys);
     assert_eq!(concurrent_increments_after(&keys, Operation::Clear), ["200"; 3]);
     count_far(&keys, 30);
     assert_eq!(keys.shown("hash"), "230");
+}
+
+/// The counter [`LAST`] of a collection, as the second datacenter reads it.
+fn counter_far(keys: &Keys, key: &str, kind: Kind) -> String {
+    let part = KeyPart::Members(kind, vec![LAST.into()]);
+    let key = key.to_owned().into();
+    let read = ReadKey { table: sets(), key, field: None, part, consistency: LocalQuorum };
+    let outcome = keys.0.world.run(keys.0.call(FAR, Request::ReadKey(read))).unwrap();
+    let Outcome::Key(mut found) = outcome else { panic!("not a key") };
+    found.elements.pop().map(|it| text(it.element)).unwrap_or_default()
+}
+
+#[test]
+fn the_removal_of_a_large_collection_reaches_busy_counters_in_one_step() {
+    let only_hints: fn(&PeerBody) -> bool = |body| matches!(body, PeerBody::Repair(_));
+    for (expires, lost) in [(false, only_hints), (true, only_hints), (false, is_hint)] {
+        let keys = Keys::collecting_in_two_dcs();
+        let world = &keys.0.world;
+        enlarge(&keys);
+        count_far(&keys, 37);
+        world.pass(1_000);
+        *world.island.lock() = [NodeId(FAR)].into();
+        let deadline = Operation::Expire(Some(world.wall().plus(1_000)));
+        let end = if expires { deadline } else { Operation::Clear };
+        ["hash", "scores"].iter().for_each(|key| keys.run(1, key, [of_key(end.clone())]));
+        count_far(&keys, 200);
+        world.pass(2_000);
+        *world.lost.lock() = Some(lost);
+        world.island.lock().clear();
+        let mut seen = [Vec::new(), Vec::new()];
+        for _ in 0..400 {
+            seen[0].push(counter_far(&keys, "hash", Kind::Map));
+            seen[1].push(counter_far(&keys, "scores", Kind::SortedSet));
+            if seen.iter().all(|values| values.last().is_some_and(|it| it != "237")) {
+                break;
+            }
+            world.pass(50);
+        }
+        seen.iter_mut().for_each(Vec::dedup);
+        assert_eq!(seen, [["237", "200"]; 2], "{end:?}");
+    }
+}
+
+#[test]
+fn the_history_of_counters_is_freed_and_needs_two_datacenters() {
+    let checkpoints = |keys: &Keys| -> u64 {
+        let of = |node: &Arc<Node>| -> u64 {
+            let keyspace = node.store().catalog().table(&sets()).unwrap().keyspace;
+            let of_vnode = |id| node.store().counter_checkpoints(keyspace, VnodeId(id)).unwrap();
+            (0..1 << VNODE_BITS).map(of_vnode).sum()
+        };
+        keys.0.nodes.values().map(of).sum()
+    };
+    let local = Keys::collecting(3);
+    (0..20).for_each(|_| local.run(1, "hash", [of_field(LAST, Operation::Add(1))]));
+    assert_eq!(checkpoints(&local), 0);
+
+    let keys = Keys::collecting_in_two_dcs();
+    *keys.0.world.island.lock() = [NodeId(FAR)].into();
+    count_far(&keys, 20);
+    keys.0.world.pass(MINUTE_MS);
+    assert_eq!(checkpoints(&keys), 2 * 12, "all but the last 8 steps of the field and the score");
+    keys.0.world.island.lock().clear();
+    let is_freed = |_| {
+        keys.0.world.pass(10_000);
+        checkpoints(&keys) == 0
+    };
+    assert!((0..60).any(is_freed));
+    assert_eq!(keys.shown("hash"), "20");
+}
+
+fn is_hint(body: &PeerBody) -> bool {
+    match body {
+        PeerBody::Request(ReplicaRequest::WriteGroup(group)) => group.last.hinted,
+        PeerBody::Request(ReplicaRequest::Write(write)) => write.hinted,
+        _ => false,
+    }
 }
 
 #[test]
 fn expiry_keeps_exactly_the_concurrent_increments() {
     let keys = Keys::in_two_dcs();
     // Without hints, a pull brings only the last of the increments.
-    *keys.0.world.lost.lock() = Some(|body| match body {
-        PeerBody::Request(ReplicaRequest::WriteGroup(group)) => group.last.hinted,
-        PeerBody::Request(ReplicaRequest::Write(write)) => write.hinted,
-        _ => false,
-    });
+    *keys.0.world.lost.lock() = Some(is_hint);
     let deadline = Some(keys.0.world.wall().plus(MINUTE_MS));
     assert_eq!(concurrent_increments_after(&keys, Operation::Expire(deadline)), ["200"; 3]);
     count_far(&keys, 30);

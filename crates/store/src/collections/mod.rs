@@ -8,6 +8,7 @@
 //! - `skip_cleared`: iteration that skips cleared elements.
 //! - `cardinality`: counting elements and updating the cardinality cache.
 //! - `boundaries`: keeping the increments that a clear or an `EXPIRE` observed apart from others.
+//! - `counter_history`: the totals that those boundaries are restored from.
 //! - `changes`: the rows of a key that recent dots wrote.
 //! - `index_build`: building a key's member index from its rows.
 //! - `generation`: the elements that survive when an expired key is written again.
@@ -16,6 +17,7 @@
 mod boundaries;
 pub(crate) mod cardinality;
 mod changes;
+pub(crate) mod counter_history;
 mod expired;
 mod generation;
 mod index_build;

@@ -230,7 +230,7 @@ impl SlotTransaction<'_> {
             return Ok(Vec::new());
         }
         let ((keyspace, vnode), table) = (self.vnode.id(), self.table.def.id);
-        let mut staged = StagedGroup::default();
+        let mut staged = StagedGroup::new(self.store);
         let mut group = Vec::with_capacity(writes.len());
         for SlotWrite { key, name, delta, stored } in writes {
             Limits::DEFAULT.check_key(&name)?;

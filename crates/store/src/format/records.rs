@@ -28,6 +28,7 @@ const CLOSING: u8 = 0x0d;
 const TENURE: u8 = 0x0e;
 const MINTED: u8 = 0x0f;
 const AGREED: u8 = 0x10;
+const CHECKPOINT: u8 = 0x11;
 
 pub(crate) const MARK_KEY: [u8; 1] = [MARK];
 pub(crate) const LIFE_KEY: [u8; 1] = [LIFE];
@@ -92,6 +93,11 @@ pub(crate) fn minted_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
 
 pub(crate) fn agreed_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
     key_of(AGREED, keyspace, vnode)
+}
+
+/// The prefix of the keys of a vnode's counter checkpoints.
+pub(crate) fn checkpoints_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
+    key_of(CHECKPOINT, keyspace, vnode)
 }
 
 pub(crate) fn fence_key(keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) -> [u8; 13] {

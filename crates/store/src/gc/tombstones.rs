@@ -219,7 +219,15 @@ impl Inner {
             None => vnodes.lock(part.vnode).forgetting.begin_pass(judged.horizon.stable()),
             Some(_) => vnodes.lock(part.vnode).forgetting.continue_pass(judged.horizon.stable()),
         }
-        let walked = self.walk(part, &judged, &mut done);
+        let walked = self.walk(part, &judged, &mut done).and_then(|holds| {
+            if holds && judged.reclaims && done.collected.next.is_none() {
+                let is_stable = |dot| judged.horizon.stable().contains(dot);
+                let trimmed = self.trim_counter_history((part.keyspace, part.vnode), is_stable)?;
+                done.collected.entries += trimmed.removed;
+                done.collected.left += trimmed.kept;
+            }
+            Ok(holds)
+        });
         let mut vnode = vnodes.lock(part.vnode);
         if walked.is_err() || done.collected.left > 0 {
             vnode.forgetting.set_debris(true);

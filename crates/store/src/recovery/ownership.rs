@@ -111,6 +111,7 @@ impl Store {
         let vnodes = inner.vnodes(keyspace)?;
         vnodes.check(vnode)?;
         while inner.drop_some(&vnodes, vnode)? {}
+        inner.trim_counter_history((keyspace, vnode), |_| true)?;
         let mut locked = vnodes.lock(vnode);
         inner.check_open()?;
         // What came since the last look is nobody's: the gate is closed.

@@ -41,16 +41,23 @@ impl StagedRow {
 }
 
 /// The rows of a group before they are stored. The vnode must stay locked until then.
-#[derive(Default)]
 pub(crate) struct StagedGroup {
     /// In storage order, so each head row precedes the rows that it masks.
     rows: BTreeMap<(TableId, StoredKey), Box<StagedRow>>,
     dots: DotSet,
     top: Hlc,
     bytes: usize,
+    /// Whether every node can decode a row that has write contexts.
+    keeps_lineages: bool,
 }
 
 impl StagedGroup {
+    pub(crate) fn new(store: &Inner) -> Self {
+        let (rows, dots, keeps_lineages) =
+            (BTreeMap::new(), DotSet::default(), store.all_upgraded());
+        Self { rows, dots, top: Hlc::ZERO, bytes: 0, keeps_lineages }
+    }
+
     /// Adds a delta whose dot the vnode's clock lacks. `stored` is the row, if the caller has
     /// already read it under the same lock.
     pub(crate) fn add(
@@ -75,7 +82,10 @@ impl StagedGroup {
         self.top = self.top.max(delta.entry.stamp);
         row.dots.insert(delta.entry.dot);
         row.value_bytes += value_bytes;
-        row.after.apply(row.place.table.policy(), delta);
+        match self.keeps_lineages {
+            true => row.after.apply_keeping_lineage(row.place.table.policy(), delta),
+            false => row.after.apply(row.place.table.policy(), delta),
+        }
         Ok(())
     }
 }
@@ -139,7 +149,15 @@ impl Inner {
         now: Millis,
     ) -> Result<Applied, StoreError> {
         let (keyspace, id) = vnode.id();
-        let (mut staged, mut carried) = (StagedGroup::default(), Carried::default());
+        for (place, delta) in &deltas {
+            if !vnode.clock().contains(delta.entry.dot) {
+                let arrives_too = |key: &[u8]| deltas.iter().any(|(it, _)| *it.key == *key);
+                let arriving = std::slice::from_ref(&delta.entry);
+                let missing = self.missing_boundaries((place, vnode), arriving, arrives_too)?;
+                self.store_boundaries(vnode, &missing)?;
+            }
+        }
+        let (mut staged, mut carried) = (StagedGroup::new(self), Carried::default());
         let (mut own, mut thinned) = (Vec::new(), Vec::new());
         for (place, delta) in deltas {
             let dot = delta.entry.dot;
@@ -196,13 +214,14 @@ impl Inner {
         group: StagedGroup,
         carried: Carried,
     ) -> Result<Commit, StoreError> {
-        let StagedGroup { mut rows, dots, top, bytes } = group;
+        let StagedGroup { mut rows, dots, top, bytes, .. } = group;
         let mut clock = VnodeClock::clone(vnode.clock());
         let mut batch = WriteBatch::with_capacity(bytes);
         let dots = VnodeClock::from(dots);
         clock.join(&dots);
         for row in rows.values_mut() {
-            let StagedRow { place, after, .. } = &mut **row;
+            let StagedRow { place, after, dots: new, .. } = &mut **row;
+            self.record_checkpoints((&mut batch, vnode), (place, after), new)?;
             after.strip(&clock);
             vnode.forgetting.note(after);
             if place.table.may_clear(&place.key)? {

@@ -163,7 +163,9 @@ impl Inner {
             self.refuse_fenced(&vnode, &[delta.entry.dot].into_iter().collect())?;
         }
         let carried = self.admit_stamp(&place, &vnode, delta.entry.stamp, now)?;
-        let commit = if place.table.is_typed() && may_lose_boundary(&delta.entry) {
+        let involves_boundaries = place.table.is_typed()
+            && (may_lose_boundary(&delta.entry) || place.table.may_clear(&place.key)?);
+        let commit = if involves_boundaries {
             self.apply_locked(&mut vnode, vec![(place.clone(), delta)], now)?.commit
         } else {
             self.store_delta(&place, &mut vnode, delta, None, carried)?
@@ -281,10 +283,11 @@ impl Inner {
                     Some(row) => row,
                     None => place.table.row_now(&place.key)?,
                 };
-                // On typed tables this would add a context to every new member of a collection.
-                match place.table.is_typed() || !self.all_upgraded() {
-                    true => row.apply(place.table.policy(), delta.clone()),
-                    false => row.apply_keeping_context(place.table.policy(), delta.clone()),
+                let (policy, delta) = (place.table.policy(), delta.clone());
+                match (self.all_upgraded(), place.table.is_typed()) {
+                    (false, _) => row.apply(policy, delta),
+                    (true, false) => row.apply_keeping_context(policy, delta),
+                    (true, true) => row.apply_keeping_lineage(policy, delta),
                 }
                 row.strip(clock);
                 vnode.forgetting.note(&row);

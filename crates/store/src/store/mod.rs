@@ -17,6 +17,7 @@ use meridian_types::{
 use meridian_vfs::Fs;
 use parking_lot::Mutex;
 
+use crate::collections::counter_history::CounterHistory;
 use crate::error::StoreError;
 use crate::format::key;
 use crate::gc::stability;
@@ -58,6 +59,7 @@ pub(crate) struct Inner {
     pub(crate) db: Db,
     /// The tree of the store's own records.
     pub(crate) clocks: Tree,
+    pub(crate) counter_history: CounterHistory,
     pub(crate) metadata: Arc<dyn Metadata>,
     pub(crate) fs: Arc<dyn Fs>,
     pub(crate) dir: PathBuf,

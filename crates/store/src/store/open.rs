@@ -14,6 +14,7 @@ use meridian_vfs::Fs;
 use parking_lot::Mutex;
 
 use super::{Inner, Store};
+use crate::collections::counter_history::CounterHistory;
 use crate::error::StoreError;
 use crate::format::merge_operators::RecordMerge;
 use crate::format::records::{
@@ -243,6 +244,7 @@ impl Start<'_> {
             top_keys: Mutex::default(),
             ack_mark: previous_mark.renew(life.life),
             db,
+            counter_history: CounterHistory::new(clocks.clone()),
             clocks,
             metadata: self.metadata.clone(),
             count: self.count,

@@ -345,6 +345,17 @@ impl Expired {
     }
 }
 
+/// The writes that each rule of a head row observed, including the rules that have ended.
+pub(super) fn observed_by_rules(head: &[Entry]) -> Result<Vec<DotSet>, DecodeError> {
+    let mut sets = Vec::new();
+    for entry in head {
+        let Some(Lifetime { rule, generations, .. }) = lifetime_of(entry)? else { continue };
+        sets.extend(rule.map(|rule| rule.dots));
+        sets.extend(generations.into_iter().map(|generation| generation.dots));
+    }
+    Ok(sets)
+}
+
 fn lifetime_of(entry: &Entry) -> Result<Option<Lifetime>, DecodeError> {
     head::lifetime_section(entry)?.map(Lifetime::from_bytes).transpose()
 }

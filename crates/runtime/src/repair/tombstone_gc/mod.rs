@@ -58,6 +58,7 @@ impl TombstoneGc {
         if !settings.enabled {
             return;
         }
+        self.store.record_counter_history();
         self.env.clock().confirmed().await;
         let options = ForgettingOptions {
             interval_ms: millis(settings.every),

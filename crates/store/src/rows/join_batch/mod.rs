@@ -117,6 +117,21 @@ impl<'a> Joining<'a> {
         self.look()
     }
 
+    /// Stores the boundaries that a head row with new entries needs; see [`Inner::missing_boundaries`].
+    fn restore_boundaries(&mut self, place: &Place, other: &Row) -> Result<(), StoreError> {
+        if other.entries().iter().all(|entry| self.clock.contains(entry.dot)) {
+            return Ok(());
+        }
+        let at = (place, &*self.vnode);
+        let missing = self.inner.missing_boundaries(at, other.entries(), |_| false)?;
+        if missing.is_empty() {
+            return Ok(());
+        }
+        self.store()?;
+        self.inner.store_boundaries(&mut self.vnode, &missing)?;
+        self.look()
+    }
+
     fn has(&self, place: &Place) -> bool {
         let is_same = |of: &Place| of.table.def.id == place.table.def.id && of.key == place.key;
         self.rows.iter().any(|row| is_same(&row.place))
@@ -151,6 +166,7 @@ impl<'a> Joining<'a> {
         if self.room == 0 || self.batch.bytes() >= JOINED_BYTES || self.has(&place) {
             self.make_room(place.token.slot())?;
         }
+        self.restore_boundaries(&place, other)?;
         self.slot = Some(place.token.slot());
         self.room -= 1;
         let Self { inner, vnode, clock, batch, by, .. } = self;
