@@ -31,6 +31,11 @@ impl Context {
         self.seen.union_with(&other.seen);
     }
 
+    /// Keeps only the dots that `other` has too.
+    pub fn intersect_with(&mut self, other: &Self) {
+        self.seen = other.seen.intersection(&self.seen);
+    }
+
     /// What is left to remember for a replica with this clock: everything that its contiguous base
     /// does not cover (rule 5).
     #[must_use]

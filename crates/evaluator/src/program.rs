@@ -29,6 +29,9 @@ pub struct Settings<'a> {
     pub limits: Limits,
     /// Whether writes are refused.
     pub read_only: bool,
+    /// Whether no other replica has checked the snapshot for lost rows. A write then replaces only
+    /// the entries that it read and their ancestors, so a lost value survives as a concurrent one.
+    pub is_unconfirmed: bool,
     /// The stored formats that every node can read.
     pub format: Format,
     /// A collection with more rows than this is counted outside the evaluation, and then cached.
@@ -45,6 +48,7 @@ impl<'a> Settings<'a> {
             default_expiry: None,
             limits: Limits::DEFAULT,
             read_only: false,
+            is_unconfirmed: false,
             format: Format::Current,
             uncached_rows: 1_024,
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use meridian_lsm::{Db, DbOptions, WriteBatch};
 use meridian_tests::release::{rest, values};
-use meridian_tests::sockets::resp;
+use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Cluster, Node, eventually};
 use meridian_vfs::StdFs;
 use rustix::process::{Pid, Signal, kill_process};
@@ -56,11 +56,11 @@ async fn reads_and_writes_at_a_damaged_node_keep_the_lost_values() -> Result<()>
         let put = format!("PUT {}", path(key, "ALL"));
         eventually("a put succeeds", async || rest(node, &put, "old").is_ok()).await?;
     }
-    for key in (0..KEYS).map(|n| format!("lost-{n}")) {
+    for key in (0..KEYS).flat_map(|n| [format!("lost-{n}"), format!("lost-one-{n}")]) {
         assert_eq!(resp(&node.resp, &["INCRBY", &key, "100"])?, ":100");
         values(node, &format!("GET /v1/kv/redis/db0/{key}?consistency=ALL"))?;
     }
-    assert_eq!(lose_rows(&cluster, node).await?, KEYS + 2);
+    assert_eq!(lose_rows(&cluster, node).await?, 2 * KEYS + 2);
 
     let alone = rest(node, &format!("GET {}", path("written", "ONE")), "")?;
     assert_eq!(alone["values"], serde_json::json!([]), "the damage is real");
@@ -70,6 +70,14 @@ async fn reads_and_writes_at_a_damaged_node_keep_the_lost_values() -> Result<()>
     assert_eq!(values(node, &format!("GET {}", path("read", "LOCAL_QUORUM")))?, "old");
     for key in (0..KEYS).map(|n| format!("lost-{n}")) {
         assert_eq!(resp(&node.resp, &["INCR", &key])?, ":101", "{key}");
+    }
+    let mut at_one = Resp::connect(&node.resp)?;
+    assert_eq!(at_one.tell(&["CONSISTENCY", "ONE"])?, "+OK");
+    for key in (0..KEYS).map(|n| format!("lost-one-{n}")) {
+        at_one.tell(&["INCR", &key])?;
+        at_one.tell(&["INCR", &key])?;
+        let sum = async || resp(&node.resp, &["GET", &key]).is_ok_and(|sum| sum == "102");
+        eventually("the increments add to the lost value", sum).await?;
     }
     let read = format!("GET {}", path("read", "ONE"));
     eventually("the row is restored", async || values(node, &read).is_ok_and(|it| it == "old"))

@@ -114,6 +114,12 @@ impl<S: Snapshot> Overlay<'_, S> {
         };
         let seen = Seen { row: state.cached(&encoded).current(), masks, clock, dot, stamp, spared };
         let Some(mut delta) = build(&seen, &state.expiry)? else { return Ok(()) };
+        if self.settings.is_unconfirmed
+            && let Some(mut lineage) = state.cached(&encoded).stored.lineage(&delta.context)
+        {
+            seen.row.entries().iter().for_each(|entry| lineage.insert(entry.dot));
+            delta.context.intersect_with(&lineage);
+        }
         // The delta replaces every entry of the row, except expired ones that an increment leaves.
         let others = || seen.row.entries().iter().filter(|entry| entry.dot != dot);
         if let Some(at) = reused {

@@ -310,9 +310,18 @@ impl Rows {
     }
 
     fn change(&self, key: &'static str, operation: Operation) -> ChangeOutcome {
+        self.change_at(Quorum, key, operation)
+    }
+
+    fn change_at(
+        &self,
+        consistency: ConsistencyLevel,
+        key: &'static str,
+        operation: Operation,
+    ) -> ChangeOutcome {
         let Request::Change(change) = add(key, &[]) else { unreachable!() };
         let (steps, shows) = (vec![Step::new(operation)], Shows::After);
-        let change = Change { steps, shows, consistency: Quorum, ..change };
+        let change = Change { steps, shows, consistency, ..change };
         let Outcome::Changed(done) = self.ask(1, Request::Change(change)) else { panic!() };
         self.0.world.pass(100);
         done
@@ -339,6 +348,19 @@ fn a_command_is_not_evaluated_on_a_lost_row() {
         rows.lose(node, &row_of(set, Kind::Set, "member"));
         let removed = rows.change(set, Operation::Remove("member".into()));
         assert!(removed.steps[0].changed, "node {node}");
+    }
+}
+
+#[test]
+fn increments_at_one_do_not_replace_a_lost_counter() {
+    let rows = Rows::new(ConflictPolicy::Typed);
+    // One of the three replicas leads these keys.
+    for (node, counter) in [(1, "{k}a"), (2, "{k}b"), (3, "{k}c")] {
+        rows.change(counter, Operation::Add(100));
+        rows.lose(node, &row_of(counter, Kind::Value, ""));
+        (0..40).for_each(|_| _ = rows.change_at(One, counter, Operation::Add(1)));
+        let done = rows.change(counter, Operation::Add(1));
+        assert_eq!(done.steps[0].element, Some(Element::Value("141".into())), "node {node}");
     }
 }
 

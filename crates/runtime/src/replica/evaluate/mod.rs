@@ -21,7 +21,7 @@ use meridian_service::{
     TransactionOutcome,
 };
 use meridian_store::{Commit, SlotKey, SlotWrite, Store, StoreError};
-use meridian_types::{ConsistencyLevel, Epoch, Millis, RowKey, TableName};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName};
 use parking_lot::RwLock;
 
 pub(crate) use self::holds::Hold;
@@ -131,7 +131,7 @@ impl Evaluator {
             if let Some(retried) = retry::earlier_attempt(snapshot, transaction, &first)? {
                 return Ok(Attempt::Done(retried));
             }
-            let mut settings = self.settings(table, &transaction.table, now);
+            let mut settings = self.settings((table, &transaction.table), level, now);
             settings.read_only = transaction.read_only;
             let uncommitted = self.run(snapshot, settings, transaction)?;
             commit(snapshot, transaction, &first, uncommitted)
@@ -149,7 +149,7 @@ impl Evaluator {
         with_dots: bool,
     ) -> Result<Attempt<LocalRead>, RequestError> {
         self.with_snapshot(table, (&read.key, read.consistency), None, now, |snapshot| {
-            let settings = self.settings(table, &read.table, now);
+            let settings = self.settings((table, &read.table), read.consistency, now);
             snapshot.observed = Some(Observed::new(with_dots).into());
             let outcome = match Evaluation::new(snapshot, settings).read(read) {
                 Ok(outcome) => Ok(outcome),
@@ -221,8 +221,14 @@ impl Evaluator {
         }
     }
 
-    fn settings<'a>(&self, table: &TableRef, name: &'a TableName, now: Millis) -> Settings<'a> {
+    fn settings<'a>(
+        &self,
+        (table, name): (&TableRef, &'a TableName),
+        level: ConsistencyLevel,
+        now: Millis,
+    ) -> Settings<'a> {
         let mut settings = Settings::new(name, now);
+        settings.is_unconfirmed = ReadClass::of(level) == ReadClass::One;
         settings.limits = self.env.options().limits;
         let uncached_rows = self.env.options().store.counted_anew;
         settings.uncached_rows = usize::try_from(uncached_rows).unwrap_or(usize::MAX);

@@ -22,7 +22,7 @@ impl Evaluator {
         let Some(first) = transaction.keys.first() else { return Ok(Attempt::Done(Vec::new())) };
         let (level, now) = (transaction.consistency, self.env.wall());
         self.with_snapshot(table, (first, level), Some(epoch), now, |snapshot| {
-            let settings = self.settings(table, &transaction.table, now);
+            let settings = self.settings((table, &transaction.table), level, now);
             let writes = self.run(snapshot, settings, transaction)?.writes;
             snapshot
                 .slot

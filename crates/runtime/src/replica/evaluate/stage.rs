@@ -30,7 +30,7 @@ impl Evaluator {
             if let Some(retried) = retry::earlier_attempt(snapshot, transaction, &first)? {
                 return Ok(Attempt::Done(retried));
             }
-            let mut settings = self.settings(table, &transaction.table, now);
+            let mut settings = self.settings((table, &transaction.table), level, now);
             settings.read_only = transaction.read_only;
             settings.format = Format::InLane(self.holds.lane());
             let Uncommitted { results, writes, .. } = self.run(snapshot, settings, transaction)?;

@@ -73,8 +73,10 @@ impl Evaluator {
         }
         let tried = self.with_snapshot(table, (key, trial.consistency), None, now, |snapshot| {
             snapshot.read_entries = Some(ReadEntries::default().into());
-            let (settings, interpreter) =
-                (self.settings(table, &trial.table, now), self.interpreter.read());
+            let (settings, interpreter) = (
+                self.settings((table, &trial.table), trial.consistency, now),
+                self.interpreter.read(),
+            );
             drop(
                 Evaluation::new(snapshot, settings)
                     .run_program(&trial.program, interpreter.as_deref()),
