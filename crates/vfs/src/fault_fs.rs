@@ -232,6 +232,10 @@ impl Fs for FaultFs {
         self.below.room(dir)
     }
 
+    fn blocking(&self, wait: &mut dyn FnMut()) {
+        self.below.blocking(wait);
+    }
+
     fn volatile_slot(&self, dir: &Path) -> Option<Arc<dyn crate::VolatileSlot>> {
         self.below.volatile_slot(dir)
     }

@@ -25,6 +25,7 @@ mod at_once;
 mod error;
 mod fault_fs;
 mod mem_fs;
+mod residency;
 mod std_fs;
 mod volatile;
 
@@ -168,6 +169,11 @@ pub trait Fs: Send + Sync + Debug {
     /// How much room the disk of a directory has; `None` where that is not known.
     fn room(&self, _dir: &Path) -> Option<DiskRoom> {
         None
+    }
+
+    /// Calls `wait`, which may block for as long as a disk does; see [`StdFs::with`].
+    fn blocking(&self, wait: &mut dyn FnMut()) {
+        wait();
     }
 
     /// Opens the volatile slot of an existing directory; `None` where the system offers none.

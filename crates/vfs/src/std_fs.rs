@@ -6,12 +6,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 #[cfg(target_os = "linux")]
-use rustix::io::{ReadWriteFlags, preadv2};
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use crate::at_once::declines;
+use crate::residency::Residency;
 use crate::{DiskRoom, File, Fs, IoError, LockGuard, Op};
 
 /// Calls what it is given once, on the same thread, and may do something before and afterwards.
@@ -31,7 +33,7 @@ impl StdFs {
     }
 
     /// What the system has in memory is read as ever; a read that may have to wait for the disk is made within `around`,
-    /// for threads that others want to use meanwhile. Where the system cannot tell (it is not Linux) that is every read.
+    /// for threads that others want to use meanwhile. Where the system cannot tell, the duration of recent reads decides.
     #[must_use]
     pub const fn with(around: Around) -> Self {
         Self { around_waits: Some(around) }
@@ -45,12 +47,14 @@ struct StdFile {
     around_waits: Option<Around>,
     /// Where the next append goes: behind it may be room.
     end: AtomicU64,
+    residency: Residency,
 }
 
 impl StdFile {
     fn new(fs: StdFs, path: &Path, file: fs::File, end: u64) -> Arc<Self> {
         let StdFs { around_waits } = fs;
-        Arc::new(Self { path: path.to_path_buf(), file, around_waits, end: AtomicU64::new(end) })
+        let (end, residency) = (AtomicU64::new(end), Residency::default());
+        Arc::new(Self { path: path.to_path_buf(), file, around_waits, end, residency })
     }
 
     /// Fills `buf` if all of that is in memory.
@@ -58,15 +62,21 @@ impl StdFile {
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> bool {
         let wanted = buf.len();
         let read = preadv2(&self.file, &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT);
+        if matches!(read, Err(Errno::OPNOTSUPP | Errno::NOSYS)) {
+            self.residency.start_guessing();
+        }
         read == Ok(wanted)
     }
 
     #[cfg(not(target_os = "linux"))]
     fn read_cached(&self, _offset: u64, _buf: &mut [u8]) -> bool {
+        self.residency.start_guessing();
         false
     }
 
+    #[expect(clippy::disallowed_methods, reason = "measures the real disk")]
     fn read(&self, offset: u64, buf: &mut [u8]) -> Result<usize, IoError> {
+        let began = Instant::now();
         let mut done = 0;
         while done < buf.len() {
             match self.file.read_at(&mut buf[done..], offset + done as u64) {
@@ -76,6 +86,7 @@ impl StdFile {
                 Err(cause) => return Err(self.err(Op::Read)(cause)),
             }
         }
+        self.residency.observe(done, began.elapsed());
         Ok(done)
     }
 
@@ -104,8 +115,11 @@ impl File for StdFile {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<usize, IoError> {
-        if self.read_cached(offset, buf) {
+        if !self.residency.is_guessed() && self.read_cached(offset, buf) {
             return Ok(buf.len());
+        }
+        if self.residency.seems_cached() {
+            return self.read(offset, buf);
         }
         if declines() {
             return Err(self.err(Op::Read)(io::ErrorKind::WouldBlock.into()));
@@ -201,6 +215,13 @@ impl Fs for StdFs {
         let disk = statvfs(dir).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
         Some(DiskRoom { free: bytes(disk.f_bavail), all: bytes(disk.f_blocks) })
+    }
+
+    fn blocking(&self, wait: &mut dyn FnMut()) {
+        match self.around_waits {
+            Some(around) => around(wait),
+            None => wait(),
+        }
     }
 
     #[cfg(target_os = "linux")]
