@@ -324,6 +324,14 @@ impl Db {
         self.core.now_ms.store(now_ms, Ordering::Relaxed);
     }
 
+    /// Replaces [`DbOptions::rate_limit`].
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] for a rate below 1 MiB/s.
+    pub fn set_rate_limit(&self, limit: RateLimit) -> Result<(), Error> {
+        check_rate_limit(limit).map(|()| self.core.limiter.set(limit))
+    }
+
     /// Figures of the trees, the log, the cache and the jobs.
     #[must_use]
     pub fn stats(&self) -> DbStats {
@@ -545,9 +553,7 @@ pub(crate) fn check_options(options: &DbOptions) -> Result<(), Error> {
     if options.wal_segment_bytes == 0 || options.table_bytes == 0 {
         return Err(Error::invalid("wal_segment_bytes and table_bytes must be at least 1"));
     }
-    if matches!(options.rate_limit, RateLimit::BytesPerSecond(rate) if rate < 1 << 20) {
-        return Err(Error::invalid("rate_limit must be at least 1 MiB/s"));
-    }
+    check_rate_limit(options.rate_limit)?;
     Ok(())
 }
 
@@ -566,4 +572,11 @@ pub(crate) fn check_operator(
         record.merge,
         config.merge_name()
     )))
+}
+
+fn check_rate_limit(limit: RateLimit) -> Result<(), Error> {
+    if matches!(limit, RateLimit::BytesPerSecond(rate) if rate < 1 << 20) {
+        return Err(Error::invalid("rate_limit must be at least 1 MiB/s"));
+    }
+    Ok(())
 }

@@ -17,6 +17,7 @@ use crate::read::get::Lookup;
 use crate::read::merge_iter::{Direction, Source};
 use crate::read::range::{KeyRange, Reach, Scan};
 use crate::read::snapshot::{Snapshot, SnapshotList};
+use crate::row_cache::{Enrollment, RowCache, TreeCache};
 use crate::stats::Counters;
 use crate::table::cursor::{Disjoint, LevelCursor, TableCursor};
 use crate::table::filter;
@@ -30,6 +31,7 @@ pub(crate) struct Shared {
     pub(crate) snapshots: SnapshotList,
     /// Bytes of all memtables.
     pub(crate) supply: Arc<Supply>,
+    pub(crate) rows: RowCache,
 }
 
 impl Shared {
@@ -38,6 +40,7 @@ impl Shared {
             visible: Visible::default(),
             snapshots: SnapshotList::default(),
             supply: Arc::default(),
+            rows: RowCache::default(),
         }
     }
 
@@ -143,6 +146,7 @@ pub(crate) struct TreeInner {
     view: ArcSwap<View>,
     dropped: AtomicBool,
     counters: Counters,
+    enrollment: Enrollment,
     shared: Arc<Shared>,
 }
 
@@ -162,6 +166,10 @@ impl Tree {
     pub(crate) fn new(id: u32, config: TreeConfig, version: Version, shared: Arc<Shared>) -> Self {
         let active = Arc::new(Memtable::new(shared.supply.clone()));
         let view = View { active, sealed: Vec::new(), version: Arc::new(version) };
+        let enrollment = Enrollment::default();
+        if config.compaction_filter.is_some() {
+            enrollment.end();
+        }
         Self {
             inner: Arc::new(TreeInner {
                 id,
@@ -170,6 +178,7 @@ impl Tree {
                 view: ArcSwap::from_pointee(view),
                 dropped: AtomicBool::new(false),
                 counters: Counters::default(),
+                enrollment,
                 shared,
             }),
         }
@@ -187,7 +196,11 @@ impl Tree {
     /// [`Error::Corruption`] or [`Error::Io`] when a source cannot be read, never a wrong or
     /// missing value; [`Error::Merge`] when the operands make no sense.
     pub fn get(&self, key: &[u8], at: &Snapshot) -> Result<Option<Bytes>, Error> {
-        self.get_at(&self.view(), key, at.seqno())
+        let read = || self.get_at(&self.view(), key, at.seqno());
+        match self.row_cache().filter(|_| at.uses_row_cache()) {
+            Some(cache) => cache.get_or_read(key, at.seqno(), read),
+            None => read(),
+        }
     }
 
     /// The value of `key` as of now.
@@ -195,11 +208,18 @@ impl Tree {
     /// # Errors
     /// As [`Tree::get`].
     pub fn get_latest(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        // First the view, then the seqno: whatever a compaction dropped from this view's tables
-        // was covered at a seqno that was visible before.
-        let view = self.view();
-        let at = self.inner.shared.visible();
-        self.get_at(&view, key, at)
+        let read = || {
+            // First the view, then the seqno: whatever a compaction dropped from this view's tables
+            // was covered at a seqno that was visible before.
+            let view = self.view();
+            let at = self.inner.shared.visible();
+            self.get_at(&view, key, at)
+        };
+        match self.row_cache() {
+            // This seqno precedes the view, which may lack a memtable that later writes went to.
+            Some(cache) => cache.get_or_read(key, self.inner.shared.visible(), read),
+            None => read(),
+        }
     }
 
     /// The values of many keys as of a snapshot, in their order: as [`Tree::get`] of each, with one
@@ -286,6 +306,15 @@ impl Tree {
         self.inner.id
     }
 
+    pub(crate) fn enrollment(&self) -> &Enrollment {
+        &self.inner.enrollment
+    }
+
+    /// The row cache, if this tree uses it.
+    pub(crate) fn row_cache(&self) -> Option<TreeCache<'_>> {
+        self.inner.enrollment.view(self, &self.inner.shared.rows)
+    }
+
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.inner, &other.inner)
     }
@@ -313,6 +342,9 @@ impl Tree {
     }
 
     pub(crate) fn configure(&self, config: TreeConfig) {
+        if config.compaction_filter.is_some() {
+            self.inner.enrollment.end();
+        }
         self.inner.config.store(Arc::new(config));
     }
 

@@ -55,6 +55,7 @@ impl Db {
         if !tree.belongs_to(&core.shared) {
             return Err(Error::invalid(format!("{} belongs to another database", tree.name())));
         }
+        tree.enrollment().end();
         core.exclusively(tree, false, || {
             let config = tree.config();
             let origin = Origin { ingested: true, ..core.origin(tree) };

@@ -166,6 +166,11 @@ impl Log {
         Ok(queue)
     }
 
+    /// Takes the commit lock in order to write nothing, whatever the state of the log.
+    pub(crate) fn hold_writers(&self) -> MutexGuard<'_, CommitQueue> {
+        self.queue.lock()
+    }
+
     /// Releases the commit lock after a push and sees to it that the batch reaches the file.
     pub(crate) fn unlock(&self, mut queue: MutexGuard<'_, CommitQueue>) -> Result<(), Error> {
         self.pending.store(queue.batches(), Ordering::Release);

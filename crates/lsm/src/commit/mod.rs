@@ -2,7 +2,8 @@
 //!
 //! 1. Under the commit lock, and nothing else under it: the batch gets its seqnos, is copied into
 //!    the WAL buffer, and the active memtables of its trees are picked (sealed first if full).
-//! 2. Outside the lock the operations go into the memtables, from many threads at once.
+//! 2. Outside the lock the operations go into the memtables and the row cache, from many threads
+//!    at once.
 //! 3. Batches become visible in seqno order: each waits for those before it, which are in step 2
 //!    on other threads or done. So a reader that sees a batch sees everything older.
 //! 4. The WAL thread, or a caller that wants to acknowledge, swaps the buffer against an empty one
@@ -167,6 +168,10 @@ fn insert(batch: &WriteBatch, first: Seqno, targets: &Targets) -> bool {
         let (_, memtable) = target.expect("a batch lists the trees of its operations");
         let chain = memtable.insert(op.key, seqno, op.kind, op.value);
         deep |= is_deep(chain);
+        let tree = batch.trees().iter().find(|tree| tree.id() == op.tree);
+        if let Some(cache) = tree.and_then(Tree::row_cache) {
+            cache.write(&op, seqno);
+        }
         seqno += 1;
     }
     deep

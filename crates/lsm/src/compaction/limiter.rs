@@ -123,7 +123,7 @@ impl Bucket {
 /// The bucket of a database.
 #[derive(Debug)]
 pub(crate) struct Limiter {
-    limit: RateLimit,
+    limit: Mutex<RateLimit>,
     clock: OnceLock<Clock>,
     bucket: Mutex<Bucket>,
     stopping: AtomicBool,
@@ -133,12 +133,16 @@ pub(crate) struct Limiter {
 impl Limiter {
     pub(crate) fn new(limit: RateLimit) -> Self {
         Self {
-            limit,
+            limit: Mutex::new(limit),
             clock: OnceLock::new(),
             bucket: Mutex::default(),
             stopping: AtomicBool::new(false),
             stopped: Condvar::new(),
         }
+    }
+
+    pub(crate) fn set(&self, limit: RateLimit) {
+        *self.limit.lock() = limit;
     }
 
     /// There is a clock from now on; a second one changes nothing.
@@ -155,7 +159,8 @@ impl Limiter {
 
     /// The rate in bytes a second as of the last look; 0 for none.
     pub(crate) fn rate(&self) -> u64 {
-        match self.limit {
+        let limit = *self.limit.lock();
+        match limit {
             RateLimit::None => 0,
             RateLimit::BytesPerSecond(rate) => rate,
             RateLimit::Auto => self.bucket.lock().rate,
@@ -164,7 +169,7 @@ impl Limiter {
 
     /// Counts bytes written; `hold`: and waits for them.
     pub(crate) fn wrote(&self, bytes: u64, hold: bool, load: impl Fn() -> Load) {
-        let fixed = match self.limit {
+        let fixed = match *self.limit.lock() {
             RateLimit::None => return,
             RateLimit::BytesPerSecond(rate) => Some(rate),
             RateLimit::Auto => None,

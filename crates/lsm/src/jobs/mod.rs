@@ -54,6 +54,8 @@ pub(crate) struct Jobs {
     /// Threads that poll.
     pub(crate) threads: AtomicUsize,
     debt_nanos: AtomicU64,
+    /// Held by the writer that is being delayed.
+    delayed: Mutex<()>,
     pub(crate) slowdowns: AtomicU64,
     pub(crate) slowdown_nanos: AtomicU64,
     pub(crate) stops: AtomicU64,

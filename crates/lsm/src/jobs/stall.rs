@@ -122,7 +122,9 @@ impl Core {
                         self.jobs.stops.fetch_add(1, Ordering::Relaxed);
                         stopped = true;
                     }
-                    seen = self.wait_for_jobs(seen)?;
+                    let mut waited = Ok(seen);
+                    self.fs.blocking(&mut || waited = self.wait_for_jobs(seen));
+                    seen = waited?;
                 }
             }
         }
@@ -166,9 +168,12 @@ impl Core {
         let debt = jobs.debt_nanos.fetch_add(nanos, Ordering::Relaxed) + nanos;
         if debt >= SHORTEST_SLEEP_NANOS {
             jobs.debt_nanos.store(0, Ordering::Relaxed);
-            let mut running = jobs.running.lock();
             let most = Duration::from_nanos(debt).min(STOPPED_TICK);
-            jobs.changed.wait_for(&mut running, most);
+            self.fs.blocking(&mut || {
+                // Delays must add up, or the rate would grow with the number of writers.
+                let _turn = jobs.delayed.lock();
+                jobs.changed.wait_for(&mut jobs.running.lock(), most);
+            });
         }
     }
 }

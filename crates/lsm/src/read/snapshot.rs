@@ -56,12 +56,24 @@ impl SnapshotList {
 pub struct Snapshot {
     seqno: Seqno,
     shared: Arc<Shared>,
+    uses_row_cache: bool,
 }
 
 impl Snapshot {
     pub(crate) fn take(shared: &Arc<Shared>) -> Self {
         let seqno = shared.snapshots.register(|| shared.visible());
-        Self { seqno, shared: shared.clone() }
+        Self { seqno, shared: shared.clone(), uses_row_cache: true }
+    }
+
+    /// The same moment, for reads that neither consult nor fill the row cache.
+    #[must_use]
+    pub fn uncached(mut self) -> Self {
+        self.uses_row_cache = false;
+        self
+    }
+
+    pub(crate) const fn uses_row_cache(&self) -> bool {
+        self.uses_row_cache
     }
 
     /// The last write that it sees.
@@ -74,7 +86,7 @@ impl Snapshot {
 impl Clone for Snapshot {
     fn clone(&self) -> Self {
         self.shared.snapshots.register(|| self.seqno);
-        Self { seqno: self.seqno, shared: self.shared.clone() }
+        Self { seqno: self.seqno, shared: self.shared.clone(), uses_row_cache: self.uses_row_cache }
     }
 }
 

@@ -30,6 +30,7 @@ mod multi_get;
 mod parts;
 mod removal;
 mod repair;
+mod row_cache;
 mod scans;
 mod strategies;
 mod upgrade;

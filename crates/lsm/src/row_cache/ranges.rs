@@ -1,0 +1,138 @@
+//! Remembers which parts of a group of keys are empty, which saves a seek in every source.
+//!
+//! A group is a head and the keys that start with it. The byte after the head divides the group
+//! into classes, and the head's cache entry has one bit for each class that is known to be empty.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::TreeCache;
+use crate::error::Error;
+use crate::key::Seqno;
+use crate::read::range::{KeyRange, Scan};
+use crate::read::snapshot::Snapshot;
+use crate::tree::Tree;
+
+/// All bytes from this one on share a class.
+const LAST_CLASS: u8 = 31;
+
+/// A set of classes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Classes(u32);
+
+impl Classes {
+    pub(super) const NONE: Self = Self(0);
+
+    /// The classes of `byte` and all higher bytes, if `byte` starts a class.
+    fn starting_at(byte: u8) -> Option<u32> {
+        (byte <= LAST_CLASS).then(|| u32::MAX << byte)
+    }
+}
+
+/// Whether `end` is the lowest key above all keys that start with `head`.
+fn is_end_of(head: &[u8], end: &[u8]) -> bool {
+    let (Some((last, rest)), Some((end_last, end_rest))) = (head.split_last(), end.split_last())
+    else {
+        return false;
+    };
+    rest == end_rest && last.checked_add(1) == Some(*end_last)
+}
+
+impl TreeCache<'_> {
+    /// The head and the classes of a range that consists of whole classes of one group.
+    fn classes_of(&self, (start, end): &KeyRange) -> Option<(Bytes, Classes)> {
+        let (Bound::Included(first) | Bound::Excluded(first), Bound::Excluded(end)) = (start, end)
+        else {
+            return None;
+        };
+        let (head, rest) = first.split_at_checked((self.head_len)(first)?)?;
+        let from = match (start, rest) {
+            (Bound::Excluded(_), []) => u32::MAX,
+            (Bound::Included(_), [byte]) => Classes::starting_at(*byte)?,
+            _ => return None,
+        };
+        let beyond = match end.strip_prefix(head) {
+            Some([byte]) => Classes::starting_at(*byte)?,
+            None if is_end_of(head, end) => 0,
+            _ => return None,
+        };
+        Some((first.slice(..head.len()), Classes(from & !beyond)))
+    }
+
+    fn is_empty(&self, head: &[u8], classes: Classes, at: Seqno) -> bool {
+        let (mut shard, _, name) = self.lock(head);
+        let entry = shard.entries.get(&name).filter(|entry| entry.from <= at);
+        let is_empty = entry.is_some_and(|entry| classes.0 & !entry.empty.0 == 0);
+        shard.count(is_empty);
+        is_empty
+    }
+
+    /// Records that a scan at `at` found nothing, unless the group was written since.
+    fn note_empty(&self, head: &[u8], classes: Classes, at: Seqno) {
+        let (mut shard, slot, name) = self.lock(head);
+        let from = shard.written[slot].max(self.since);
+        if from <= at
+            && let Some(mut entry) = shard.entries.peek_mut(&name)
+        {
+            entry.from = entry.from.max(from);
+            entry.empty.0 |= classes.0;
+        }
+    }
+
+    /// Forgets that the class of a written key is empty.
+    pub(super) fn occupy_class(&self, key: &[u8], seqno: Seqno) {
+        let parts = (self.head_len)(key).and_then(|len| key.split_at_checked(len));
+        let Some((head, [byte, ..])) = parts else { return };
+        let (mut shard, slot, name) = self.lock(head);
+        shard.written[slot] = shard.written[slot].max(seqno);
+        if let Some(mut entry) = shard.entries.peek_mut(&name) {
+            entry.empty.0 &= !(1 << (*byte).min(LAST_CLASS));
+        }
+    }
+}
+
+/// The iterator of [`Tree::scan_cached`].
+pub struct CachedScan<'a> {
+    /// `None` if the range is known to be empty.
+    scan: Option<Scan>,
+    /// What to record if the scan ends without a result.
+    if_empty: Option<(TreeCache<'a>, Bytes, Classes)>,
+    at: Seqno,
+}
+
+impl std::fmt::Debug for CachedScan<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CachedScan").field("at", &self.at).finish_non_exhaustive()
+    }
+}
+
+impl Iterator for CachedScan<'_> {
+    type Item = Result<(Bytes, Bytes), Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let next = self.scan.as_mut()?.next();
+        if let (None, Some((cache, head, classes))) = (&next, self.if_empty.take()) {
+            cache.note_empty(&head, classes, self.at);
+        }
+        next
+    }
+}
+
+impl Tree {
+    /// As [`Tree::scan`], but the row cache remembers an empty result while the head of the range is
+    /// cached (see [`crate::HeadLen`]). For that, the range must start just after a head or at the
+    /// head plus one byte below 32, and end before such a key or at the end of the head's group.
+    #[must_use]
+    pub fn scan_cached(&self, range: KeyRange, at: &Snapshot) -> CachedScan<'_> {
+        let seqno = at.seqno();
+        let cache = self.row_cache().filter(|_| at.uses_row_cache());
+        let group = cache.and_then(|cache| {
+            let (head, classes) = cache.classes_of(&range)?;
+            Some((cache, head, classes))
+        });
+        let is_empty =
+            group.as_ref().is_some_and(|(cache, head, it)| cache.is_empty(head, *it, seqno));
+        CachedScan { scan: (!is_empty).then(|| self.scan(range, at)), if_empty: group, at: seqno }
+    }
+}
