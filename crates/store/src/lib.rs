@@ -131,4 +131,4 @@ pub use vnode::replica_state::{
 };
 pub use vnode::session_waiters::{Awaited, MAX_WAITING};
 
-pub use meridian_lsm::{Commit, LogDriver, SyncPolicy, Unsynced};
+pub use meridian_lsm::{Commit, LogDriver, RateLimit, SyncPolicy, Unsynced};

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use meridian_crdt::typed::{Hiding, Kind, Mask, Part, Subkey};
 use meridian_crdt::{DecodeError, Row, VnodeClock};
-use meridian_lsm::{Scan, Snapshot};
+use meridian_lsm::{CachedScan, Snapshot};
 use meridian_types::{RowName, TableId};
 
 use super::operations::end_behind;
@@ -192,7 +192,7 @@ pub(crate) struct Walk<'a> {
     snapshot: &'a Snapshot,
     hidden: Hidden,
     end: Bytes,
-    scan: Scan,
+    scan: CachedScan<'a>,
 }
 
 impl<'a> Walk<'a> {
@@ -204,7 +204,7 @@ impl<'a> Walk<'a> {
         (start, end): (Bound<Bytes>, Bytes),
     ) -> Self {
         let range = (start, Bound::Excluded(end.clone()));
-        let scan = table.tree.scan(range, snapshot);
+        let scan = table.tree.scan_cached(range, snapshot);
         Self { store, table, clock, snapshot, hidden: Hidden::by(head, mask), end, scan }
     }
 
@@ -232,7 +232,7 @@ impl<'a> Walk<'a> {
         if let Some(next) = self.hidden.next((self.store, self.table), Some(self.clock), stored) {
             let range =
                 (Bound::Included(next.min(self.end.clone())), Bound::Excluded(self.end.clone()));
-            self.scan = self.table.tree.scan(range, self.snapshot);
+            self.scan = self.table.tree.scan_cached(range, self.snapshot);
         }
         Ok(None)
     }

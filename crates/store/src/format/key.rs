@@ -49,6 +49,13 @@ pub(crate) fn key_of(stored: &Bytes) -> Result<Bytes, DecodeError> {
     }
 }
 
+/// The length of the stored key of a row's head row, which all rows of its key start with.
+pub(crate) fn head_len(stored: &[u8]) -> Option<usize> {
+    // Within a name, a zero byte is followed by 1 only at the end of the key.
+    let end = stored.get(TOKEN_BYTES..)?.windows(2).position(|pair| pair == [0, 1])?;
+    Some(TOKEN_BYTES + end + 2)
+}
+
 /// The place of a row of a typed table: its key is the row's name.
 pub(crate) fn decode_name(stored: &Bytes) -> Result<RingPosition, DecodeError> {
     let (token, key) = split(stored)?;

@@ -13,6 +13,7 @@ use meridian_crdt::VnodeClock;
 use meridian_lsm::{Db, Snapshot, Tree, WriteBatch};
 use meridian_topology::{Gate, VnodeCount};
 use meridian_types::{Hlc, Incarnation, KeyspaceId, Mutation, NodeId, VnodeId, broken};
+use meridian_vfs::Fs;
 
 use crate::error::StoreError;
 use crate::format::records::{
@@ -251,11 +252,12 @@ impl FoundVnodes {
         count: VnodeCount,
         floor: Hlc,
         life: Incarnation,
+        fs: &Arc<dyn Fs>,
     ) -> BTreeMap<KeyspaceId, Arc<Vnodes>> {
         let mut keyspaces: BTreeMap<KeyspaceId, Arc<Vnodes>> = BTreeMap::new();
         for name in self.all_names() {
             let (keyspace, vnode) = name;
-            let new = || Arc::new(Vnodes::new(keyspace, count, floor));
+            let new = || Arc::new(Vnodes::new(keyspace, count, floor, fs.clone()));
             let vnodes = keyspaces.entry(keyspace).or_insert_with(new);
             let mut locked = vnodes.lock(vnode);
             if let Some(clock) = self.clocks.remove(&name) {

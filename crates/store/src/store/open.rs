@@ -225,7 +225,7 @@ impl Start<'_> {
                 catalog: Arc::default(),
                 tables: BTreeMap::new(),
                 dropped: BTreeSet::new(),
-                keyspaces: vnodes.into_keyspaces(self.count, floor, life.incarnation),
+                keyspaces: vnodes.into_keyspaces(self.count, floor, life.incarnation, &self.fs),
             }),
             floor,
             fs: self.fs.clone(),
@@ -263,6 +263,7 @@ impl Start<'_> {
         opened: &Opened,
     ) -> Result<(), StoreError> {
         let catalog = catalog.save(&*self.metadata, &*self.fs, self.dir)?;
+        inner.db.set_row_cache_bytes(self.options.block_cache_bytes);
         inner.install(Arc::new(catalog))?;
         if let Some(last) = last.filter(|_| opened.clean && !opened.data_lost) {
             inner.take_up_counts(last)?;

@@ -150,7 +150,7 @@ impl Store {
         let place = inner.locate(row)?;
         let mut vnode = place.table.vnodes.lock(place.vnode);
         inner.check_open()?;
-        let before = place.table.row_now(&place.key)?;
+        let before = place.table.row_at(&place.key, &inner.db.snapshot().uncached())?;
         let news = vnode.clock().beyond(clock);
         let knows_all = before.context().dots().is_subset(clock.dots())
             && inner.is_touched_by_none(vnode.id(), &place, &news);
@@ -184,7 +184,8 @@ impl Store {
 }
 
 impl Inner {
-    /// The clock and the snapshot of a moment, where the clock can be believed.
+    /// The clock and the snapshot of a moment, where the clock can be believed. The snapshot bypasses
+    /// the row cache, which could hide what the files have lost.
     pub(super) fn proven_moment(
         &self,
         keyspace: KeyspaceId,
@@ -194,7 +195,7 @@ impl Inner {
         vnodes.check(vnode)?;
         let locked = vnodes.lock(vnode);
         let is_proven = self.is_proven(&locked);
-        Ok(is_proven.then(|| (locked.clock().clone(), self.db.snapshot())))
+        Ok(is_proven.then(|| (locked.clock().clone(), self.db.snapshot().uncached())))
     }
 
     /// Whether it is known that none of these dots was written to a row. To be asked under the

@@ -18,7 +18,7 @@ use super::view::{Table, View};
 use super::{catalog_copy, dropped};
 use crate::error::StoreError;
 use crate::format::merge_operators::{RowMerge, SharedPolicy};
-use crate::format::records;
+use crate::format::{key, records};
 use crate::meta::metadata::Metadata;
 use crate::options::ZSTD_LEVEL;
 use crate::store::{Inner, Store};
@@ -128,7 +128,7 @@ impl Inner {
         let before = self.view.load_full();
         let mut keyspaces = before.keyspaces.clone();
         for def in catalog.keyspaces_in_use().into_values() {
-            let new = || Arc::new(Vnodes::new(def.id, self.count, self.floor));
+            let new = || Arc::new(Vnodes::new(def.id, self.count, self.floor, self.fs.clone()));
             keyspaces.entry(def.id).or_insert_with(new);
         }
         let mut tables = BTreeMap::new();
@@ -178,6 +178,7 @@ impl Inner {
             ..defaults.with_merge(Arc::new(RowMerge::new(policy.clone())))
         };
         let tree = self.db.create_tree(config)?;
+        self.db.cache_rows(&tree, key::head_len)?;
         policy.set(def.options.policy);
         Ok(Table { def: Arc::new(def.clone()), settings, tree, policy, vnodes })
     }

@@ -7,6 +7,7 @@
 //! - `corruption`: corruption that is detected while the store runs.
 //! - `hlc`: the node's hybrid logical clock and its durable upper bound.
 //! - `stats`: counters and statistics.
+//! - `tuning`: the row cache and the compaction limit.
 
 pub(crate) mod catalog;
 mod catalog_copy;
@@ -14,4 +15,5 @@ mod corruption;
 pub(crate) mod dropped;
 pub(crate) mod hlc;
 pub(crate) mod stats;
+mod tuning;
 pub(crate) mod view;

@@ -141,5 +141,5 @@ impl Store {
 }
 
 fn disk_bytes(tree: &TreeStats) -> u64 {
-    tree.levels.iter().map(|level| level.bytes).sum()
+    tree.levels.iter().map(|level| level.bytes).sum::<u64>() + tree.blob_bytes
 }

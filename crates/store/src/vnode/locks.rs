@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_crdt::typed::Expired;
@@ -17,6 +18,7 @@ use meridian_crdt::{Dot, VnodeClock};
 use meridian_lsm::{Commit, Seqno};
 use meridian_topology::{Admission, Gate, VnodeCount};
 use meridian_types::{Epoch, Hlc, Incarnation, KeyspaceId, TableId, VnodeId};
+use meridian_vfs::Fs;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::cardinality_cache::Tallies;
@@ -34,6 +36,9 @@ use crate::format::key::StoredKey;
 /// Dots added one by one to the stored clock, after which it is stored whole: fewer than the engine
 /// lets operands pile up before it reads and merges them on the writer's thread.
 const MAX_CLOCK_OPERANDS: u32 = meridian_lsm::MAX_OPERAND_CHAIN - 2;
+
+/// A vnode that is locked for longer than this is probably waiting for the disk or a write stall.
+const SHORT_WAIT: Duration = Duration::from_millis(1);
 
 /// What is known of one vnode.
 #[derive(Debug)]
@@ -239,13 +244,20 @@ pub(crate) struct Vnodes {
     floor: Hlc,
     /// Rows that a replica may have lost, until verification takes them.
     pub(crate) suspected: Mutex<BTreeSet<(VnodeId, TableId, Bytes)>>,
+    /// Announces long waits for a lock.
+    fs: Arc<dyn Fs>,
 }
 
 impl Vnodes {
-    pub(crate) fn new(keyspace: KeyspaceId, count: VnodeCount, floor: Hlc) -> Self {
+    pub(crate) fn new(
+        keyspace: KeyspaceId,
+        count: VnodeCount,
+        floor: Hlc,
+        fs: Arc<dyn Fs>,
+    ) -> Self {
         let slots = count.vnodes().map(|_| OnceLock::new()).collect();
         let (published, suspected) = (AtomicU64::new(0), Mutex::default());
-        Self { keyspace, count, slots, empty: Arc::default(), published, floor, suspected }
+        Self { keyspace, count, slots, empty: Arc::default(), published, floor, suspected, fs }
     }
 
     pub(crate) fn check(&self, vnode: VnodeId) -> Result<(), StoreError> {
@@ -301,12 +313,21 @@ impl Vnodes {
 
     /// Locks a vnode; it must be one of the ring's.
     pub(crate) fn lock(&self, vnode: VnodeId) -> MutexGuard<'_, Vnode> {
-        self.slot(vnode).vnode.lock()
+        self.lock_slot(self.slot(vnode))
+    }
+
+    /// Takes a lock without letting a slow holder block the other tasks of this thread.
+    fn lock_slot<'a>(&self, slot: &'a Slot) -> MutexGuard<'a, Vnode> {
+        let mut locked = slot.vnode.try_lock_for(SHORT_WAIT);
+        if locked.is_none() {
+            self.fs.blocking(&mut || locked = Some(slot.vnode.lock()));
+        }
+        locked.unwrap_or_else(|| slot.vnode.lock())
     }
 
     /// Locks a vnode, if anything was ever asked of it.
     fn lock_known(&self, vnode: VnodeId) -> Option<MutexGuard<'_, Vnode>> {
-        self.known_slot(vnode).map(|slot| slot.vnode.lock())
+        self.known_slot(vnode).map(|slot| self.lock_slot(slot))
     }
 
     /// What a vnode is good for: for readers, without its lock.
@@ -390,7 +411,7 @@ impl Vnodes {
 
     /// Each vnode that anything is known of, under its lock.
     pub(crate) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, Vnode>> {
-        self.slots.iter().filter_map(OnceLock::get).map(|slot| slot.vnode.lock())
+        self.slots.iter().filter_map(OnceLock::get).map(|slot| self.lock_slot(slot))
     }
 
     /// Vnodes with a number above `after` of which something holds, at most `limit`.

@@ -20,12 +20,15 @@ mod orders;
 mod process_crash;
 mod pulls;
 mod reservations;
+mod row_cache;
 mod sessions;
+mod settings;
 mod states;
 mod sweeps;
 mod threads;
 mod typed;
 mod verify;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::path::Path;
