@@ -7,7 +7,8 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_service::{MergeFunctions, ModuleState, Outcome, Request};
 use meridian_types::{TableDef, TableName};
 use meridian_wire::operations::{
-    ExportModuleRequest, ExportRowsRequest, ExportUsersRequest, PrepareExportRequest,
+    ExportModuleRequest, ExportRowsRequest, ExportUsersRequest, GetTableSettingsRequest,
+    PrepareExportRequest,
 };
 use meridian_wire::records::{Records, from_base64};
 
@@ -115,6 +116,7 @@ impl<C: Connection> Backup<'_, C> {
         let table = |def: &TableDef| Table {
             name: def.name.clone(),
             options: def.options.clone(),
+            settings: BTreeMap::new(),
             identity: identity_of(def),
             parts: vec![None; PARTS],
         };
@@ -128,6 +130,10 @@ impl<C: Connection> Backup<'_, C> {
             users: self.save_users().await?,
             tables: tables.iter().map(table).collect(),
         };
+        for table in &mut manifest.tables {
+            let request = GetTableSettingsRequest { table: table.name.to_string() };
+            table.settings = retry(|| self.cluster.admin(&request)).await?.settings;
+        }
         if self.options.resume {
             self.resume(&mut manifest).await?;
         }

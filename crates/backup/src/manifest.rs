@@ -71,6 +71,8 @@ pub(crate) struct Function {
 pub(crate) struct Table {
     pub(crate) name: TableName,
     pub(crate) options: TableOptions,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) settings: BTreeMap<String, String>,
     pub(crate) identity: String,
     /// Equal ranges of the ring. `None` until the range has been saved.
     pub(crate) parts: Vec<Option<Part>>,

@@ -39,6 +39,13 @@ async fn settings_reach_every_node_and_end_with_the_table() -> Result<()> {
     assert!(status == 400 && reply.contains("unknown setting `colour`"), "{status} {reply}");
     assert_eq!(settings()?, json!({ "memtable_size": "2MiB" }));
 
+    let folder = tempfile::tempdir()?;
+    let location = folder.path().display().to_string();
+    cluster.meridian(&["backup", "create", &location, "--keyspace", "app"])?;
+    cluster.meridian(&["restore", &location, "--table", "app.kv", "--as", "app.copy"])?;
+    let copy = cluster.meridian(&["table", "describe", "app.copy"])?;
+    assert_eq!(copy["settings"], settings()?);
+
     cluster.meridian(&["table", "drop", "app.kv", "--yes"])?;
     cluster.meridian(&["table", "create", "app.kv"])?;
     assert_eq!(settings()?, json!({}));

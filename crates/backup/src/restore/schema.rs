@@ -9,7 +9,7 @@ use meridian_service::{
     ModuleState, Outcome, RegisterModule, Request, Scan, TableChange,
 };
 use meridian_types::{TableDef, TableEdit, TableName};
-use meridian_wire::operations::ImportUsersRequest;
+use meridian_wire::operations::{AlterTableSettingsRequest, ImportUsersRequest};
 
 use super::Restore;
 use super::checkpoint::Checkpoint;
@@ -107,6 +107,8 @@ impl<C: Connection> Restore<'_, C> {
         let existing = self.existing_tables(plan).await?;
         let keeps_options = is_resumed || self.options.allow_non_empty;
         for Target { source, name } in &plan.tables {
+            let (table, set) = (name.to_string(), source.settings.clone());
+            let settings = AlterTableSettingsRequest { table, set, reset: Vec::new() };
             let (name, options) = (name.clone(), source.options.clone());
             match existing.iter().find(|def| def.name == name) {
                 Some(def) if keeps_options || def.options == options => {}
@@ -125,6 +127,12 @@ impl<C: Connection> Restore<'_, C> {
                     let create = CreateTable { name, options, if_not_exists: true };
                     self.call(Request::CreateTable(create)).await?;
                 }
+            }
+            // A table that is in use keeps its own settings.
+            let is_live = self.options.allow_non_empty
+                && existing.iter().any(|def| def.name.as_str() == settings.table);
+            if !is_live && !settings.set.is_empty() {
+                retry(|| self.cluster.admin(&settings)).await?;
             }
             self.job.advance(1, 0);
         }

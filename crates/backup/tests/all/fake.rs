@@ -118,6 +118,7 @@ impl Connection for Fake {
                 let datacenter = "dc".to_owned();
                 PrepareExportRequest::encode_response(&PrepareExportResponse { datacenter, tables })
             }
+            "GetTableSettings" => Bytes::new(),
             ExportUsersRequest::NAME => Bytes::new(),
             ExportRowsRequest::NAME => {
                 self.spend_call()?;
