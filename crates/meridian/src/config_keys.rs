@@ -3,7 +3,7 @@
 
 use meridian_options::{Default, KEYS, Key, Kind, Options, Sources};
 
-use crate::server::{doors_options, node_options, pipeline_order};
+use crate::server::{doors_options, node_options, pipeline_order, start_settings};
 
 const PEERS: &str = "cluster.topology=three-node node.name=local-1 \
     peers.local-1=a:1 peers.local-2=b:1 peers.local-3=c:1";
@@ -29,7 +29,7 @@ fn settings(context: &str, change: Option<(&str, &str)>) -> Result<String, Strin
     let options = &loaded.options;
     let translated =
         (node_options(options).unwrap(), doors_options(options), pipeline_order(&loaded));
-    let direct = (options.node.worker_threads, options.replication.hint_memory_bytes);
+    let direct = (options.node.worker_threads, start_settings(options));
     // These sections count only as translated. The others, such as `tls`, are handed over whole.
     let Options {
         node,
@@ -86,6 +86,7 @@ fn other_value(key: &Key, secret_file: &str) -> String {
         (_, Kind::Number { max, .. }, Default::Number(n)) => {
             (if n < max { n + 1 } else { n - 1 }).to_string()
         }
+        (_, Kind::Number { .. }, Default::Unset) => "77".to_owned(),
         (_, Kind::Bool, Default::Bool(default)) => (!default).to_string(),
         (_, Kind::Word(words), default) => {
             words.iter().copied().find(|word| *word != default.to_string()).unwrap().to_owned()

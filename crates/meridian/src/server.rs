@@ -14,7 +14,7 @@ use meridian_server::{
     DoorLimits, Doors, DoorsOptions, Health, HealthSource, ListenerSettings, Password,
     PipelineOrder, Readiness, RespTransactions,
 };
-use meridian_store::{HintLimits, HintMemory, StoreOptions};
+use meridian_store::{HintLimits, HintMemory, RateLimit, StoreOptions};
 use meridian_telemetry::Metrics;
 use meridian_tls::NodeTls;
 use meridian_types::catalog::Version;
@@ -43,8 +43,7 @@ pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
     let metrics = Arc::new(Metrics::new());
     let tls = options.tls.as_ref().map(NodeTls::load).transpose()?;
     let _watcher = tls.clone().map(|tls| tokio::spawn(tls.watch()));
-    let mut settings = StartSettings::default();
-    settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
+    let mut settings = start_settings(&options);
     settings.tls = tls.clone();
     tokio::select! {
         found = crate::seeds::bootstrap(&mut options, tls.clone()) => settings.bootstrap = Some(found?),
@@ -98,6 +97,7 @@ fn log_opened(node: &Node, options: &Options) {
         clean = opened.clean,
         replayed = opened.recovered_records,
         torn_bytes = opened.torn_bytes,
+        memory_mb = options.storage.memory_bytes >> 20,
         "opened the store"
     );
     if let Some(dc) = &options.node.new_dc {
@@ -210,6 +210,16 @@ pub(crate) fn node_options(options: &Options) -> Result<NodeOptions> {
         },
         placements: Arc::default(),
     })
+}
+
+pub(crate) fn start_settings(options: &Options) -> StartSettings {
+    let (mut settings, storage) = (StartSettings::default(), &options.storage);
+    settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
+    settings.row_cache_bytes = Some(storage.row_cache_bytes);
+    settings.merge_cache_bytes = Some(storage.merge_cache_bytes);
+    settings.compaction_limit =
+        storage.compaction_rate.map_or(RateLimit::None, RateLimit::BytesPerSecond);
+    settings
 }
 
 fn store_options(options: &Options) -> StoreOptions {

@@ -87,6 +87,18 @@ fn is_secret(key: &str) -> bool {
     find(key).is_some_and(|key| key.kind == Kind::Secret)
 }
 
+/// The size in bytes of a key whose default follows from the memory budget.
+fn derived_size(key: &str, Options { storage, .. }: &Options) -> Option<u64> {
+    match key {
+        "storage.memory_mb" => Some(storage.memory_bytes),
+        "storage.row_cache_mb" => Some(storage.row_cache_bytes),
+        "storage.block_cache_mb" => Some(storage.block_cache_bytes),
+        "storage.memtable_mb" => Some(storage.memtable_bytes as u64),
+        "storage.memtables_mb" => Some(storage.memtables_bytes as u64),
+        _ => None,
+    }
+}
+
 fn effective(layers: &Layers, options: &Options) -> Vec<Effective> {
     let mut all: Vec<Effective> = KEYS
         .iter()
@@ -97,9 +109,10 @@ fn effective(layers: &Layers, options: &Options) -> Vec<Effective> {
                 None if options.discovery.comes_from_seeds(key.path) => {
                     "(from the seeds)".to_owned()
                 }
-                None => match key.default {
-                    Default::Text(text) => format!("{text:?}"),
-                    default => default.to_string(),
+                None => match (key.default, derived_size(key.path, options)) {
+                    (_, Some(bytes)) => (bytes >> 20).to_string(),
+                    (Default::Text(text), _) => format!("{text:?}"),
+                    (default, _) => default.to_string(),
                 },
             };
             Effective { key: key.path.to_owned(), value, origin: layers.origin(key.path) }

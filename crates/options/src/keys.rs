@@ -98,6 +98,11 @@ const fn number(
     key(path, Kind::Number { min, max, unit }, Default::Number(default), about)
 }
 
+/// A size that follows from the memory budget unless it is set.
+const fn derived_size(path: &'static str, [min, max]: [u64; 2], about: &'static str) -> Key {
+    key(path, Kind::Number { min, max, unit: "MiB" }, Default::Unset, about)
+}
+
 /// Section of a map from a node's name to its address.
 pub(crate) const PEERS: &str = "peers";
 
@@ -379,25 +384,34 @@ pub const KEYS: &[Key] = &[
         "writes",
         "Maximum number of writes between two fsyncs under the `every` policy.",
     ),
-    number(
+    derived_size(
+        "storage.memory_mb",
+        [16, 1 << 24],
+        "Memory budget for caches and memtables; the next four keys override its parts. By default \
+         a third of the machine's memory, or of the cgroup limit if that is lower.",
+    ),
+    derived_size(
+        "storage.row_cache_mb",
+        [0, 1 << 20],
+        "Cache of rows (L1), shared by all tables. By default half of the budget, at most 1024. \
+         0 disables it and the cache of merge results.",
+    ),
+    derived_size(
         "storage.block_cache_mb",
-        [1, 32, 1 << 20],
-        "MiB",
-        "Cache of uncompressed blocks, shared by all tables. On a dedicated server, use about a \
-         third of its memory.",
+        [1, 1 << 20],
+        "Cache of uncompressed blocks, shared by all tables. By default the rest of the budget.",
     ),
-    number(
+    derived_size(
         "storage.memtable_mb",
-        [1, 64, 4_096],
-        "MiB",
+        [1, 4_096],
         "Size at which a table's memtable is flushed. A larger value means fewer, larger flushes \
-         and a longer WAL replay at startup.",
+         and a longer WAL replay at startup. By default half of `memtables_mb`, at most 64.",
     ),
-    number(
+    derived_size(
         "storage.memtables_mb",
-        [4, 256, 1 << 20],
-        "MiB",
-        "Total size of all active and immutable memtables. At least `memtable_mb`.",
+        [4, 1 << 20],
+        "Total size of all active and immutable memtables. At least `memtable_mb`. By default a \
+         quarter of the budget, at most 1024.",
     ),
     number(
         "storage.wal_segment_mb",
@@ -405,6 +419,12 @@ pub const KEYS: &[Key] = &[
         "MiB",
         "Maximum size of a WAL segment. A segment also ends after 10 minutes, or at a memtable \
          flush once it has 64 MiB. It is deleted when all its writes are flushed.",
+    ),
+    number(
+        "storage.compaction_mb_per_s",
+        [0, 0, 1 << 20],
+        "MiB/s",
+        "Limit on how fast compactions write; 0 means no limit. Flushes count but never wait.",
     ),
     number("storage.workers", [1, 2, 64], "threads", "Threads for flushes and compaction."),
     key(

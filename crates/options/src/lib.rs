@@ -20,6 +20,7 @@ mod discovery;
 mod error;
 mod keys;
 mod log_level;
+mod memory;
 mod options;
 mod raw;
 mod reference;

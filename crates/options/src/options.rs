@@ -150,6 +150,12 @@ pub enum SyncPolicy {
 pub struct StorageOptions {
     /// When a write is durable.
     pub sync: SyncPolicy,
+    /// The budget that the sizes of the caches and memtables were derived from.
+    pub memory_bytes: u64,
+    /// The size of the row cache.
+    pub row_cache_bytes: u64,
+    /// The size of the cache of merge results.
+    pub merge_cache_bytes: u64,
     /// Bytes of blocks in memory.
     pub block_cache_bytes: u64,
     /// Bytes of one table's memtable.
@@ -158,6 +164,8 @@ pub struct StorageOptions {
     pub memtables_bytes: usize,
     /// Bytes after which a new WAL file begins.
     pub wal_segment_bytes: u64,
+    /// The limit on how fast compactions write, in bytes per second.
+    pub compaction_rate: Option<u64>,
     /// Threads that flush and compact.
     pub workers: usize,
 }

@@ -86,10 +86,13 @@ section!(Storage {
     sync: String,
     sync_interval_ms: u64,
     sync_writes: u64,
+    memory_mb: u64,
+    row_cache_mb: u64,
     block_cache_mb: u64,
     memtable_mb: u64,
     memtables_mb: u64,
     wal_segment_mb: u64,
+    compaction_mb_per_s: u64,
     workers: u64,
 });
 section!(Replication {

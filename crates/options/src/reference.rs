@@ -56,7 +56,7 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 
 A node uses up to roughly the sum of the following. An idle node uses much less, because memtables grow on demand.
 
-- `storage.memtables_mb` and `storage.block_cache_mb`
+- `storage.memory_mb`, which [caches and memtables share](../caching.md#memory-budget)
 - `replication.hint_memory_mb`
 - 64 MiB of WAL buffers
 - About 1.7 bytes per stored key for filters and indexes

@@ -117,8 +117,8 @@ fn errors_name_key_file_line_and_what_is_allowed() {
         (
             with_secret("[storage]\nfsync = true\n"),
             "node.toml:4: unknown key `storage.fsync`; valid keys in [storage]: sync, \
-             sync_interval_ms, sync_writes, block_cache_mb, memtable_mb, memtables_mb, \
-             wal_segment_mb, workers",
+             sync_interval_ms, sync_writes, memory_mb, row_cache_mb, block_cache_mb, memtable_mb, \
+             memtables_mb, wal_segment_mb, compaction_mb_per_s, workers",
         ),
         (
             with_secret("[disk]\nsize = 1\n"),

@@ -287,20 +287,18 @@ impl<'a> Validation<'a> {
             "os" => SyncPolicy::Os,
             _ => SyncPolicy::Every { interval, writes: u32::try_from(writes).unwrap_or(u32::MAX) },
         };
-        let memtable = self.size("storage.memtable_mb", raw.memtable_mb)?;
-        let memtables = self.size("storage.memtables_mb", raw.memtables_mb)?;
-        if memtables < memtable {
-            return Err(self.conflict(
-                "storage.memtables_mb",
-                memtables,
-                format!("`storage.memtable_mb` is {memtable}; the total must fit one memtable"),
-            ));
-        }
+        let budget = self.budget(raw)?;
+        let size = |mb: u64| usize::try_from(mb << 20).unwrap_or(usize::MAX);
+        let rate = self.number("storage.compaction_mb_per_s", raw.compaction_mb_per_s)?;
         Ok(StorageOptions {
             sync,
-            block_cache_bytes: self.number("storage.block_cache_mb", raw.block_cache_mb)? << 20,
-            memtable_bytes: memtable << 20,
-            memtables_bytes: memtables << 20,
+            memory_bytes: budget.total << 20,
+            row_cache_bytes: budget.row_cache << 20,
+            merge_cache_bytes: budget.merge_cache << 20,
+            block_cache_bytes: budget.block_cache << 20,
+            memtable_bytes: size(budget.memtable),
+            memtables_bytes: size(budget.memtables),
+            compaction_rate: (rate > 0).then_some(rate << 20),
             wal_segment_bytes: self.number("storage.wal_segment_mb", raw.wal_segment_mb)? << 20,
             workers: self.size("storage.workers", raw.workers)?,
         })

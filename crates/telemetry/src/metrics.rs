@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::doors::Doors;
-use crate::names::PREFIX;
+use crate::names::{COMPACTION_LIMIT, PREFIX};
 use crate::{
     AdmissionMetrics, Caches, Door, DoorMetrics, HintMetrics, Merges, Peers, RepairMetrics,
     Requests, StorageMetrics, VerificationMetrics,
@@ -18,6 +19,7 @@ pub struct Metrics {
     requests: Arc<Requests>,
     admission: AdmissionMetrics,
     caches: Caches,
+    compaction_limit: Gauge,
     doors: Doors,
     peers: Peers,
     repairs: RepairMetrics,
@@ -45,6 +47,8 @@ impl Metrics {
         admission.register(&mut registry);
         let caches = Caches::default();
         caches.register(&mut registry);
+        let compaction_limit = Gauge::default();
+        registry.register(COMPACTION_LIMIT.0, COMPACTION_LIMIT.1, compaction_limit.clone());
         let doors = Doors::default();
         doors.register(&mut registry);
         let peers = Peers::default();
@@ -62,6 +66,7 @@ impl Metrics {
             requests,
             admission,
             caches,
+            compaction_limit,
             doors,
             peers,
             repairs,
@@ -88,6 +93,12 @@ impl Metrics {
     #[must_use]
     pub fn caches(&self) -> &Caches {
         &self.caches
+    }
+
+    /// The limit on how fast compactions write, in bytes per second.
+    #[must_use]
+    pub fn compaction_limit(&self) -> &Gauge {
+        &self.compaction_limit
     }
 
     /// The counters of one door. Make it once and keep it.

@@ -103,6 +103,10 @@ pub(crate) const HINTS: Named = (
 pub(crate) const STORAGE: Named =
     ("storage", "Storage engine statistics; the label gives the statistic and its unit");
 
+pub(crate) const COMPACTION_LIMIT: Named = (
+    "compaction_limit_bytes_per_second",
+    "Limit on how fast compactions write; 0 if there is none",
+);
 pub(crate) const CACHE_HITS: Named = ("cache_hits", "Lookups that a cache answered");
 pub(crate) const CACHE_MISSES: Named = ("cache_misses", "Lookups that a cache could not answer");
 pub(crate) const CACHE_SIZE: Named = ("cache_size_bytes", "Size of the entries in a cache");

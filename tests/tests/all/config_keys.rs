@@ -33,7 +33,7 @@ fn get(server: &Server, path: &str) -> (u16, String) {
     (status, body)
 }
 
-fn metric(server: &Server, name: &str) -> u64 {
+pub(crate) fn metric(server: &Server, name: &str) -> u64 {
     let (_, all) = get(server, "/metrics");
     all.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or(0)
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod backup;
+mod caches;
 mod chaos_reports;
 mod chaos_run;
 mod cli;

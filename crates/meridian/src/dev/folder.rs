@@ -22,6 +22,9 @@ pub(crate) const DEFAULT_FOLDER: &str = ".meridian-dev";
 /// The variable that says something else.
 pub(crate) const FOLDER_VARIABLE: &str = "MERIDIAN_DEV";
 
+/// The memory budget of a node. The default would give each a third of the machine.
+const NODE_MEMORY_MB: u32 = 256;
+
 const DEFAULT_SHAPE: &str = "three-dc";
 const MEMORY: &str = "dev.json";
 const CONTROL: &str = "control.json";
@@ -160,6 +163,9 @@ impl Folder {
             (internode, vec![("listen", links)]),
             (listen, vec![("resp", resp), ("rest", rest), ("grpc", grpc)]),
         ];
+        if !self.released_keys {
+            sections.push(("storage", vec![("memory_mb", NODE_MEMORY_MB.to_string())]));
+        }
         let peers: Vec<_> = peers.iter().map(|(name, at)| (name.as_str(), at.clone())).collect();
         sections.push(("peers", peers));
         let mut text =

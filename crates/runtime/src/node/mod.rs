@@ -82,11 +82,20 @@ impl Node {
     ) -> Result<Self, StartError> {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let reserve = DiskReserve::new(&options.data_dir);
+        let StartSettings { row_cache_bytes, merge_cache_bytes, compaction_limit, .. } = settings;
         let start = async {
             let parts = Parts::of_process(&options, &settings)?;
             Self::begin_boxed(parts, options, settings.bootstrap, metrics).await
         };
         let node = reserve.lend_to(start).await?;
+        let Subsystems { store, merger, .. } = &node.subsystems;
+        if let Some(bytes) = row_cache_bytes {
+            store.set_row_cache_bytes(bytes);
+        }
+        if let Some(bytes) = merge_cache_bytes {
+            merger.cache().resize(bytes);
+        }
+        store.limit_compaction(compaction_limit)?;
         let host = node.subsystems.env.host();
         node.tasks.lock().spawn(&**host, reserve.keep_filled(Arc::clone(host)));
         Ok(node)

@@ -8,8 +8,8 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_store::{
-    Batches, HintLog, HintMemory, Hints, MAX_BATCH_BYTES, Metadata, Registers, SledMetadata,
-    StoreError,
+    Batches, HintLog, HintMemory, Hints, MAX_BATCH_BYTES, Metadata, RateLimit, Registers,
+    SledMetadata, StoreError,
 };
 use meridian_tls::NodeTls;
 use meridian_transport::{
@@ -29,6 +29,12 @@ use crate::net::Bootstrap;
 pub struct StartSettings {
     /// The memory budget for hints.
     pub hint_memory: HintMemory,
+    /// The size of the row cache. By default it is as large as the block cache.
+    pub row_cache_bytes: Option<u64>,
+    /// The size of the cache of merge results. The default is 1 MiB.
+    pub merge_cache_bytes: Option<u64>,
+    /// The limit on how fast compactions write.
+    pub compaction_limit: RateLimit,
     /// The node's certificates, for its links and for `doctor`.
     pub tls: Option<NodeTls>,
     /// Enables seeds and advertised addresses. Without it, the node dials only the addresses in its

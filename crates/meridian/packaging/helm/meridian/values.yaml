@@ -38,7 +38,7 @@ tls:
 
 # Further configuration keys for all nodes. A change restarts the pods one by one.
 config: {}
-#   storage.block_cache_mb: 1024
+#   storage.memory_mb: 1024
 
 # Further environment variables, such as credentials for backups.
 env: []

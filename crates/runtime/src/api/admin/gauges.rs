@@ -85,6 +85,8 @@ impl Gauges {
         self.sample_hints();
         let storage = self.store.stats();
         self.sample_storage(&storage);
+        self.sample_caches(&storage);
+        self.env.metrics().compaction_limit().set(gauge(storage.engine.rate_limit));
         let verified = self.verifier.results().get();
         self.env.metrics().verification().differing.set(gauge(verified.left));
         let last = verified.last_round.map_or(0, |at| at.0 / 1_000);
@@ -113,6 +115,16 @@ impl Gauges {
             (HintFate::Pending, log.counts().values().sum()),
         ] {
             self.env.metrics().hints().set(fate, hints);
+        }
+    }
+
+    fn sample_caches(&self, stats: &StoreStats) {
+        for (level, cache) in [("l1", self.store.row_cache_stats()), ("block", stats.engine.cache)]
+        {
+            let metrics = self.env.metrics().caches().level(level);
+            follow(&metrics.hits, cache.hits);
+            follow(&metrics.misses, cache.misses);
+            metrics.size_bytes.set(gauge(cache.bytes + cache.pinned));
         }
     }
 

@@ -4,6 +4,7 @@
 //! reads once this node has compiled it and reproduced the results of its samples. Until then
 //! merges fail cleanly, and readers get the table's fallback.
 
+mod cache;
 mod fetch;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use meridian_types::{Millis, ModuleId, Strength};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::cache::MergeCache;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, OwnFunctions, Spawner};
 use crate::net::Rpc;
@@ -99,6 +101,7 @@ pub(crate) struct Merger {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     functions: Functions,
+    cache: MergeCache,
 }
 
 impl Merger {
@@ -110,11 +113,16 @@ impl Merger {
     ) -> Self {
         Self {
             functions: Functions::new(env.metrics().merges(), &env.options().merge_functions),
+            cache: MergeCache::new(env.metrics().caches().level("merge")),
             env,
             store,
             cluster,
             rpc,
         }
+    }
+
+    pub(crate) fn cache(&self) -> &MergeCache {
+        &self.cache
     }
 
     /// Loads the modules. Call it before the node serves requests.
@@ -190,9 +198,20 @@ impl Merger {
         siblings: Vec<Bytes>,
     ) -> Result<Bytes, MergeFault> {
         let active = self.functions.active.load_full();
-        if let Some(active) = active.get(function) {
-            let compiled = active.at(self.env.wall()).module.clone();
-            let loaded = compiled.map_err(MergeFault::Crashed)?;
+        let compiled = active.get(function).map(|active| active.at(self.env.wall()));
+        let key = MergeCache::key(function, compiled.map_or(&[][..], |it| &it.id.0[..]), &siblings);
+        self.cache.get_or_merge(key, self.run(function, compiled, siblings)).await
+    }
+
+    /// Runs `compiled`, or else the function of this name that is part of the program.
+    async fn run(
+        self: &Arc<Self>,
+        function: &str,
+        compiled: Option<&Compiled>,
+        siblings: Vec<Bytes>,
+    ) -> Result<Bytes, MergeFault> {
+        if let Some(compiled) = compiled {
+            let loaded = compiled.module.clone().map_err(MergeFault::Crashed)?;
             let metrics = loaded.metrics.clone();
             let merge = move |them: &[Bytes], now| loaded.module.merge(them, now);
             return self.merge_apart(metrics, siblings, merge).await;
