@@ -1,7 +1,7 @@
 //! ANY writes that reached no replica. They stay durable on this node until the replica that
 //! reserved their dot has them durably. See [`PendingWrites`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::stream;
@@ -13,6 +13,7 @@ use meridian_store::{HintError, HintId, HintLog, Intent, LocalWrite, Store, Writ
 use meridian_transport::Class;
 use meridian_types::{Hlc, KeptAs, Mutation, RowKey, WriteId, broken};
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::pending::PendingWrites;
 use crate::cluster::ClusterView;
@@ -169,6 +170,7 @@ impl Intents {
 
     async fn deliver_all(self: &Arc<Self>) -> Result<(), HintError> {
         let mut after: Option<HintId> = None;
+        let mut held_back = BTreeSet::new();
         loop {
             let page = self.hints.log().intents(after, PAGE, PAGE_BYTES)?;
             let Some((last, _)) = page.last() else { return Ok(()) };
@@ -179,15 +181,13 @@ impl Intents {
                 let gone: Vec<HintId> = gone.into_iter().map(|(id, _)| id).collect();
                 self.hints.log().remove_intents(&gone)?;
             }
-            let named = page.into_iter().map(|(id, intent)| self.name(id, intent));
-            let named: Vec<_> =
-                stream::iter(named.collect::<Vec<_>>()).buffered(PAGE).collect().await;
+            let named = self.name_in_order(page, &mut held_back).await;
             // The dots must be durable before the first delta leaves, because a forgotten dot would
             // be released.
             if let Ok(flushed) = self.off_thread(|this| this.hints.log().flush()).await {
                 flushed?;
             }
-            let (ids, writes): (Vec<HintId>, Vec<NamedWrite>) = named.into_iter().flatten().unzip();
+            let (ids, writes): (Vec<HintId>, Vec<NamedWrite>) = named.into_iter().unzip();
             let delivery = self.pending.deliver(&writes).await;
             for (id, _) in ids.iter().zip(&delivery).filter(|(_, delivery)| delivery.void) {
                 // The next round asks for another dot.
@@ -203,6 +203,33 @@ impl Intents {
                 self.hints.log().remove_intents(&done)?;
             }
         }
+    }
+
+    /// Gets dots for a page of intents, one after another for each row: a replica may raise their
+    /// timestamps to one value, and their dots then decide their order. `held_back` has the hashes of
+    /// the rows whose later intents must wait for one that got no dot.
+    async fn name_in_order(
+        self: &Arc<Self>,
+        mut page: Vec<(HintId, Intent)>,
+        held_back: &mut BTreeSet<u64>,
+    ) -> Vec<(HintId, NamedWrite)> {
+        let hash = |intent: &Intent| xxh3_64_with_seed(&intent.row.key, intent.row.table.0.into());
+        let mut named = Vec::new();
+        while !page.is_empty() {
+            page.retain(|(_, intent)| !held_back.contains(&hash(intent)));
+            let mut rows = BTreeSet::new();
+            let first = page.extract_if(.., |(_, intent)| rows.insert(hash(intent)));
+            let (rows, first): (Vec<_>, Vec<_>) =
+                first.map(|(id, intent)| (hash(&intent), self.name(id, intent))).unzip();
+            let first: Vec<_> = stream::iter(first).buffered(PAGE).collect().await;
+            for (row, write) in rows.into_iter().zip(first) {
+                match write {
+                    Some(write) => named.push(write),
+                    None => drop(held_back.insert(row)),
+                }
+            }
+        }
+        named
     }
 
     /// The intent as a write with a dot. If it has none, a replica reserves one.
