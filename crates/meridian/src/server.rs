@@ -45,6 +45,7 @@ pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
     let _watcher = tls.clone().map(|tls| tokio::spawn(tls.watch()));
     let mut settings = start_settings(&options);
     settings.tls = tls.clone();
+    settings.l2 = options.l2.clone();
     tokio::select! {
         found = crate::seeds::bootstrap(&mut options, tls.clone()) => settings.bootstrap = Some(found?),
         _ = terminate.recv() => return Ok(()),

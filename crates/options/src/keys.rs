@@ -428,6 +428,28 @@ pub const KEYS: &[Key] = &[
     ),
     number("storage.workers", [1, 2, 64], "threads", "Threads for flushes and compaction."),
     key(
+        "l2.redis",
+        Kind::Text,
+        Default::Unset,
+        "Redis servers of the L2 cache, as `host:port` separated by commas. All nodes of a \
+         datacenter must list the same ones.",
+    ),
+    key("l2.redis_password", Kind::Secret, Default::Unset, "Password of the Redis servers."),
+    key("l2.redis_password_file", Kind::Path, Default::Unset, "File that holds that password."),
+    key("l2.memcached", Kind::Text, Default::Unset, "Memcached servers, listed like `l2.redis`."),
+    number(
+        "l2.timeout_ms",
+        [1, 100, 60_000],
+        "ms",
+        "A cache server that takes longer to answer is bypassed until it passes a check.",
+    ),
+    number(
+        "l2.entry_bytes",
+        [1 << 10, 1_000_000, 16 << 20],
+        "bytes",
+        "Larger rows are not cached. The default fits Memcached's default item size.",
+    ),
+    key(
         "replication.default_consistency",
         Kind::Word(&LEVELS),
         Default::Text("LOCAL_QUORUM"),

@@ -19,6 +19,7 @@ mod check;
 mod discovery;
 mod error;
 mod keys;
+mod l2;
 mod log_level;
 mod memory;
 mod options;

@@ -55,6 +55,8 @@ pub struct Options {
     pub tls: Option<NodeTlsOptions>,
     /// The storage engine.
     pub storage: StorageOptions,
+    /// The L2 cache servers.
+    pub l2: meridian_cache::CacheOptions,
     /// Requests and what keeps replicas equal.
     pub replication: ReplicationOptions,
     /// What becomes of deletes.

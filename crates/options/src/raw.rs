@@ -17,6 +17,7 @@ pub(crate) struct Raw {
     pub(crate) listen: Doors,
     pub(crate) tls: Tls,
     pub(crate) storage: Storage,
+    pub(crate) l2: L2,
     pub(crate) replication: Replication,
     pub(crate) gc: Forgetting,
     pub(crate) verification: Verification,
@@ -94,6 +95,14 @@ section!(Storage {
     wal_segment_mb: u64,
     compaction_mb_per_s: u64,
     workers: u64,
+});
+section!(L2 {
+    redis: String,
+    redis_password: String,
+    redis_password_file: String,
+    memcached: String,
+    timeout_ms: u64,
+    entry_bytes: u64,
 });
 section!(Replication {
     default_consistency: String,

@@ -186,7 +186,8 @@ fn read_file(path: &Path, text: &str, given: &mut Vec<Given>) -> Result<(), Opti
         };
         for (key, value) in keys {
             let name = format!("{section_name}.{}", key.get_ref());
-            let list = comma_separated(value).filter(|_| name == "cluster.seeds");
+            let is_list = ["cluster.seeds", "l2.redis", "l2.memcached"].contains(&name.as_str());
+            let list = comma_separated(value).filter(|_| is_list);
             let value = list.unwrap_or_else(|| scalar(value));
             given.push(Given::new(name, value, origin(key.span().start)));
         }

@@ -39,6 +39,7 @@ impl<'a> Validation<'a> {
         let (open_clients, open_internode) = self.exposure(&raw, tls.as_ref());
         let doors = self.doors(std::mem::take(&mut raw.listen), open_clients)?;
         let storage = self.storage(&raw.storage)?;
+        let l2 = self.l2(&raw.l2)?;
         let replication = self.replication(&raw.replication)?;
         let forgetting = self.forgetting(&raw.gc)?;
         let verification = self.verification(&raw.verification)?;
@@ -82,6 +83,7 @@ impl<'a> Validation<'a> {
             doors,
             tls,
             storage,
+            l2,
             replication,
             forgetting,
             verification,

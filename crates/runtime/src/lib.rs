@@ -14,6 +14,7 @@
 //! | `repair` | Anti-entropy, rebuild, verification, tombstone garbage collection |
 //! | `paxos` | Registers of keys, of the catalog and of layouts |
 //! | `coordinate` | Quorum reads and writes, atomic batches, merge functions |
+//! | `cache` | The L2 cache in Redis or Memcached |
 //! | `migration` | Topology and replication factor changes |
 //! | `api` | The data API, the admin API and the router |
 //! | `node` | Wiring, lifecycle and dispatch |
@@ -32,6 +33,7 @@
 )]
 
 mod api;
+mod cache;
 mod cluster;
 mod coordinate;
 mod env;

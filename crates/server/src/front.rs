@@ -242,7 +242,11 @@ impl Front {
         let started = Instant::now();
         let span =
             tracing::debug_span!("request", request_id = %context.id, operation = call.operation);
-        let permission = permissions::of_operation(&call.operation);
+        let table = permissions::table_of_operation(&call);
+        let permission = match &table {
+            Some((level, table)) => meridian_auth::Permission::Access(*level, table.into()),
+            None => permissions::of_operation(&call.operation),
+        };
         let audit = permissions::is_admin(permission)
             .then(|| Audit::of_operation(caller, context.id, &call));
         let result = match caller.check(permission) {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 pub use load::Load;
 pub use rest::{metric, rest, values};
-pub(crate) use servers::free_address;
+pub use servers::free_address;
 pub use servers::{FakeClock, Servers};
 
 /// When the fixture generator's clock starts, in Unix seconds (2025-01-01). A fixed date in the past

@@ -175,7 +175,10 @@ fn is_ready(node: &Node) -> bool {
 
 /// Picks a port below the ephemeral range and the ranges of `meridian dev`, so that neither takes it
 /// while its node is stopped.
-pub(crate) fn free_address() -> Result<String> {
+///
+/// # Errors
+/// No port is free.
+pub fn free_address() -> Result<String> {
     const FIRST: u32 = 2_000;
     const COUNT: u32 = 3_000;
     static NEXT: AtomicU32 = AtomicU32::new(0);

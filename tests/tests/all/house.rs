@@ -172,7 +172,7 @@ fn names_are_the_fields_own() {
 }
 
 /// The subsystems of `crates/runtime/src`, lowest first.
-const RUNTIME_LAYERS: [&str; 14] = [
+const RUNTIME_LAYERS: [&str; 15] = [
     "env",
     "cluster",
     "net",
@@ -182,6 +182,7 @@ const RUNTIME_LAYERS: [&str; 14] = [
     "repair",
     "paxos",
     "coordinate",
+    "cache",
     "migration",
     "api::data",
     "api::admin",

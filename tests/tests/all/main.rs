@@ -17,6 +17,7 @@ mod doors;
 mod hint_backlog;
 mod house;
 mod internode;
+mod l2;
 mod lost_nodes;
 mod lost_rows;
 mod membership;

@@ -3,6 +3,7 @@
 mod alter;
 mod backup;
 mod batch;
+mod cache;
 mod cert;
 mod chaos;
 mod cluster;
@@ -135,6 +136,8 @@ enum Command {
     /// Needs free disk space for a copy of the table. A compaction that outlasts --timeout
     /// continues in the background, and the node logs its end.
     Compact(maintenance::CompactArgs),
+    /// Show cache statistics, and invalidate or warm the L2 cache.
+    Cache(cache::CacheArgs),
     /// Measure throughput and latency over RESP, REST or gRPC.
     ///
     /// By default each connection sends its next request when the previous one completes (closed
@@ -204,6 +207,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Repair(args) => wait(repair::repair(args, output)),
         Command::Flush(args) => wait(maintenance::flush(&args, output)),
         Command::Compact(args) => wait(maintenance::compact(&args, output)),
+        Command::Cache(args) => wait(cache::cache(args, output)),
         Command::Bench(args) => crate::bench::run(&args, output),
         Command::Chaos(args) => chaos::run(args, output),
         Command::Lsm(args) => lsm::run(&args, output),

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::Guard;
+use meridian_cache::Policy;
 use meridian_coordinator::Segments;
 use meridian_service::RequestError;
 use meridian_topology::{
@@ -140,6 +141,8 @@ impl PlacementInputs<'_> {
 pub(crate) struct TableRef {
     pub(crate) def: Arc<TableDef>,
     pub(crate) settings: TableSettings,
+    /// How the table uses the L2 cache, if it does.
+    pub(crate) l2: Option<Policy>,
     pub(crate) keyspace: Arc<KeyspaceView>,
 }
 
@@ -180,7 +183,9 @@ impl CatalogView {
         let tables = catalog.tables_in_use().into_values().filter_map(|def| {
             let keyspace = Arc::clone(keyspaces.get(&def.keyspace)?);
             let settings = catalog.table_settings(&def.name);
-            let table = TableRef { def: Arc::new(def.clone()), settings, keyspace };
+            // Settings from a newer release leave the cache unused here.
+            let l2 = Policy::of(def, &settings).unwrap_or_default();
+            let table = TableRef { def: Arc::new(def.clone()), settings, l2, keyspace };
             Some((def.name.clone(), Arc::new(table)))
         });
         let has_changed =

@@ -27,6 +27,10 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.batches).finish());
         tasks.spawn(host, Arc::clone(&self.stager).resolve_abandoned());
         tasks.spawn(host, Arc::clone(&self.hints).maintain());
+        if self.l2.cache().has_servers() {
+            tasks.spawn(host, Arc::clone(&self.l2).monitor());
+            tasks.spawn(host, Arc::clone(&self.l2).invalidate());
+        }
         self.env.in_background(|| self.start_throttled(tasks));
     }
 

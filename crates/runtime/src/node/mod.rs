@@ -30,7 +30,6 @@ use crate::env::{
     Clock, DiskReserve, Env, Host, Linker, NodeOptions, Spawner, StartError, StopError, Tasks,
     control_queue,
 };
-use crate::net::Bootstrap;
 use peer_handler::WeakPeerHandler;
 use wiring::{Storage, Subsystems};
 
@@ -85,7 +84,7 @@ impl Node {
         let StartSettings { row_cache_bytes, merge_cache_bytes, compaction_limit, .. } = settings;
         let start = async {
             let parts = Parts::of_process(&options, &settings)?;
-            Self::begin_boxed(parts, options, settings.bootstrap, metrics).await
+            Self::begin_boxed(parts, options, settings, metrics).await
         };
         let node = reserve.lend_to(start).await?;
         let Subsystems { store, merger, .. } = &node.subsystems;
@@ -110,23 +109,23 @@ impl Node {
         options: NodeOptions,
         metrics: Arc<Metrics>,
     ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
-        Self::begin_boxed(parts, options, None, metrics)
+        Self::begin_boxed(parts, options, StartSettings::default(), metrics)
     }
 
     /// Boxed, so that the node's code is compiled in this crate and not in each caller.
     fn begin_boxed(
         parts: Parts,
         options: NodeOptions,
-        bootstrap: Option<Bootstrap>,
+        settings: StartSettings,
         metrics: Arc<Metrics>,
     ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
-        Box::pin(Self::begin(parts, options, bootstrap, metrics))
+        Box::pin(Self::begin(parts, options, settings, metrics))
     }
 
     async fn begin(
         parts: Parts,
         options: NodeOptions,
-        bootstrap: Option<Bootstrap>,
+        settings: StartSettings,
         metrics: Arc<Metrics>,
     ) -> Result<Self, StartError> {
         let Parts { host, fs, metadata, hints, batches, registers, links } = parts;
@@ -137,7 +136,7 @@ impl Node {
         let (store, opened) = open_store(&options, &*clock, fs, metadata)?;
         let env = Arc::new(Env::new(own, options, clock, metrics, control));
         let storage = Storage { store, hints, batches, registers };
-        let subsystems = Subsystems::wire(env, storage, &opened, bootstrap)?;
+        let subsystems = Subsystems::wire(env, storage, &opened, settings.bootstrap, &settings.l2)?;
         subsystems.applier.publish_catalog();
         subsystems.merger.load_at_startup()?;
         // This precedes all requests, because a vnode that may have lost data must not serve reads.

@@ -40,6 +40,8 @@ pub struct StartSettings {
     /// Enables seeds and advertised addresses. Without it, the node dials only the addresses in its
     /// options and in the layouts.
     pub bootstrap: Option<Bootstrap>,
+    /// The L2 cache servers of the node's datacenter.
+    pub l2: meridian_cache::CacheOptions,
 }
 
 /// The resources that a node runs on. Two running nodes must not share any of them.

@@ -2,19 +2,21 @@
 
 use std::sync::Arc;
 
+use meridian_cache::CacheOptions;
 use meridian_store::{Batches, HintLog, Opened, Registers, Store};
 
 use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
-    Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance, NodeList,
-    Operations, RepairAdmin, Schema, SettingsAdmin, Status, UserAdmin, UserReplica,
+    CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance,
+    NodeList, Operations, RepairAdmin, Schema, SettingsAdmin, Status, UserAdmin, UserReplica,
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
     SerialOps, SerialUpkeep, SiblingCaps, Transactions, TypedWrites, Writes,
 };
 use crate::api::{Router, TransactApi};
+use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, IntentCalls, Intents, Leadership, LedVnodes, Merger,
@@ -83,6 +85,7 @@ pub(super) struct Subsystems {
     pub(super) batches: Arc<BatchCoordinator>,
     pub(super) stager: Arc<Stager>,
     pub(super) merger: Arc<Merger>,
+    pub(super) l2: Arc<L2>,
     pub(super) topology_changes: Arc<TopologyChanges>,
     pub(super) replication: Arc<ReplicationFactors>,
     pub(super) applier: Arc<ChangeApplier>,
@@ -107,6 +110,7 @@ impl Subsystems {
         storage: Storage,
         opened: &Opened,
         bootstrap: Option<Bootstrap>,
+        cache: &CacheOptions,
     ) -> Result<Self, StartError> {
         let Storage { store, hints, batches, registers } = storage;
         let addresses = bootstrap.as_ref().map(Bootstrap::address_book);
@@ -182,6 +186,8 @@ impl Subsystems {
         let staged = build!(StagedBatches: env store cluster rpc load leadership batches stager);
         let merger = build!(Merger: env store cluster rpc);
 
+        let l2 = build!(L2: env store cluster read_coordinator; cache);
+
         let topology_changes = build!(TopologyChanges: env cluster rpc layout_chain);
         let replication = build!(ReplicationFactors: env store health cluster rpc anti_entropy
             layout_chain);
@@ -198,7 +204,7 @@ impl Subsystems {
             read_coordinator write_coordinator leadership resolver row_reader);
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);
         let reads = build!(Reads: env store cluster rpc replica read_coordinator snapshots
-            resolver row_reader serial);
+            resolver row_reader serial l2);
         let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads);
         let plain_evaluator = build!(PlainEvaluator: env store cluster replica resolver row_reader
             sibling_caps);
@@ -206,7 +212,7 @@ impl Subsystems {
         let transactions = build!(Transactions: env store cluster rpc leadership resolver executor);
         let typed_writes = build!(TypedWrites: env resolver transactions);
         let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
-            row_reader sibling_caps reads typed_writes transactions);
+            row_reader sibling_caps reads typed_writes transactions l2);
         let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
         let exporter = build!(Exporter: env store cluster catalog_sync modes read_coordinator);
         let importer = build!(Importer: env store cluster rpc load modes write_coordinator reads
@@ -232,6 +238,7 @@ impl Subsystems {
         let maintenance = build!(Maintenance: env store health cluster);
         let settings_admin = build!(SettingsAdmin: env store cluster schema);
         let node_list = build!(NodeList: cluster discovery);
+        let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
             .with(&node_list, NodeList::list)
@@ -247,6 +254,9 @@ impl Subsystems {
             .with(&settings_admin, SettingsAdmin::alter)
             .with(&maintenance, Maintenance::flush)
             .with(&maintenance, Maintenance::compact)
+            .with(&cache_admin, CacheAdmin::stats)
+            .with_bulk(&cache_admin, CacheAdmin::invalidate)
+            .with_bulk(&cache_admin, CacheAdmin::warm)
             .with(&exporter, Exporter::prepare)
             .with(&exporter, Exporter::rows)
             .with(&exporter, Exporter::module)
@@ -292,6 +302,7 @@ impl Subsystems {
             batches,
             stager,
             merger,
+            l2,
             topology_changes,
             replication,
             applier,

@@ -9,7 +9,7 @@ use meridian_types::RequestId;
 use meridian_wire::operations::{
     AdminOperation, AlterTableSettingsRequest, AlterUserRequest, CompactRequest,
     ConvertSerialRequest, CreateTokenRequest, CreateUserRequest, DropUserRequest,
-    RevokeTokenRequest,
+    InvalidateCacheRequest, RevokeTokenRequest, WarmCacheRequest,
 };
 
 use super::principal::{Identity, Principal};
@@ -137,6 +137,8 @@ fn describe_operation(call: &AdminCall) -> Option<String> {
         AlterTableSettingsRequest::NAME => decode(call).map(|it: AlterTableSettingsRequest| {
             format!("{} set={:?} reset={:?}", it.table, it.set, it.reset)
         }),
+        InvalidateCacheRequest::NAME => decode(call).map(|it: InvalidateCacheRequest| it.table),
+        WarmCacheRequest::NAME => decode(call).map(|it: WarmCacheRequest| it.table),
         CompactRequest::NAME => decode(call).map(|it: CompactRequest| it.table),
         ConvertSerialRequest::NAME => decode(call).map(|it: ConvertSerialRequest| it.table),
         _ => None,

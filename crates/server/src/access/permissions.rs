@@ -2,9 +2,11 @@
 
 use meridian_auth::{Level, Permission, Resource};
 use meridian_service::{
-    ChangeLayout, LayoutStep, MergeFunctions, Outcome, Program, Request, RequestError, Transaction,
+    AdminCall, ChangeLayout, LayoutStep, MergeFunctions, Outcome, Program, Request, RequestError,
+    Transaction,
 };
 use meridian_types::TableName;
+use meridian_wire::operations::{AdminOperation, InvalidateCacheRequest, WarmCacheRequest};
 
 use super::Principal;
 
@@ -13,6 +15,7 @@ use super::Principal;
 const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("AlterTableSettings", Permission::CLUSTER_ADMIN),
     ("AlterUser", Permission::CLUSTER_ADMIN),
+    ("CacheStats", Permission::Monitor),
     ("Compact", Permission::CLUSTER_ADMIN),
     ("ConvertSerial", Permission::CLUSTER_ADMIN),
     ("CreateToken", Permission::CLUSTER_ADMIN),
@@ -25,11 +28,13 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("GetTableSettings", Permission::Monitor),
     ("ImportRows", Permission::CLUSTER_ADMIN),
     ("ImportUsers", Permission::CLUSTER_ADMIN),
+    ("InvalidateCache", Permission::CLUSTER_ADMIN),
     ("ListNodes", Permission::Monitor),
     ("ListUsers", Permission::CLUSTER_ADMIN),
     ("Ping", Permission::Monitor),
     ("PrepareExport", Permission::CLUSTER_ADMIN),
     ("RevokeToken", Permission::CLUSTER_ADMIN),
+    ("WarmCache", Permission::CLUSTER_ADMIN),
 ];
 
 pub(super) fn declared(operation: &str) -> Option<Permission<'static>> {
@@ -38,6 +43,22 @@ pub(super) fn declared(operation: &str) -> Option<Permission<'static>> {
 
 pub(crate) fn of_operation(operation: &str) -> Permission<'static> {
     declared(operation).unwrap_or(Permission::CLUSTER_ADMIN)
+}
+
+/// The table of an operation that needs a role on that table only, instead of the declared
+/// permission. Applications invalidate and warm keys, so the right to write them suffices.
+pub(crate) fn table_of_operation(call: &AdminCall) -> Option<(Level, TableName)> {
+    let request = call.request.clone();
+    let (table, all) = match call.operation.as_str() {
+        InvalidateCacheRequest::NAME => {
+            InvalidateCacheRequest::decode_request(request).map(|it| (it.table, it.all)).ok()?
+        }
+        WarmCacheRequest::NAME => {
+            WarmCacheRequest::decode_request(request).map(|it| (it.table, it.all)).ok()?
+        }
+        _ => return None,
+    };
+    Some((if all { Level::Admin } else { Level::Write }, table.parse().ok()?))
 }
 
 pub(crate) fn read(table: &TableName) -> Permission<'_> {

@@ -9,6 +9,7 @@ use meridian_crdt::{Delta, DotSet, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, Millis, RowKey, TableId, WriteId};
 
+use super::observer::ChangeSource;
 use super::write::{Applied, refuse_behind_pull};
 use crate::error::StoreError;
 use crate::format::key::StoredKey;
@@ -235,6 +236,7 @@ impl Inner {
         for row in rows.values() {
             let has_context = !row.after.context().is_empty();
             self.note_stored(vnode.id(), &row.place, &row.dots, Some(has_context));
+            self.report_change(&row.place, ChangeSource::Write);
             self.counters.applied.add();
             vnode.watches.invalidate(row.place.table.def.id, row.place.token);
             if vnode.load.wrote(row.value_bytes) {

@@ -7,6 +7,7 @@
 //! - `future_timestamps`: recovery from timestamps that a wrong clock issued.
 //! - `repair`: the entry points that join rows from read repair and pulls.
 //! - `join_batch`: the batch that joins many rows under one vnode lock.
+//! - `observer`: reports of changed rows, for the L2 cache.
 //! - `reserve_dots`: reserving dots for pending writes.
 //! - `held_dots`: reserving dots for writes that Paxos decides.
 //! - `reservation_table`: the reservations that are outstanding.
@@ -16,6 +17,7 @@ mod future_timestamps;
 pub(crate) mod group;
 mod held_dots;
 pub(crate) mod join_batch;
+pub(crate) mod observer;
 pub(crate) mod read;
 mod repair;
 pub(crate) mod reservation_table;

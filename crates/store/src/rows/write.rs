@@ -14,6 +14,7 @@ use meridian_types::{
 };
 use meridian_vfs::at_once;
 
+use super::observer::ChangeSource;
 use crate::error::StoreError;
 use crate::format::records::{self, AHEAD_KEY, MARK_KEY};
 use crate::recovery::orphans::{proven, put_stored};
@@ -307,6 +308,7 @@ impl Inner {
         }
         let commit = self.write_in(vnode, batch, carried)?;
         self.note_stored(vnode.id(), place, &news, has_context);
+        self.report_change(place, ChangeSource::Write);
         vnode.clock_stored(whole_clock);
         vnode.raise(delta.entry.stamp);
         if vnode.load.wrote(value_bytes) {

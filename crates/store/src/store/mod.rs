@@ -98,6 +98,7 @@ pub(crate) struct Inner {
     driver: Mutex<Option<LogDriver>>,
     pub(crate) counters: Counters,
     pub(crate) orders: Orders,
+    pub(crate) row_observer: std::sync::OnceLock<Arc<dyn crate::RowObserver>>,
     top_keys: Mutex<TopKeys>,
 }
 

@@ -241,6 +241,7 @@ impl Start<'_> {
             driver: Mutex::new(None),
             counters: Counters::default(),
             orders: Orders::default(),
+            row_observer: std::sync::OnceLock::new(),
             top_keys: Mutex::default(),
             ack_mark: previous_mark.renew(life.life),
             db,

@@ -17,6 +17,15 @@ type Check = fn(&str) -> Result<(), String>;
 const KNOWN: &[(&str, Check)] = &[
     (TableSettings::BLOB_THRESHOLD, |value| check_size(value, 1 << 10..=64 << 20)),
     (TableSettings::BLOCK_SIZE, |value| check_size(value, 1 << 10..=64 << 10)),
+    (TableSettings::L2, |value| check_word(value, &["redis", "memcached"])),
+    (TableSettings::L2_GENERATION, |value| {
+        value.parse::<u64>().map(drop).map_err(|_invalid| "use a whole number".to_owned())
+    }),
+    (TableSettings::L2_MAX_STALE, check_cache_time),
+    (TableSettings::L2_STRATEGY, |value| {
+        check_word(value, &["read_through", "write_through", "write_behind", "cache_aside"])
+    }),
+    (TableSettings::L2_TTL, check_cache_time),
     (TableSettings::MEMTABLE_SIZE, |value| check_size(value, 1 << 20..=1 << 30)),
 ];
 
@@ -41,6 +50,16 @@ impl TableSettings {
     pub const BLOB_THRESHOLD: &'static str = "blob_threshold";
     /// The uncompressed size of an SSTable block.
     pub const BLOCK_SIZE: &'static str = "block_size";
+    /// The kind of server that holds the table's L2 cache.
+    pub const L2: &'static str = "l2";
+    /// Changed to invalidate all L2 entries of the table.
+    pub const L2_GENERATION: &'static str = "l2_generation";
+    /// The age up to which an L2 entry answers a read at ONE without a replica.
+    pub const L2_MAX_STALE: &'static str = "l2_max_stale";
+    /// What puts entries into the L2 cache.
+    pub const L2_STRATEGY: &'static str = "l2_strategy";
+    /// How long the L2 cache keeps an entry.
+    pub const L2_TTL: &'static str = "l2_ttl";
     /// The size at which the table's memtable is flushed.
     pub const MEMTABLE_SIZE: &'static str = "memtable_size";
 
@@ -111,6 +130,18 @@ fn check_size(text: &str, allowed: RangeInclusive<u64>) -> Result<(), String> {
         format!("{}{unit}", bytes / size)
     };
     Err(format!("use a size from {} to {}", show(*allowed.start()), show(*allowed.end())))
+}
+
+fn check_word(text: &str, allowed: &[&str]) -> Result<(), String> {
+    if allowed.contains(&text) { Ok(()) } else { Err(format!("use one of {}", allowed.join(", "))) }
+}
+
+/// Memcached takes a TTL of more than 30 days for a point in time.
+fn check_cache_time(text: &str) -> Result<(), String> {
+    match crate::duration::parse(text) {
+        Ok(time) if time <= std::time::Duration::from_hours(30 * 24) => Ok(()),
+        _ => Err("use a duration from 1ms to 30d".to_owned()),
+    }
 }
 
 impl Catalog {

@@ -5,6 +5,7 @@
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `repair`, `paxos`, `coordinate`,
 //! `migration` and `api::data`.
 
+mod cache;
 mod diagnose;
 mod functions;
 mod gauges;
@@ -21,6 +22,7 @@ mod users;
 
 use meridian_service::RequestError;
 
+pub(crate) use cache::CacheAdmin;
 pub(crate) use diagnose::Diagnostics;
 pub(crate) use functions::FunctionAdmin;
 pub(crate) use gauges::Gauges;

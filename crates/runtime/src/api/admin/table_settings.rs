@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use meridian_cache::Policy;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_types::catalog::Version;
@@ -60,7 +61,11 @@ impl SettingsAdmin {
         let alter = |catalog: &mut Catalog, version| {
             catalog.alter_table_settings(&name, &set, &reset, version)
         };
-        let changed = alter(&mut Catalog::clone(&self.store.catalog()), Version::default());
+        let mut altered = Catalog::clone(&self.store.catalog());
+        let changed = alter(&mut altered, Version::default());
+        if let Some(def) = altered.table(&name) {
+            Policy::of(def, &altered.table_settings(&name)).map_err(invalid)?;
+        }
         // Also without a change, because this node's catalog may be out of date.
         let define = |catalog: &mut Catalog, version| {
             alter(catalog, version);

@@ -11,6 +11,7 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel, ReadClass};
 use super::resolve::Resolver;
 use super::rows::RowReader;
 use super::serial::{SerialOps, scope_of};
+use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{MaybeSession, ReadCoordinator, SnapshotReads};
 use crate::env::Env;
@@ -38,6 +39,7 @@ pub(crate) struct Reads {
     pub(super) resolver: Arc<Resolver>,
     pub(super) row_reader: Arc<RowReader>,
     pub(super) serial: Arc<SerialOps>,
+    l2: Arc<L2>,
 }
 
 impl Reads {
@@ -53,6 +55,7 @@ impl Reads {
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
         serial: Arc<SerialOps>,
+        l2: Arc<L2>,
     ) -> Self {
         Self {
             env,
@@ -65,6 +68,7 @@ impl Reads {
             resolver,
             row_reader,
             serial,
+            l2,
         }
     }
 
@@ -102,7 +106,12 @@ impl Reads {
             return Box::pin(self.get_value(context, &table, get, session)).await;
         }
         let Get { table: _, key, consistency, with_context } = get;
-        let done = self.get_row(context, &table, &key, consistency, with_context, session).await?;
+        let done = match (&table.l2, shown, session) {
+            (Some(policy), Shown::Merged, None) => {
+                Box::pin(self.l2.read(context, (&table, policy), &key, consistency)).await?
+            }
+            _ => self.get_row(context, &table, &key, consistency, with_context, session).await?,
+        };
         let GetDone { row, reader, .. } = &done;
         // The context covers all siblings, also where one value is shown: a put with it replaces them.
         let context = reader.as_ref().filter(|_| with_context);

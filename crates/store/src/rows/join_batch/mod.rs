@@ -9,6 +9,7 @@ use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, VnodeId};
 use parking_lot::MutexGuard;
 
+use super::observer::ChangeSource;
 use super::write::refuse_behind_pull;
 use crate::collections::cardinality::Tallied;
 use crate::error::StoreError;
@@ -240,6 +241,7 @@ impl<'a> Joining<'a> {
         vnode.raise(self.top);
         for JoinedRow { place, news, has_context, tallied } in rows {
             inner.note_stored(vnode.id(), &place, &news, Some(has_context));
+            inner.report_change(&place, ChangeSource::Repair);
             inner.counters.joined.add();
             inner.tally_after(&place, vnode, tallied)?;
         }

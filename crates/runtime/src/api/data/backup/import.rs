@@ -187,7 +187,7 @@ impl Import<'_> {
             };
             let table = table.clone();
             let put = Put { table, item, condition: None, consistency, with_context: false };
-            match writes.put(&self.left(), put, Forwarded::No, None).await {
+            match writes.put_restored(&self.left(), put).await {
                 Ok(_) => {}
                 Err(RequestError::Siblings { .. }) => refused.push(record.clone()),
                 Err(error) => return Err(error),

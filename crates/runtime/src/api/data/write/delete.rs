@@ -18,6 +18,7 @@ use meridian_store::WriteContext;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Hlc};
 
 use super::Writes;
+use super::cached::{check_level, is_write_behind};
 use crate::api::data::many::KEYS_AT_ONCE;
 use crate::api::data::resolve::ResolvedWrite;
 use crate::api::data::serial::scope_of;
@@ -34,18 +35,29 @@ impl Writes {
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
         if scope_of(delete.consistency).is_some() {
+            check_level(&*self.cluster.table(&delete.table)?, delete.consistency)?;
             let delete = Request::Delete(delete);
             return self.reads.serve_serial(context, delete, forwarded, session).await;
         }
         let Delete { table, key, context: seen, write_id, consistency, report_existed } = delete;
-        // On a typed table every write reports whether the key existed.
-        let reports = report_existed && !self.cluster.table(&table)?.is_typed();
+        let (mut reports, mut seemed_to_exist, mut context) = (false, None, *context);
+        if report_existed {
+            let known = self.cluster.table(&table)?;
+            if is_write_behind(&known) {
+                let budget = Budget::new(&context, self.env.now());
+                seemed_to_exist = Some(Box::pin(self.seems_to_exist(&context, &table, &key)).await);
+                context = budget.left(self.env.now());
+            } else {
+                // On a typed table every write reports whether the key existed.
+                reports = !known.is_typed();
+            }
+        }
         let item = PutItem { key, value: None, expiry: Expiry::Never, context: seen, write_id };
         let condition = reports.then_some(Condition::Present);
         let put = Put { table, item, condition, consistency, with_context: false };
-        match self.put(context, put, forwarded, session).await? {
+        match self.put(&context, put, forwarded, session).await? {
             Outcome::Put(done) => {
-                let existed = done.existed.filter(|_| report_existed);
+                let existed = done.existed.filter(|_| report_existed).or(seemed_to_exist);
                 Ok(Outcome::Put(PutOutcome { applied: true, existed, ..done }))
             }
             other => Ok(other),

@@ -1,5 +1,6 @@
 //! Writes of single keys: puts, deletes, changes of expiry.
 
+mod cached;
 mod conditional;
 mod delete;
 mod evaluate;
@@ -24,6 +25,7 @@ use super::serial::scope_of;
 use super::sibling_caps::SiblingCaps;
 use super::transact::Transactions;
 use super::typed::TypedWrites;
+use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Intents, MaybeSession, WriteCoordinator, read_level};
 use crate::env::Env;
@@ -48,6 +50,7 @@ pub(crate) struct Writes {
     reads: Arc<Reads>,
     typed_writes: Arc<TypedWrites>,
     transactions: Arc<Transactions>,
+    l2: Arc<L2>,
 }
 
 impl Writes {
@@ -66,6 +69,7 @@ impl Writes {
         reads: Arc<Reads>,
         typed_writes: Arc<TypedWrites>,
         transactions: Arc<Transactions>,
+        l2: Arc<L2>,
     ) -> Self {
         Self {
             env,
@@ -81,23 +85,53 @@ impl Writes {
             reads,
             typed_writes,
             transactions,
+            l2,
         }
     }
 
     pub(crate) async fn put(
         self: &Arc<Self>,
         context: &CallContext,
-        mut put: Put,
+        put: Put,
         forwarded: Forwarded,
         session: MaybeSession<'_>,
     ) -> Result<Outcome, RequestError> {
         if scope_of(put.consistency).is_some() {
+            cached::check_level(&*self.cluster.table(&put.table)?, put.consistency)?;
             return self.reads.serve_serial(context, Request::Put(put), forwarded, session).await;
         }
         let table = self.resolver.check_write(&put.table, &put.item)?;
+        if let Some(policy) = &table.l2 {
+            let written = self.put_cached(context, (&table, policy), put, forwarded, session);
+            return Box::pin(written).await;
+        }
+        self.put_to_replicas(context, &table, put, forwarded, session).await
+    }
+
+    /// Writes a restored value at its level, also to a write-behind table.
+    pub(crate) async fn put_restored(
+        self: &Arc<Self>,
+        context: &CallContext,
+        put: Put,
+    ) -> Result<Outcome, RequestError> {
+        let table = self.resolver.check_write(&put.table, &put.item)?;
+        match cached::is_write_behind(&table) && scope_of(put.consistency).is_none() {
+            true => Box::pin(self.put_to_replicas(context, &table, put, Forwarded::No, None)).await,
+            false => self.put(context, put, Forwarded::No, None).await,
+        }
+    }
+
+    async fn put_to_replicas(
+        self: &Arc<Self>,
+        context: &CallContext,
+        table: &Arc<TableRef>,
+        mut put: Put,
+        forwarded: Forwarded,
+        session: MaybeSession<'_>,
+    ) -> Result<Outcome, RequestError> {
         if table.is_typed() {
             let written =
-                Box::pin(self.typed_writes.put_value(context, &table, put, forwarded, session));
+                Box::pin(self.typed_writes.put_value(context, table, put, forwarded, session));
             return written.await.map(Outcome::Put);
         }
         if put.condition.is_some() {
@@ -108,13 +142,13 @@ impl Writes {
             }
         }
         if let Some(session) = session {
-            let written = Box::pin(self.put_in_session(context, &table, put, forwarded, session));
+            let written = Box::pin(self.put_in_session(context, table, put, forwarded, session));
             return written.await.map(Outcome::Put);
         }
-        match self.route_write(&table, &put.item.key, put.consistency, forwarded)? {
-            Route::Here => self.put_here(context, &table, put, None).await.map(Outcome::Put),
-            Route::HandTo(node) => Box::pin(self.forward_put(context, &table, put, node)).await,
-            Route::StoreIntent => self.store_intent(&table, put.item).await.map(Outcome::Put),
+        match self.route_write(table, &put.item.key, put.consistency, forwarded)? {
+            Route::Here => self.put_here(context, table, put, None).await.map(Outcome::Put),
+            Route::HandTo(node) => Box::pin(self.forward_put(context, table, put, node)).await,
+            Route::StoreIntent => self.store_intent(table, put.item).await.map(Outcome::Put),
         }
     }
 

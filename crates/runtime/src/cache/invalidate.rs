@@ -1,0 +1,106 @@
+//! Makes the cache follow every change of this replica's rows, whatever brought it: a client,
+//! replication, a hint or repair.
+//!
+//! Every replica does so for itself. One that applies a write late thereby also corrects an entry
+//! that a reader has filled from it in the meantime.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join;
+use futures::stream::{self, StreamExt};
+use meridian_cache::{Backlog, Change, Changes};
+use meridian_service::CallContext;
+use meridian_store::{ChangeSource, RowObserver};
+use meridian_types::TableId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::L2;
+use crate::cluster::TableRef;
+
+/// The memory of each of the two backlogs.
+const BACKLOG_BYTES: usize = 8 << 20;
+
+const KEYS_AT_ONCE: usize = 64;
+
+const RETRY_EVERY_MS: u64 = 500;
+
+/// The keys whose entries may be out of date.
+pub(super) struct ChangedKeys {
+    fresh: Mutex<Backlog>,
+    /// The keys of unavailable servers wait apart, so that they cannot crowd out the others.
+    failed: Mutex<Backlog>,
+    added: Notify,
+}
+
+impl ChangedKeys {
+    pub(super) fn new() -> Self {
+        let backlog = || Mutex::new(Backlog::new(BACKLOG_BYTES));
+        Self { fresh: backlog(), failed: backlog(), added: Notify::new() }
+    }
+}
+
+impl RowObserver for ChangedKeys {
+    fn row_changed(&self, table: TableId, key: Bytes, source: ChangeSource) {
+        let change = match source {
+            ChangeSource::Write => Change::Write,
+            ChangeSource::Repair => Change::Repair,
+        };
+        self.fresh.lock().add(table, key, change);
+        self.added.notify_one();
+    }
+}
+
+impl L2 {
+    /// The invalidations that wait, and those that were dropped from a full backlog.
+    pub(crate) fn backlog(&self) -> (u64, u64) {
+        let count = |backlog: &Mutex<Backlog>| {
+            let backlog = backlog.lock();
+            (backlog.pending() as u64, backlog.dropped())
+        };
+        let (fresh, failed) = (count(&self.changed.fresh), count(&self.changed.failed));
+        (fresh.0 + failed.0, fresh.1 + failed.1)
+    }
+
+    pub(super) fn remove_later(&self, table: &TableRef, key: &[u8]) {
+        // The copy does not keep the request's buffer alive.
+        self.changed.row_changed(table.def.id, Bytes::copy_from_slice(key), ChangeSource::Repair);
+    }
+
+    /// Works through the changed keys, for the node's lifetime.
+    pub(crate) async fn invalidate(self: Arc<Self>) {
+        let fresh = async {
+            loop {
+                self.changed.added.notified().await;
+                let changes = self.changed.fresh.lock().take();
+                self.follow_all(changes).await;
+            }
+        };
+        let failed = async {
+            loop {
+                self.env.pause(RETRY_EVERY_MS).await;
+                let changes = self.changed.failed.lock().take();
+                self.follow_all(changes).await;
+            }
+        };
+        let ((), ()) = join(fresh, failed).await;
+    }
+
+    async fn follow_all(&self, changes: Changes) {
+        let follow = |((id, key), change): ((TableId, Bytes), Change)| async move {
+            // The entries of a table that was dropped or truncated are never looked up again.
+            let table = self.store.table(id).and_then(|it| self.cluster.known_table(&it.name).ok());
+            let Some(table) = table.filter(|table| table.def.id == id) else { return };
+            let Some(policy) = &table.l2 else { return };
+            let timeout = self.env.options().request_timeout;
+            let context = CallContext { id: self.env.fresh_request_id(), timeout };
+            if self.follow(&context, (&table, policy), &key, change).await.is_err() {
+                self.changed.failed.lock().add(id, key, change);
+            }
+            // A command to a server that is down fails without waiting, so this must yield.
+            tokio::task::coop::consume_budget().await;
+        };
+        stream::iter(changes).for_each_concurrent(KEYS_AT_ONCE, follow).await;
+    }
+}
