@@ -249,7 +249,8 @@ impl Front {
         };
         let audit = permissions::is_admin(permission)
             .then(|| Audit::of_operation(caller, context.id, &call));
-        let result = match caller.check(permission) {
+        let allowed = caller.check(permission);
+        let result = match allowed.and_then(|()| permissions::check_arguments(caller, &call)) {
             Ok(()) => self.service.admin(context, call).instrument(span).await,
             Err(denied) => Err(denied),
         };

@@ -9,7 +9,8 @@ use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
     CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance,
-    NodeList, Operations, RepairAdmin, Schema, SettingsAdmin, Status, UserAdmin, UserReplica,
+    NodeList, Operations, RepairAdmin, Routes, Schema, SettingsAdmin, Status, UserAdmin,
+    UserReplica,
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
@@ -239,9 +240,11 @@ impl Subsystems {
         let settings_admin = build!(SettingsAdmin: env store cluster schema);
         let node_list = build!(NodeList: cluster discovery);
         let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
+        let routes = build!(Routes: env cluster discovery);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
             .with(&node_list, NodeList::list)
+            .with(&routes, Routes::get)
             .with(&user_admin, UserAdmin::create_user)
             .with(&user_admin, UserAdmin::alter_user)
             .with(&user_admin, UserAdmin::drop_user)

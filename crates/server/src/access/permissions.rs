@@ -6,7 +6,10 @@ use meridian_service::{
     Transaction,
 };
 use meridian_types::TableName;
-use meridian_wire::operations::{AdminOperation, InvalidateCacheRequest, WarmCacheRequest};
+use meridian_types::key::check_keyspace_name;
+use meridian_wire::operations::{
+    AdminOperation, GetRoutesRequest, InvalidateCacheRequest, WarmCacheRequest,
+};
 
 use super::Principal;
 
@@ -25,6 +28,7 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("ExportRows", Permission::CLUSTER_ADMIN),
     ("ExportUsers", Permission::CLUSTER_ADMIN),
     ("Flush", Permission::CLUSTER_ADMIN),
+    ("GetRoutes", Permission::Login),
     ("GetTableSettings", Permission::Monitor),
     ("ImportRows", Permission::CLUSTER_ADMIN),
     ("ImportUsers", Permission::CLUSTER_ADMIN),
@@ -59,6 +63,24 @@ pub(crate) fn table_of_operation(call: &AdminCall) -> Option<(Level, TableName)>
         _ => return None,
     };
     Some((if all { Level::Admin } else { Level::Write }, table.parse().ok()?))
+}
+
+/// Checks what an operation's arguments need beyond its declared permission.
+pub(crate) fn check_arguments(caller: &Principal, call: &AdminCall) -> Result<(), RequestError> {
+    if call.operation != GetRoutesRequest::NAME {
+        return Ok(());
+    }
+    match GetRoutesRequest::decode_request(call.request.clone())?.keyspace.as_str() {
+        "" => Ok(()),
+        keyspace => {
+            // The name appears in the error message.
+            check_keyspace_name(keyspace).map_err(|why| RequestError::InvalidArgument {
+                what: "keyspace",
+                why: why.to_string(),
+            })?;
+            caller.check(Permission::Describe(Resource::Keyspace(keyspace)))
+        }
+    }
 }
 
 pub(crate) fn read(table: &TableName) -> Permission<'_> {
