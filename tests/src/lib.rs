@@ -143,7 +143,7 @@ impl Cluster {
         nodes.iter().map(node_of).collect()
     }
 
-    /// A client of one datacenter's nodes.
+    /// A client that uses the first working node of one datacenter.
     ///
     /// # Errors
     /// None of them answers.
@@ -153,7 +153,7 @@ impl Cluster {
         let mut options = ClientOptions::new(doors.map(|node| node.grpc));
         // Nine debug builds share two cores with other tests.
         options.timeout = Duration::from_secs(30);
-        Ok(Client::connect(options).await?)
+        Ok(Client::builder(options).endpoints_only().connect().await?)
     }
 
     /// Waits until every node can reach every other one.

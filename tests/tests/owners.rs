@@ -96,7 +96,7 @@ impl Checker {
 async fn table_by(doors: impl IntoIterator<Item = String>) -> Table {
     let mut options = ClientOptions::new(doors);
     options.timeout = PATIENCE;
-    Client::connect(options).await.unwrap().table("owners.kv").unwrap()
+    Client::builder(options).endpoints_only().connect().await.unwrap().table("owners.kv").unwrap()
 }
 
 fn layout(cluster: &Cluster, arguments: &[&str]) -> Value {

@@ -46,7 +46,9 @@ impl Remote {
         let client = |timeout, attempts| {
             let options =
                 ClientOptions { timeout, attempts, ..ClientOptions::new([&endpoints.grpc]) };
-            let client = Client::without_connection_with(options, &access.security());
+            // The history records which node coordinated each request.
+            let client =
+                Client::builder(options).security(&access.security()).endpoints_only().build();
             client.map_err(|error| SetupError::Request {
                 action: "create a client".to_owned(),
                 node: node.name.clone(),

@@ -1,5 +1,6 @@
 //! One request to one node.
 
+use std::error::Error;
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -17,10 +18,14 @@ use meridian_wire::v1::kv_client::KvClient;
 use meridian_wire::{v1, why};
 use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, ConnectError, Status};
 
 use crate::ClientError;
 use crate::retry::{is_repeatable, writes};
+use crate::routing::Destination;
+
+const UNKNOWN_METHOD: &str = "unknown gRPC method; the address is not a client listener \
+                              (`listen.grpc`), or the node is too old for this request";
 
 /// What a failed call brought.
 pub(crate) enum Failure {
@@ -54,6 +59,11 @@ pub(crate) trait Sendable: Sync {
     /// Whether the call may be repeated after an attempt whose effect is unknown.
     fn is_repeatable(&self) -> bool;
 
+    /// Which nodes may serve the call.
+    fn destination(&self) -> Destination<'_> {
+        Destination::Datacenter
+    }
+
     /// Makes one attempt.
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response>;
 }
@@ -67,6 +77,10 @@ impl Sendable for Request {
 
     fn is_repeatable(&self) -> bool {
         is_repeatable(self)
+    }
+
+    fn destination(&self) -> Destination<'_> {
+        Destination::of(self)
     }
 
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
@@ -89,6 +103,10 @@ impl Sendable for ConditionalCall<'_> {
         false
     }
 
+    fn destination(&self) -> Destination<'_> {
+        Destination::of(&self.0)
+    }
+
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
         Box::pin(envelope.ask(to, self.0.clone(), Some(self.1)))
     }
@@ -109,6 +127,10 @@ impl Sendable for OperationCall {
 
     fn is_repeatable(&self) -> bool {
         self.read_only
+    }
+
+    fn destination(&self) -> Destination<'_> {
+        if self.call.node.is_some() { Destination::Datacenter } else { Destination::Endpoint }
     }
 
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Bytes> {
@@ -342,11 +364,14 @@ pub(crate) fn error_from(failure: Failure, writes: bool, endpoint: &str) -> Clie
         return error.into();
     }
     let why = why(&status);
+    // A channel reconnects by itself, and has not sent the request if that fails.
+    if std::iter::successors(status.source(), |it| (*it).source()).any(|it| it.is::<ConnectError>())
+    {
+        return ClientError::NotReached { why: format!("{endpoint}: {why}") };
+    }
     match status.code() {
         Code::Unimplemented if status.message().is_empty() => {
-            let why = "unknown gRPC method; the address is not a client listener (`listen.grpc`), \
-                       or the node is too old for this request";
-            ClientError::Refused { endpoint, why: why.to_owned() }
+            ClientError::Refused { endpoint, why: UNKNOWN_METHOD.to_owned() }
         }
         // What a node's door, or a gRPC library on the way, says before anybody serves the request.
         Code::Unauthenticated
@@ -357,4 +382,9 @@ pub(crate) fn error_from(failure: Failure, writes: bool, endpoint: &str) -> Clie
         Code::OutOfRange => ClientError::Malformed { endpoint, what: why, effect },
         _ => ClientError::NoAnswer { endpoint, why, effect },
     }
+}
+
+/// Whether the node does not have the RPC that was called.
+pub(crate) fn is_unknown_method(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { why, .. } if why == UNKNOWN_METHOD)
 }

@@ -18,11 +18,10 @@ use tonic::metadata::{Ascii, MetadataValue};
 use uuid::Uuid;
 
 use crate::call::{ConditionalCall, Envelope, OperationCall, Sendable, error_from};
-use crate::endpoints::Endpoints;
 use crate::retry::{Next, after};
-use crate::security::{Security, invalid};
+use crate::routing::{Router, Target, Tried};
 use crate::session::{Kept, Session};
-use crate::{ClientError, ClientOptions, Table};
+use crate::{ClientBuilder, ClientError, ClientOptions, KnownNode, Security, Table};
 
 /// A cluster client. Clones are cheap and share their connections.
 #[derive(Clone)]
@@ -34,7 +33,7 @@ pub struct Client {
 
 struct Inner {
     options: ClientOptions,
-    endpoints: Endpoints,
+    router: Arc<Router>,
     authorization: Option<MetadataValue<Ascii>>,
 }
 
@@ -54,7 +53,22 @@ macro_rules! calls {
 }
 
 impl Client {
-    /// Connects to the first reachable endpoint. Other endpoints are connected on demand.
+    /// Starts building a client with a choice of datacenter, failover or security.
+    pub fn builder(options: ClientOptions) -> ClientBuilder {
+        ClientBuilder::new(options)
+    }
+
+    pub(crate) fn new(
+        options: ClientOptions,
+        router: Router,
+        authorization: Option<MetadataValue<Ascii>>,
+    ) -> Self {
+        let inner = Arc::new(Inner { options, router: Arc::new(router), authorization });
+        Self { inner, session: None }
+    }
+
+    /// Connects to the first reachable endpoint and discovers the other nodes, which are connected
+    /// on demand. See [Routing](crate#routing).
     ///
     /// # Errors
     /// Fails if no endpoint is reachable or an endpoint is malformed.
@@ -70,17 +84,7 @@ impl Client {
         options: ClientOptions,
         security: &Security,
     ) -> Result<Self, ClientError> {
-        let client = Self::without_connection_with(options, security)?;
-        let endpoints = &client.inner.endpoints;
-        let mut reasons = Vec::new();
-        for at in 0..endpoints.len() {
-            match endpoints.channel(at).await {
-                Ok(_) => return Ok(client),
-                Err(ClientError::NotReached { why }) => reasons.push(why),
-                Err(other) => return Err(other),
-            }
-        }
-        Err(ClientError::NotReached { why: reasons.join("; ") })
+        Self::builder(options).security(security).connect().await
     }
 
     /// Creates a client that connects on its first call.
@@ -99,19 +103,27 @@ impl Client {
         options: ClientOptions,
         security: &Security,
     ) -> Result<Self, ClientError> {
-        let endpoints = Endpoints::new(&options, security.connector()?)?;
-        let header = security.or_password(options.password.as_ref()).authorization()?;
-        let authorization: Option<MetadataValue<Ascii>> =
-            header.map(|header| header.parse()).transpose().map_err(|_invalid| {
-                let why = "the password contains characters that are not allowed in an HTTP header";
-                invalid("password", why)
-            })?;
-        let authorization = authorization.map(|mut value| {
-            value.set_sensitive(true);
-            value
-        });
-        let inner = Arc::new(Inner { options, endpoints, authorization });
-        Ok(Self { inner, session: None })
+        Self::builder(options).security(security).build()
+    }
+
+    /// The preferred datacenter, or `None` until discovery has succeeded.
+    #[must_use]
+    pub fn datacenter(&self) -> Option<String> {
+        self.inner.router.datacenter()
+    }
+
+    /// The discovered nodes that advertise a gRPC address, in all datacenters.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<KnownNode> {
+        self.inner.router.nodes()
+    }
+
+    pub(crate) fn options(&self) -> &ClientOptions {
+        &self.inner.options
+    }
+
+    pub(crate) fn router(&self) -> &Router {
+        &self.inner.router
     }
 
     /// Sends a request with retries and failover, as described under [Failures](crate#failures).
@@ -191,7 +203,7 @@ impl Client {
         }
     }
 
-    /// Runs an [admin operation](crate::operations) on whichever node the client reaches. Use
+    /// Runs an [admin operation](crate::operations) on the first endpoint that works. Use
     /// [`Self::admin_on`] for operations that affect a single node.
     ///
     /// ```no_run
@@ -230,21 +242,24 @@ impl Client {
 
     async fn send<R: Sendable>(&self, request: &R) -> Result<R::Response, ClientError> {
         let id = RequestId(Uuid::now_v7());
-        let Inner { options, endpoints, .. } = &*self.inner;
-        let deadline = Instant::now() + options.timeout;
-        let mut at = endpoints.choose(&[], Instant::now());
-        let (mut asked, mut attempts, mut pause) = (Vec::new(), 0, options.pause);
+        let Inner { options, router, .. } = &*self.inner;
+        let (deadline, destination) = (Instant::now() + options.timeout, request.destination());
+        Box::pin(router.prepare(destination, deadline)).await?;
+        let (mut tried, mut attempts, mut pause) = (Tried::default(), 0, options.pause);
+        let mut target = router.choose(destination, &tried).ok_or_else(|| router.no_node())?;
         let mut earlier = None;
         loop {
-            let error = match self.attempt(at, id, request, deadline).await {
+            let error = match self.attempt(&target, id, request, deadline).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
             let next = after(request.is_repeatable(), &error);
+            let mut other = None;
             if next == Next::OtherNode {
-                asked.push(at);
+                tried.note(&target, &error, attempts + 2 == options.attempts);
+                other = router.choose(destination, &tried);
             }
-            let again = next == Next::SameNode || asked.len() >= endpoints.len();
+            let again = other.is_none();
             // A node that cannot be reached costs nothing, as long as there are others.
             attempts += u32::from(again || !matches!(error, ClientError::NotReached { .. }));
             let late = Instant::now() + if again { pause } else { Duration::ZERO } >= deadline;
@@ -253,29 +268,29 @@ impl Client {
             }
             earlier = Some(worst(earlier, error));
             if again {
-                asked.clear();
+                tried = Tried::default();
                 sleep(pause).await;
                 pause *= 2;
             }
             if next == Next::OtherNode {
-                at = endpoints.choose(&asked, Instant::now());
+                target = other.or_else(|| router.choose(destination, &tried)).unwrap_or(target);
             }
         }
     }
 
     async fn attempt<R: Sendable>(
         &self,
-        at: usize,
+        target: &Target,
         id: RequestId,
         request: &R,
         deadline: Instant,
     ) -> Result<R::Response, ClientError> {
-        let Inner { options, endpoints, authorization } = &*self.inner;
+        let Inner { options, router, authorization } = &*self.inner;
+        let address = target.node.address();
         let left = || deadline.saturating_duration_since(Instant::now());
-        let connected = timeout(left(), endpoints.channel(at)).await;
+        let connected = timeout(left(), Box::pin(router.open(target, request.destination()))).await;
         let channel = connected.unwrap_or_else(|_elapsed| {
-            let why = format!("{}: connection timed out", endpoints.name(at));
-            Err(ClientError::NotReached { why })
+            Err(ClientError::NotReached { why: format!("{address}: connection timed out") })
         })?;
         let time: Duration = left();
         let envelope = Envelope {
@@ -288,18 +303,20 @@ impl Client {
         let call = timeout(time, request.send(&envelope, channel)).await;
         let failed = match call {
             Ok(Ok(outcome)) => return Ok(outcome),
-            Ok(Err(failure)) => error_from(failure, request.writes(), endpoints.name(at)),
+            Ok(Err(failure)) => error_from(failure, request.writes(), address),
             Err(_elapsed) => {
                 let status = tonic::Status::deadline_exceeded("the request timed out");
-                error_from(status.into(), request.writes(), endpoints.name(at))
+                error_from(status.into(), request.writes(), address)
             }
         };
         let gone = matches!(
             failed,
-            ClientError::NoAnswer { .. } | ClientError::Request(RequestError::Stopping)
+            ClientError::NoAnswer { .. }
+                | ClientError::NotReached { .. }
+                | ClientError::Request(RequestError::Stopping)
         );
         if gone {
-            endpoints.leave(at, Instant::now());
+            router.failed(target, &failed);
         }
         Err(failed)
     }

@@ -1,10 +1,11 @@
-//! The Rust SDK for Meridian. It connects to any node over gRPC.
+//! The Rust SDK for Meridian. It discovers the nodes and sends each request over gRPC to a replica
+//! of its key.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use meridian_client::{Client, ClientOptions};
 //!
-//! // Endpoints are tried in order, so list the local datacenter first.
+//! // The client prefers the datacenter of the first endpoint.
 //! let client = Client::connect(ClientOptions::new(["127.0.0.1:7400", "127.0.0.1:7410"])).await?;
 //! let cities = client.table("geo.cities")?;
 //! cities.put("zurich", "400000").await?;
@@ -15,8 +16,9 @@
 //!
 //! # Siblings
 //!
-//! A `siblings` table keeps concurrently written values. A read returns all of them with a causal
-//! context, and a put with that context replaces exactly those values:
+//! A `siblings` table keeps concurrently written values. [`Table::update`] passes all of them to a
+//! closure and replaces them with its result. To do the same in two steps, read them with their
+//! causal context and write with that context:
 //!
 //! ```no_run
 //! # async fn example(client: meridian_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -75,35 +77,49 @@
 //!
 //! Pass a [`Security`] to [`Client::connect_with`].
 //!
+//! # Routing
+//!
+//! The client sends a request to the leading replica of its key in the preferred datacenter, and
+//! otherwise to another node there. It uses another datacenter only if an endpoint is in it, or if
+//! [`ClientBuilder::failover`] allows it. It falls back to the endpoints if the advertised addresses
+//! are unreachable or the cluster is too old for discovery.
+//!
+//! Calls about a node itself always go to an endpoint: [`Client::admin`], [`Client::cluster`],
+//! [`Client::diagnose`], [`Client::hot`] and [`Client::accept_loss`].
+//!
 //! # Failures
 //!
-//! The client fails over to another endpoint when a node does not respond, and retries transient
+//! The client fails over to another node when a node does not respond, and retries transient
 //! errors within [`ClientOptions::attempts`] and [`ClientOptions::timeout`]. It retries a write
 //! only if that cannot apply it twice; all attempts carry the same write id.
 //! [`ClientError::effect`] tells whether a failed call may have changed data.
-//!
-//! The client is not token-aware: the node that receives a request routes it to the replicas.
 #![deny(missing_docs)]
 
+mod builder;
 mod call;
 mod client;
 mod dial;
-mod endpoints;
 mod error;
 mod key;
+mod node;
 mod options;
 mod retry;
+mod routing;
 mod security;
 mod session;
 mod table;
+mod update;
 
+pub use builder::ClientBuilder;
 pub use client::Client;
 pub use error::ClientError;
 pub use key::Key;
 pub use options::{ClientOptions, Password};
+pub use routing::KnownNode;
 pub use security::Security;
 pub use session::Session;
 pub use table::{Pages, Resolved, Scanning, Table};
+pub use update::Update;
 
 pub use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span};
 pub use meridian_service::{

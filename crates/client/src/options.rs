@@ -12,7 +12,7 @@ use meridian_types::ConsistencyLevel;
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// gRPC endpoints as `host:port`, in order of preference. List the local datacenter first. The
-    /// client uses one endpoint at a time.
+    /// client discovers the other nodes through them; see [Routing](crate#routing).
     pub endpoints: Vec<String>,
     /// The time limit for a call, including retries. It is sent with the request so that nodes can
     /// drop expired work. Default 5 s.

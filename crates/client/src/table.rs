@@ -38,6 +38,10 @@ impl Table {
         Self { client, name, consistency }
     }
 
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Sets the consistency level of this handle.
     #[must_use]
     pub fn at(mut self, consistency: ConsistencyLevel) -> Self {
@@ -144,7 +148,7 @@ impl Table {
         self.client.put(self.put_of(item)).await
     }
 
-    fn put_of(&self, item: PutItem) -> Put {
+    pub(crate) fn put_of(&self, item: PutItem) -> Put {
         let (table, consistency) = (self.name.clone(), self.consistency);
         Put { table, item, condition: None, consistency, with_context: false }
     }

@@ -183,7 +183,7 @@ fn redis(node: &Node, table: &str, key: &str, level: &str, command: &str) -> Res
 async fn connect(node: &Node) -> Result<Client> {
     let mut options = ClientOptions::new([node.grpc.clone()]);
     options.timeout = PATIENCE;
-    Ok(Client::connect(options).await?)
+    Ok(Client::builder(options).endpoints_only().connect().await?)
 }
 
 async fn change(

@@ -14,7 +14,7 @@ async fn two_of_three_nodes_are_lost_and_two_new_ones_take_their_places() -> Res
     let nodes = cluster.nodes()?;
     let mut options = ClientOptions::new([nodes[0].grpc.clone()]);
     options.timeout = PATIENCE;
-    let table = Client::connect(options).await?.table("shop.kv")?;
+    let table = Client::builder(options).endpoints_only().connect().await?.table("shop.kv")?;
     for key in 0..KEYS {
         let everywhere = table.clone().at(ConsistencyLevel::All);
         everywhere.put(format!("key {key}"), format!("value {key}")).await?;

@@ -27,6 +27,7 @@ mod redis;
 mod release_data;
 mod release_surface;
 mod running;
+mod sdk;
 mod serial;
 mod serial_conversion;
 mod sessions;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 pub(crate) async fn connect(node: &Node) -> Result<Client> {
     let mut options = ClientOptions::new([node.grpc.clone()]);
     options.timeout = PATIENCE;
-    Ok(Client::connect(options).await?)
+    Ok(Client::builder(options).endpoints_only().connect().await?)
 }
 
 fn post(node: &Node, path: &str, headers: &str, body: &str) -> Result<(u16, Value)> {

@@ -67,7 +67,7 @@ async fn impatient(cluster: &Cluster, datacenter: &str, timeout: Duration) -> Re
     let mut options = ClientOptions::new(nodes.take(1).map(|node| node.grpc));
     options.attempts = 1;
     options.timeout = timeout;
-    Ok(Client::connect(options).await?)
+    Ok(Client::builder(options).endpoints_only().connect().await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,7 +23,7 @@ fn run(dir: &Path, line: &str) -> (i32, String) {
 }
 
 #[track_caller]
-fn expect(dir: &Path, line: &str, code: i32, text: &str) {
+pub(crate) fn expect(dir: &Path, line: &str, code: i32, text: &str) {
     let result = run(dir, line);
     assert!(result.0 == code && result.1.contains(text), "{line}: {result:?}");
 }
@@ -34,11 +34,11 @@ async fn prints(dir: &Path, line: &str, text: &str) -> Result<()> {
 }
 
 /// `meridian dev`, whose nodes stop when it is killed.
-struct Dev(Child);
+pub(crate) struct Dev(Child);
 
 impl Dev {
     /// Returns it with the RESP, REST and gRPC addresses of the first node.
-    async fn start(dir: &Path, flags: &str) -> Result<(Self, [String; 3])> {
+    pub(crate) async fn start(dir: &Path, flags: &str) -> Result<(Self, [String; 3])> {
         let log = File::create(dir.join("dev.log"))?;
         let mut command = Command::new(binary()?);
         command
@@ -169,7 +169,8 @@ async fn migrate(servers: &mut Servers) -> Result<()> {
             servers.start(&binary()?).await?;
             // Written over TLS on this node, and read in plaintext on the next.
             let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::new([&node.grpc]) };
-            let table = Client::connect_with(options, &tls).await?.table("redis.db0")?;
+            let client = Client::builder(options).security(&tls).endpoints_only();
+            let table = client.connect().await?.table("redis.db0")?;
             let key = format!("{mode}-{name}");
             table.at(ConsistencyLevel::All).put(key.clone(), "value").await?;
             ensure!(resp(&nodes[(index + 1) % 3].resp, &["GET", &key])?.contains("value"));

@@ -44,7 +44,7 @@ impl Drop for Upgraded {
 async fn by(nodes: &[&Node]) -> Result<Table> {
     let mut options = ClientOptions::new(nodes.iter().map(|node| node.grpc.clone()));
     options.timeout = PATIENCE;
-    Ok(Client::connect(options).await?.table("upgrade.kv")?.at(Quorum))
+    Ok(Client::builder(options).endpoints_only().connect().await?.table("upgrade.kv")?.at(Quorum))
 }
 
 /// Writes what names a stage, and reads what all stages so far have written through somebody else.

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::fake::{Answer, Node, client, nobody, options};
 
-fn done() -> Answer {
+pub(crate) fn done() -> Answer {
     Outcome::Put(PutOutcome { applied: true, ..PutOutcome::default() }).into()
 }
 
@@ -19,7 +19,7 @@ fn got() -> Answer {
     Outcome::Got(GetOutcome::default()).into()
 }
 
-fn timeout(write: bool) -> RequestError {
+pub(crate) fn timeout(write: bool) -> RequestError {
     RequestError::Timeout { level: ConsistencyLevel::Quorum, acks: Vec::new(), write }
 }
 

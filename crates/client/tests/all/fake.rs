@@ -8,12 +8,15 @@ use meridian_types::Millis;
 use meridian_wire::client::{Defaults, IntoRequest, Malformed, SESSION, status_of};
 use meridian_wire::v1;
 use meridian_wire::v1::admin_server::{Admin, AdminServer};
+use meridian_wire::v1::conditional_server::ConditionalServer;
 use meridian_wire::v1::kv_server::{Kv, KvServer};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Runtime;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 use tonic::{Response, Status};
+
+use crate::fake_services::Routes;
 
 /// What a node does with a request.
 pub(crate) enum Answer {
@@ -44,6 +47,7 @@ pub(crate) type Asked = (Request, MetadataMap);
 pub(crate) struct Node {
     pub(crate) addr: SocketAddr,
     asked: Arc<Mutex<Vec<Asked>>>,
+    pub(crate) routes: Routes,
     /// A runtime of its own, because the server's connections outlive its task.
     runtime: Option<Runtime>,
 }
@@ -54,6 +58,8 @@ impl Node {
         let addr = listener.local_addr().unwrap();
         let desk = Desk { script: Arc::new(Mutex::new(Box::new(script))), asked: Arc::default() };
         let asked = Arc::clone(&desk.asked);
+        let routes = Routes::default();
+        let served_routes = routes.clone();
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
         let listener = listener.into_std().unwrap();
@@ -61,12 +67,14 @@ impl Node {
             let listener = TcpListener::from_std(listener).unwrap();
             tonic::transport::Server::builder()
                 .add_service(KvServer::new(desk.clone()))
+                .add_service(ConditionalServer::new(desk.clone()))
+                .add_service(served_routes)
                 .add_service(AdminServer::new(desk))
                 .serve_with_incoming(TcpListenerStream::new(listener))
                 .await
                 .unwrap();
         });
-        Self { addr, asked, runtime: Some(runtime) }
+        Self { addr, asked, routes, runtime: Some(runtime) }
     }
 
     /// Answers one after the other.
@@ -109,16 +117,16 @@ pub(crate) async fn client(nodes: &[&Node]) -> Client {
 }
 
 #[derive(Clone)]
-struct Desk {
+pub(crate) struct Desk {
     script: Arc<Mutex<Script>>,
     asked: Arc<Mutex<Vec<Asked>>>,
 }
 
-const DEFAULTS: Defaults =
+pub(crate) const DEFAULTS: Defaults =
     Defaults { consistency: ConsistencyLevel::One, page_rows: 10, now: Millis(1_000) };
 
 impl Desk {
-    async fn answer<A: TryFrom<Outcome, Error = Malformed>>(
+    pub(crate) async fn answer<A: TryFrom<Outcome, Error = Malformed>>(
         &self,
         metadata: MetadataMap,
         request: Result<Request, RequestError>,

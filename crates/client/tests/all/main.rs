@@ -2,5 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod calls;
+mod discovery;
 mod failures;
 mod fake;
+mod fake_services;
+mod update;

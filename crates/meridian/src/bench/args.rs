@@ -26,6 +26,17 @@ impl Door {
     }
 }
 
+/// How gRPC requests choose their node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Routing {
+    /// All clients share one SDK client, which uses the first address that works.
+    First,
+    /// The clients take the addresses in turn, and share one connection to each.
+    Spread,
+    /// All clients share one SDK client, which sends each request to a replica of its key.
+    Token,
+}
+
 /// Key distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Distribution {
@@ -47,6 +58,9 @@ pub(crate) struct BenchArgs {
     /// Number of connections, spread over the addresses.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) clients: u32,
+    /// Share connections as an application does (gRPC only). Default: one connection per client.
+    #[arg(long, value_enum)]
+    pub(super) routing: Option<Routing>,
     /// Pipeline depth per connection (RESP only).
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     pub(super) pipeline: u32,
@@ -105,6 +119,9 @@ impl BenchArgs {
             return refuse(
                 "--pipeline requires --protocol resp; for REST or gRPC, raise --clients",
             );
+        }
+        if self.routing.is_some() && self.door != Door::Grpc {
+            return refuse("--routing requires --protocol grpc");
         }
         if !(self.theta > 0.0 && self.theta < 1.0) {
             return refuse("--theta must be above 0 and below 1");

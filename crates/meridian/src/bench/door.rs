@@ -10,6 +10,7 @@ use tokio::net::{TcpStream, lookup_host};
 use super::args::{BenchArgs, Door};
 use super::keys::Op;
 use super::{grpc, resp, rest};
+use crate::cli::connect::Session;
 use crate::cli::credentials::Credentials;
 use crate::cli::output::Failure;
 use crate::dev::running_nodes;
@@ -18,10 +19,12 @@ use crate::dev::running_nodes;
 pub(super) type Result = std::result::Result<(), String>;
 
 /// Where to connect, and with what.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Connector {
     door: Door,
     targets: Vec<Target>,
+    /// The SDK clients that `--routing` shares.
+    shared: Vec<Session>,
     value: Bytes,
 }
 
@@ -57,7 +60,8 @@ impl Connector {
             targets.push(Target { address, resolved, credentials: credentials.clone() });
         }
         let value = Bytes::from(vec![b'x'; args.value_bytes]);
-        Ok(Self { door: args.door, targets, value })
+        let shared = grpc::shared_sessions(&targets, args).await?;
+        Ok(Self { door: args.door, targets, shared, value })
     }
 
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
@@ -85,6 +89,9 @@ impl Connector {
         let count = self.targets.len().max(1);
         let at = self.targets.get(number as usize % count).context("no address to connect to")?;
         let value = self.value.clone();
+        if let Some(session) = self.shared.get(number as usize % self.shared.len().max(1)) {
+            return Ok(Connection::Grpc(grpc::Connection::new(session.clone(), args, value)?));
+        }
         Ok(match self.door {
             Door::Resp => Connection::Resp(resp::Connection::open(at, args, value).await?),
             Door::Rest => Connection::Rest(rest::Connection::open(at, args, value).await?),

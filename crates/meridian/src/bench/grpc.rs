@@ -1,10 +1,11 @@
 //! A connection through the Rust client to the gRPC door.
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use meridian_service::{Expiry, Get, Outcome, Put, PutItem, Request};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableName, TableOptions};
 
-use super::args::BenchArgs;
+use super::args::{BenchArgs, Routing};
 use super::door::{Result as OpResult, Target};
 use super::keys::{Op, name};
 use crate::cli::connect::Session;
@@ -39,9 +40,27 @@ async fn session(at: &Target, args: &BenchArgs) -> Result<Session, Failure> {
     args.connect.open_at(vec![at.address.clone()], at.credentials.clone()).await
 }
 
+/// The SDK clients that all load generators share; none without `--routing`.
+pub(super) async fn shared_sessions(
+    targets: &[Target],
+    args: &BenchArgs,
+) -> Result<Vec<Session>, Failure> {
+    let Some(routing) = args.routing else { return Ok(Vec::new()) };
+    let addresses = targets.iter().map(|at| at.address.clone()).collect();
+    let (connect, credentials) = (&args.connect, args.connect.credentials()?);
+    Ok(match routing {
+        Routing::First => vec![connect.open_at(addresses, credentials).await?],
+        Routing::Spread => try_join_all(targets.iter().map(|at| session(at, args))).await?,
+        Routing::Token => vec![connect.open_with(addresses, credentials, |default| default).await?],
+    })
+}
+
 impl Connection {
     pub(super) async fn open(at: &Target, args: &BenchArgs, value: Bytes) -> Result<Self, Failure> {
-        let session = session(at, args).await?;
+        Self::new(session(at, args).await?, args, value)
+    }
+
+    pub(super) fn new(session: Session, args: &BenchArgs, value: Bytes) -> Result<Self, Failure> {
         Ok(Self { session, table: table_of(args)?, level: args.level(), value })
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use meridian_client::operations::AdminOperation;
-use meridian_client::{Client, ClientError, ClientOptions};
+use meridian_client::{Client, ClientBuilder, ClientError, ClientOptions};
 use meridian_service::{Effect, Outcome, Precondition, Put, PutOutcome, Request, RequestError};
 use meridian_types::ConsistencyLevel;
 use meridian_types::duration::ParseDurationError;
@@ -116,9 +116,21 @@ impl ConnectArgs {
         addresses: Vec<String>,
         credentials: Credentials,
     ) -> Result<Session, Failure> {
+        // A command must reach the node that --address names.
+        self.open_with(addresses, credentials, ClientBuilder::endpoints_only).await
+    }
+
+    /// As [`Self::open_at`], with the routing that `routing` selects.
+    pub(crate) async fn open_with(
+        &self,
+        addresses: Vec<String>,
+        credentials: Credentials,
+        routing: fn(ClientBuilder) -> ClientBuilder,
+    ) -> Result<Session, Failure> {
         let options =
             ClientOptions { timeout: self.timeout, ..ClientOptions::new(addresses.clone()) };
-        let client = Client::connect_with(options, &credentials.security()).await;
+        let builder = Client::builder(options).security(&credentials.security());
+        let client = routing(builder).connect().await;
         let client = client.map_err(|error| failure(error, &addresses));
         let client = explain(client, &addresses, &credentials).await?;
         Ok(Session { client, addresses, credentials, kept: None })

@@ -16,7 +16,7 @@ use crate::release_data::unpack;
 async fn connect(node: &Node) -> Result<Client> {
     let mut options = ClientOptions::new([node.grpc.clone()]);
     options.timeout = PATIENCE;
-    Ok(Client::connect(options).await?)
+    Ok(Client::builder(options).endpoints_only().connect().await?)
 }
 
 fn administer(node: &Node, words: &str) -> Result<()> {

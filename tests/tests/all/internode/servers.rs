@@ -131,7 +131,7 @@ impl Server {
 
     async fn client(&self) -> Result<Client> {
         let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::new([&self.grpc]) };
-        Ok(Client::connect(options).await?)
+        Ok(Client::builder(options).endpoints_only().connect().await?)
     }
 
     pub(super) async fn table(&self, level: ConsistencyLevel) -> Result<Table> {

@@ -20,7 +20,7 @@ impl Testbed {
     pub(super) fn client(&self, node: &Node) -> Result<Client> {
         let defaults = ClientOptions::new([local(node.ports.grpc).to_string()]);
         let password = self.password.clone().map(Into::into);
-        Ok(Client::without_connection(ClientOptions { password, ..defaults })?)
+        Ok(Client::builder(ClientOptions { password, ..defaults }).endpoints_only().build()?)
     }
 
     /// Adds a new or decommissioned node.

@@ -1,0 +1,146 @@
+//! The connection to one address, and whether it works.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use meridian_tls::Connector;
+use meridian_wire::causes;
+use tokio::time::Instant;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::dial::TlsDialer;
+use crate::{ClientError, ClientOptions};
+
+/// Bytes that may be on their way to the client: answers with large values come in one go.
+const WINDOW_BYTES: u32 = 4 << 20;
+
+/// Time between keep-alives on a connection that carries something.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// A given endpoint or an advertised address.
+pub(crate) struct Node {
+    address: String,
+    endpoint: Endpoint,
+    tls: Option<Connector>,
+    avoid: Duration,
+    state: Mutex<State>,
+    /// Held while a call asks the node for its identity, so that concurrent calls share the answer.
+    pub(crate) identifying: tokio::sync::Mutex<()>,
+}
+
+/// What the process at the other end of a connection says about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
+    pub(crate) cluster_id: String,
+    pub(crate) name: String,
+    pub(crate) datacenter: String,
+}
+
+#[derive(Default)]
+struct State {
+    channel: Option<Channel>,
+    identity: Option<Identity>,
+    /// Why the last connection failed, until another one succeeds.
+    failure: Option<String>,
+    avoided_until: Option<Instant>,
+    /// Until when no further background connection starts.
+    claimed_until: Option<Instant>,
+}
+
+impl Node {
+    pub(crate) fn new(
+        address: &str,
+        options: &ClientOptions,
+        tls: Option<&Connector>,
+    ) -> Result<Self, ClientError> {
+        let bad = |why: String| ClientError::Endpoint { endpoint: address.to_owned(), why };
+        if address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()).is_none() {
+            return Err(bad("the port must be from 1 to 65535".to_owned()));
+        }
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
+            .map_err(|why| bad(why.to_string()))?
+            .connect_timeout(options.connect_timeout)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE)
+            .tcp_nodelay(true);
+        let (address, tls) = (address.to_owned(), tls.cloned());
+        let (state, identifying) = Default::default();
+        Ok(Self { address, endpoint, tls, avoid: options.avoid, state, identifying })
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// The open connection, or a new one.
+    pub(crate) async fn channel(&self) -> Result<Channel, ClientError> {
+        if let Some(channel) = self.state().channel.clone() {
+            return Ok(channel);
+        }
+        let connected = match self.tls.clone() {
+            Some(connector) => {
+                let dialer = TlsDialer { address: self.address.clone(), connector };
+                self.endpoint.connect_with_connector(dialer).await
+            }
+            None => self.endpoint.connect().await,
+        };
+        let channel = connected.map_err(|why| self.unreachable(causes(&why)))?;
+        let mut state = self.state();
+        (state.channel, state.avoided_until) = (Some(channel.clone()), None);
+        Ok(channel)
+    }
+
+    /// Drops the connection and avoids the address for a while.
+    pub(crate) fn fail(&self, why: impl ToString) {
+        let (failure, avoided_until) = (Some(why.to_string()), Some(Instant::now() + self.avoid));
+        *self.state() = State { failure, avoided_until, ..State::default() };
+    }
+
+    /// As [`Self::fail`], and returns the error of a request that was therefore not sent.
+    pub(crate) fn unreachable(&self, why: impl ToString) -> ClientError {
+        let why = why.to_string();
+        self.fail(&why);
+        ClientError::NotReached { why: format!("{}: {why}", self.address) }
+    }
+
+    pub(crate) fn is_avoided(&self, now: Instant) -> bool {
+        self.state().avoided_until.is_some_and(|until| now < until)
+    }
+
+    /// Returns true at most once per avoidance period, to the caller that should connect.
+    pub(crate) fn claim_connect(&self, now: Instant) -> bool {
+        let mut state = self.state();
+        let is_due = state.avoided_until.max(state.claimed_until).is_none_or(|until| now >= until);
+        if is_due {
+            state.claimed_until = Some(now + self.avoid);
+        }
+        is_due
+    }
+
+    /// The cause of a failure at or after `start`.
+    pub(crate) fn failure_since(&self, start: Instant) -> Option<String> {
+        let state = self.state();
+        state.failure.clone().filter(|_| state.avoided_until >= Some(start + self.avoid))
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.state().failure.clone()
+    }
+
+    /// Applies `read` to the identity, if the current connection has reported one.
+    pub(crate) fn with_identity<T>(&self, read: impl FnOnce(&Identity) -> T) -> Option<T> {
+        self.state().identity.as_ref().map(read)
+    }
+
+    pub(crate) fn identified(&self, identity: Identity) {
+        let mut state = self.state();
+        (state.identity, state.failure, state.avoided_until) = (Some(identity), None, None);
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,130 @@
+//! Fetches the members and the rings with `GetRoutes`.
+
+use std::sync::Arc;
+
+use meridian_types::RequestId;
+use meridian_wire::operations::{AdminOperation, GetRoutesRequest, GetRoutesResponse};
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
+
+use super::ring::Rings;
+use super::view::{Target, View};
+use super::{Router, State};
+use crate::ClientError;
+use crate::call::{Envelope, OperationCall, Sendable, error_from, is_unknown_method};
+use crate::node::{Identity, Node};
+use crate::retry::{Next, after};
+
+impl Router {
+    /// Asks one node after another until one returns the routes.
+    pub(super) async fn refresh(&self, keyspace: &str) -> Result<(), ClientError> {
+        let known = self.state().keyspaces.get(keyspace).map(|it| it.rings.version.clone());
+        let request = GetRoutesRequest {
+            keyspace: keyspace.to_owned(),
+            known_version: known.unwrap_or_default(),
+        };
+        let (view, mut reasons) = (self.view(), Vec::new());
+        for target in self.sources(&view) {
+            match self.ask(&target.node, &request).await {
+                Ok(routes) if target.expected.is_none() || routes.cluster_id == view.cluster_id => {
+                    self.apply(&request, routes);
+                    return Ok(());
+                }
+                Ok(_) => target.node.fail("the address leads to another cluster"),
+                // Asking the next endpoint could make its datacenter the preferred one.
+                Err(error) if is_unknown_method(&error) && view.local.is_none() => {
+                    self.state().is_unsupported = true;
+                    return Ok(());
+                }
+                Err(error) if after(true, &error) == Next::GiveUp && !is_unknown_method(&error) => {
+                    return Err(error);
+                }
+                Err(ClientError::NotReached { why }) => reasons.push(why),
+                Err(error) => reasons.push(error.to_string()),
+            }
+        }
+        self.state().failed_at = Some(Instant::now());
+        Err(ClientError::NotReached { why: reasons.join("; ") })
+    }
+
+    /// The nodes to ask, in order. A named datacenter knows best which of its nodes are up.
+    /// Otherwise the endpoints come first, because the first one defines the preferred datacenter.
+    fn sources<'a>(&self, view: &'a View) -> Vec<&'a Arc<Target>> {
+        let (now, named) = (Instant::now(), &self.policy.datacenter);
+        let advertised = view.members.values().filter(|it| it.expected.is_some());
+        let mut sources: Vec<_> = view.given.iter().chain(advertised).collect();
+        sources.sort_by_cached_key(|it| {
+            let is_remote = it.datacenter != view.local;
+            (!it.is_ready(now), is_remote && (named.is_some() || it.expected.is_some()))
+        });
+        sources
+    }
+
+    fn apply(&self, request: &GetRoutesRequest, routes: GetRoutesResponse) {
+        let new_node = |address: &str| Node::new(address, &self.options, self.tls.as_ref()).ok();
+        let State { view, is_unsupported, keyspaces, .. } = &mut *self.state();
+        let is_replaced = view.local.is_some() && view.cluster_id != routes.cluster_id;
+        (*view, *is_unsupported) = (Arc::new(view.updated(&routes, &self.policy, new_node)), false);
+        if is_replaced {
+            keyspaces.clear();
+        } else if routes.version != request.known_version
+            && let Some(keyspace) = keyspaces.get_mut(&request.keyspace)
+        {
+            keyspace.rings = Arc::new(Rings::new(routes));
+        }
+    }
+
+    /// Asks a node who it is.
+    pub(super) async fn identify(&self, node: &Node) -> Result<Identity, ClientError> {
+        let start = Instant::now();
+        let _turn = node.identifying.lock().await;
+        if let Some(identity) = node.with_identity(Identity::clone) {
+            return Ok(identity);
+        }
+        if let Some(why) = node.failure_since(start) {
+            return Err(ClientError::NotReached { why: format!("{}: {why}", node.address()) });
+        }
+        match self.ask(node, &GetRoutesRequest::default()).await {
+            Ok(routes) => Ok(identity_of(&routes)),
+            Err(error @ ClientError::NotReached { .. }) => Err(error),
+            Err(error) => Err(node.unreachable(error)),
+        }
+    }
+
+    async fn ask(
+        &self,
+        node: &Node,
+        request: &GetRoutesRequest,
+    ) -> Result<GetRoutesResponse, ClientError> {
+        let channel = node.channel().await?;
+        let envelope = Envelope {
+            id: RequestId(Uuid::now_v7()),
+            // A hung node must leave time for the next.
+            timeout: self.options.timeout / 3,
+            authorization: self.authorization.as_ref(),
+            answer_bytes: self.options.answer_bytes,
+            session: None,
+        };
+        let call = OperationCall { call: request.to_call(None), read_only: true };
+        let Ok(result) = timeout(envelope.timeout, call.send(&envelope, channel)).await else {
+            return Err(node.unreachable("node discovery timed out"));
+        };
+        let routes = result.and_then(|bytes| Ok(GetRoutesRequest::decode_response(bytes)?));
+        match routes.map_err(|failure| error_from(failure, false, node.address())) {
+            Ok(routes) => {
+                node.identified(identity_of(&routes));
+                Ok(routes)
+            }
+            Err(error @ (ClientError::NoAnswer { .. } | ClientError::NotReached { .. })) => {
+                node.fail(&error);
+                Err(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn identity_of(routes: &GetRoutesResponse) -> Identity {
+    let GetRoutesResponse { cluster_id, node, datacenter, .. } = routes;
+    Identity { cluster_id: cluster_id.clone(), name: node.clone(), datacenter: datacenter.clone() }
+}

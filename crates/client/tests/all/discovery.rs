@@ -1,0 +1,115 @@
+//! Advertised addresses that a client must not use, and endpoints in other datacenters.
+
+use std::net::SocketAddr;
+
+use meridian_client::operations::{GetRoutesResponse, RouteNode, RouteRing};
+use meridian_client::{Client, ClientError, Effect, Expiry, Outcome, TouchOutcome};
+
+use crate::failures::done;
+use crate::fake::{Node, nobody, options};
+
+/// The answer of the member `name`. The last member stores every key.
+fn routes(cluster_id: &str, name: &str, members: &[(&str, SocketAddr)]) -> GetRoutesResponse {
+    let member = |(name, address): &(&str, SocketAddr)| RouteNode {
+        name: (*name).to_owned(),
+        datacenter: name[..2].to_owned(),
+        grpc: address.to_string(),
+        up: true,
+    };
+    let nodes: Vec<_> = members.iter().map(member).collect();
+    let RouteNode { name: owner, datacenter, .. } = nodes.last().unwrap().clone();
+    GetRoutesResponse {
+        cluster_id: cluster_id.to_owned(),
+        node: name.to_owned(),
+        datacenter: name[..2].to_owned(),
+        nodes,
+        partitioner: "slot-murmur3".to_owned(),
+        version: "1".to_owned(),
+        rings: vec![RouteRing { datacenter, nodes: vec![owner], width: 1, replicas: vec![1] }],
+    }
+}
+
+async fn put(client: &Client) -> Result<(), ClientError> {
+    client.table("geo.cities")?.put("k", "v").await.map(drop)
+}
+
+/// Writes until the client has given up on `us-2`, and returns its reason.
+async fn write_until_refused(client: &Client) -> String {
+    for _ in 0..10_000 {
+        put(client).await.unwrap();
+        if let Some(why) = client.nodes().into_iter().find_map(|node| node.failure) {
+            put(client).await.unwrap();
+            return why;
+        }
+    }
+    panic!("the client never tried the advertised address");
+}
+
+#[tokio::test]
+async fn an_unreachable_advertised_address_leaves_the_endpoint_in_use() {
+    let (endpoint, hidden, gone) = (Node::start(|_| done()).await, nobody(), nobody());
+    endpoint.routes.set(routes("a", "us-1", &[("us-1", hidden.addr), ("us-2", gone.addr)]));
+    let client = Client::builder(options([&endpoint.addr])).datacenter("us").connect().await;
+    assert!(write_until_refused(&client.unwrap()).await.contains("refused"));
+}
+
+#[tokio::test]
+async fn an_advertised_address_that_leads_elsewhere_gets_no_request() {
+    for (cluster_id, name, why) in [("b", "us-2", "another cluster"), ("a", "us-3", "to us-3")] {
+        let (endpoint, stranger) = (Node::start(|_| done()).await, Node::start(|_| done()).await);
+        let members = [("us-1", endpoint.addr), ("us-2", stranger.addr)];
+        endpoint.routes.set(routes("a", "us-1", &members));
+        stranger.routes.set(routes(cluster_id, name, &members));
+        let client = Client::connect(options([&endpoint.addr])).await.unwrap();
+        assert!(write_until_refused(&client).await.contains(why));
+        assert!(stranger.asked().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn an_endpoint_under_another_address_is_still_known_to_be_remote() {
+    let (us, eu) = (Node::start(|_| done()).await, Node::start(|_| done()).await);
+    let (hidden_us, hidden_eu) = (nobody(), nobody());
+    let members = [("us-1", hidden_us.addr), ("eu-1", hidden_eu.addr)];
+    us.routes.set(routes("a", "us-1", &members));
+    eu.routes.set(routes("a", "eu-1", &members));
+    let builder = Client::builder(options([&us.addr, &eu.addr])).datacenter("us");
+    let (strict, flexible) = (builder.clone().build().unwrap(), builder.failover(["eu"]));
+    let flexible = flexible.connect().await.unwrap();
+    put(&strict).await.unwrap();
+    drop(us);
+    // The node does not stop at once.
+    while put(&strict).await.is_ok() {}
+    assert!(put(&strict).await.is_err() && eu.asked().is_empty());
+    put(&flexible).await.unwrap();
+    assert_eq!(eu.asked().len(), 1);
+}
+
+#[tokio::test]
+async fn a_datacenter_must_exist_unless_the_cluster_is_too_old_to_tell() {
+    let node = Node::start(|_| done()).await;
+    let builder = Client::builder(options([&node.addr])).datacenter("eu");
+    let old = builder.clone().connect().await.unwrap();
+    put(&old).await.unwrap();
+    assert_eq!((old.datacenter(), old.nodes()), (None, Vec::new()));
+
+    node.routes.set(routes("a", "us-1", &[("us-1", node.addr)]));
+    let at_connect = builder.clone().connect().await.err().unwrap();
+    let at_call = put(&builder.build().unwrap()).await.unwrap_err();
+    for error in [at_connect, at_call] {
+        assert!(error.to_string().contains("no datacenter `eu`; it has us"), "{error}");
+    }
+    assert_eq!(node.asked().len(), 1);
+}
+
+#[tokio::test]
+async fn a_write_on_a_connection_that_cannot_be_reopened_was_not_sent() {
+    let node = Node::start(|_| Outcome::Touched(TouchOutcome::default()).into()).await;
+    let client = Client::connect(options([&node.addr])).await.unwrap();
+    let witness = Client::connect(options([&node.addr])).await.unwrap();
+    let touch = async |client: &Client| client.table("geo.cities")?.touch("k", Expiry::Never).await;
+    touch(&client).await.unwrap();
+    drop(node);
+    while !matches!(touch(&witness).await, Err(ClientError::NotReached { .. })) {}
+    assert_eq!(touch(&client).await.unwrap_err().effect(), Effect::NotApplied);
+}
