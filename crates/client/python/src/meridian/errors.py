@@ -1,0 +1,154 @@
+"""Errors, each of which says whether data may have changed."""
+
+import enum
+import re
+from collections.abc import Iterable
+from typing import cast
+
+import grpc
+from google.rpc import status_pb2
+
+from meridian.v1 import client_pb2
+
+
+class Effect(enum.Enum):
+    """What a failed call did to the data."""
+
+    NOT_APPLIED = "not_applied"
+    """Nothing was written, and nothing will be."""
+    UNKNOWN = "unknown"
+    """The write may have been applied, or may still be."""
+
+
+class MeridianError(Exception):
+    """A failed call. `code` is the `MER-nnnn` of docs/reference/errors.md, if a node sent one."""
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        effect: Effect = Effect.NOT_APPLIED,
+        code: str | None = None,
+        retryable: bool = False,
+    ) -> None:
+        super().__init__(message)
+        self.effect = effect
+        self.code = code
+        self.retryable = retryable
+
+
+class NotReachedError(MeridianError):
+    """No node was reachable, so the request was not sent."""
+
+
+class NoAnswerError(MeridianError):
+    """The request was sent, but no response arrived."""
+
+
+class InvalidRequestError(MeridianError):
+    """An argument, key, context, session token or consistency level was refused."""
+
+
+class UnknownTableError(MeridianError):
+    """The table does not exist."""
+
+
+class SiblingsError(MeridianError):
+    """The key has siblings where one value is needed, or too many to add another."""
+
+
+class AuthenticationError(MeridianError):
+    """The login is missing, wrong or throttled."""
+
+
+class ForbiddenError(MeridianError):
+    """The user lacks a role."""
+
+
+class UnavailableError(MeridianError):
+    """Too few replicas are alive for the consistency level."""
+
+
+class RequestTimeoutError(MeridianError):
+    """Too few replicas responded in time."""
+
+
+class OverloadedError(MeridianError):
+    """The node rejected the request to protect itself."""
+
+
+class ConflictError(MeridianError):
+    """Other writers kept changing the key until an update timed out."""
+
+
+class CursorExpiredError(MeridianError):
+    """The changes since a watch cursor are gone. Start again with `initial=True`."""
+
+
+class UnsupportedError(MeridianError):
+    """The node is too old for the request, or the address is not a client listener."""
+
+
+_BY_CODE: dict[str, type[MeridianError]] = {
+    "MER-0001": AuthenticationError,
+    "MER-0002": InvalidRequestError,
+    "MER-0003": InvalidRequestError,
+    "MER-0010": ForbiddenError,
+    "MER-0011": AuthenticationError,
+    "MER-1001": InvalidRequestError,
+    "MER-1002": InvalidRequestError,
+    "MER-1003": InvalidRequestError,
+    "MER-1004": UnknownTableError,
+    "MER-1006": InvalidRequestError,
+    "MER-1007": SiblingsError,
+    "MER-1008": InvalidRequestError,
+    "MER-1012": CursorExpiredError,
+    "MER-2001": UnavailableError,
+    "MER-2002": RequestTimeoutError,
+    "MER-2004": OverloadedError,
+}
+
+# A listener refuses a request without details, in this form.
+_REFUSAL = re.compile(r"(MER-\d{4}) not_applied: ")
+
+# gRPC has no status code for a request that it never sent, only these messages. Any other wording
+# counts as an unknown effect, which is the safe side.
+_NOT_SENT = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving")
+
+
+def _from_rpc(error: grpc.RpcError, address: str, *, writes: bool) -> MeridianError:
+    status, message = error.code(), error.details() or ""
+    detail = _detail(error)
+    if detail is not None:
+        is_clean = detail.effect == client_pb2.EFFECT_NOT_APPLIED
+        effect = Effect.NOT_APPLIED if is_clean else Effect.UNKNOWN
+        return _BY_CODE.get(detail.code, MeridianError)(
+            f"{detail.code} {effect.value}: {detail.message}",
+            effect=effect,
+            code=detail.code,
+            retryable=detail.retryable,
+        )
+    if refusal := _REFUSAL.match(message):
+        return _BY_CODE.get(refusal[1], MeridianError)(message, code=refusal[1])
+    if status == grpc.StatusCode.UNIMPLEMENTED:
+        return UnsupportedError(f"{address} does not know the gRPC method; is the node too old?")
+    if status == grpc.StatusCode.UNAUTHENTICATED:
+        return AuthenticationError(f"{address} refused the login: {message}")
+    if status == grpc.StatusCode.UNAVAILABLE and message.startswith(_NOT_SENT):
+        return NotReachedError(f"{address}: {message}", retryable=True)
+    return NoAnswerError(
+        f"{address} did not answer: {message}" + ("; the write may have been applied" * writes),
+        effect=Effect.UNKNOWN if writes else Effect.NOT_APPLIED,
+        retryable=status not in (grpc.StatusCode.OUT_OF_RANGE, grpc.StatusCode.RESOURCE_EXHAUSTED),
+    )
+
+
+def _detail(error: grpc.RpcError) -> client_pb2.ErrorDetail | None:
+    detail = client_pb2.ErrorDetail()
+    trailers = cast(Iterable[tuple[str, str | bytes]], error.trailing_metadata() or ())
+    for name, value in trailers:
+        if name == "grpc-status-details-bin" and isinstance(value, bytes):
+            packed = status_pb2.Status.FromString(value).details
+            if any(it.Unpack(detail) for it in packed):
+                return detail
+    return None

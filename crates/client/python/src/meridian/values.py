@@ -1,0 +1,89 @@
+"""The arguments and results of calls."""
+
+import enum
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from meridian.errors import SiblingsError
+from meridian.v1 import client_pb2
+
+Data = bytes | str
+"""A key or a value. Text is stored as UTF-8."""
+
+
+class Consistency(enum.Enum):
+    """How many replicas a request waits for. See docs/consistency.md."""
+
+    ANY = "CONSISTENCY_ANY"
+    ONE = "CONSISTENCY_ONE"
+    LOCAL_ONE = "CONSISTENCY_LOCAL_ONE"
+    TWO = "CONSISTENCY_TWO"
+    THREE = "CONSISTENCY_THREE"
+    QUORUM = "CONSISTENCY_QUORUM"
+    LOCAL_QUORUM = "CONSISTENCY_LOCAL_QUORUM"
+    EACH_QUORUM = "CONSISTENCY_EACH_QUORUM"
+    ALL = "CONSISTENCY_ALL"
+    SERIAL = "CONSISTENCY_SERIAL"
+    LOCAL_SERIAL = "CONSISTENCY_LOCAL_SERIAL"
+
+
+class Action(enum.Enum):
+    """What the function of `Table.update` can return instead of a new value."""
+
+    DELETE = enum.auto()
+    KEEP = enum.auto()
+
+
+@dataclass(frozen=True)
+class Value:
+    """A stored value."""
+
+    data: bytes
+    stamp: int
+    """The hybrid logical clock timestamp of its write."""
+    expires_ms: int | None
+    """Its expiry, as Unix time in milliseconds."""
+
+
+@dataclass(frozen=True)
+class Row:
+    """A key with its values: none, one, or several siblings."""
+
+    key: bytes
+    values: tuple[Value, ...]
+    context: bytes | None = None
+    """The causal context of `Table.get`. A write with it replaces exactly these values."""
+
+    @property
+    def value(self) -> bytes | None:
+        """The only value, or None for a missing key. Raises `SiblingsError` for several."""
+        if len(self.values) > 1:
+            raise SiblingsError(f"the key has {len(self.values)} siblings; read `values`")
+        return self.values[0].data if self.values else None
+
+
+@dataclass(frozen=True)
+class KnownNode:
+    """A discovered node."""
+
+    name: str
+    datacenter: str
+    address: str
+    failure: str | None
+    """Why the client cannot use the address at present."""
+
+
+def _encode(data: Data) -> bytes:
+    if isinstance(data, str):
+        return data.encode()
+    # protobuf would take None for an unset value, which deletes the key.
+    if not isinstance(data, bytes):
+        raise TypeError(f"expected bytes or str, not {type(data).__name__}")
+    return data
+
+
+def _values(values: Iterable[client_pb2.Value]) -> tuple[Value, ...]:
+    return tuple(
+        Value(it.value, it.stamp, it.expires_ms if it.HasField("expires_ms") else None)
+        for it in values
+    )

@@ -1,0 +1,123 @@
+"""Reads, writes, updates, sessions and routing on a healthy cluster."""
+
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from cluster import Cluster, eventually
+
+import meridian
+from meridian import Action, Client, Consistency, Effect
+
+
+def increment(values: list[bytes]) -> str:
+    return str(sum(map(int, values)) + 1)
+
+
+def test_a_context_replaces_siblings(client: Client) -> None:
+    table = client.create_table("app.lists")
+    assert table.get("ann").value is None
+    table.put("ann", "tea")
+    table.put("ann", b"\x00\xff")
+    row = table.get("ann")
+    assert {it.data for it in row.values} == {b"tea", b"\x00\xff"}
+    with pytest.raises(meridian.SiblingsError):
+        _ = row.value
+    table.put("ann", "", context=row.context)
+    assert table.get("ann").value == b""
+    table.delete("ann")
+    assert table.get("ann").values == ()
+
+
+def test_scans_and_values_above_the_default_grpc_limit(client: Client) -> None:
+    table = client.create_table("app.files", policy="lww")
+    large = b"x" * (5 << 20)
+    table.put("large", large)
+    assert table.get("large").value == large
+    for number in range(7):
+        table.put(f"small/{number}", str(number))
+    rows = {row.key: row.value for row in table.scan("small/", page_rows=2)}
+    assert rows == {b"small/%d" % number: b"%d" % number for number in range(7)}
+
+
+def test_counters_and_sets(client: Client) -> None:
+    table = client.create_table("app.stats", policy="typed")
+    assert [table.increment("visits", 5), table.increment("visits", -2)] == [5, 3]
+    assert [table.add_members("tags", "a", "b"), table.remove_members("tags", "b", "c")] == [2, 1]
+    assert table.members("tags") == {b"a"}
+    with pytest.raises(meridian.MeridianError, match="set"):
+        table.members("visits")
+
+
+@pytest.mark.parametrize("policy", ["siblings", "lww", "typed"])
+def test_concurrent_updates_each_count_once(client: Client, policy: str) -> None:
+    table = client.create_table(f"app.counted-{policy}", policy=policy)
+    with ThreadPoolExecutor(4) as threads:
+        results = list(threads.map(lambda _: table.update("n", increment), range(12)))
+    assert sorted(map(int, results)) == list(range(1, 13))
+    assert table.get("n").value == b"12"
+
+
+def test_an_update_resolves_siblings_and_keeps_the_expiry(client: Client) -> None:
+    table = client.create_table("app.expiring")
+    table.put("n", "10", ttl=1000)
+    table.put("n", "20", ttl=2000)
+    end = max(it.expires_ms for it in table.get("n").values)
+    assert table.update("n", lambda _: Action.KEEP) is Action.KEEP
+    with pytest.raises(TypeError):
+        table.update("n", lambda _: None)
+    for expected in (b"31", b"32"):
+        assert table.update("n", increment) == expected
+        assert [(it.data, it.expires_ms) for it in table.get("n").values] == [(expected, end)]
+    table.update("n", lambda _: Action.DELETE)
+    assert table.get("n").value is None
+
+
+def test_errors_are_typed_and_say_that_nothing_changed(client: Client, cluster: Cluster) -> None:
+    table = client.create_table("app.errors")
+    for kind, code, call in [
+        (meridian.UnknownTableError, "MER-1004", lambda: client.table("app.none").put("k", "v")),
+        (meridian.InvalidRequestError, "MER-1002", lambda: table.put("", "v")),
+        (meridian.InvalidRequestError, "MER-1003", lambda: table.put("k", "v", context=b"?")),
+        (meridian.InvalidRequestError, None, lambda: cluster.client("us-1", datacenter="mars")),
+    ]:
+        with pytest.raises(kind) as raised:
+            call()
+        assert (raised.value.code, raised.value.effect) == (code, Effect.NOT_APPLIED)
+    for endpoints in ([], "localhost", "host:0", "http://host:1"):
+        with pytest.raises(ValueError, match="host:port"):
+            Client(endpoints)
+
+
+def test_each_key_goes_to_its_replica_in_the_named_datacenter(cluster: Cluster) -> None:
+    keys = [*(f"key {n}" for n in range(20)), "{tag}a", "b{tag}", "{}a", "{open", "a}{b}", "é"]
+    with cluster.client("eu-1", datacenter="us") as client:
+        table = client.create_table("single.kv", policy="lww", replication={"us": 1})
+        rows = (cluster.run("replicas", "single.kv", key) for key in keys)
+        owners = Counter(row["replicas"][0]["node"] for row in rows)
+        assert len(owners) == 3
+
+        def is_routed() -> bool:
+            before = {name: cluster.puts(name) for name in cluster.nodes}
+            for key in keys:
+                table.put(key, "value")
+            return all(cluster.puts(it) - before[it] == owners[it] for it in cluster.nodes)
+
+        eventually("each put goes to its replica", is_routed)
+
+
+def test_a_session_is_never_served_older_data(client: Client, cluster: Cluster) -> None:
+    client.create_table("app.profiles", policy="lww")
+    cluster.run("dev", "partition", "us", "eu", "--wait")
+    try:
+        session = client.session()
+        session.table("app.profiles").put("ann", "tea")
+        with cluster.client("eu-1") as remote:
+            assert remote.table("app.profiles").get("ann").value is None
+            resumed = remote.session(session.tokens).table("app.profiles").at(Consistency.ONE)
+            with pytest.raises(meridian.MeridianError) as raised:
+                resumed.get("ann")
+            assert raised.value.code == "MER-2006"
+    finally:
+        cluster.run("dev", "heal")
+    assert session.table("app.profiles").at(Consistency.ONE).get("ann").value == b"tea"

@@ -1,0 +1,128 @@
+"""Outcomes and addresses that a real cluster does not produce on demand."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+from cluster import PATIENCE, eventually
+from google.protobuf.message import Message
+from meridian.v1 import client_pb2 as pb
+from meridian.v1.conditional_pb2 import VersionsResponse
+from meridian.v1.operations_pb2 import GetRoutesResponse, RouteNode, RouteRing
+
+import meridian
+from meridian import Client, Effect
+from meridian._ring import PARTITIONERS
+
+APPLIED, CONFLICT, LOST = pb.WriteResponse(applied=True), pb.WriteResponse(), None
+
+
+class ScriptedNode(grpc.GenericRpcHandler):
+    """Answers from `script` and records the requests. Without `routes` it has no discovery."""
+
+    def __init__(self, script: list[Message | None]) -> None:
+        self.script = script
+        self.routes: GetRoutesResponse | None = None
+        self.requests: list[bytes] = []
+        self.address = ""
+
+    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler | None:
+        if not details.method.endswith("GetRoutes"):
+            return grpc.unary_unary_rpc_method_handler(self.answer)
+        if self.routes is None:
+            return None
+        return grpc.unary_unary_rpc_method_handler(lambda *_: self.routes.SerializeToString())
+
+    def answer(self, request: bytes, context: grpc.ServicerContext) -> bytes:
+        self.requests.append(request)
+        response = self.script.pop(0) if self.script else APPLIED
+        if response is LOST:
+            context.abort(grpc.StatusCode.UNAVAILABLE, "the connection was reset")
+        return response.SerializeToString()
+
+
+Start = Callable[..., ScriptedNode]
+
+
+@pytest.fixture
+def start() -> Iterator[Start]:
+    with contextlib.ExitStack() as servers:
+
+        def start(*script: Message | None) -> ScriptedNode:
+            node = ScriptedNode(list(script))
+            server = grpc.server(ThreadPoolExecutor(2), handlers=[node])
+            node.address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+            server.start()
+            servers.callback(server.stop, None)
+            return node
+
+        yield start
+
+
+def table(node: ScriptedNode) -> meridian.Table:
+    return Client(node.address, timeout=PATIENCE, connect_timeout=10).table("app.kv")
+
+
+def read(*values: bytes) -> VersionsResponse:
+    result = pb.GetResponse(values=[pb.Value(value=it) for it in values])
+    return VersionsResponse(result=result, versions=[it.hex() for it in values])
+
+
+def append(values: list[bytes]) -> bytes:
+    return b"".join(values) + b"+"
+
+
+def test_an_update_repeats_the_same_write_after_a_lost_response(start: Start) -> None:
+    node = start(read(b"a"), CONFLICT, read(b"b"), LOST, APPLIED)
+    assert table(node).update("k", append) == b"b+"
+    assert node.requests[3] == node.requests[4] != node.requests[1]
+
+
+@pytest.mark.parametrize("script", [(read(b"a"), LOST, CONFLICT), (read(), LOST)])
+def test_an_update_that_may_have_been_applied_is_not_run_again(
+    start: Start, script: tuple[Message | None, ...]
+) -> None:
+    node = start(*script)
+    with pytest.raises(meridian.NoAnswerError) as raised:
+        table(node).update("k", append)
+    assert (raised.value.effect, len(node.requests)) == (Effect.UNKNOWN, len(script))
+
+
+def test_a_put_is_repeated_and_an_increment_is_not(start: Start) -> None:
+    node = start(LOST, APPLIED, LOST)
+    table(node).put("k", "v")
+    with pytest.raises(meridian.NoAnswerError) as raised:
+        table(node).increment("k")
+    assert node.requests[0] == node.requests[1]
+    assert (raised.value.effect, len(node.requests)) == (Effect.UNKNOWN, 3)
+
+
+def test_an_advertised_address_of_another_cluster_gets_no_request(start: Start) -> None:
+    nodes = {"us-1": start(), "us-2": start()}
+    for name, node in nodes.items():
+        node.routes = GetRoutesResponse(
+            cluster_id=f"the cluster of {name}",
+            node=name,
+            datacenter="us",
+            nodes=[
+                RouteNode(name=member, datacenter="us", grpc=it.address, up=True)
+                for member, it in nodes.items()
+            ],
+            partitioner="md5",
+            version="1",
+            rings=[RouteRing(datacenter="us", nodes=["us-2"], width=1, replicas=[1])],
+        )
+    with Client(nodes["us-1"].address, timeout=PATIENCE, connect_timeout=10) as client:
+        kv = client.table("app.kv")
+        eventually("us-2 is refused", lambda: kv.put("k", "v") and client.nodes()[1].failure)
+        assert kv.put("k", "v")
+        assert "another node or cluster" in client.nodes()[1].failure
+    assert nodes["us-2"].requests == []
+
+
+def test_tokens_match_published_vectors() -> None:
+    assert PARTITIONERS["murmur3"](b"hello") == 0xCBD8A7B341BD9B02
+    assert PARTITIONERS["md5"](b"abc") == 0x900150983CD24FB0
+    assert PARTITIONERS["slot-murmur3"](b"{user1000}.following") >> 50 == 3443

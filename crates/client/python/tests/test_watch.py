@@ -1,0 +1,56 @@
+"""Watches, also across the death of their node."""
+
+import threading
+from collections.abc import Iterator
+
+import pytest
+from cluster import PATIENCE, Cluster
+
+import meridian
+from meridian import Change, Checkpoint, Client, Watch
+
+
+def events(watch: Watch) -> Iterator[Change | Checkpoint]:
+    """The events until the test runs out of patience."""
+    timer = threading.Timer(PATIENCE, watch.close)
+    timer.daemon = True
+    timer.start()
+    return watch
+
+
+def change_of(key: bytes, watch: Watch) -> Change:
+    return next(it for it in events(watch) if isinstance(it, Change) and it.key == key)
+
+
+def test_a_watch_delivers_existing_keys_and_resumes_elsewhere(
+    client: Client, cluster: Cluster
+) -> None:
+    table = client.create_table("app.watched", policy="lww")
+    table.put("a/old", "1")
+    table.put("b/other", "1")
+    keys = set()
+    with table.watch(prefix="a/", initial=True) as watch:
+        for event in events(watch):
+            if isinstance(event, Change):
+                keys.add(event.key)
+            elif event.initial_done:
+                break
+    assert keys == {b"a/old"}
+    assert list(watch) == []
+
+    table.delete("a/old")
+    with cluster.client("eu-1") as remote:
+        watch = remote.table("app.watched").watch(prefix="a/", cursor=event.cursor)
+        while not change_of(b"a/old", watch).deleted:
+            pass
+    assert not any(isinstance(it, Change) and it.key != b"a/old" for it in watch)
+    with pytest.raises(meridian.UnknownTableError):
+        client.table("app.none").watch()
+
+
+def test_a_watch_survives_its_node(client: Client, cluster: Cluster) -> None:
+    table = client.create_table("app.survivor", policy="lww")
+    with table.watch() as watch:
+        cluster.run("dev", "kill", "us-1")
+        table.put("key", "value")
+        assert [it.data for it in change_of(b"key", watch).values] == [b"value"]
