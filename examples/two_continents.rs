@@ -5,19 +5,18 @@
 //! ```sh
 //! cargo run --release -p meridian-examples --bin two-continents
 //! ```
-#![allow(
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    reason = "an example talks to people, and runs the command line's `dev cut` and `dev heal`"
-)]
+#![allow(clippy::print_stdout, reason = "an example talks to people")]
 
-use std::process::Command;
+mod dev;
+
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use meridian_client::{Client, ClientOptions, Table};
 use meridian_service::{CreateKeyspace, CreateTable, Expiry, GetOutcome, PutItem};
 use meridian_types::{ConsistencyLevel, TableOptions};
+
+use dev::dev;
 
 const KEY: &str = "greeting";
 
@@ -108,16 +107,4 @@ async fn until_all_agree(table: &Table) -> Result<GetOutcome> {
 fn values(got: &GetOutcome) -> String {
     let values = got.values.iter().map(|v| String::from_utf8_lossy(&v.value).into_owned());
     values.collect::<Vec<_>>().join(" | ")
-}
-
-/// `meridian dev ...`, with the binary that lies beside this one.
-fn dev(arguments: &[&str]) -> Result<()> {
-    let beside = std::env::current_exe()?.with_file_name("meridian");
-    let status = Command::new(&beside)
-        .arg("dev")
-        .args(arguments)
-        .status()
-        .with_context(|| format!("{} does not exist", beside.display()))?;
-    ensure!(status.success(), "meridian dev {arguments:?}");
-    Ok(())
 }
