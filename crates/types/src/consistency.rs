@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::spelling::is_spelling_of;
 use serde::{Deserialize, Serialize};
 
 /// How many replicas a request waits for. Quorums are strict: a hint counts for [`Self::Any`] only.
@@ -99,7 +100,7 @@ impl FromStr for ConsistencyLevel {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         Self::EVERY
             .into_iter()
-            .find(|level| level.name().eq_ignore_ascii_case(&text.replace('-', "_")))
+            .find(|level| is_spelling_of(level.name(), text))
             .ok_or_else(|| ParseConsistencyLevelError(text.to_owned()))
     }
 }

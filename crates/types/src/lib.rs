@@ -17,6 +17,7 @@ pub mod murmur3;
 pub mod mutation;
 pub mod place;
 pub mod row_name;
+pub mod spelling;
 pub mod standing;
 pub mod state;
 pub mod token;

@@ -4,8 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use md5::{Digest, Md5};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
+use crate::spelling::{deserialize_from_str, is_spelling_of};
 use crate::{crc16, murmur3};
 
 /// A position on the ring: 0 to 2^128 - 1.
@@ -41,9 +42,7 @@ impl fmt::Display for Token {
 /// How keys become tokens. Fixed when a cluster is created: every row's place depends on it.
 ///
 /// Stored: do not renumber.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Partitioner {
     /// The top 14 bits are the key's Redis Cluster slot (of its `{tag}`, where it has one), the
@@ -99,13 +98,15 @@ impl fmt::Display for Partitioner {
 #[error("unknown partitioner `{0}`; use one of slot-murmur3, murmur3, md5")]
 pub struct ParsePartitionerError(pub String);
 
+deserialize_from_str!(Partitioner);
+
 impl FromStr for Partitioner {
     type Err = ParsePartitionerError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         [Self::SlotMurmur3, Self::Murmur3, Self::Md5]
             .into_iter()
-            .find(|p| p.name() == text)
+            .find(|p| is_spelling_of(p.name(), text))
             .ok_or_else(|| ParsePartitionerError(text.to_owned()))
     }
 }

@@ -119,6 +119,15 @@ impl Shape {
         &self.about
     }
 
+    /// The name, followed by the description if the file has one.
+    #[must_use]
+    pub fn title(&self) -> String {
+        match self.about.as_str() {
+            "" => self.name.clone(),
+            about => format!("{} ({about})", self.name),
+        }
+    }
+
     /// The cluster: datacenters numbered from 0 and nodes from 1, in the order of the file.
     #[must_use]
     pub fn topology(&self) -> &Topology {

@@ -17,6 +17,7 @@ use crate::topology::{Capacity, DcInfo, Link, NodeInfo, Topology, TopologyError}
 #[serde(deny_unknown_fields)]
 struct File {
     name: String,
+    #[serde(default)]
     about: String,
     #[serde(default)]
     partitioner: Partitioner,

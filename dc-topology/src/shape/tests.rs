@@ -157,7 +157,7 @@ fn unknown_keys_and_wrong_types_are_shown_with_their_line() {
     assert!(unknown.contains("unknown field `rak`, expected one of `name`, `rack`"), "{unknown}");
     assert!(unknown.contains("line 10"), "{unknown}");
     let partitioner = error("about", "partitioner = \"random\"\nabout");
-    assert!(partitioner.contains("`slot-murmur3`, `murmur3`, `md5`"), "{partitioner}");
+    assert!(partitioner.contains("slot-murmur3, murmur3, md5"), "{partitioner}");
     assert!(error("latency_ms = 1.5", "latency_ms = \"fast\"").contains("latency_ms"));
 }
 
@@ -185,4 +185,12 @@ proptest! {
             prop_assert!(shape.replication().check(shape.topology()).is_ok());
         }
     }
+}
+
+#[test]
+fn about_is_optional_and_the_partitioner_has_other_spellings() {
+    let file = SMALL.replace("about = ", "partitioner = \"Slot_Murmur3\"\n# ");
+    let shape = Shape::parse(&file).unwrap();
+    assert_eq!(shape.title(), "small");
+    assert_eq!(shape.topology().partitioner(), Partitioner::SlotMurmur3);
 }

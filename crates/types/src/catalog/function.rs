@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Version;
 use crate::Millis;
+use crate::spelling::is_spelling_of;
 
 /// Names a module by the BLAKE3 of its bytes, so it is the same function on every node for ever.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -98,7 +99,7 @@ impl FromStr for Strength {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         [Self::Resolver, Self::Lattice]
             .into_iter()
-            .find(|strength| strength.name() == text)
+            .find(|strength| is_spelling_of(strength.name(), text))
             .ok_or_else(|| format!("unknown strength `{text}`; use one of lattice, resolver"))
     }
 }

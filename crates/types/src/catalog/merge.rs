@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::CatalogError;
+use crate::spelling::{deserialize_from_str, is_spelling_of};
 
 /// The merge function of a `siblings` table. What is stored stays as it was written: only readers get the
 /// merged value.
@@ -19,7 +20,7 @@ pub struct TableMerge {
 /// What readers get of siblings that the merge function fails on.
 ///
 /// Stored and sent: do not renumber.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnMergeFault {
     /// All of them, as if there were no function.
@@ -46,16 +47,18 @@ impl OnMergeFault {
     }
 }
 
+deserialize_from_str!(OnMergeFault);
+
 impl std::str::FromStr for OnMergeFault {
     type Err = CatalogError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::EVERY.into_iter().find(|choice| choice.name() == text).ok_or_else(|| {
-            CatalogError::UnknownOption {
+        Self::EVERY.into_iter().find(|choice| is_spelling_of(choice.name(), text)).ok_or_else(
+            || CatalogError::UnknownOption {
                 option: "choice for a failed merge",
                 given: text.to_owned(),
                 allowed: "siblings, lww, error",
-            }
-        })
+            },
+        )
     }
 }

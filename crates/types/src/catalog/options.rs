@@ -4,13 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{CatalogError, TableMerge};
 use crate::Millis;
+use crate::spelling::{deserialize_from_str, is_spelling_of};
 
 /// How a table resolves concurrent writes, as far as storage is concerned.
 ///
 /// Stored and sent: do not renumber.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConflictPolicy {
     /// All concurrent values are kept until a write with their context replaces them.
@@ -50,12 +49,14 @@ impl ConflictPolicy {
     }
 }
 
+deserialize_from_str!(ConflictPolicy);
+
 impl std::str::FromStr for ConflictPolicy {
     type Err = CatalogError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let every = [Self::Siblings, Self::Lww, Self::Typed];
-        every.into_iter().find(|policy| policy.name() == text).ok_or_else(|| {
+        every.into_iter().find(|policy| is_spelling_of(policy.name(), text)).ok_or_else(|| {
             CatalogError::UnknownOption {
                 option: "policy",
                 given: text.to_owned(),
@@ -66,7 +67,7 @@ impl std::str::FromStr for ConflictPolicy {
 }
 
 /// How a table's blocks are compressed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Compression {
     /// Not at all.
@@ -93,13 +94,15 @@ impl Compression {
     }
 }
 
+deserialize_from_str!(Compression);
+
 impl std::str::FromStr for Compression {
     type Err = CatalogError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         [Self::None, Self::Lz4, Self::Snappy, Self::Zstd]
             .into_iter()
-            .find(|c| c.name() == text)
+            .find(|c| is_spelling_of(c.name(), text))
             .ok_or_else(|| CatalogError::UnknownOption {
                 option: "compression",
                 given: text.to_owned(),
@@ -109,7 +112,7 @@ impl std::str::FromStr for Compression {
 }
 
 /// How a table's files are compacted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Compaction {
     /// Levels, each ten times the one above: least space, fewest files a read, most writing.
@@ -140,11 +143,13 @@ impl Compaction {
     }
 }
 
+deserialize_from_str!(Compaction);
+
 impl std::str::FromStr for Compaction {
     type Err = CatalogError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::EVERY.into_iter().find(|c| c.name() == text).ok_or_else(|| {
+        Self::EVERY.into_iter().find(|c| is_spelling_of(c.name(), text)).ok_or_else(|| {
             CatalogError::UnknownOption {
                 option: "compaction",
                 given: text.to_owned(),

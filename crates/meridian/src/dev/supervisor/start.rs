@@ -52,7 +52,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
     let topology = shape.topology();
     let names: Vec<String> = topology.nodes().iter().map(|node| node.name.clone()).collect();
     let ports = folder.choose_ports(&names, args.ports, args.base_port)?;
-    output.note(format_args!("starting {} ({}) ...", shape.name(), shape.about()));
+    output.note(format_args!("starting {} ...", shape.title()));
     let proxied = Proxied { all: args.proxy_all, wan: args.wan };
     let network = Network::start(topology, &ports, proxied).await?;
     let (ended_sender, ended) = mpsc::channel(WAITING_ENDS);

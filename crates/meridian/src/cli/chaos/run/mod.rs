@@ -155,7 +155,7 @@ impl Runner<'_> {
         let settings = Settings { folder: &folder, binary, set, interrupt: self.interrupt.clone() };
         let testbed = Testbed::prepare(&self.scenario, &self.schedule, settings).await?;
         let shape = &self.scenario.shape;
-        self.output.note(format_args!("starting {} ({}) ...", shape.name(), shape.about()));
+        self.output.note(format_args!("starting {} ...", shape.title()));
         let result = self.on_testbed(&testbed).await;
         if let Err(error) = testbed.stop().await {
             say(format_args!("warning: {error:#}"));
