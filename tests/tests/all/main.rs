@@ -34,6 +34,7 @@ mod sessions;
 mod story;
 mod table_settings;
 mod tls;
+mod transfer;
 mod typed;
 mod upgrade;
 mod users;

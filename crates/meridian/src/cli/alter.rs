@@ -11,6 +11,7 @@ use super::connect::{ConnectArgs, duration};
 use super::convert::convert;
 use super::output::{Failure, Output};
 use super::schema::{is_new, millis};
+use super::spelling::OneOf;
 use super::table_settings;
 
 #[derive(Debug, Args)]
@@ -49,7 +50,7 @@ pub(super) struct AlterArgs {
     #[arg(long, conflicts_with_all = ["ttl", "compression", "compaction", "merge", "set", "reset"])]
     convert_serial: bool,
     /// Value to keep where a key has two. The other value is lost.
-    #[arg(long, value_name = "SIDE", value_parser = ["serial", "plain"], requires = "convert_serial")]
+    #[arg(long, value_name = "SIDE", value_parser = OneOf(&["serial", "plain"]), requires = "convert_serial")]
     keep: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -85,7 +86,7 @@ pub(super) struct DropArgs {
 struct Lifetime(Option<u64>);
 
 fn lifetime(text: &str) -> Result<Lifetime, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "never" => Ok(Lifetime(None)),
         _ => Ok(Lifetime(Some(millis(duration(text)?)))),
     }

@@ -1,29 +1,29 @@
 //! `batch`: many writes of one keyspace, all or none of them.
 
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::Context;
-use bytes::Bytes;
 use clap::Args;
 use meridian_service::{AtomicBatch, Expiry, Outcome, PutItem, Request, TableWrite};
-use meridian_types::TableName;
-use serde::Deserialize;
+use meridian_transfer::{BatchWrite, Lifetime, ReadError, read_batch};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, LevelArgs};
-use super::kv::new_write_id;
+use super::input::{EncodingArgs, unreadable};
+use super::kv::{new_write_id, now};
 use super::output::{Failure, Output};
+use super::schema::millis;
 use super::session::SessionArgs;
 use super::show;
 
 #[derive(Debug, Args)]
 pub(super) struct BatchArgs {
-    /// JSON Lines file, or `-` for standard input. Each line is `{"table": "geo.cities", "key":
-    /// "k", "value": "v"}`. Omit `value` to delete; add the `context` from `get` to replace the
-    /// values that were read.
+    /// JSON Lines file or JSON array, or `-` for standard input. Each write is `{"table":
+    /// "geo.cities", "key": "k", "value": "v"}`. The key may be a number, and the value any JSON.
+    /// Omit `value` to delete. Add `"ttl": "1h"` to expire the value, and the `context` from `get`
+    /// to replace the values that were read.
     file: PathBuf,
+    #[command(flatten)]
+    encoding: EncodingArgs,
     #[command(flatten)]
     level: LevelArgs,
     #[command(flatten)]
@@ -32,19 +32,8 @@ pub(super) struct BatchArgs {
     connect: ConnectArgs,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Line {
-    table: TableName,
-    key: String,
-    #[serde(default)]
-    value: Option<String>,
-    #[serde(default)]
-    context: String,
-}
-
 pub(super) async fn batch(args: &BatchArgs, output: Output) -> Result<(), Failure> {
-    let writes = read(&args.file)?;
+    let writes = read(args, output)?;
     let session = args.connect.open_in(&args.session).await?;
     let count = writes.len();
     let request = Request::AtomicBatch(AtomicBatch { writes, consistency: args.level.consistency });
@@ -57,28 +46,20 @@ pub(super) async fn batch(args: &BatchArgs, output: Output) -> Result<(), Failur
     output.answer(&json!({ "written": count, "stamps": stamps }), format!("{count} written"))
 }
 
-fn read(path: &Path) -> Result<Vec<TableWrite>, Failure> {
-    let input: Box<dyn Read> = if path == Path::new("-") {
-        Box::new(std::io::stdin())
-    } else {
-        Box::new(File::open(path).with_context(|| format!("cannot read {}", path.display()))?)
-    };
-    let mut writes = Vec::new();
-    for (number, line) in BufReader::new(input).lines().enumerate() {
-        let line = line.with_context(|| format!("cannot read {}", path.display()))?;
-        if line.trim().is_empty() {
-            continue;
-        }
-        let Line { table, key, value, context } = serde_json::from_str(&line)
-            .with_context(|| format!("{}, line {}", path.display(), number + 1))?;
-        let item = PutItem {
-            key: Bytes::from(key),
-            value: value.map(Bytes::from),
-            expiry: Expiry::TableDefault,
-            context: show::parse_context(&context)?,
-            write_id: Some(new_write_id()),
+fn read(args: &BatchArgs, output: Output) -> Result<Vec<TableWrite>, Failure> {
+    let refuse = |error| unreadable(&args.file, &error);
+    let writes = read_batch(&args.encoding.open(&args.file, output)?).map_err(refuse)?;
+    let now = now()?;
+    let convert = |BatchWrite { line, table, key, value, lifetime, context, .. }| {
+        let context = show::parse_context(&context)
+            .map_err(|why| refuse(ReadError::Invalid(format!("line {line}: {why}"))))?;
+        let expiry = match lifetime {
+            Lifetime::TableDefault => Expiry::TableDefault,
+            Lifetime::Unlimited => Expiry::Never,
+            Lifetime::Limited(ttl) => Expiry::At(now.plus(millis(ttl))),
         };
-        writes.push(TableWrite { table, item });
-    }
-    Ok(writes)
+        let item = PutItem { key, value, expiry, context, write_id: Some(new_write_id()) };
+        Ok(TableWrite { table, item })
+    };
+    writes.into_iter().map(convert).collect()
 }

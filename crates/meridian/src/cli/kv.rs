@@ -261,7 +261,7 @@ pub(crate) fn new_write_id() -> WriteId {
     WriteId(Uuid::now_v7())
 }
 
-fn now() -> Result<Millis, Failure> {
+pub(super) fn now() -> Result<Millis, Failure> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let since = since.context("the system clock is set before 1970")?;
     Ok(Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))

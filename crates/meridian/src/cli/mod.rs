@@ -15,10 +15,12 @@ pub(crate) mod credentials;
 mod doctor;
 #[cfg(test)]
 mod documented;
+mod export;
 mod figures;
 mod hot;
 mod import;
 mod init;
+mod input;
 mod kv;
 mod layout;
 mod lsm;
@@ -26,17 +28,20 @@ mod maintenance;
 mod man;
 mod members;
 mod merge;
+mod meter;
 mod nodes;
 pub(crate) mod output;
 mod probe;
 #[cfg(test)]
 mod reference;
 mod repair;
+mod retry;
 mod scan;
 pub(crate) mod schema;
 mod serve;
 mod session;
 pub(crate) mod show;
+mod spelling;
 mod table_settings;
 mod users;
 mod verify;
@@ -45,7 +50,7 @@ pub(crate) use serve::{SourceArgs, key_and_value, raise_limits};
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use output::{Failure, Output};
 
@@ -89,13 +94,18 @@ enum Command {
     Batch(batch::BatchArgs),
     /// List the rows of a table in token order.
     Scan(scan::ScanArgs),
-    /// Import a JSON Lines file into a table.
+    /// Import a JSON, CSV or export file into a table.
     ///
-    /// Rows are sent in batches of about 1 MiB at most. Retryable errors get up to six attempts
-    /// with the same write IDs. A failed row is reported with its line number and does not stop the
-    /// import; the exit code is then 1. The import stops if no node responds. Repeating an import
-    /// into an lww table is safe.
+    /// The whole file is checked first, and a damaged or ambiguous one changes nothing. Of rows
+    /// with the same key, the last wins. A failed row is reported with its line number and does not
+    /// stop the import; the exit code is then 1. The import stops if a whole batch fails six times.
+    /// Repeating an import into an lww table is safe.
     Import(import::ImportArgs),
+    /// Export a table as JSON Lines that `import` reads back.
+    ///
+    /// The file holds the table's options, and all keys with their siblings, collections and TTLs.
+    /// It is not a snapshot: it may hold some of the writes that arrive meanwhile.
+    Export(export::ExportArgs),
     /// Create, list, verify and prune backups in a directory or an S3 bucket.
     Backup(backup::BackupArgs),
     /// Restore a backup, or one of its keyspaces or tables, into a running cluster.
@@ -173,7 +183,8 @@ enum Command {
 
 /// Reads the command line and does what it says.
 pub(crate) fn run() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = spelling::ignoring_case(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output { json: cli.json };
     match dispatch(cli.command, output) {
         Ok(()) => ExitCode::SUCCESS,
@@ -192,6 +203,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Batch(args) => wait(batch::batch(&args, output)),
         Command::Scan(args) => wait(scan::scan(&args, output)),
         Command::Import(args) => wait(import::import(&args, output)),
+        Command::Export(args) => wait(export::export(&args, output)),
         Command::Backup(args) => backup::backup(args, output),
         Command::Restore(args) => backup::restore(args, output),
         Command::Table(args) => wait(schema::tables(args, output)),

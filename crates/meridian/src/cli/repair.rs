@@ -49,7 +49,7 @@ struct AcceptLossArgs {
 pub(super) struct Vnodes(pub(super) Vec<VnodeId>);
 
 pub(super) fn vnodes(given: &str) -> Result<Vnodes, String> {
-    if given == "all" {
+    if given.eq_ignore_ascii_case("all") {
         return Ok(Vnodes(Vec::new()));
     }
     let one = |vnode: &str| vnode.trim().parse().map(VnodeId);

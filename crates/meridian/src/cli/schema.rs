@@ -91,8 +91,10 @@ impl std::str::FromStr for Policy {
     type Err = CatalogError;
 
     fn from_str(text: &str) -> Result<Self, CatalogError> {
-        match text.strip_prefix("merge:") {
-            Some(name) => Ok(Self { conflict: ConflictPolicy::Siblings, merge: Some(name.into()) }),
+        match text.split_once(':').filter(|(prefix, _)| prefix.eq_ignore_ascii_case("merge")) {
+            Some((_, name)) => {
+                Ok(Self { conflict: ConflictPolicy::Siblings, merge: Some(name.into()) })
+            }
             None => Ok(Self { conflict: text.parse()?, merge: None }),
         }
     }

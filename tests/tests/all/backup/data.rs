@@ -57,7 +57,7 @@ async fn import(client: &Client, table: &str, records: impl Iterator<Item = Reco
     Ok(())
 }
 
-pub(super) async fn write(client: &Client) -> Result<()> {
+pub(crate) async fn write(client: &Client) -> Result<()> {
     let field = |name: &'static str, operation| Step::of_field(name.into(), operation);
     // The page ends inside a field that holds a set, and whose deleted members must stay masked.
     let inserts = |range: std::ops::Range<usize>| {
@@ -124,7 +124,7 @@ pub(super) async fn check_typed(client: &Client, name: &str) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn check(client: &Client) -> Result<()> {
+pub(crate) async fn check(client: &Client) -> Result<()> {
     check_typed(client, "rf2.typed").await?;
     let siblings = client.table("rf2.siblings")?.get("many").await?.values;
     let mut siblings: Vec<_> = siblings.into_iter().map(|it| it.value).collect();

@@ -1,7 +1,7 @@
 //! `meridian backup` and `meridian restore` on real clusters.
 
 mod clusters;
-mod data;
+pub(crate) mod data;
 mod s3;
 
 use std::collections::BTreeMap;

@@ -86,7 +86,7 @@ struct CreateArgs {
     keyspace: Option<String>,
     /// Replicas that must answer: all in this datacenter, a majority of those, or all in the
     /// cluster.
-    #[arg(long, default_value = "local", value_parser = ["local", "local-quorum", "all"])]
+    #[arg(long, default_value = "local", value_parser = super::spelling::OneOf(&["local", "local-quorum", "all"]))]
     replicas: String,
     /// Write all data again, without building on earlier backups.
     #[arg(long)]

@@ -1,172 +1,217 @@
-//! Batches in flight: bounded, retried with the same write ids, and counted.
+//! Writes the pieces of any source to a table: a bounded number at once, retried and counted.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
-use indicatif::ProgressBar;
-use meridian_service::{Batch, Expiry, Outcome, PutItem, PutOutcome, Request, RequestError};
-use meridian_types::{ConsistencyLevel, TableName, WriteId};
+use meridian_client::operations::ImportRowsRequest;
+use meridian_service::{Batch, Expiry, Outcome, PutItem, Request, RequestError};
+use meridian_transfer::Item;
+use meridian_types::{ConsistencyLevel, TableDef, WriteId};
+use meridian_wire::records::{Record, to_base64};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
 
-use super::read::{Failed, Piece, Row};
+use super::batches::Piece;
 use crate::cli::connect::Session;
 use crate::cli::kv::new_write_id;
+use crate::cli::meter::Meter;
 use crate::cli::output::{Failure, request_error_line};
+use crate::cli::retry::{ATTEMPTS, back_off, is_retryable};
 
-/// How often a batch is tried in all.
-const ATTEMPTS: u32 = 6;
-
-/// Wait before the first retry; it doubles with each.
-const BACKOFF: Duration = Duration::from_millis(50);
+/// The number of failed rows whose reasons are kept.
+const KEPT_FAILURES: usize = 1_000;
 
 /// What an import did.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     /// Rows that were stored.
     pub(super) rows: u64,
-    /// Bytes of the input that were read.
-    pub(super) bytes: u64,
-    /// Rows that were not.
-    pub(super) failed: Vec<Failed>,
+    /// Records that were skipped because they had expired.
+    pub(super) expired: u64,
+    /// Rows that failed.
+    pub(super) errors: u64,
+    /// The first of those, by line.
+    pub(super) failed: BTreeMap<(u64, u64), String>,
+}
+
+impl Summary {
+    fn fail(&mut self, line: u64, why: String) {
+        // Several rows of a JSON array can share a line.
+        self.failed.insert((line, self.errors), why);
+        self.errors += 1;
+        if self.failed.len() > KEPT_FAILURES {
+            self.failed.pop_last();
+        }
+    }
+}
+
+/// How records are written.
+#[derive(Clone, Copy)]
+pub(super) enum Method {
+    /// As ordinary puts, which get the table's default TTL and fail one by one.
+    Puts,
+    /// As a restore does: with their siblings, types and deadlines.
+    Records {
+        /// Whether the table may hold some of them already.
+        is_repeat: bool,
+    },
 }
 
 pub(super) struct Loader<'a> {
     pub(super) session: &'a Session,
-    pub(super) table: &'a TableName,
+    pub(super) table: &'a TableDef,
+    pub(super) method: Method,
     pub(super) level: ConsistencyLevel,
     pub(super) in_flight: usize,
-    pub(super) bar: &'a ProgressBar,
 }
 
-/// What became of a batch.
+/// The result of one piece.
+#[derive(Default)]
 struct Stored {
     rows: u64,
-    bytes: u64,
-    failed: Vec<Failed>,
-    /// No node answers any more: no other batch would fare better.
+    expired: u64,
+    failed: Vec<(u64, String)>,
+    /// A failure that the other pieces would meet too.
     stopped: Option<Failure>,
 }
 
-/// A row on its way.
+/// A row that is not stored yet.
 struct Sending {
     line: u64,
-    key: Bytes,
-    value: Bytes,
+    record: Record,
     write_id: WriteId,
 }
 
 impl Loader<'_> {
-    /// Stores all pieces; what was done, and why it was not all if it stopped.
+    /// Returns what was done, and the failure that stopped the import early.
     pub(super) async fn load(
         &self,
-        mut pieces: mpsc::Receiver<Piece>,
+        mut pieces: mpsc::Receiver<anyhow::Result<Piece>>,
+        mut meter: Meter,
     ) -> (Summary, Option<Failure>) {
-        let mut summary = Summary::default();
-        let mut flying = FuturesUnordered::new();
-        let mut more = true;
-        while more || !flying.is_empty() {
-            let stored: Stored = tokio::select! {
-                piece = pieces.recv(), if more && flying.len() < self.in_flight => {
+        let (mut summary, mut running) = (Summary::default(), FuturesUnordered::new());
+        let (mut next, mut has_more) = (None::<Piece>, true);
+        // The number of the last piece with records, while it is running.
+        let (mut started, mut newest) = (0_u64, None);
+        while has_more || !running.is_empty() {
+            // Siblings keep their order only if the pieces of a key are written one by one.
+            let may_start = |piece: &mut Piece| {
+                running.len() < self.in_flight && !(piece.continues_key && newest.is_some())
+            };
+            if let Some(piece) = next.take_if(may_start) {
+                started += 1;
+                if piece.items.iter().any(|item| item.record.is_ok()) {
+                    newest = Some(started);
+                }
+                running.push(self.store(started, piece));
+            }
+            let (number, stored) = tokio::select! {
+                piece = pieces.recv(), if has_more && next.is_none() => {
                     match piece {
-                        Some(piece) => flying.push(self.store(piece)),
-                        None => more = false,
+                        Some(Ok(piece)) => next = Some(piece),
+                        Some(Err(error)) => return (summary, Some(error.into())),
+                        None => has_more = false,
                     }
                     continue;
                 }
-                Some(stored) = flying.next() => stored,
+                Some(done) = running.next() => done,
             };
+            newest.take_if(|newest| *newest == number);
             summary.rows += stored.rows;
-            summary.bytes += stored.bytes;
-            summary.failed.extend(stored.failed);
-            self.bar.set_position(summary.bytes);
-            let (rows, errors) = (summary.rows, summary.failed.len());
-            self.bar.set_message(format!("{rows} rows, {errors} errors"));
+            summary.expired += stored.expired;
+            stored.failed.into_iter().for_each(|(line, why)| summary.fail(line, why));
+            let Summary { rows, expired, errors, .. } = summary;
+            meter.show(rows + expired + errors, format!("{rows} rows, {errors} errors"));
             if stored.stopped.is_some() {
-                // Batches under way are abandoned; running the import again stores them once more.
+                // The running pieces are abandoned; a repeated import writes them again.
                 return (summary, stored.stopped);
             }
         }
         (summary, None)
     }
 
-    async fn store(&self, piece: Piece) -> Stored {
-        let Piece { rows, failed, bytes } = piece;
-        let mut stored = Stored { rows: 0, bytes, failed, stopped: None };
-        let with_id = |row: Row| {
-            let Row { line, key, value } = row;
-            Sending { line, key, value, write_id: new_write_id() }
-        };
-        let mut left: Vec<Sending> = rows.into_iter().map(with_id).collect();
+    async fn store(&self, number: u64, piece: Piece) -> (u64, Stored) {
+        let (mut stored, mut left) = (Stored::default(), Vec::new());
+        for Item { line, record } in piece.items {
+            match record {
+                Ok(record) => left.push(Sending { line, record, write_id: new_write_id() }),
+                Err(why) => stored.failed.push((line, why)),
+            }
+        }
         for attempt in 1..=ATTEMPTS {
             if left.is_empty() {
                 break;
             }
-            let last = attempt == ATTEMPTS;
-            match self.send(&left).await {
-                Ok(results) => {
-                    let outcomes = left.into_iter().zip(results);
-                    left = keep_retryable(outcomes, last, &mut stored);
+            back_off(attempt).await;
+            let is_last = attempt == ATTEMPTS;
+            let result = match self.method {
+                Method::Puts => self.put(&left).await.map(|results| {
+                    let outcomes = std::mem::take(&mut left).into_iter().zip(results);
+                    left = keep_retryable(outcomes, is_last, &mut stored);
+                }),
+                Method::Records { is_repeat } => {
+                    self.restore(&left, is_repeat || attempt > 1).await.map(|expired| {
+                        stored.rows = (left.len() as u64).saturating_sub(expired);
+                        stored.expired = expired;
+                        left.clear();
+                    })
                 }
-                Err(Failure::Request(error)) if last || !error.is_retryable() => {
-                    let why = request_error_line(&error);
-                    let lost =
-                        left.drain(..).map(|row| Failed { line: row.line, why: why.clone() });
-                    stored.failed.extend(lost);
-                }
-                Err(Failure::Request(_)) => {}
-                Err(failure) if last => {
+            };
+            match result {
+                Err(failure) if is_last || !is_retryable(&failure) => {
                     stored.stopped = Some(failure);
-                    return stored;
+                    break;
                 }
-                Err(_) => {}
-            }
-            if !left.is_empty() {
-                sleep(BACKOFF * 2u32.pow(attempt - 1)).await;
+                Ok(()) | Err(_) => {}
             }
         }
-        stored
+        (number, stored)
     }
 
-    async fn send(
-        &self,
-        rows: &[Sending],
-    ) -> Result<Vec<Result<PutOutcome, RequestError>>, Failure> {
+    async fn put(&self, rows: &[Sending]) -> Result<Vec<Result<(), RequestError>>, Failure> {
         let item = |row: &Sending| PutItem {
-            key: row.key.clone(),
-            value: Some(row.value.clone()),
+            key: row.record.key.clone(),
+            value: Some(row.record.value.clone()),
             expiry: Expiry::TableDefault,
             context: None,
             write_id: Some(row.write_id),
         };
-        let items: Vec<PutItem> = rows.iter().map(item).collect();
-        let count = items.len();
-        let table = self.table.clone();
+        let (table, items) = (self.table.name.clone(), rows.iter().map(item).collect());
         let request = Request::Batch(Batch { table, items, consistency: self.level });
-        let picked = self.session.ask(request, |outcome| match outcome {
-            Outcome::Batch(batch) if batch.results.len() == count => Some(batch.results),
+        let results = self.session.ask(request, |outcome| match outcome {
+            Outcome::Batch(batch) if batch.results.len() == rows.len() => Some(batch.results),
             _ => None,
         });
-        picked.await
+        Ok(results.await?.into_iter().map(|result| result.map(drop)).collect())
+    }
+
+    /// Returns the number of records that had expired.
+    async fn restore(&self, rows: &[Sending], is_repeat: bool) -> Result<u64, Failure> {
+        let mut records = Vec::new();
+        rows.iter().for_each(|row| row.record.encode(&mut records));
+        let request = ImportRowsRequest {
+            table: self.table.name.to_string(),
+            table_id: self.table.id.0,
+            consistency: self.level.to_string(),
+            records: to_base64(&records),
+            is_repeat,
+            ..ImportRowsRequest::default()
+        };
+        Ok(self.session.admin(None, &request).await?.expired)
     }
 }
 
-/// Counts what is decided; what may still succeed is returned.
+/// Counts the rows that are stored or have failed, and returns those to retry.
 fn keep_retryable(
-    outcomes: impl Iterator<Item = (Sending, Result<PutOutcome, RequestError>)>,
-    last: bool,
+    outcomes: impl Iterator<Item = (Sending, Result<(), RequestError>)>,
+    is_last: bool,
     stored: &mut Stored,
 ) -> Vec<Sending> {
     let mut left = Vec::new();
     for (row, result) in outcomes {
         match result {
-            Ok(_) => stored.rows += 1,
-            Err(error) if error.is_retryable() && !last => left.push(row),
-            Err(error) => {
-                let why = request_error_line(&error);
-                stored.failed.push(Failed { line: row.line, why });
-            }
+            Ok(()) => stored.rows += 1,
+            Err(error) if error.is_retryable() && !is_last => left.push(row),
+            Err(error) => stored.failed.push((row.line, request_error_line(&error))),
         }
     }
     left
@@ -177,25 +222,33 @@ mod tests {
     use super::*;
 
     fn sending(line: u64) -> Sending {
-        Sending { line, key: Bytes::new(), value: Bytes::new(), write_id: new_write_id() }
+        Sending { line, record: Record::default(), write_id: new_write_id() }
     }
 
     #[test]
     fn only_what_may_succeed_later_is_tried_again() {
         let outcomes = || {
             [
-                (sending(1), Ok(PutOutcome::default())),
+                (sending(1), Ok(())),
                 (sending(2), Err(RequestError::Stopping)),
                 (sending(3), Err(RequestError::Siblings { count: 2 })),
             ]
         };
-        let mut stored = Stored { rows: 0, bytes: 0, failed: Vec::new(), stopped: None };
+        let mut stored = Stored::default();
         let left = keep_retryable(outcomes().into_iter(), false, &mut stored);
         assert_eq!(left.iter().map(|row| row.line).collect::<Vec<_>>(), [2]);
-        assert_eq!((stored.rows, stored.failed.len(), stored.failed[0].line), (1, 1, 3));
+        assert_eq!((stored.rows, stored.failed.len(), stored.failed[0].0), (1, 1, 3));
         let left = keep_retryable(outcomes().into_iter(), true, &mut stored);
         assert!(left.is_empty());
         assert_eq!((stored.rows, stored.failed.len()), (2, 3));
-        assert!(stored.failed[1].why.contains("MER-2005 stopping, not_applied"));
+        assert!(stored.failed[1].1.contains("MER-2005 stopping, not_applied"));
+    }
+
+    #[test]
+    fn all_failures_are_counted_and_the_first_are_kept() {
+        let mut summary = Summary::default();
+        (1..=3_000).rev().for_each(|line| summary.fail(line, String::new()));
+        assert_eq!(summary.errors, 3_000);
+        assert!(summary.failed.keys().map(|(line, _)| *line).eq(1..=1_000));
     }
 }

@@ -1,43 +1,58 @@
-//! `import`: JSON lines become rows, in bounded batches in flight; a failing row does not stop the
-//! rest.
+//! `import`: checks a file, creates the table if needed, and loads the rows.
 
+mod batches;
 mod load;
-mod read;
 
-use std::fs::File;
-use std::io::{BufReader, IsTerminal, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
-use anyhow::Context;
-use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
-use meridian_types::{ConflictPolicy, TableName, TableOptions};
+use anyhow::{Context, anyhow};
+use clap::{Args, ValueEnum};
+use meridian_transfer::{Checked, Format, Header, ReadOptions, Source, TableSyntax};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableOptions};
 use serde_json::json;
-use tokio::sync::mpsc;
 
 use super::connect::{ConnectArgs, LevelArgs, Session, is_unknown_table};
+use super::input::{EncodingArgs, unreadable};
+use super::meter::{Meter, rate};
 use super::output::{Failure, Output, say};
+use super::retry::BULK_TIMEOUT;
 use super::schema;
-use load::{Loader, Summary};
-use read::{Piece, Reader};
+use load::{Loader, Method, Summary};
 
-/// Failed rows that are listed one by one; the rest is counted.
+/// The number of failed rows that are printed; the rest is counted.
 const LISTED: usize = 20;
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
-    /// File with one JSON object per line, or `-` for standard input.
+    /// JSON Lines, JSON array, CSV, TSV or export file, optionally compressed with gzip or zstd;
+    /// `-` for standard input.
     file: PathBuf,
     /// Target table, such as geo.cities. The table and its keyspace are created if needed.
     #[arg(long)]
     table: TableName,
-    /// Field (string or number) to use as the key. The whole line becomes the value.
+    /// Field or column to use as the key. The whole row becomes the value. Omit it for an export.
     #[arg(long, value_name = "FIELD")]
-    key: String,
-    /// Conflict policy if the table is created: lww, siblings or typed.
-    #[arg(long, default_value = "lww", value_name = "POLICY")]
-    create_table: ConflictPolicy,
+    key: Option<String>,
+    /// Conflict policy if the table is created: lww, siblings or typed. Default: lww, or the
+    /// exported table's.
+    #[arg(long, value_name = "POLICY")]
+    create_table: Option<ConflictPolicy>,
+    /// Format of the file. Default: detected from the content.
+    #[arg(long, value_enum)]
+    format: Option<FormatName>,
+    /// CSV separator: one character, or `tab`. Default: detected among comma, semicolon, tab and
+    /// vertical bar.
+    #[arg(long, visible_alias = "delimiter", value_name = "CHAR", value_parser = separator)]
+    separator: Option<u8>,
+    /// Line with the CSV column names. Default: detected by the key column.
+    #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u64).range(1..))]
+    header_line: Option<u64>,
+    /// Treat quotes in CSV as ordinary characters.
+    #[arg(long)]
+    no_quotes: bool,
+    #[command(flatten)]
+    encoding: EncodingArgs,
     /// Number of batches in flight.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     concurrency: u16,
@@ -50,122 +65,188 @@ pub(super) struct ImportArgs {
     connect: ConnectArgs,
 }
 
-pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Failure> {
-    let (input, bytes) = open(&args.file)?;
-    let session = args.connect.open().await?;
-    table(args, &session, output).await?;
-    let bar = progress(bytes, output);
-    let begun = Instant::now();
-    let reader = Reader::new(BufReader::new(input), &args.key, usize::from(args.batch));
-    let pieces = read_in_background(reader, usize::from(args.concurrency))?;
-    let loader = Loader {
-        session: &session,
-        table: &args.table,
-        level: args.level.consistency,
-        in_flight: usize::from(args.concurrency),
-        bar: &bar,
-    };
-    let (summary, stopped) = loader.load(pieces).await;
-    bar.finish_and_clear();
-    report(args, &summary, begun.elapsed().as_secs_f64(), output)?;
-    match (stopped, summary.failed.len()) {
-        (Some(failure), _) => Err(failure),
-        (None, 0) => Ok(()),
-        (None, failed) => Err(Failure::Partial(format!("{failed} rows failed to import"))),
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum FormatName {
+    #[value(alias = "jsonl")]
+    Json,
+    #[value(alias = "tsv")]
+    Csv,
+}
+
+fn separator(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        name if name == b"\\t" || name.eq_ignore_ascii_case(b"tab") => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("expected `tab`, or one ASCII character other than a quote or a line end"),
     }
 }
 
-fn open(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
-    if path == Path::new("-") {
-        return Ok((Box::new(std::io::stdin()), None));
+impl ImportArgs {
+    fn read_options(&self) -> ReadOptions {
+        let Self { separator, header_line, no_quotes, .. } = *self;
+        let format = self.format.map(|name| match name {
+            FormatName::Json => Format::Json,
+            FormatName::Csv => Format::Csv,
+        });
+        let table = TableSyntax { separator, header_line, no_quotes };
+        ReadOptions { key: self.key.clone(), format, table }
     }
-    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let bytes = file.metadata().map_err(anyhow::Error::from)?.len();
-    Ok((Box::new(file), Some(bytes)))
-}
 
-/// Makes sure that the table is there.
-async fn table(args: &ImportArgs, session: &Session, output: Output) -> Result<(), Failure> {
-    match schema::describe(session, &args.table).await {
-        Ok(_) => return Ok(()),
-        Err(failure) if is_unknown_table(&failure) => {}
-        Err(failure) => return Err(failure),
-    }
-    let policy = args.create_table;
-    let options = TableOptions { policy, ..TableOptions::default() };
-    schema::create(session, &args.table, options, true, output).await?;
-    output.note(format_args!("created table {} (policy {})", args.table, policy.name()));
-    Ok(())
-}
-
-fn progress(bytes: Option<u64>, output: Output) -> ProgressBar {
-    if output.json || !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let (bar, template) = match bytes {
-        Some(bytes) => (
-            ProgressBar::new(bytes),
-            "{bar:40} {percent:>3}%  {msg}  {bytes}/{total_bytes}  {eta} left",
-        ),
-        None => (ProgressBar::new_spinner(), "{spinner} {msg}  {bytes}"),
-    };
-    // The templates are constants; one that were wrong would leave the default bar.
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        bar.set_style(style);
-    }
-    bar
-}
-
-/// Reading and parsing have a thread of their own: input may block, and a batch is parsed while
-/// others are under way.
-fn read_in_background<R: Read + Send + 'static>(
-    mut reader: Reader<BufReader<R>>,
-    ahead: usize,
-) -> Result<mpsc::Receiver<Piece>, Failure> {
-    let (sender, receiver) = mpsc::channel(ahead);
-    std::thread::Builder::new().name("read".to_owned()).spawn(move || {
-        while let Some(piece) = reader.next_piece() {
-            if sender.blocking_send(piece).is_err() {
-                break;
+    /// The options with which a missing table is created.
+    fn new_options(&self, export: Option<&Header>) -> TableOptions {
+        let lww = || TableOptions { policy: ConflictPolicy::Lww, ..TableOptions::default() };
+        let options = export.map_or_else(lww, |header| header.options.clone());
+        match self.create_table {
+            Some(policy) if policy != options.policy => {
+                TableOptions { policy, merge: None, ..options }
             }
+            _ => options,
         }
-    })?;
-    Ok(receiver)
+    }
+
+    fn check_export(&self, header: &Header, policy: ConflictPolicy) -> anyhow::Result<()> {
+        use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
+        if !matches!(self.level.consistency, LocalQuorum | Quorum | EachQuorum | All) {
+            return Err(anyhow!(
+                "an export is imported at local-quorum, quorum, each-quorum or all"
+            ));
+        }
+        if header.options.policy == ConflictPolicy::Typed && policy != ConflictPolicy::Typed {
+            let (table, policy) = (&self.table, policy.name());
+            return Err(anyhow!(
+                "the export needs a typed table, but the policy of {table} is {policy}; nothing \
+                 was written"
+            ));
+        }
+        Ok(())
+    }
 }
 
-fn report(
-    args: &ImportArgs,
-    summary: &Summary,
-    seconds: f64,
+pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Failure> {
+    let begun = Instant::now();
+    let refuse = |error| unreadable(&args.file, &error);
+    let input = args.encoding.open(&args.file, output)?;
+    let bytes = input.size();
+    let source = Source::open(input, &args.read_options()).map_err(refuse)?;
+    let (export, mut connect) = (source.header().cloned(), args.connect.clone());
+    if export.is_some() {
+        connect.timeout = connect.timeout.max(BULK_TIMEOUT);
+    }
+    let session = connect.open().await?;
+    let existing = match schema::describe(&session, &args.table).await {
+        Ok(view) => Some(view.def),
+        Err(failure) if is_unknown_table(&failure) => None,
+        Err(failure) => return Err(failure),
+    };
+    let options = args.new_options(export.as_ref());
+    let policy = existing.as_ref().map_or(options.policy, |table| table.options.policy);
+    export.iter().try_for_each(|header| args.check_export(header, policy))?;
+
+    let mut meter = Meter::new(Some(bytes), output);
+    let checked = source.check(policy, move |done| meter.show(done, "checking".to_owned()));
+    let Checked { count, duplicates, notes, items, .. } = checked.map_err(refuse)?;
+    notes.iter().for_each(|note| output.note(note));
+
+    let method = match export {
+        Some(_) => Method::Records { is_repeat: existing.is_some() },
+        None => Method::Puts,
+    };
+    let table = match existing {
+        Some(table) => table,
+        None => create(&session, &args.table, options, output).await?,
+    };
+    let (level, in_flight) = (args.level.consistency, usize::from(args.concurrency));
+    let loader = Loader { session: &session, table: &table, method, level, in_flight };
+    let items = items.map(|item| item.context("the import is incomplete"));
+    let pieces = batches::read_ahead(items, usize::from(args.batch))?;
+    let (summary, stopped) = loader.load(pieces, Meter::new(Some(count), output)).await;
+    Report { args, summary: &summary, bytes, duplicates, notes, begun }.print(output)?;
+    match (stopped, summary.failed.first_key_value()) {
+        (Some(failure), _) => {
+            output.note("the import stopped early, so some rows were not written");
+            Err(failure)
+        }
+        (None, None) => Ok(()),
+        (None, Some(((line, _), why))) => {
+            let rows = plural(summary.errors, "row");
+            Err(Failure::Partial(format!("{rows} failed to import, first on line {line}: {why}")))
+        }
+    }
+}
+
+async fn create(
+    session: &Session,
+    name: &TableName,
+    options: TableOptions,
     output: Output,
-) -> Result<(), Failure> {
-    let Summary { rows, bytes, failed } = summary;
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
-    let rate = *rows as f64 / seconds.max(f64::EPSILON);
-    if output.json {
-        let failed: Vec<_> =
-            failed.iter().map(|f| json!({ "line": f.line, "message": f.why })).collect();
-        return output.line(json!({
-            "table": args.table.as_str(),
-            "consistency": args.level.consistency.name(),
-            "rows": rows,
-            "bytes": bytes,
-            "seconds": seconds,
-            "rows_per_second": rate,
-            "errors": failed.len(),
-            "failed": failed,
-        }));
+) -> Result<TableDef, Failure> {
+    let policy = options.policy;
+    let is_new = schema::create(session, name, options, true, output).await?;
+    let table = schema::describe(session, name).await?.def;
+    if table.options.policy != policy {
+        return Err(
+            anyhow!("{name} was just created with another policy; repeat the import").into()
+        );
     }
-    for one in failed.iter().take(LISTED) {
-        say(format_args!("line {}: {}", one.line, one.why));
+    if is_new {
+        output.note(format_args!("created table {name} (policy {})", table.options.policy_name()));
     }
-    if failed.len() > LISTED {
-        say(format_args!("... and {} more", failed.len() - LISTED));
+    Ok(table)
+}
+
+fn plural(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+struct Report<'a> {
+    args: &'a ImportArgs,
+    summary: &'a Summary,
+    bytes: u64,
+    duplicates: u64,
+    notes: Vec<String>,
+    begun: Instant,
+}
+
+impl Report<'_> {
+    fn print(self, output: Output) -> Result<(), Failure> {
+        let Self { args, summary, bytes, duplicates, notes, begun } = self;
+        let Summary { rows, expired, errors, failed } = summary;
+        let (table, level) = (&args.table, args.level.consistency);
+        let (seconds, rate) = rate(*rows, begun);
+        if output.json {
+            let failed =
+                failed.iter().map(|((line, _), why)| json!({ "line": line, "message": why }));
+            return output.line(json!({
+                "table": table.as_str(),
+                "consistency": level.name(),
+                "rows": rows,
+                "bytes": bytes,
+                "seconds": seconds,
+                "rows_per_second": rate,
+                "duplicates": duplicates,
+                "expired": expired,
+                "errors": errors,
+                "failed": Vec::from_iter(failed),
+                "notes": notes,
+            }));
+        }
+        for ((line, _), why) in failed.iter().take(LISTED) {
+            say(format_args!("line {line}: {why}"));
+        }
+        if let Some(more @ 1..) = errors.checked_sub(LISTED as u64) {
+            say(format_args!("... and {more} more"));
+        }
+        let mut text = format!(
+            "imported {} into {table} in {seconds:.1} s ({rate:.0} rows/s) at {level}, {}",
+            plural(*rows, "row"),
+            plural(*errors, "error"),
+        );
+        if duplicates > 0 {
+            text += &format!(", {} (the last line wins)", plural(duplicates, "duplicate"));
+        }
+        if *expired > 0 {
+            text += &format!(", {expired} already expired");
+        }
+        output.line(text)
     }
-    output.line(format_args!(
-        "imported {rows} rows into {} in {seconds:.1} s ({rate:.0} rows/s) at {}, {} errors",
-        args.table,
-        args.level.consistency,
-        failed.len()
-    ))
 }

@@ -1,0 +1,193 @@
+//! `export`: writes a table's records to a file that `import` reads.
+
+use std::fs::{File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Context, anyhow};
+use clap::Args;
+use meridian_client::operations::{AdminOperation, ExportRowsRequest, PrepareExportRequest};
+use meridian_transfer::{Compression, ExportWriter, Header};
+use meridian_types::TableName;
+use meridian_wire::records::{Records, from_base64};
+use serde_json::json;
+use tempfile::NamedTempFile;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::connect::{ConnectArgs, Session};
+use super::meter::{Meter, rate};
+use super::output::{Failure, Output, say};
+use super::retry::{ATTEMPTS, BULK_TIMEOUT, back_off, is_retryable};
+use super::schema;
+use super::spelling::OneOf;
+
+/// The ring is read as this many equal ranges, which are the steps of the progress bar.
+const RANGES: u64 = 32;
+const RANGE_TOKENS: u64 = u64::MAX / RANGES + 1;
+
+#[derive(Debug, Args)]
+pub(super) struct ExportArgs {
+    /// Table name, such as geo.cities.
+    table: TableName,
+    /// File to write, or `-` for standard output. A name that ends in .gz or .zst selects
+    /// compression. An existing file is replaced when the export is complete.
+    #[arg(default_value = "-")]
+    file: PathBuf,
+    /// Replicas that must answer: a majority in this datacenter, all of those, or all in the
+    /// cluster.
+    #[arg(long, default_value = "local-quorum", value_parser = OneOf(&["local-quorum", "local", "all"]))]
+    replicas: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Default)]
+struct Counts {
+    keys: u64,
+    records: u64,
+}
+
+pub(super) async fn export(args: &ExportArgs, output: Output) -> Result<(), Failure> {
+    let (begun, mut connect) = (Instant::now(), args.connect.clone());
+    connect.timeout = connect.timeout.max(BULK_TIMEOUT);
+    let export = Export::prepare(connect.open().await?, args, output).await?;
+    let is_stdout = args.file == Path::new("-");
+    let Counts { keys, records } = match is_stdout {
+        true => export.write(io::stdout()).await?,
+        false => export.save().await?,
+    };
+    let (table, (seconds, rate)) = (&args.table, rate(records, begun));
+    let summary = match output.json {
+        true => json!({
+            "table": table.as_str(),
+            "keys": keys,
+            "records": records,
+            "seconds": seconds,
+            "records_per_second": rate,
+        })
+        .to_string(),
+        false => format!(
+            "exported {table} in {seconds:.1} s: {keys} keys, {records} records ({rate:.0} records/s)"
+        ),
+    };
+    if is_stdout {
+        say(summary);
+        return Ok(());
+    }
+    output.line(summary)
+}
+
+struct Export<'a> {
+    session: Session,
+    path: &'a Path,
+    header: Header,
+    /// Lacks the range and the cursor.
+    request: ExportRowsRequest,
+    output: Output,
+}
+
+impl<'a> Export<'a> {
+    async fn prepare(
+        session: Session,
+        args: &'a ExportArgs,
+        output: Output,
+    ) -> Result<Self, Failure> {
+        let table = schema::describe(&session, &args.table).await?.def;
+        let prepare = PrepareExportRequest {
+            keyspace: args.table.keyspace().to_owned(),
+            replicas: args.replicas.clone(),
+            ..PrepareExportRequest::default()
+        };
+        let request = ExportRowsRequest {
+            table: table.name.to_string(),
+            table_id: table.id.0,
+            datacenter: read(&session, &prepare).await?.datacenter,
+            replicas: prepare.replicas,
+            ..ExportRowsRequest::default()
+        };
+        let header = Header::new(table.name, table.options);
+        Ok(Self { session, path: &args.file, header, request, output })
+    }
+
+    /// Writes beside the file and renames, so that a failed export destroys no earlier one.
+    async fn save(&self) -> Result<Counts, Failure> {
+        let failed = |error| self.unwritable(error);
+        let path = self.path.canonicalize().unwrap_or_else(|_missing| self.path.to_owned());
+        let existing = path.metadata().ok();
+        if existing.as_ref().is_some_and(|it| !it.is_file()) {
+            return self.write(File::create(&path).map_err(failed)?).await;
+        }
+        let permissions = existing.map_or(Permissions::from_mode(0o666), |it| it.permissions());
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        let file = partial_file(&path, permissions).map_err(failed)?;
+        let counts = tokio::select! {
+            counts = self.write(file.as_file()) => Some(counts?),
+            _ = interrupt.recv() => None,
+            _ = terminate.recv() => None,
+        };
+        let counts = counts.context("the export was interrupted; no file was written")?;
+        file.as_file().sync_all().map_err(failed)?;
+        file.persist(&path).map_err(|error| failed(error.error))?;
+        Ok(counts)
+    }
+
+    async fn write(&self, out: impl Write) -> Result<Counts, Failure> {
+        let failed = |error| self.unwritable(error);
+        let malformed = || anyhow!("the node sent malformed records");
+        let mut writer =
+            ExportWriter::new(out, Compression::of(self.path), &self.header).map_err(failed)?;
+        let (mut counts, mut last_key) = (Counts::default(), None);
+        let mut meter = Meter::new(Some(RANGES), self.output);
+        for range in 0..RANGES {
+            let first_token = range * RANGE_TOKENS;
+            let last_token = first_token + (RANGE_TOKENS - 1);
+            let mut request = ExportRowsRequest { first_token, last_token, ..self.request.clone() };
+            loop {
+                let page = read(&self.session, &request).await?;
+                for record in Records::new(&from_base64(&page.records).ok_or_else(malformed)?) {
+                    let (record, _) = record.map_err(|_invalid| malformed())?;
+                    writer.write(&record).map_err(failed)?;
+                    counts.records += 1;
+                    counts.keys += u64::from(last_key.as_ref() != Some(&record.key));
+                    last_key = Some(record.key);
+                }
+                meter.show(range, format!("{} records", counts.records));
+                request.cursor = page.cursor;
+                if request.cursor.is_empty() {
+                    break;
+                }
+            }
+        }
+        writer.finish().map_err(failed)?;
+        Ok(counts)
+    }
+
+    fn unwritable(&self, error: io::Error) -> Failure {
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return Failure::Quiet;
+        }
+        anyhow::Error::from(error).context(format!("cannot write {}", self.path.display())).into()
+    }
+}
+
+fn partial_file(path: &Path, permissions: Permissions) -> io::Result<NamedTempFile> {
+    let directory = path.parent().unwrap_or(Path::new("."));
+    tempfile::Builder::new()
+        .prefix(".meridian-export-")
+        .permissions(permissions)
+        .tempfile_in(directory)
+}
+
+async fn read<O: AdminOperation>(session: &Session, request: &O) -> Result<O::Response, Failure> {
+    let mut attempt = 1;
+    loop {
+        match Box::pin(session.admin(None, request)).await {
+            Err(failure) if attempt < ATTEMPTS && is_retryable(&failure) => attempt += 1,
+            result => return result,
+        }
+        back_off(attempt).await;
+    }
+}

@@ -1,0 +1,24 @@
+//! The files that `import`, `export` and `batch` read and write (ADR 0059).
+//!
+//! An [`Input`] is a file in any supported compression and encoding. A [`Source`] turns it into
+//! [`Item`]s, and knows nothing about the cluster that stores them. Every reader uses bounded memory.
+#![deny(missing_docs)]
+
+mod batch;
+mod duplicates;
+mod error;
+mod export;
+mod input;
+mod json;
+mod sort;
+mod source;
+mod table;
+mod transcode;
+
+pub use batch::{BatchWrite, Lifetime, read_batch};
+pub use encoding_rs::Encoding;
+pub use error::ReadError;
+pub use export::{Compression, ExportWriter, Header};
+pub use input::Input;
+pub use source::{Checked, Format, Item, Items, ReadOptions, Source};
+pub use table::TableSyntax;

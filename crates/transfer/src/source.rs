@@ -1,0 +1,260 @@
+//! Turns a file into records, in two passes: one checks it and finds duplicates, one yields them.
+
+use bytes::Bytes;
+use meridian_types::{ConflictPolicy, Limits};
+use meridian_wire::records::Record;
+
+use crate::duplicates::{Names, Replaced};
+use crate::error::{NOT_UTF8, Result, at_line, quote};
+use crate::export::{self, ExportReader};
+use crate::json::{Document, Documents, Framing, key_of};
+use crate::table::{Layout, TableReader, is_total};
+use crate::{Header, Input, ReadError, TableSyntax};
+
+/// The number of records between two reports of progress.
+const REPORT_EVERY: u64 = 4_096;
+
+/// A record, or why a line has none.
+pub(crate) type Parsed = std::result::Result<Record, String>;
+
+/// The syntax of a file with rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// JSON Lines, an array of objects or a sequence of objects.
+    Json,
+    /// CSV with any separator.
+    Csv,
+}
+
+/// How to read a file. What is not set is detected.
+#[derive(Clone, Debug, Default)]
+pub struct ReadOptions {
+    /// The field or column with the key. Only an export needs none.
+    pub key: Option<String>,
+    /// The syntax.
+    pub format: Option<Format>,
+    /// The details of CSV. Any of them implies that format.
+    pub table: TableSyntax,
+}
+
+/// One row or element of a source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// The line on which it starts, from 1.
+    pub line: u64,
+    /// The record, or why the line is invalid.
+    pub record: std::result::Result<Record, String>,
+}
+
+enum Content {
+    Json { framing: Framing, key: String },
+    Table(Layout),
+    Export(Header),
+}
+
+/// A file whose format is known.
+pub struct Source {
+    input: Input,
+    content: Content,
+}
+
+/// A file that was read to its end.
+#[non_exhaustive]
+pub struct Checked {
+    /// The number of items, without the duplicates.
+    pub count: u64,
+    /// The number of records that a later one replaces.
+    pub duplicates: u64,
+    /// What the user should know about how the file was understood.
+    pub notes: Vec<String>,
+    /// The second pass.
+    pub items: Items,
+}
+
+impl Source {
+    /// Detects the format from the content.
+    ///
+    /// # Errors
+    /// The format is unsupported or ambiguous, or does not fit the options.
+    pub fn open(input: Input, options: &ReadOptions) -> Result<Self> {
+        let text = input.text()?;
+        let is_empty = text.is_short && text.head.trim_ascii().is_empty();
+        let invalid = |why: &str| Err(ReadError::Invalid(why.to_owned()));
+        let content = match (Header::detect(&text.head)?, &options.key) {
+            (Some(header), None) => Content::Export(header),
+            (Some(_), Some(_)) => return invalid("the file is an export, which needs no --key"),
+            (None, None) if is_empty => return invalid("the file is empty"),
+            (None, None) => {
+                return invalid(
+                    "it has no export header, so pass --key with the field or column that holds the key",
+                );
+            }
+            (None, Some(key)) => {
+                let implied = (options.table != TableSyntax::default()).then_some(Format::Csv);
+                let framing = match options.format.or(implied) {
+                    _ if is_empty => Some(Framing::Lines),
+                    Some(Format::Csv) => None,
+                    Some(Format::Json) => Framing::detect(&text.head).or(Some(Framing::Lines)),
+                    None => Framing::detect(&text.head),
+                };
+                match framing {
+                    Some(framing) => Content::Json { framing, key: key.clone() },
+                    None => Content::Table(Layout::detect(&text, key, &options.table)?),
+                }
+            }
+        };
+        Ok(Self { input, content })
+    }
+
+    /// The header, if the file is an export.
+    #[must_use]
+    pub const fn header(&self) -> Option<&Header> {
+        match &self.content {
+            Content::Export(header) => Some(header),
+            Content::Json { .. } | Content::Table(_) => None,
+        }
+    }
+
+    /// Reads the whole file for a table with this policy. `progress` gets the position in the file.
+    ///
+    /// # Errors
+    /// The file is damaged or ambiguous, or all of its rows are invalid.
+    pub fn check(self, policy: ConflictPolicy, mut progress: impl FnMut(u64)) -> Result<Checked> {
+        let (mut reader, mut names) = (self.reader(policy)?, Names::default());
+        let (mut count, mut valid, mut first_error, mut odd_key) = (0, 0, None, None);
+        while let Some(Item { line, record }) = reader.next()? {
+            match record {
+                Ok(record) => {
+                    valid += 1;
+                    if self.header().is_none() && odd_key.is_none() {
+                        odd_key = note_on_key(line, &record.key);
+                    }
+                    if self.header().is_none() || !export::is_sibling(&record, policy) {
+                        names
+                            .add(&record.key, &record.subkey, count)
+                            .map_err(ReadError::Temporary)?;
+                    }
+                }
+                // Other lines may be in the wrong encoding too, and happen to be valid.
+                Err(why) if why == NOT_UTF8 && !self.input.has_declared_encoding() => {
+                    return Err(at_line(line, why));
+                }
+                Err(why) => first_error = first_error.or(Some((line, why))),
+            }
+            count += 1;
+            if count % REPORT_EVERY == 0 {
+                progress(self.input.position());
+            }
+        }
+        if let Some((line, why)) = first_error.filter(|_| valid == 0) {
+            return Err(at_line(line, format!("{why}; the file has no valid row")));
+        }
+        let replaced = names.finish().map_err(ReadError::Temporary)?;
+        self.input.check_unchanged()?;
+        let mut notes = Vec::from_iter((count == 0).then(|| "the file has no rows".to_owned()));
+        if let Content::Table(layout) = &self.content {
+            notes.push(layout.describe());
+        }
+        notes.extend(odd_key);
+        let (duplicates, reader) = (replaced.count, Some(self.reader(policy)?));
+        let items = Items { reader, replaced, position: 0, input: self.input };
+        Ok(Checked { count: count - duplicates, duplicates, notes, items })
+    }
+
+    fn reader(&self, policy: ConflictPolicy) -> Result<Reader> {
+        let text = self.input.text()?;
+        Ok(match &self.content {
+            Content::Json { framing, key } => {
+                let documents = Documents::new(text, *framing, Limits::DEFAULT.value_bytes);
+                Reader::Json(documents, key.clone())
+            }
+            Content::Table(layout) => Reader::Table(TableReader::new(text, layout.clone())?),
+            Content::Export(_) => Reader::Export(ExportReader::new(text, policy)?),
+        })
+    }
+}
+
+/// Warns of a key that a spreadsheet may have added or rewritten: `Total`, `7.0` or `1.2E+19`.
+fn note_on_key(line: u64, key: &[u8]) -> Option<String> {
+    let key = str::from_utf8(key).ok()?;
+    if is_total(key) {
+        return Some(format!(
+            "line {line}: {} is imported, but may be a row of totals",
+            quote(key)
+        ));
+    }
+    let is_odd = key.ends_with(".0") || key.contains("E+") || key.contains("e+");
+    (is_odd && key.parse::<f64>().is_ok()).then(|| {
+        format!("line {line}: the key {} is kept as written, not read as an integer", quote(key))
+    })
+}
+
+pub(crate) fn row(key: String, value: String) -> Record {
+    Record { key: Bytes::from(key), value: Bytes::from(value), ..Record::default() }
+}
+
+/// The text of a document that may have `limit` bytes.
+pub(crate) fn text_of(text: Option<Vec<u8>>, limit: usize) -> std::result::Result<String, String> {
+    let text = text.ok_or_else(|| format!("longer than {limit} bytes"))?;
+    String::from_utf8(text).map_err(|_invalid| NOT_UTF8.to_owned())
+}
+
+enum Reader {
+    Json(Documents, String),
+    Table(TableReader),
+    Export(ExportReader),
+}
+
+impl Reader {
+    fn next(&mut self) -> Result<Option<Item>> {
+        let limits = Limits::DEFAULT;
+        let next = match self {
+            Self::Json(documents, field) => documents.next()?.map(|Document { line, text }| {
+                let text = text_of(text, limits.value_bytes);
+                (line, text.and_then(|text| Ok(row(key_of(&text, field)?, text))))
+            }),
+            Self::Table(reader) => reader.next()?,
+            Self::Export(reader) => reader.next()?,
+        };
+        let check = |record: Record| {
+            // A timeline holds values, and is larger than they are.
+            let bytes = if export::subkey_of(&record).1 { 0 } else { record.value.len() };
+            let fits = limits.check_key(&record.key).and(limits.check_value(bytes));
+            fits.map(|()| record).map_err(|error| error.to_string())
+        };
+        Ok(next.map(|(line, record)| Item { line, record: record.and_then(check) }))
+    }
+}
+
+/// The items of a checked file, without the replaced records. It ends after an error.
+pub struct Items {
+    reader: Option<Reader>,
+    replaced: Replaced,
+    position: u64,
+    input: Input,
+}
+
+impl Items {
+    fn read(&mut self) -> Result<Option<Item>> {
+        let Some(reader) = &mut self.reader else { return Ok(None) };
+        while let Some(item) = reader.next()? {
+            self.position += 1;
+            if !self.replaced.contains(self.position - 1).map_err(ReadError::Temporary)? {
+                return Ok(Some(item));
+            }
+        }
+        self.input.check_unchanged().map(|()| None)
+    }
+}
+
+impl Iterator for Items {
+    type Item = Result<Item>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let next = self.read().transpose();
+        if !matches!(next, Some(Ok(_))) {
+            self.reader = None;
+        }
+        next
+    }
+}

@@ -1,0 +1,154 @@
+//! Splits CSV text into rows of fields. `csv_core` accepts any quoting, so this module checks it:
+//! one stray quote would otherwise swallow the following rows.
+
+use std::io::BufRead;
+
+use csv_core::{ReadFieldResult, ReaderBuilder};
+use meridian_types::Limits;
+
+use crate::error::{Result, at_line};
+
+const MAX_COLUMNS: usize = 100_000;
+
+const QUOTE_ADVICE: &str = "double the quotes inside a quoted field, or pass --no-quotes";
+
+pub(super) struct Row {
+    /// The line on which it starts.
+    pub(super) line: u64,
+    /// Without the spaces around each, unless those are quoted.
+    pub(super) fields: Vec<Vec<u8>>,
+    /// Why the fields cannot be trusted.
+    pub(super) fault: Option<String>,
+}
+
+impl Row {
+    /// The number of fields up to the last one that is not empty.
+    pub(super) fn width(&self) -> usize {
+        self.fields.iter().rposition(|field| !field.is_empty()).map_or(0, |last| last + 1)
+    }
+
+    pub(super) fn filled(&self) -> usize {
+        self.fields.iter().filter(|field| !field.is_empty()).count()
+    }
+}
+
+pub(super) struct Rows<R> {
+    input: R,
+    parser: Box<csv_core::Reader>,
+    separator: u8,
+    has_quotes: bool,
+    line: u64,
+    /// The current field as it is written, and without its quoting.
+    raw: Vec<u8>,
+    content: Vec<u8>,
+}
+
+impl<R: BufRead> Rows<R> {
+    pub(super) fn new(input: R, separator: u8, has_quotes: bool) -> Self {
+        let parser =
+            Box::new(ReaderBuilder::new().delimiter(separator).quoting(has_quotes).build());
+        Self { input, parser, separator, has_quotes, line: 1, raw: Vec::new(), content: Vec::new() }
+    }
+
+    /// Skips the lines before `line` without parsing them.
+    pub(super) fn skip_to(&mut self, line: u64) -> Result<()> {
+        while self.line < line && self.input.skip_until(b'\n')? > 0 {
+            self.line += 1;
+        }
+        Ok(())
+    }
+
+    /// The next row that is not blank.
+    pub(super) fn next(&mut self) -> Result<Option<Row>> {
+        while self.skip(b" \r\n")? {
+            let row = self.read_row()?;
+            let is_fence = matches!(&row.fields[..], [only] if only.starts_with(b"```"));
+            if row.width() > 0 && !is_fence {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Skips these bytes, and returns whether another follows.
+    fn skip(&mut self, bytes: &[u8]) -> Result<bool> {
+        while let Some(&byte) = self.input.fill_buf()?.first() {
+            if byte == self.separator || !bytes.contains(&byte) {
+                return Ok(true);
+            }
+            self.line += u64::from(byte == b'\n');
+            self.input.consume(1);
+        }
+        Ok(false)
+    }
+
+    fn read_row(&mut self) -> Result<Row> {
+        let mut row = Row { line: self.line, fields: Vec::new(), fault: None };
+        let mut room = Limits::DEFAULT.value_bytes;
+        loop {
+            // The parser recognizes a quote only as the first byte of a field.
+            self.skip(b" ")?;
+            let line = self.line;
+            let is_last = self.read_field(room)?;
+            room = room.saturating_sub(self.raw.len());
+            match self.unquoted() {
+                Some(field) => row.fields.push(field.to_vec()),
+                None if self.raw.contains(&b'\n') => {
+                    return Err(at_line(line, format!("a quote is not closed; {QUOTE_ADVICE}")));
+                }
+                None => {
+                    row.fields.push(self.raw.clone());
+                    let column = row.fields.len();
+                    row.fault = Some(format!("stray quote in column {column}; {QUOTE_ADVICE}"));
+                }
+            }
+            if is_last {
+                return Ok(row);
+            }
+            if row.fields.len() == MAX_COLUMNS {
+                return Err(at_line(row.line, format!("more than {MAX_COLUMNS} columns")));
+            }
+        }
+    }
+
+    /// Returns whether the field ends its row.
+    fn read_field(&mut self, room: usize) -> Result<bool> {
+        let (line, mut out) = (self.line, [0; 256]);
+        self.raw.clear();
+        self.content.clear();
+        loop {
+            let input = self.input.fill_buf()?;
+            let (result, read, written) = self.parser.read_field(input, &mut out);
+            self.line += input[..read].iter().filter(|byte| **byte == b'\n').count() as u64;
+            self.raw.extend_from_slice(&input[..read]);
+            self.content.extend_from_slice(&out[..written]);
+            self.input.consume(read);
+            if self.raw.len() > room {
+                let limit = Limits::DEFAULT.value_bytes;
+                let why = format!("the row is longer than {limit} bytes, or a quote is not closed");
+                return Err(at_line(line, why));
+            }
+            match result {
+                ReadFieldResult::InputEmpty | ReadFieldResult::OutputFull => {}
+                ReadFieldResult::Field { record_end } => {
+                    // Drops the separator or line end, which the end of the input does not have.
+                    self.raw.truncate(self.raw.len() - usize::from(read > 0));
+                    return Ok(record_end);
+                }
+                ReadFieldResult::End => return Ok(true),
+            }
+        }
+    }
+
+    /// `None` unless quoting the content again gives what was written.
+    fn unquoted(&self) -> Option<&[u8]> {
+        let raw = self.raw.trim_ascii_end();
+        if !self.has_quotes || !raw.starts_with(b"\"") {
+            return Some(self.content.trim_ascii());
+        }
+        let content =
+            &self.content[..self.content.len().checked_sub(self.raw.len() - raw.len())?];
+        let quotes = content.iter().filter(|byte| **byte == b'"').count();
+        (raw.ends_with(b"\"") && raw.len() == content.len() + quotes + 2).then_some(content)
+    }
+}

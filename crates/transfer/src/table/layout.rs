@@ -1,0 +1,179 @@
+//! Finds the separator and the header row of a table, by looking for the key column.
+
+use std::collections::BTreeMap;
+
+use super::TableSyntax;
+use super::fields::{Row, Rows};
+use crate::ReadError;
+use crate::error::{NOT_UTF8, Result, at_line, list, quote};
+use crate::input::Text;
+
+const SEPARATORS: [u8; 4] = *b",;\t|";
+
+/// The header must be among this many rows.
+const SAMPLE_ROWS: usize = 100;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Layout {
+    pub(super) separator: u8,
+    pub(super) has_quotes: bool,
+    pub(super) header_line: u64,
+    /// Empty for a column without a name.
+    pub(super) names: Vec<String>,
+    pub(super) key_column: usize,
+}
+
+/// The first rows, as one separator splits them.
+struct Sample {
+    separator: u8,
+    rows: Vec<Row>,
+    /// Why the sample ends early.
+    error: Option<ReadError>,
+}
+
+fn is_named(field: &[u8], key: &str) -> bool {
+    String::from_utf8_lossy(field).trim().to_lowercase() == key.trim().to_lowercase()
+}
+
+impl Sample {
+    fn read(text: &Text, separator: u8, has_quotes: bool, first_line: u64) -> Result<Self> {
+        let mut reader = Rows::new(&text.head[..], separator, has_quotes);
+        reader.skip_to(first_line)?;
+        let mut sample = Self { separator, rows: Vec::new(), error: None };
+        while sample.rows.len() < SAMPLE_ROWS {
+            match reader.next() {
+                Ok(Some(row)) => sample.rows.push(row),
+                Ok(None) => break,
+                Err(error) => {
+                    // The end of the head can cut a quoted field.
+                    sample.error = (text.is_short || sample.rows.is_empty()).then_some(error);
+                    break;
+                }
+            }
+        }
+        Ok(sample)
+    }
+
+    /// The position of the header. A title may mention the key too, but is narrower than the data.
+    fn header(&self, key: &str, is_first: bool) -> Option<usize> {
+        let rows = 0..self.rows.len().min(if is_first { 1 } else { usize::MAX });
+        let mut named = rows.filter(|at| self.rows[*at].fields.iter().any(|it| is_named(it, key)));
+        let first = named.clone().next();
+        named.find(|at| self.rows[*at].width() >= usual_width(&self.rows[at + 1..])).or(first)
+    }
+}
+
+fn usual_width(rows: &[Row]) -> usize {
+    let mut counts = BTreeMap::<usize, usize>::new();
+    rows.iter().for_each(|row| *counts.entry(row.width()).or_default() += 1);
+    counts.into_iter().max_by_key(|(_, count)| *count).map_or(0, |(width, _)| width)
+}
+
+impl Layout {
+    pub(crate) fn detect(text: &Text, key: &str, syntax: &TableSyntax) -> Result<Self> {
+        // Excel's way to declare the separator.
+        let declared = match text.head[..] {
+            [b's', b'e', b'p', b'=', separator, b'\r' | b'\n', ..] => Some(separator),
+            _ => None,
+        };
+        let first_line = syntax.header_line.unwrap_or(1 + u64::from(declared.is_some()));
+        let separators = syntax.separator.or(declared).map_or(SEPARATORS.to_vec(), |it| vec![it]);
+        let has_quotes = !syntax.no_quotes;
+        let read = |separator| Sample::read(text, separator, has_quotes, first_line);
+        let samples = separators.into_iter().map(read).collect::<Result<Vec<_>>>()?;
+        let is_first = syntax.header_line.is_some();
+        let mut found: Vec<_> =
+            samples.iter().filter_map(|it| Some((it, it.header(key, is_first)?))).collect();
+        // Every separator fits a single column.
+        let has_columns = |(sample, at): &(&Sample, usize)| sample.rows[*at].fields.len() > 1;
+        match found.iter().any(has_columns) {
+            true => found.retain(has_columns),
+            false => found.truncate(1),
+        }
+        // The other separators can match only a value in the data.
+        let top = found.iter().map(|(sample, at)| sample.rows[*at].line).min();
+        found.retain(|(sample, at)| Some(sample.rows[*at].line) == top);
+        match found[..] {
+            [] => Err(no_header(samples, key)),
+            [(sample, at)] => Self::new(sample, at, key, has_quotes),
+            [(one, at), (other, _), ..] => {
+                let [a, b] = [one, other].map(|it| quote(&char::from(it.separator).to_string()));
+                let why = format!("the separator could be {a} or {b}; pass --separator");
+                Err(at_line(one.rows[at].line, why))
+            }
+        }
+    }
+
+    fn new(sample: &Sample, at: usize, key: &str, has_quotes: bool) -> Result<Self> {
+        let header = &sample.rows[at];
+        let line = header.line;
+        if let Some(above) = sample.rows[..at].iter().find(|it| it.filled() >= header.filled()) {
+            return Err(ReadError::Invalid(format!(
+                "the header could be line {}, which has {}, or line {line}, which has `{key}`; \
+                 correct --key or pass --header-line",
+                above.line,
+                names_of(above),
+            )));
+        }
+        if let Some(fault) = &header.fault {
+            return Err(at_line(line, fault));
+        }
+        let name = |field: &Vec<u8>| str::from_utf8(field).map(|name| name.trim().to_owned());
+        let names = header.fields.iter().map(name).collect::<std::result::Result<Vec<_>, _>>();
+        let names = names.map_err(|_invalid| at_line(line, NOT_UTF8))?;
+        let mut sorted: Vec<_> = names.iter().filter(|name| !name.is_empty()).collect();
+        sorted.sort();
+        if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(at_line(line, format!("two columns are named {}", quote(pair[0]))));
+        }
+        let similar: Vec<_> =
+            (0..names.len()).filter(|at| is_named(names[*at].as_bytes(), key)).collect();
+        let key_column = match (names.iter().position(|name| name == key), &similar[..]) {
+            (Some(column), _) | (None, &[column]) => column,
+            (None, _) => {
+                let names = list(similar.iter().map(|at| names[*at].as_str()));
+                return Err(at_line(line, format!("--key could mean any of {names}")));
+            }
+        };
+        Ok(Self { separator: sample.separator, has_quotes, header_line: line, names, key_column })
+    }
+
+    /// Tells the user what was detected.
+    pub(crate) fn describe(&self) -> String {
+        let separator = quote(&char::from(self.separator).to_string());
+        format!(
+            "reading CSV with the separator {separator} and the header on line {}",
+            self.header_line
+        )
+    }
+}
+
+fn names_of(row: &Row) -> String {
+    let names: Vec<_> = row.fields.iter().map(|field| String::from_utf8_lossy(field)).collect();
+    list(names.iter().map(AsRef::as_ref))
+}
+
+/// Shows the most likely header.
+fn no_header(samples: Vec<Sample>, key: &str) -> ReadError {
+    let best = samples.into_iter().rev().max_by_key(|sample| usual_width(&sample.rows));
+    let Some(Sample { rows, error, .. }) = best else { return at_line(1, "no header") };
+    let width = usual_width(&rows);
+    match (rows.iter().find(|row| row.width() >= width), error) {
+        (Some(row), _) if row.fields.iter().any(|field| str::from_utf8(field).is_err()) => {
+            at_line(row.line, NOT_UTF8)
+        }
+        (_, Some(error)) if width <= 1 => error,
+        (Some(row), _) if width <= 1 => ReadError::Invalid(format!(
+            "the file is neither JSON nor a table with a column `{key}`: line {} is {}; if it is \
+             a table, pass --separator",
+            row.line,
+            names_of(row)
+        )),
+        (Some(row), _) => ReadError::Invalid(format!(
+            "no column is named `{key}`; line {} has {}",
+            row.line,
+            names_of(row)
+        )),
+        (None, _) => ReadError::Invalid(format!("found no header row with a column `{key}`")),
+    }
+}

@@ -1,0 +1,84 @@
+//! The export format.
+
+use meridian_transfer::{Checked, Compression, ExportWriter, ReadError, ReadOptions, Source};
+use meridian_types::ConflictPolicy::{self, Lww, Siblings, Typed};
+use meridian_wire::records::Record;
+
+use crate::{input, show};
+
+const VERSION_1: &str = include_str!("../export-1.jsonl");
+
+fn open(bytes: &[u8]) -> Result<Source, ReadError> {
+    Source::open(input(bytes, None), &ReadOptions::default())
+}
+
+fn records(bytes: &[u8]) -> Vec<Record> {
+    let items = open(bytes).unwrap().check(Typed, drop).unwrap().items;
+    items.map(|item| item.unwrap().record.unwrap()).collect()
+}
+
+fn with_lines(lines: &str, policy: ConflictPolicy) -> Checked {
+    let text = format!("{}\n{lines}\n{{\"end\":true}}", VERSION_1.lines().next().unwrap());
+    open(text.as_bytes()).unwrap().check(policy, drop).unwrap()
+}
+
+#[test]
+fn version_1_is_read_and_written_unchanged() {
+    let (source, all) = (open(VERSION_1.as_bytes()).unwrap(), records(VERSION_1.as_bytes()));
+    assert_eq!((&all[1].key[..], &all[1].value[..]), (&b"\xff\0"[..], &b"\0\x01"[..]));
+    assert_eq!(all[8].value[..], (0.1_f64 + 0.2).to_be_bytes());
+    assert_eq!(all[13].subkey[..], *b"\xff\x05a");
+    assert_eq!(records(format!("// a copy\n{VERSION_1}").as_bytes()), all);
+    let write = |compression| {
+        let mut out = Vec::new();
+        let mut writer =
+            ExportWriter::new(&mut out, compression, source.header().unwrap()).unwrap();
+        all.iter().for_each(|record| writer.write(record).unwrap());
+        writer.finish().unwrap();
+        out
+    };
+    assert_eq!(String::from_utf8(write(Compression::None)).unwrap(), VERSION_1);
+    assert_eq!(records(&write(Compression::Gzip)), all);
+    assert_eq!(records(&write(Compression::Zstd)), all);
+}
+
+#[test]
+fn a_truncated_extended_or_newer_export_is_refused() {
+    for (text, cause) in [
+        (VERSION_1.replace("{\"end\":true}\n", ""), "truncated"),
+        (VERSION_1[..VERSION_1.len() - 30].to_owned(), "truncated"),
+        (VERSION_1.repeat(2), "line 17: text follows the end"),
+        (VERSION_1.replace("export\":1", "export\":2"), "format 1, not `2`"),
+    ] {
+        let checked = open(text.as_bytes()).and_then(|source| source.check(Typed, drop));
+        let error = checked.err().unwrap().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn siblings_are_duplicates_only_where_the_table_keeps_one_value() {
+    let lines = "{\"key\":\"k\",\"value\":\"old\"}\n{\"key\":\"k\",\"value\":\"new\"}";
+    assert_eq!(show(with_lines(lines, Siblings)), ["k old", "k new"]);
+    assert_eq!(show(with_lines(lines, Lww)), ["k new"]);
+    assert_eq!(show(with_lines(lines, Typed)), ["k new"]);
+}
+
+#[test]
+fn an_edited_line_that_a_node_would_refuse_fails_alone() {
+    for (fields, cause) in [
+        (r#""type":"list","value":"v""#, "unknown type `list`"),
+        (r#""type":"set""#, "missing field `member`"),
+        (r#""type":"set","member":"m","value":"v""#, "does not belong"),
+        (r#""type":"sorted-set","member":"m","score":"nan""#, "`score` must be"),
+        (r#""type":"grow-only-counter","value":"-1""#, "unsigned"),
+        (r#""type":"hyperloglog","row":1,"value_base64":"AA==""#, "registers"),
+        (r#""value_base64":"*""#, "not base64"),
+        (r#""value":"v","ttl":5"#, "unknown field `ttl`"),
+    ] {
+        let lines = format!("{{\"key\":\"k\",{fields}}}\n{{\"key\":\"a\",\"value\":\"b\"}}");
+        let found = show(with_lines(&lines, Typed));
+        assert!(found[0].starts_with("2: ") && found[0].contains(cause), "{found:?}");
+        assert_eq!(found[1], "a b");
+    }
+}

@@ -1,0 +1,79 @@
+//! CSV and TSV.
+
+use meridian_transfer::{ReadOptions, TableSyntax};
+
+use crate::{assert_refused, by_id, check, input, rows, show};
+
+fn rows_with(text: &str, table: TableSyntax) -> Vec<String> {
+    show(check(input(text.as_bytes(), None), &ReadOptions { table, ..by_id() }).unwrap())
+}
+
+#[test]
+fn spreadsheet_habits_do_not_change_the_rows() {
+    let expected = [r#"007 {"id":"007","n":"a, b","x":"1.10"}"#, r#"8 {"id":"8","n":"","x":"2"}"#];
+    for text in [
+        "id,n,x\n007,\"a, b\",1.10\n8,,2",
+        "id;n;x\n007;a, b;1.10\n8;;2\n",
+        "id\tn\tx\n007\ta, b\t1.10\n8\t\t2\n",
+        "id|n|x\n007|a, b|1.10\n8||2\n",
+        "sep=:\nid:n:x\n007:a, b:1.10\n8::2\n",
+        "\"id\",\"n\",\"x\"\r\n\"007\",\"a, b\",\"1.10\"\r\n\"8\",\"\",\"2\"\r\n",
+        "id , n, x\n007, \"a, b\" , 1.10\n8, , 2\n",
+        "id;n;x;\n\n007;a, b;1.10;\n  \n;;;\n8;;2;\n;;;\n",
+        "[Stock] list, 2026\n\nid;n;x\n007;a, b;1.10\n8;;2\n",
+        "Sorted by;id;\nid;n;x\n007;a, b;1.10\n8;;2\n",
+        "id;n;x\n007;a, b;1.10\nid;n;x\n8;;2\n",
+        "```csv\nid;n;x\n007;a, b;1.10\n8;;2\n```\n",
+    ] {
+        assert_eq!(rows(text), expected, "{text}");
+    }
+}
+
+#[test]
+fn names_and_quoted_text_are_kept() {
+    assert_eq!(rows(",ID\n0,5\n"), [r#"5 {"column_1":"0","ID":"5"}"#]);
+    assert_eq!(rows("id\n5\nid\n"), [r#"5 {"id":"5"}"#, r#"id {"id":"id"}"#]);
+    let found = rows("id,t\n1,\" a\n\"\"b\"\"\"\n2,5\" disk\n3\n");
+    assert_eq!(found[..2], [r#"1 {"id":"1","t":" a\n\"b\""}"#, r#"2 {"id":"2","t":"5\" disk"}"#]);
+    assert_eq!(found[2], "5: the header has 2 columns, but this row has 1");
+}
+
+#[test]
+fn doubtful_rows_fail_with_their_line() {
+    let found = rows("id,n\n,kg\n1,2\n2,3,5\n3,\"Big\" Al\nTotal,5\n");
+    let causes =
+        ["2: the key column", "1 {", "4: the header has 2", "5: stray quote", "6: `Total`"];
+    assert_eq!(found.len(), causes.len());
+    assert!(found.iter().zip(causes).all(|(row, cause)| row.starts_with(cause)), "{found:?}");
+}
+
+#[test]
+fn a_suspicious_key_is_imported_with_a_note() {
+    for (key, note) in [("Total", "may be a row of totals"), ("1.2E+19", "is kept as written")] {
+        let text = format!("id,n\ntea,1\n{key},1\n");
+        let checked = check(input(text.as_bytes(), None), &by_id()).unwrap();
+        assert!(checked.notes[1].starts_with("line 3: ") && checked.notes[1].contains(note));
+        assert_eq!(show(checked).len(), 2);
+    }
+}
+
+#[test]
+fn an_ambiguous_table_gets_one_message_and_an_option_resolves_it() {
+    assert_refused("code;name\n1;a\n", "no column is named `id`; line 1 has `code`, `name`");
+    assert_refused("code,name\nFR,France\nID,Indonesia\n", "the header could be line 1");
+    assert_refused("id,n,n\n1,2,3\n", "two columns are named `n`");
+    assert_refused("ID,Id\n1,2\n", "--key could mean any of `ID`, `Id`");
+    assert_refused("id:n\n1:2\n", "pass --separator");
+
+    let (default, one) = (TableSyntax::default(), [r#"1 {"id":"1","n":"2"}"#]);
+    let text = "made,today\nid,n\n1,2\n";
+    assert_refused(text, "--header-line");
+    assert_eq!(rows_with(text, TableSyntax { header_line: Some(2), ..default }), one);
+    let text = "id,a;id\n1,2;3\n";
+    assert_refused(text, "the separator could be `,` or `;`");
+    let found = rows_with(text, TableSyntax { separator: Some(b';'), ..default });
+    assert_eq!(found, [r#"3 {"id,a":"1,2","id":"3"}"#]);
+    let text = "id\tn\n1\t\"a\n2\tb\n";
+    assert_refused(text, "line 2: a quote is not closed");
+    assert_eq!(rows_with(text, TableSyntax { no_quotes: true, ..default }).len(), 2);
+}

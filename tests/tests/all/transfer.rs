@@ -1,0 +1,93 @@
+//! `import`, `export` and `batch` against a real node.
+
+use std::fs;
+
+use anyhow::Result;
+use meridian_client::{Expiry, Millis, PutItem};
+use meridian_tests::Cluster;
+use serde_json::Value;
+
+use crate::backup::data;
+
+/// Runs a command in which `@NAME` stands for a file in the cluster's directory.
+fn run(cluster: &Cluster, line: &str) -> Result<Value> {
+    let path = |name| cluster.folder().join(name).display().to_string();
+    let words = line.split(' ').map(|word| word.strip_prefix('@').map_or(word.to_owned(), path));
+    cluster.meridian(&words.collect::<Vec<_>>().iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+#[tokio::test]
+async fn the_last_line_of_each_key_is_the_only_value() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let client = cluster.client("local").await?;
+    let line = |at: usize| format!("{{\"id\":7000000000000000000{},\"at\":{at}}}", at % 10);
+    fs::write(cluster.folder().join("rows"), Vec::from_iter((0..200).map(line)).join("\n"))?;
+    for policy in ["lww", "siblings", "typed"] {
+        let command = format!("import @rows --key id --table t.{policy} --create-table {policy}");
+        let summary = run(&cluster, &format!("{command} --batch 3"))?;
+        for last in 190..200 {
+            let key = format!("7000000000000000000{}", last % 10);
+            let found = client.table(&format!("t.{policy}"))?.get(key).await?.values;
+            assert_eq!(Vec::from_iter(found.into_iter().map(|it| it.value)), [line(last)]);
+        }
+        assert_eq!((&summary["rows"], &summary["duplicates"]), (&10.into(), &190.into()));
+    }
+
+    fs::write(cluster.folder().join("cut"), format!("[{},", line(0)))?;
+    let error = run(&cluster, "import @cut --key id --table t.cut").unwrap_err().to_string();
+    assert!(error.contains("is the file truncated?"), "{error}");
+    assert!(run(&cluster, "table describe t.cut").is_err());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_batch_takes_numeric_keys_objects_and_ttls() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    run(&cluster, "table create t.b")?;
+    let write = r#"{"table": "t.b", "key": 2.50, "value": {"n": 1}, "ttl": "1h"}"#;
+    fs::write(cluster.folder().join("writes"), write)?;
+    run(&cluster, "batch @writes")?;
+    let found = cluster.client("local").await?.table("t.b")?.get("2.50").await?.values.remove(0);
+    assert_eq!(found.value, r#"{"n": 1}"#);
+    assert!(found.expires.is_some());
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_export_brings_back_dropped_tables() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let client = cluster.client("local").await?;
+    let tables = [("rf2.typed", "typed"), ("rf2.siblings", "siblings"), ("new.lww", "lww")];
+    for (table, policy) in tables {
+        run(&cluster, &format!("table create {table} --policy {policy} --compaction size-tiered"))?;
+    }
+    data::write(&client).await?;
+    let (key, value, deadline) = (&b"\xff\0"[..], &b"\x80\n"[..], Millis(4_102_444_800_123));
+    let (expiry, context, write_id) = (Expiry::At(deadline), None, None);
+    let item = PutItem { key: key.into(), value: Some(value.into()), expiry, context, write_id };
+    client.table("rf2.siblings")?.put_item(item).await?;
+    let node = redis::Client::open(format!("redis://{}", cluster.nodes()?[0].resp))?;
+    let mut resp = node.get_connection()?;
+    redis::cmd("PFADD").arg("sketch").arg(&["a", "b", "c"]).exec(&mut resp)?;
+    redis::cmd("ZADD").arg("ranks").arg(&["-inf", "a", "0.1", "b"]).exec(&mut resp)?;
+
+    for table in tables.map(|(table, _)| table).into_iter().chain(["redis.db0"]) {
+        run(&cluster, &format!("export {table} @before"))?;
+        let empty = if table == "redis.db0" { "truncate" } else { "drop" };
+        run(&cluster, &format!("table {empty} {table} --yes"))?;
+        // The second import must change nothing.
+        for _ in 0..2 {
+            run(&cluster, &format!("import @before --table {table}"))?;
+        }
+        run(&cluster, &format!("export {table} @after"))?;
+        let [before, after] = ["before", "after"].map(|name| fs::read(cluster.folder().join(name)));
+        assert!(before? == after?, "{table} differs");
+    }
+
+    data::check(&client).await?;
+    let found = client.table("rf2.siblings")?.get(key).await?.values.remove(0);
+    assert_eq!((&found.value[..], found.expires), (value, Some(deadline)));
+    assert_eq!(redis::cmd("PFCOUNT").arg("sketch").query::<u64>(&mut resp)?, 3);
+    assert_eq!(redis::cmd("ZSCORE").arg(&["ranks", "b"]).query::<String>(&mut resp)?, "0.1");
+    Ok(())
+}
