@@ -378,6 +378,10 @@ pub(crate) fn error_from(failure: Failure, writes: bool, endpoint: &str) -> Clie
         | Code::PermissionDenied
         | Code::InvalidArgument
         | Code::Unimplemented => ClientError::Refused { endpoint, why },
+        // The listener's `too_large`: it did not decode the request.
+        Code::OutOfRange if status.message().starts_with("MER-0003 ") => {
+            ClientError::Refused { endpoint, why }
+        }
         // An answer over `answer_bytes`.
         Code::OutOfRange => ClientError::Malformed { endpoint, what: why, effect },
         _ => ClientError::NoAnswer { endpoint, why, effect },

@@ -31,6 +31,16 @@ pub(super) fn protect(router: Router, front: Front) -> Router {
     router.layer(from_fn_with_state(Arc::new(checks), check))
 }
 
+/// Whether tonic refused to decode the request because of its size, so that no handler has run.
+fn is_too_large(response: &Response) -> bool {
+    let status = Status::from_header_map(response.headers());
+    status.is_some_and(|status| {
+        status.code() == Code::OutOfRange
+            && status.details().is_empty()
+            && status.message().contains("decoded message length too large")
+    })
+}
+
 async fn check(State(checks): State<Arc<Checks>>, mut request: Request, next: Next) -> Response {
     let limits = checks.gate.front.limits();
     let serve = async {
@@ -38,7 +48,13 @@ async fn check(State(checks): State<Arc<Checks>>, mut request: Request, next: Ne
             request = checks.gate.admit(request, Permission::Login).await?;
             request = checks.schema.limit_elements(request, limits).await?;
         }
-        Ok(next.run(request).await)
+        let response = next.run(request).await;
+        if is_too_large(&response) {
+            let why =
+                format!("the request is too large; the limit is {} bytes", limits.request_bytes);
+            return Err(Refusal::Door(codes::TOO_LARGE, why));
+        }
+        Ok(response)
     };
     let status = match checks.gate.in_time(serve).await {
         Some(Ok(response)) => return response,

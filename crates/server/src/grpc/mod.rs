@@ -39,6 +39,7 @@ const SMALL_MESSAGE_BYTES: usize = 4 << 10;
 /// Tells clients of `grpc.health.v1` that the door closes.
 pub(crate) struct HealthReporter(tonic_health::server::HealthReporter);
 
+const HEALTH: &str = "grpc.health.v1.Health";
 const CONDITIONAL: &str = "meridian.v1.Conditional";
 const SERVICES: [&str; 5] = ["", "meridian.v1.Kv", "meridian.v1.Admin", CONDITIONAL, OPERATIONS];
 
@@ -140,17 +141,20 @@ pub(crate) async fn open(
     let conditional = ConditionalServer::new(Desk { front: front.clone() })
         .max_decoding_message_size(bytes)
         .max_encoding_message_size(usize::MAX);
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(meridian_wire::FILE_DESCRIPTOR_SET)
-        .with_service_name("meridian.v1.Kv")
-        .with_service_name("meridian.v1.Admin")
-        .with_service_name(CONDITIONAL)
-        .with_service_name(OPERATIONS)
-        .build_v1()?;
+    let reflection = || {
+        let builder = tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(meridian_wire::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+        let names = SERVICES.into_iter().filter(|name| !name.is_empty()).chain([HEALTH]);
+        names.fold(builder, tonic_reflection::server::Builder::with_service_name)
+    };
+    // Many tools still know only the older version.
+    let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
     let routes = tonic::service::Routes::new(kv)
         .add_service(admin)
         .add_service(conditional)
         .add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_BYTES))
+        .add_service(reflection_alpha.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .prepare()
         .into_axum_router();

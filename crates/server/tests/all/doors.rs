@@ -145,7 +145,9 @@ async fn requests_of_too_many_bytes_are_refused() {
     let item = v1::Write { value: Some(vec![b'x'; 1_001].into()), ..Default::default() };
     let table = "geo.cities".to_owned();
     let put = v1::PutRequest { table, item: Some(item), ..Default::default() };
-    assert_eq!(kv.put(put).await.unwrap_err().code(), tonic::Code::OutOfRange);
+    let status = kv.put(put).await.unwrap_err();
+    assert_eq!(status.code(), tonic::Code::OutOfRange);
+    assert!(status.message().starts_with("MER-0003 not_applied"), "{status}");
     let head = format!("GET /{} HTTP/1.1\r\nhost: x\r\n\r\n", "x".repeat(200_000));
     assert!(matches!(raw(rest, head.as_bytes()).await.status, 414 | 431));
 }
@@ -311,7 +313,8 @@ async fn reflection_shows_the_clients_services() {
             "meridian.v1.Kv",
             "meridian.v1.Admin",
             "meridian.v1.Conditional",
-            "meridian.v1.Operations"
+            "meridian.v1.Operations",
+            "grpc.health.v1.Health"
         ]
     );
 }
@@ -361,4 +364,21 @@ async fn a_client_that_leaves_does_not_take_its_write_along() {
     closing.await.unwrap();
     let made = service.inside.serve(Request::ListTables).unwrap();
     assert!(matches!(made, Outcome::Tables { keyspaces, .. } if keyspaces.len() == 1));
+}
+
+#[tokio::test]
+async fn the_older_reflection_service_describes_health() {
+    use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
+    use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
+    use tonic_reflection::pb::v1alpha::server_reflection_response::MessageResponse;
+    let house = open(Arc::new(Fake::default()), everywhere()).await;
+    let mut client = ServerReflectionClient::new(channel(house.at.grpc.unwrap()).await);
+    let symbol = MessageRequest::FileContainingSymbol("grpc.health.v1.Health".to_owned());
+    let ask = tonic_reflection::pb::v1alpha::ServerReflectionRequest {
+        host: String::new(),
+        message_request: Some(symbol),
+    };
+    let answers = client.server_reflection_info(tokio_stream::iter([ask])).await.unwrap();
+    let answer = answers.into_inner().message().await.unwrap().unwrap().message_response;
+    assert!(matches!(answer, Some(MessageResponse::FileDescriptorResponse(_))), "{answer:?}");
 }

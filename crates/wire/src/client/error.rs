@@ -26,20 +26,66 @@ struct RpcStatus {
 
 const TYPE_URL: &str = "type.googleapis.com/meridian.v1.ErrorDetail";
 
-/// Longest message of a status, in bytes. It travels in a header, and the error's own detail
-/// beside it; both must fit a client's limit for headers (8 KiB with many).
-const MAX_STATUS_MESSAGE: usize = 1 << 10;
+/// The longest text of a status, in bytes. Percent-encoding can triple the size of its message.
+const MAX_STATUS_TEXT: usize = 1 << 10;
+/// The largest details of a status, in bytes before base64. Message and details travel as headers,
+/// which many clients limit to 8 KiB in all.
+const MAX_STATUS_DETAILS: usize = 3 << 10;
 
-/// The gRPC status of an error, with the whole error in its details.
+/// The gRPC status of an error, with the error in its details. Long texts and lists are cut.
 #[must_use]
 pub fn status_of(error: &RequestError) -> tonic::Status {
     let code = tonic::Code::from_i32(error.code().grpc.into());
-    let detail = ErrorDetail::from(error);
-    let mut message = detail.message.clone();
-    message.truncate(message.floor_char_boundary(MAX_STATUS_MESSAGE));
-    let any = prost_types::Any { type_url: TYPE_URL.to_owned(), value: detail.encode_to_vec() };
-    let status = RpcStatus { code: code.into(), message: message.clone(), details: vec![any] };
-    tonic::Status::with_details(code, message, status.encode_to_vec().into())
+    let (mut detail, mut text_bytes) = (ErrorDetail::from(error), MAX_STATUS_TEXT);
+    loop {
+        shorten(&mut detail, text_bytes);
+        let any = prost_types::Any { type_url: TYPE_URL.to_owned(), value: detail.encode_to_vec() };
+        let status =
+            RpcStatus { code: code.into(), message: detail.message.clone(), details: vec![any] };
+        if status.encoded_len() <= MAX_STATUS_DETAILS || text_bytes == 0 {
+            return tonic::Status::with_details(
+                code,
+                detail.message,
+                status.encode_to_vec().into(),
+            );
+        }
+        text_bytes = text_bytes * 3 / 4;
+    }
+}
+
+/// Cuts each text of unbounded length to `bytes`, and each list to about as many.
+fn shorten(detail: &mut ErrorDetail, bytes: usize) {
+    let cut = |text: &mut String| {
+        if text.len() > bytes {
+            text.truncate(text.floor_char_boundary(bytes.saturating_sub(3)));
+            text.push_str("...");
+        }
+    };
+    let entries = bytes / 16;
+    cut(&mut detail.message);
+    match &mut detail.cause {
+        Some(Cause::Argument(e::Argument { why, .. }) | Cause::Storage(e::Storage { why })) => {
+            cut(why);
+        }
+        Some(Cause::NotMerged(e::NotMerged { function, why })) => {
+            cut(function);
+            cut(why);
+        }
+        Some(Cause::Catalog(e::CatalogRefused { given, which, .. })) => {
+            cut(given);
+            cut(which);
+        }
+        Some(Cause::Unavailable(e::Unavailable { missing, rebuilding, .. })) => {
+            missing.truncate(entries);
+            rebuilding.truncate(entries);
+        }
+        Some(Cause::Timeout(e::Timeout { acks, .. })) => acks.truncate(entries),
+        Some(Cause::Failed(e::Failed { acks, why, .. })) => {
+            acks.truncate(entries);
+            cut(why);
+        }
+        _ => {}
+    }
 }
 
 /// The error that a node put into a status; `None` where the status came from elsewhere: from the

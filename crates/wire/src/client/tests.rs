@@ -135,8 +135,21 @@ fn a_foreign_status_is_no_error_of_ours() {
 #[test]
 fn a_long_message_stays_within_a_header() {
     let why = "ü".repeat(100_000);
-    let status = status_of(&RequestError::InvalidArgument { what: "cursor", why });
-    assert!(status.message().len() <= 1 << 10);
+    let level = ConsistencyLevel::All;
+    let tally = DcTally { datacenter: "d".repeat(48), acked: 1, required: 2, replicas: 3 };
+    for error in [
+        RequestError::InvalidArgument { what: "cursor", why: why.clone() },
+        RequestError::Storage { why: why.clone(), effect: Effect::Unknown },
+        RequestError::NotMerged { function: why.clone(), why: why.clone() },
+        RequestError::Catalog(CatalogError::NoKeyspace(why.clone())),
+        RequestError::Unavailable { level, missing: vec![], rebuilding: vec!["n".repeat(48); 999] },
+        RequestError::Failed { level, acks: vec![tally; 64], why, write: true },
+    ] {
+        let status = status_of(&error);
+        assert!(status.message().len() <= 1 << 10 && status.details().len() <= 3 << 10);
+        let decoded = error_of(&status).unwrap();
+        assert_eq!((decoded.code(), decoded.effect()), (error.code(), error.effect()));
+    }
 }
 
 fn table() -> meridian_types::TableName {
