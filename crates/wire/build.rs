@@ -37,6 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let operations = generated.file.iter_mut().find(|file| file.name() == OPERATIONS);
     let operations = operations.ok_or("operations.proto is missing")?;
     std::fs::write(out.join("operations.rs"), implement_operations(operations)?)?;
+    std::fs::write(out.join("operations.bin"), operations.encode_to_vec())?;
     // A generated server trait would gain a required method with every operation.
     operations.service.clear();
 

@@ -3,26 +3,27 @@
 use std::pin::Pin;
 
 use meridian_service::{Aspect, Finding, Severity};
+use schemars::JsonSchema;
 use serde::Serialize;
 
-/// How one aspect of the node is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+/// The status of one aspect of the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckStatus {
-    /// As it should be.
+    /// Healthy.
     Ok,
-    /// It works, but somebody should look.
+    /// Working, but in need of attention.
     Degraded,
-    /// It does not work.
+    /// Not working.
     Failed,
 }
 
-/// One aspect and why it is as it is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// The status of one aspect, with its reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Check {
-    /// How it is.
+    /// The status.
     pub status: CheckStatus,
-    /// Why, as a sentence for people; empty while all is well.
+    /// A human-readable reason; empty if the status is `ok`.
     pub reason: String,
 }
 
@@ -47,7 +48,7 @@ impl Check {
 }
 
 /// The node's health. A load balancer looks at the worst of it, an operator at the reasons.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Health {
     /// This process: started, not stopping, its jobs run.
     pub node: Check,

@@ -45,3 +45,4 @@ pub use doors::{DoorError, Doors, ListenerSettings};
 pub use health::{Check, CheckStatus, Health, HealthSource, Readiness};
 pub use options::{DoorAddresses, DoorLimits, DoorsOptions, PipelineOrder, RespTransactions};
 pub use password::Password;
+pub use rest::KeyContents;

@@ -18,6 +18,9 @@ include!(concat!(env!("OUT_DIR"), "/operations.rs"));
 /// The full name of the gRPC service.
 pub const SERVICE: &str = "meridian.v1.Operations";
 
+/// The encoded `FileDescriptorProto` of the operations, with their comments.
+pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/operations.bin"));
+
 /// The gRPC metadata field and HTTP header that name the node on which an operation runs.
 pub const NODE: &str = "meridian-node";
 

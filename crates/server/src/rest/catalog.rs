@@ -6,21 +6,109 @@ use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
     AcceptLoss, ChangeTable, ClusterView, CreateKeyspace, CreateTable, NodeView, Outcome, Request,
     TableChange, TableView,
 };
 use meridian_types::{KeyspaceDef, TableDef, TableEdit, TableName, TableOptions, VnodeId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
 use super::extract::{Call, Refusal};
 use super::kv::answer;
+use super::openapi::foreign;
+use super::parameters::Parameter;
 use super::problem::invalid;
+use super::route::{Content, Route};
 
-#[derive(Deserialize)]
+pub(super) fn routes() -> Vec<Route> {
+    const TABLE: &str = "/v1/tables/{table}";
+    const TRUNCATE: &str = "/v1/tables/{table}:truncate";
+    const ACCEPT_LOSS: &str = "/v1/repair/accept-loss";
+    const IF_EXISTS: Parameter =
+        Parameter::query::<bool>("if_exists", "Succeed if the table does not exist.");
+    vec![
+        Route::new(Method::GET, "/v1/keyspaces", keyspaces, "ListKeyspaces", "Lists keyspaces.")
+            .returns::<Keyspaces>(),
+        Route::new(
+            Method::POST,
+            "/v1/keyspaces",
+            create_keyspace,
+            "CreateKeyspace",
+            "Creates a keyspace.",
+        )
+        .takes::<NewKeyspace>()
+        .reply(201, "Created", Some(Content::json::<Created>()))
+        .returns::<Created>(),
+        Route::new(Method::GET, "/v1/tables", tables, "ListTables", "Lists tables.")
+            .returns::<Tables>(),
+        Route::new(Method::POST, "/v1/tables", create_table, "CreateTable", "Creates a table.")
+            .takes::<NewTable>()
+            .reply(201, "Created", Some(Content::json::<Created>()))
+            .returns::<Created>(),
+        Route::new(Method::GET, TABLE, describe, "DescribeTable", "Describes a table.")
+            .returns::<JsonTable>(),
+        Route::new(Method::PATCH, TABLE, alter, "AlterTable", "Changes a table's options.")
+            .with(&[IF_EXISTS])
+            .takes::<foreign::TableEdits>()
+            .returns::<Changed>(),
+        Route::new(Method::DELETE, TABLE, drop_table, "DropTable", "Drops a table.")
+            .with(&[IF_EXISTS])
+            .returns::<Changed>(),
+        Route::new(Method::POST, TRUNCATE, truncate, "TruncateTable", "Deletes all rows.")
+            .with(&[IF_EXISTS])
+            .returns::<Changed>(),
+        Route::new(
+            Method::GET,
+            "/v1/cluster",
+            cluster,
+            "GetCluster",
+            "Shows the state of all nodes.",
+        )
+        .returns::<JsonCluster>(),
+        Route::new(
+            Method::POST,
+            ACCEPT_LOSS,
+            accept_loss,
+            "AcceptLoss",
+            "Accepts possible data loss.",
+        )
+        .takes::<LossToAccept>()
+        .returns::<LossAccepted>(),
+    ]
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Keyspaces {
+    keyspaces: Vec<JsonKeyspace>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Tables {
+    tables: Vec<JsonTable>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Created {
+    /// False if it existed and `if_not_exists` was set.
+    new: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Changed {
+    changed: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LossAccepted {
+    /// The number of vnodes that may have lost data.
+    vnodes: u64,
+}
+
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewKeyspace {
     name: String,
@@ -30,27 +118,29 @@ struct NewKeyspace {
     if_not_exists: bool,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewTable {
     name: String,
     #[serde(default)]
+    #[schemars(with = "foreign::TableOptions")]
     options: TableOptions,
     #[serde(default)]
     if_not_exists: bool,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct LossToAccept {
     node: String,
     keyspace: String,
-    /// None names all.
+    /// Empty means all vnodes.
     #[serde(default)]
     vnodes: Vec<u32>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Keyspace")]
 struct JsonKeyspace {
     name: String,
     replication: BTreeMap<String, u8>,
@@ -62,14 +152,16 @@ impl From<KeyspaceDef> for JsonKeyspace {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Table")]
 struct JsonTable {
     name: String,
     id: u32,
+    #[schemars(with = "foreign::TableOptions")]
     options: TableOptions,
     #[serde(skip_serializing_if = "Option::is_none")]
     replication: Option<BTreeMap<String, u8>>,
-    /// As the answering node estimates them for itself.
+    /// An estimate of the rows on the responding node.
     #[serde(skip_serializing_if = "Option::is_none")]
     estimated_rows: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,19 +192,21 @@ impl From<TableView> for JsonTable {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Cluster")]
 struct JsonCluster {
     name: String,
     answered_by: u32,
     default_consistency: &'static str,
     datacenters: Vec<String>,
     nodes: Vec<JsonNode>,
-    /// When the answering node last had compared all that it leads; milliseconds since 1970.
+    /// When the responding node last finished verifying its vnodes, in Unix milliseconds.
     verified_ms: Option<u64>,
     differing_rows: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Node")]
 struct JsonNode {
     id: u32,
     name: String,
@@ -172,10 +266,10 @@ impl From<ClusterView> for JsonCluster {
 fn created(outcome: Outcome) -> Option<Response> {
     let Outcome::Created { new } = outcome else { return None };
     let status = if new { StatusCode::CREATED } else { StatusCode::OK };
-    Some((status, Json(serde_json::json!({ "new": new }))).into_response())
+    Some((status, Json(Created { new })).into_response())
 }
 
-pub(super) async fn create_keyspace(
+async fn create_keyspace(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, BytesRejection>,
@@ -187,7 +281,7 @@ pub(super) async fn create_keyspace(
     answer(&desk, &call, request, created).await
 }
 
-pub(super) async fn create_table(
+async fn create_table(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, BytesRejection>,
@@ -199,13 +293,13 @@ pub(super) async fn create_table(
     answer(&desk, &call, request, created).await
 }
 
-pub(super) async fn drop_table(State(desk): State<Desk>, call: Call) -> Response {
+async fn drop_table(State(desk): State<Desk>, call: Call) -> Response {
     let name = table(call.last_part());
     change(&desk, &call, name.map(|name| (name, TableChange::Drop))).await
 }
 
 /// `POST /v1/tables/{keyspace}.{table}:truncate`.
-pub(super) async fn truncate(State(desk): State<Desk>, call: Call) -> Response {
+async fn truncate(State(desk): State<Desk>, call: Call) -> Response {
     let (name, verb) = call.last_part().split_once(':').unwrap_or((call.last_part(), ""));
     let asked = match verb {
         "truncate" => table(name).map(|name| (name, TableChange::Truncate)),
@@ -215,7 +309,7 @@ pub(super) async fn truncate(State(desk): State<Desk>, call: Call) -> Response {
 }
 
 /// The body has the options that are to be others, as when a table is created.
-pub(super) async fn alter(
+async fn alter(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, BytesRejection>,
@@ -242,15 +336,13 @@ async fn change(
     let request =
         asked.map(|(name, change)| Request::ChangeTable(ChangeTable { name, change, if_exists }));
     answer(desk, call, request, |outcome| match outcome {
-        Outcome::Created { new } => {
-            Some(Json(serde_json::json!({ "changed": new })).into_response())
-        }
+        Outcome::Created { new } => Some(Json(Changed { changed: new }).into_response()),
         _ => None,
     })
     .await
 }
 
-pub(super) async fn accept_loss(
+async fn accept_loss(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, BytesRejection>,
@@ -261,9 +353,7 @@ pub(super) async fn accept_loss(
         Ok(Request::AcceptLoss(AcceptLoss { node, keyspace, vnodes }))
     });
     answer(&desk, &call, request, |outcome| match outcome {
-        Outcome::LossAccepted { vnodes } => {
-            Some(Json(serde_json::json!({ "vnodes": vnodes })).into_response())
-        }
+        Outcome::LossAccepted { vnodes } => Some(Json(LossAccepted { vnodes }).into_response()),
         _ => None,
     })
     .await
@@ -274,29 +364,29 @@ fn table(name: &str) -> Result<TableName, Refusal> {
     Ok(parsed.map_err(|why: meridian_types::TableNameError| invalid("name", why.to_string()))?)
 }
 
-pub(super) async fn keyspaces(State(desk): State<Desk>, call: Call) -> Response {
+async fn keyspaces(State(desk): State<Desk>, call: Call) -> Response {
     answer(&desk, &call, Ok(Request::ListTables), |outcome| match outcome {
         Outcome::Tables { keyspaces, .. } => {
             let keyspaces: Vec<JsonKeyspace> = keyspaces.into_iter().map(Into::into).collect();
-            Some(Json(serde_json::json!({ "keyspaces": keyspaces })).into_response())
+            Some(Json(Keyspaces { keyspaces }).into_response())
         }
         _ => None,
     })
     .await
 }
 
-pub(super) async fn tables(State(desk): State<Desk>, call: Call) -> Response {
+async fn tables(State(desk): State<Desk>, call: Call) -> Response {
     answer(&desk, &call, Ok(Request::ListTables), |outcome| match outcome {
         Outcome::Tables { tables, .. } => {
             let tables: Vec<JsonTable> = tables.into_iter().map(Into::into).collect();
-            Some(Json(serde_json::json!({ "tables": tables })).into_response())
+            Some(Json(Tables { tables }).into_response())
         }
         _ => None,
     })
     .await
 }
 
-pub(super) async fn describe(State(desk): State<Desk>, call: Call) -> Response {
+async fn describe(State(desk): State<Desk>, call: Call) -> Response {
     let request = table(call.last_part()).map(Request::DescribeTable);
     answer(&desk, &call, request, |outcome| match outcome {
         Outcome::Table(view) => Some(Json(JsonTable::from(view)).into_response()),
@@ -305,7 +395,7 @@ pub(super) async fn describe(State(desk): State<Desk>, call: Call) -> Response {
     .await
 }
 
-pub(super) async fn cluster(State(desk): State<Desk>, call: Call) -> Response {
+async fn cluster(State(desk): State<Desk>, call: Call) -> Response {
     answer(&desk, &call, Ok(Request::Cluster), |outcome| match outcome {
         Outcome::Cluster(view) => Some(Json(JsonCluster::from(view)).into_response()),
         _ => None,

@@ -4,28 +4,47 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use meridian_service::{Diagnose, Diagnosis, Finding, NodeFacts, Outcome, Request};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Desk;
 use super::extract::Call;
 use super::kv::answer;
+use super::route::Route;
 
-#[derive(Serialize)]
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(
+            Method::GET,
+            "/v1/doctor",
+            diagnose,
+            "Diagnose",
+            "Lists problems and their remedies.",
+        )
+        .returns::<JsonDiagnosis>(),
+    ]
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Diagnosis")]
 struct JsonDiagnosis {
     nodes: BTreeMap<String, JsonFacts>,
     /// The worst first.
     findings: Vec<JsonFinding>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "NodeFacts")]
 struct JsonFacts {
     version: String,
     wall_ms: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Finding")]
 struct JsonFinding {
     severity: &'static str,
     what: String,
@@ -50,7 +69,7 @@ impl From<Diagnosis> for JsonDiagnosis {
     }
 }
 
-pub(super) async fn diagnose(State(desk): State<Desk>, call: Call) -> Response {
+async fn diagnose(State(desk): State<Desk>, call: Call) -> Response {
     let request = Ok(Request::Diagnose(Diagnose { here: false }));
     answer(&desk, &call, request, |outcome| match outcome {
         Outcome::Diagnosis(diagnosis) => Some(Json(JsonDiagnosis::from(diagnosis)).into_response()),

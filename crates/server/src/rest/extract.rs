@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::Desk;
+use super::parameters::{Declared, OwnValues, Parameter};
 use super::problem::{Problem, invalid};
 use super::text::percent_decode;
 use crate::access::Principal;
@@ -58,6 +59,7 @@ pub(super) struct Call {
     pub(super) headers: HeaderMap,
     /// The base of relative TTLs.
     pub(super) now: Millis,
+    own: OwnValues,
     path: String,
     max_elements: usize,
 }
@@ -72,7 +74,11 @@ impl FromRequestParts<Desk> for Call {
 
 impl Call {
     fn read(parts: &Parts, desk: &Desk) -> Result<Self, RequestError> {
-        let query = axum::extract::Query::<Query>::try_from_uri(&parts.uri);
+        let (shared, own) = match parts.extensions.get::<Declared>() {
+            Some(declared) => declared.split(&parts.uri)?,
+            None => (parts.uri.clone(), Vec::new()),
+        };
+        let query = axum::extract::Query::<Query>::try_from_uri(&shared);
         let query = query.map_err(|why| invalid("query", why.body_text()))?.0;
         let consistency = match &query.consistency {
             None => desk.front.options.default_consistency,
@@ -92,6 +98,7 @@ impl Call {
             session: session(&parts.headers)?,
             consistency,
             query,
+            own,
             headers: parts.headers.clone(),
             now: desk.front.now(),
             path: parts.uri.path().to_owned(),
@@ -131,6 +138,35 @@ impl Call {
     /// The key that the path names: any bytes, percent-encoded. A slash may stand for itself.
     pub(super) fn key(&self) -> Result<Bytes, RequestError> {
         percent_decode("key", self.parts().2)
+    }
+
+    /// Every value of one of the route's own query parameters.
+    pub(super) fn own_all(&self, parameter: &Parameter) -> Vec<Bytes> {
+        let named = self.own.iter().filter(|(name, _)| *name == parameter.name);
+        named.map(|(_, value)| value.clone()).collect()
+    }
+
+    /// The only value of one of the route's own query parameters.
+    pub(super) fn own(&self, parameter: &Parameter) -> Result<Option<Bytes>, RequestError> {
+        let mut values = self.own_all(parameter);
+        if values.len() > 1 {
+            return Err(invalid("query", format!("`{}` is given more than once", parameter.name)));
+        }
+        Ok(values.pop())
+    }
+
+    /// As [`Self::own`], for a number or a boolean.
+    pub(super) fn own_parsed<T: std::str::FromStr<Err: std::fmt::Display>>(
+        &self,
+        parameter: &Parameter,
+    ) -> Result<Option<T>, RequestError> {
+        let parsed = self.own(parameter)?.map(|text| String::from_utf8_lossy(&text).parse());
+        parsed.transpose().map_err(|why| invalid("query", format!("{}: {why}", parameter.name)))
+    }
+
+    /// The position from which a page continues.
+    pub(super) fn cursor(&self) -> Result<Option<Bytes>, RequestError> {
+        self.query.cursor.as_ref().map(|text| parse_token("cursor", text.as_bytes())).transpose()
     }
 
     /// What the client has read of the key.

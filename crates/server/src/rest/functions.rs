@@ -6,22 +6,60 @@ use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
     FunctionView, GoldenMerge, MergeFunctions, ModuleView, Outcome, RegisterModule, Request,
     RequestError,
 };
 use meridian_types::Strength;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
 use super::extract::{Call, Refusal};
 use super::kv::answer;
+use super::openapi::foreign;
+use super::parameters::Parameter;
 use super::problem::invalid;
+use super::route::Route;
 use super::text::JsonBytes;
 
-#[derive(Deserialize)]
+pub(super) fn routes() -> Vec<Route> {
+    const PATH: &str = "/v1/merge-functions";
+    vec![
+        Route::new(Method::GET, PATH, list, "ListMergeFunctions", "Lists the merge functions.")
+            .returns::<Functions>(),
+        Route::new(
+            Method::POST,
+            PATH,
+            change,
+            "ChangeMergeFunction",
+            "Registers, promotes or rolls back.",
+        )
+        .takes::<JsonStep>()
+        .returns::<Functions>(),
+        Route::new(
+            Method::PUT,
+            "/v1/merge-functions/{name}",
+            put,
+            "PutMergeFunction",
+            "Registers a module.",
+        )
+        .with(&[Parameter::query::<foreign::Strength>("as", "Default: `lattice`.")])
+        .takes_bytes()
+        .returns::<Functions>(),
+    ]
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Functions {
+    functions: Vec<JsonFunction>,
+}
+
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
+#[schemars(rename = "FunctionStep")]
 enum JsonStep {
     Register(JsonRegister),
     Promote {
@@ -32,12 +70,14 @@ enum JsonStep {
     Rollback(String),
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Registration")]
 struct JsonRegister {
     name: String,
     module: JsonBytes,
     #[serde(default, rename = "as")]
+    #[schemars(with = "foreign::Strength")]
     strength: Strength,
     #[serde(default)]
     values: Vec<JsonBytes>,
@@ -47,8 +87,9 @@ struct JsonRegister {
     only_samples: bool,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "GoldenMerge")]
 struct JsonGolden {
     name: String,
     siblings: Vec<JsonBytes>,
@@ -81,14 +122,16 @@ impl TryFrom<JsonRegister> for RegisterModule {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Function")]
 struct JsonFunction {
     name: String,
-    /// The last one that was registered first.
+    /// The newest first.
     modules: Vec<JsonModule>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Module")]
 struct JsonModule {
     blake3: String,
     bytes: u32,
@@ -119,14 +162,14 @@ fn told(outcome: Outcome) -> Option<Response> {
         JsonFunction { name, modules }
     };
     let functions: Vec<_> = functions.into_iter().map(function).collect();
-    Some(Json(serde_json::json!({ "functions": functions })).into_response())
+    Some(Json(Functions { functions }).into_response())
 }
 
-pub(super) async fn list(State(desk): State<Desk>, call: Call) -> Response {
+async fn list(State(desk): State<Desk>, call: Call) -> Response {
     answer(&desk, &call, Ok(Request::MergeFunctions(MergeFunctions::List)), told).await
 }
 
-pub(super) async fn change(
+async fn change(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, BytesRejection>,
@@ -142,11 +185,7 @@ pub(super) async fn change(
 }
 
 /// The body is the module: `curl --upload-file cart.wasm`.
-pub(super) async fn put(
-    State(desk): State<Desk>,
-    call: Call,
-    body: Result<Body, BytesRejection>,
-) -> Response {
+async fn put(State(desk): State<Desk>, call: Call, body: Result<Body, BytesRejection>) -> Response {
     let request = body.map_err(Refusal::from).and_then(|module| {
         let strength = call.query.strength.as_deref().unwrap_or(Strength::default().name());
         let strength = strength.parse().map_err(|why| invalid("as", why))?;

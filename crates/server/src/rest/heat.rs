@@ -4,19 +4,32 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use meridian_service::{Heat, Hot, HotKey, HotVnode, Outcome, Rates, Request};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Desk;
 use super::extract::Call;
 use super::kv::answer;
+use super::parameters::LIMIT;
+use super::route::Route;
 use super::text::JsonBytes;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(Method::GET, "/v1/hot", hot, "GetHot", "Lists the busiest vnodes and keys.")
+            .with(&[LIMIT])
+            .returns::<JsonHeat>(),
+    ]
+}
 
 /// How many of each kind are shown where nobody says.
 const SHOWN: u32 = 10;
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Heat")]
 struct JsonHeat {
     nodes: BTreeMap<String, JsonRates>,
     vnodes: Vec<JsonVnode>,
@@ -24,8 +37,9 @@ struct JsonHeat {
     absent: BTreeMap<String, String>,
 }
 
-/// A second.
-#[derive(Serialize)]
+/// Rates per second.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Rates")]
 struct JsonRates {
     reads: u64,
     writes: u64,
@@ -33,7 +47,8 @@ struct JsonRates {
     micros: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "HotVnode")]
 struct JsonVnode {
     keyspace: String,
     vnode: u32,
@@ -42,7 +57,8 @@ struct JsonVnode {
     rates: JsonRates,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "HotKey")]
 struct JsonKey {
     table: String,
     key: JsonBytes,
@@ -79,7 +95,7 @@ impl From<Heat> for JsonHeat {
     }
 }
 
-pub(super) async fn hot(State(desk): State<Desk>, call: Call) -> Response {
+async fn hot(State(desk): State<Desk>, call: Call) -> Response {
     let limit = call.query.limit.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX));
     let hot = Hot { limit: limit.unwrap_or(SHOWN), here: false };
     answer(&desk, &call, Ok(Request::Hot(hot)), |outcome| match outcome {

@@ -3,23 +3,79 @@
 use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
-    Delete, Expiry, Get, GetOutcome, Outcome, Precondition, Put, PutItem, PutOutcome, ReadValue,
-    ReplicaRow, Request, ValueVersion,
+    Delete, Expiry, Get, GetOutcome, Mistyped, Outcome, Precondition, Put, PutItem, PutOutcome,
+    ReadValue, ReplicaRow, Request, RequestError, ValueVersion,
 };
 use meridian_types::RequestId;
+use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::collections::{KeyPage, first_page};
 use super::etag::{etag, precondition};
 use super::extract::{CONTEXT, Call, REQUEST_ID, Refusal, SESSION};
+use super::parameters::{self, CONSISTENCY, CURSOR, LIMIT, Parameter, TTL, WRITE_ID};
 use super::problem::Problem;
+use super::route::{BYTES, Content, Route};
 use super::text::{JsonBytes, token_header};
 use super::{Desk, multipart};
 use crate::codes;
 use crate::front::{apart, in_session};
 use crate::token::token;
+
+pub(super) fn routes() -> Vec<Route> {
+    const KEY: &str = "/v1/kv/{keyspace}/{table}/{*key}";
+    const REPLICAS: &str = "/v1/replicas/{keyspace}/{table}/{*key}";
+    let context = Parameter::header("Meridian-Context", "The causal context of a read or write.");
+    let if_match = Parameter::header("If-Match", "`*` or a list of entity tags.");
+    let if_none_match = Parameter::header("If-None-Match", "`*` or a list of entity tags.");
+    let etag = Parameter::header("ETag", "The value's version.");
+    let stamp = Parameter::header("Meridian-Stamp", "The value's timestamp.");
+    let expires = Parameter::header("Meridian-Expires", "The expiry in Unix milliseconds.");
+    vec![
+        Route::new(Method::GET, KEY, get, "Get", "Reads a key.")
+            .of_data()
+            .with(&[if_match, if_none_match, LIMIT, CURSOR])
+            .reply(
+                200,
+                "The value, or the key as JSON if `Accept` asks for that",
+                Some(Content::opaque(BYTES)),
+            )
+            .returns::<Found>()
+            .reply(300, "Siblings, one in each part", Some(Content::opaque("multipart/mixed")))
+            .reply(304, "`If-None-Match` matches the value", None)
+            .returns_headers(&[context, etag, stamp, expires]),
+        Route::new(Method::PUT, KEY, put, "Put", "Writes a key.")
+            .of_data()
+            .with(&[TTL, parameters::EXPIRES, context, WRITE_ID, if_match, if_none_match])
+            .takes_bytes()
+            .reply(204, "Stored", None)
+            .returns_headers(&[context, etag, stamp]),
+        Route::new(Method::DELETE, KEY, delete, "Delete", "Deletes a key of any type.")
+            .of_data()
+            .with(&[context, WRITE_ID, if_match, if_none_match])
+            .reply(204, "Deleted", None)
+            .returns_headers(&[etag, stamp]),
+        Route::new(Method::GET, REPLICAS, replicas, "GetReplicas", "Shows each replica's row.")
+            .with(&[CONSISTENCY])
+            .returns::<Replicas>(),
+    ]
+}
+
+/// The values of a key, or a page of a key that holds another data type.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum Found {
+    Values(Envelope),
+    Collection(KeyPage),
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Replicas {
+    replicas: Vec<JsonReplica>,
+}
 
 /// When a value was written, in the hybrid logical clock's terms.
 const STAMP: HeaderName = HeaderName::from_static("meridian-stamp");
@@ -54,19 +110,22 @@ fn finish(
     let response = match result {
         Ok(outcome) => {
             let (outcome, token) = apart(outcome);
-            let mut response = respond(outcome).unwrap_or_else(|| {
+            let response = respond(outcome).unwrap_or_else(|| {
                 let why = "internal error: unexpected response type".to_owned();
                 Problem::door(codes::BUG, why).with_unknown_effect().into_response()
             });
-            if let Some(token) = token.as_deref().and_then(token_header) {
-                response.headers_mut().insert(SESSION, token);
-            }
-            response
+            with_session(response, token)
         }
-        Err(Refusal::Request(error)) => Problem::from(&error).into_response(),
-        Err(Refusal::Door(code, why)) => Problem::door(code, why).into_response(),
+        Err(refusal) => refusal.into_response(),
     };
     with_id(response, call.context.id)
+}
+
+pub(super) fn with_session(mut response: Response, token: Option<Body>) -> Response {
+    if let Some(token) = token.as_deref().and_then(token_header) {
+        response.headers_mut().insert(SESSION, token);
+    }
+    response
 }
 
 pub(super) fn with_id(mut response: Response, id: RequestId) -> Response {
@@ -77,7 +136,8 @@ pub(super) fn with_id(mut response: Response, id: RequestId) -> Response {
 }
 
 /// A value in JSON.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Value")]
 pub(super) struct JsonValue {
     value: JsonBytes,
     stamp: String,
@@ -96,7 +156,7 @@ impl From<&ReadValue> for JsonValue {
 }
 
 /// What a key holds, in JSON.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(super) struct Envelope {
     values: Vec<JsonValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -121,24 +181,55 @@ fn read(call: &Call) -> Result<Get, Refusal> {
     })
 }
 
-pub(super) async fn get(State(desk): State<Desk>, call: Call) -> Response {
-    let precondition = match precondition(&call.headers) {
-        Ok(precondition) => precondition,
-        Err(error) => return finish(&call, Err(error.into()), |_| None),
+async fn get(State(desk): State<Desk>, call: Call) -> Response {
+    let mut response = match read_value(&desk, &call).await {
+        Ok((precondition, outcome)) => finish(&call, Ok(outcome), |outcome| match outcome {
+            Outcome::Got(got) => Some(show(&call, &precondition, &got)),
+            _ => None,
+        }),
+        Err(Refusal::Request(RequestError::Mistyped(Mistyped::OtherKind))) => {
+            with_id(read_collection(&desk, &call).await.into_response(), call.context.id)
+        }
+        Err(refusal) => finish(&call, Err(refusal), |_| None),
     };
-    let request = read(&call).map(Request::Get);
-    answer(&desk, &call, request, |outcome| match outcome {
-        Outcome::Got(got) => Some(show(&call, &precondition, &got)),
-        _ => None,
-    })
-    .await
+    let headers = response.headers_mut();
+    headers.insert(header::VARY, HeaderValue::from_static("Accept"));
+    // A cache may keep the value, but only for this client, and must revalidate it.
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
+    response
+}
+
+async fn read_value(desk: &Desk, call: &Call) -> Result<(Precondition, Outcome), Refusal> {
+    let precondition = precondition(&call.headers)?;
+    let request = in_session(call.session.clone(), Request::Get(read(call)?));
+    Ok((
+        precondition,
+        desk.front.call_to_the_end(call.caller.clone(), call.context, request).await?,
+    ))
+}
+
+/// A collection has no bytes of its own, so only a client that asks for JSON gets it.
+async fn read_collection(desk: &Desk, call: &Call) -> Result<Response, Refusal> {
+    if !call.wants_json() {
+        let problem = Problem::from(&RequestError::from(Mistyped::OtherKind));
+        return Ok(problem.with_advice("read it with `Accept: application/json`").into_response());
+    }
+    let (after, mut session) = (call.cursor()?, call.session.clone());
+    let is_first = after.is_none();
+    let limit = call.query.limit.unwrap_or(desk.front.limits().default_page_rows);
+    let page = first_page(desk, call, call.key()?, (after, limit), &mut session).await?;
+    let found = match page.kind {
+        Some(kind) => Found::Collection(KeyPage::new(kind, &page, is_first)),
+        None => Found::Values((&GetOutcome::default()).into()),
+    };
+    Ok(with_session(Json(found).into_response(), session.and_then(|mut it| it.pop())))
 }
 
 /// Preconditions apply only where the response would be a single value (RFC 9110, section 13.2.1).
 fn show(call: &Call, precondition: &Precondition, got: &GetOutcome) -> Response {
     let Precondition { if_match, if_none_match, .. } = precondition;
     let mut response = match got.values.as_slice() {
-        _ if call.wants_json() => Json(Envelope::from(got)).into_response(),
+        _ if call.wants_json() => Json(Found::Values(got.into())).into_response(),
         [] => Problem::door(codes::NO_VALUE, "the key has no value".to_owned()).into_response(),
         [value] if if_match.as_ref().is_some_and(|it| !it.contains(value)) => precondition_failed(),
         [value] if if_none_match.as_ref().is_some_and(|it| it.contains(value)) => {
@@ -181,7 +272,7 @@ pub(super) fn value_headers(value: &ReadValue) -> HeaderMap {
     headers
 }
 
-pub(super) async fn put(
+async fn put(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, axum::extract::rejection::BytesRejection>,
@@ -194,7 +285,7 @@ pub(super) async fn put(
     finish(&call, result, |outcome| written(outcome, value.as_deref()))
 }
 
-pub(super) async fn delete(State(desk): State<Desk>, call: Call) -> Response {
+async fn delete(State(desk): State<Desk>, call: Call) -> Response {
     let result = write(&desk, &call, None).await;
     finish(&call, result, |outcome| written(outcome, None))
 }
@@ -235,7 +326,8 @@ fn written(outcome: Outcome, value: Option<&[u8]>) -> Option<Response> {
     Some(response)
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Replica")]
 pub(super) struct JsonReplica {
     node: String,
     datacenter: String,
@@ -259,12 +351,12 @@ impl From<ReplicaRow> for JsonReplica {
     }
 }
 
-pub(super) async fn replicas(State(desk): State<Desk>, call: Call) -> Response {
+async fn replicas(State(desk): State<Desk>, call: Call) -> Response {
     let request = read(&call).map(Request::Replicas);
     answer(&desk, &call, request, |outcome| match outcome {
         Outcome::Replicas(rows) => {
             let rows: Vec<JsonReplica> = rows.into_iter().map(Into::into).collect();
-            Some(Json(serde_json::json!({ "replicas": rows })).into_response())
+            Some(Json(Replicas { replicas: rows }).into_response())
         }
         _ => None,
     })

@@ -6,19 +6,45 @@ use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
     ChangeLayout, LayoutEdit, LayoutFlow, LayoutProgress, LayoutStep, LayoutView, NewNode,
     NodeShare, Outcome, Request,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
 use super::extract::{Call, Refusal};
 use super::kv::answer;
+use super::route::Route;
 
-#[derive(Deserialize)]
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(
+            Method::GET,
+            "/v1/layout",
+            stands,
+            "GetLayout",
+            "Shows the datacenter's layout.",
+        )
+        .returns::<JsonLayout>(),
+        Route::new(
+            Method::POST,
+            "/v1/layout",
+            change,
+            "ChangeLayout",
+            "Plans, commits or stops a topology change.",
+        )
+        .takes::<Wanted>()
+        .returns::<JsonLayout>(),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "LayoutChange")]
 struct Wanted {
     datacenter: Option<String>,
     #[serde(default)]
@@ -29,8 +55,9 @@ struct Wanted {
     step: JsonStep,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(rename = "LayoutStep")]
 enum JsonStep {
     #[default]
     Plan,
@@ -38,8 +65,9 @@ enum JsonStep {
     Stop,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
+#[schemars(rename = "LayoutEdit")]
 enum JsonEdit {
     Leave(String),
     Join {
@@ -73,8 +101,9 @@ enum JsonEdit {
     Remove,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "NewNode")]
 struct JsonNode {
     number: u32,
     rack: String,
@@ -106,7 +135,8 @@ impl From<JsonNode> for NewNode {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Layout")]
 struct JsonLayout {
     datacenter: String,
     version: u64,
@@ -118,14 +148,16 @@ struct JsonLayout {
     moving: Vec<JsonProgress>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "NodeShare")]
 struct JsonShare {
     vnodes: u64,
     leaves: bool,
     keeps: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Flow")]
 struct JsonFlow {
     from: String,
     to: String,
@@ -133,7 +165,8 @@ struct JsonFlow {
     bytes: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LayoutProgress")]
 struct JsonProgress {
     keyspace: String,
     planned: u64,
@@ -200,12 +233,12 @@ fn told(outcome: Outcome) -> Option<Response> {
     }
 }
 
-pub(super) async fn stands(State(desk): State<Desk>, call: Call) -> Response {
+async fn stands(State(desk): State<Desk>, call: Call) -> Response {
     let request = Ok(Request::ChangeLayout(ChangeLayout::default()));
     answer(&desk, &call, request, told).await
 }
 
-pub(super) async fn change(
+async fn change(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, BytesRejection>,

@@ -6,21 +6,50 @@ use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
     AtomicBatch, Batch, Expiry, GetOutcome, MultiGet, Outcome, PutItem, PutOutcome, Request,
     RequestError, TableWrite, Touch,
 };
 use meridian_types::{Millis, TableName};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
 use super::extract::{Call, Refusal, after};
 use super::kv::{Envelope, answer};
 use super::problem::{Problem, invalid};
+use super::route::Route;
 use super::text::JsonBytes;
 use crate::codes;
 use crate::token::{parse_token, token};
+
+pub(super) fn routes() -> Vec<Route> {
+    const MGET: &str = "/v1/kv/{keyspace}/{table}:mget";
+    const BATCH: &str = "/v1/kv/{keyspace}/{table}:batch";
+    const TOUCH: &str = "/v1/kv/{keyspace}/{table}:touch";
+    vec![
+        Route::new(Method::POST, MGET, post, "MultiGet", "Reads several keys.")
+            .of_data()
+            .takes::<Keys>()
+            .returns::<Results<Envelope>>(),
+        Route::new(Method::POST, BATCH, post, "Batch", "Writes or deletes several keys.")
+            .of_data()
+            .takes::<Items>()
+            .returns::<Results<Written>>(),
+        Route::new(Method::POST, TOUCH, post, "Touch", "Sets or removes a key's expiry.")
+            .of_data()
+            .takes::<Touched>()
+            .returns::<TouchResult>(),
+    ]
+}
+
+#[derive(Serialize, JsonSchema)]
+struct TouchResult {
+    existed: bool,
+    changed: bool,
+}
 
 impl From<BytesRejection> for Refusal {
     fn from(rejection: BytesRejection) -> Self {
@@ -32,24 +61,27 @@ impl From<BytesRejection> for Refusal {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "MultiGet")]
 struct Keys {
     keys: Vec<JsonBytes>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Batch")]
 struct Items {
     items: Vec<Item>,
-    /// All of them or none.
+    /// Whether to apply all writes or none.
     #[serde(default)]
     atomic: bool,
 }
 
 /// One write of a batch. `value: null` deletes.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "BatchItem")]
 struct Item {
     /// In an atomic batch: another table of the keyspace.
     #[serde(default)]
@@ -66,8 +98,9 @@ struct Item {
     write_id: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Touch")]
 struct Touched {
     key: JsonBytes,
     #[serde(default)]
@@ -153,8 +186,9 @@ fn understand(call: &Call, table: TableName, verb: &str, body: &Body) -> Result<
 }
 
 /// One key's result among many.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "{T}Result")]
 enum One<T> {
     Ok(T),
     Error(Problem),
@@ -169,12 +203,13 @@ impl<T> One<T> {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}Results")]
 struct Results<T> {
     results: Vec<One<T>>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct Written {
     applied: bool,
     stamp: String,
@@ -203,14 +238,13 @@ fn respond(outcome: Outcome) -> Option<Response> {
         }
         Outcome::Touched(touched) => {
             let (existed, changed) = (touched.existed, touched.changed);
-            let body = serde_json::json!({ "existed": existed, "changed": changed });
-            Some(Json(body).into_response())
+            Some(Json(TouchResult { existed, changed }).into_response())
         }
         _ => None,
     }
 }
 
-pub(super) async fn post(
+async fn post(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, BytesRejection>,

@@ -19,12 +19,7 @@ pub(super) async fn operation<O: AdminOperation>(
     call: Call,
     body: Result<Body, BytesRejection>,
 ) -> Response {
-    let response = match run::<O>(&desk, &call, body).await {
-        Ok(response) => response,
-        Err(Refusal::Request(error)) => Problem::from(&error).into_response(),
-        Err(Refusal::Door(code, why)) => Problem::door(code, why).into_response(),
-    };
-    with_id(response, call.context.id)
+    with_id(run::<O>(&desk, &call, body).await.into_response(), call.context.id)
 }
 
 async fn run<O: AdminOperation>(

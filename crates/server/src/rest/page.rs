@@ -2,55 +2,90 @@
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
-use meridian_service::{Outcome, Request, Scan, ScanOutcome};
+use meridian_service::{Outcome, Request, Scan};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Desk;
+use super::collections::{Preview, previews};
 use super::extract::{Call, Refusal};
-use super::kv::{JsonValue, answer};
+use super::kv::{JsonValue, with_id, with_session};
+use super::parameters::{CURSOR, LIMIT, Parameter};
+use super::route::Route;
 use super::text::JsonBytes;
-use crate::token::{parse_token, token};
+use crate::codes;
+use crate::front::{apart, in_session};
+use crate::token::token;
 
-#[derive(Serialize)]
+pub(super) fn routes() -> Vec<Route> {
+    let prefix = Parameter::query::<String>("prefix", "List only keys with this prefix.");
+    let values = Parameter::query::<bool>("values", "Include values and collections.");
+    vec![
+        Route::new(
+            Method::GET,
+            "/v1/kv/{keyspace}/{table}",
+            scan,
+            "Scan",
+            "Lists keys in ring order.",
+        )
+        .of_data()
+        .with(&[LIMIT, CURSOR, prefix, values])
+        .returns::<Page>(),
+    ]
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ScanRow")]
 struct Row {
     key: JsonBytes,
     #[serde(skip_serializing_if = "Option::is_none")]
     values: Option<Vec<JsonValue>>,
+    /// Present if the key holds another data type than a string; `values` is then empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    contents: Option<Preview>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ScanPage")]
 struct Page {
     rows: Vec<Row>,
     next: Option<String>,
 }
 
-fn page(outcome: ScanOutcome, with_values: bool) -> Page {
-    let row = |row: &meridian_service::ScanRow| Row {
-        key: JsonBytes::from(row.key.as_ref()),
-        values: with_values.then(|| row.values.iter().map(Into::into).collect()),
-    };
-    Page { rows: outcome.rows.iter().map(row).collect(), next: outcome.next.as_deref().map(token) }
+async fn scan(State(desk): State<Desk>, call: Call) -> Response {
+    with_id(page(&desk, &call).await.into_response(), call.context.id)
 }
 
-fn request(desk: &Desk, call: &Call) -> Result<Request, Refusal> {
-    let cursor = call.query.cursor.as_deref();
-    Ok(Request::Scan(Scan {
+async fn page(desk: &Desk, call: &Call) -> Result<Response, Refusal> {
+    let with_values = call.query.values.unwrap_or(false);
+    let scan = Request::Scan(Scan {
         table: call.table()?,
-        cursor: cursor.map(|text| parse_token("cursor", text.as_bytes())).transpose()?,
+        cursor: call.cursor()?,
         limit: call.query.limit.unwrap_or(desk.front.limits().default_page_rows),
         prefix: call.query.prefix.clone().unwrap_or_default().into(),
-        with_values: call.query.values.unwrap_or(false),
+        with_values,
         consistency: call.consistency,
-    }))
-}
-
-pub(super) async fn scan(State(desk): State<Desk>, call: Call) -> Response {
-    let with_values = call.query.values.unwrap_or(false);
-    let request = request(&desk, &call);
-    answer(&desk, &call, request, |outcome| match outcome {
-        Outcome::Page(outcome) => Some(Json(page(outcome, with_values)).into_response()),
-        _ => None,
-    })
-    .await
+    });
+    let request = in_session(call.session.clone(), scan);
+    let outcome = desk.front.call_to_the_end(call.caller.clone(), call.context, request).await?;
+    let (Outcome::Page(found), session) = apart(outcome) else {
+        return Err(Refusal::Door(codes::BUG, "unexpected response type".to_owned()));
+    };
+    // The service returns a collection as a row without values.
+    let collections = found.rows.iter().filter(|row| with_values && row.values.is_empty());
+    let keys = collections.map(|row| row.key.clone()).collect();
+    let mut session = session.map(|token| vec![token]);
+    let mut previews = previews(desk, call, keys, &mut session).await?.into_iter();
+    let rows = found.rows.iter().filter_map(|row| {
+        let is_collection = with_values && row.values.is_empty();
+        Some(Row {
+            contents: if is_collection { Some(previews.next()??) } else { None },
+            key: JsonBytes::from(row.key.as_ref()),
+            values: with_values.then(|| row.values.iter().map(Into::into).collect()),
+        })
+    });
+    let page = Page { rows: rows.collect(), next: found.next.as_deref().map(token) };
+    Ok(with_session(Json(page).into_response(), session.and_then(|mut it| it.pop())))
 }

@@ -5,7 +5,10 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use meridian_service::{DcShortfall, DcTally, Effect, ErrorCode, RequestError};
 use meridian_types::ConsistencyLevel;
+use schemars::JsonSchema;
 use serde::Serialize;
+
+use super::extract::Refusal;
 
 /// Seconds after which an overloaded or unreachable node is worth another try.
 const RETRY_AFTER: &str = "1";
@@ -14,8 +17,8 @@ pub(super) fn invalid(what: &'static str, why: String) -> RequestError {
     RequestError::InvalidArgument { what, why }
 }
 
-/// One problem.
-#[derive(Clone, Debug, Serialize)]
+/// An error (RFC 9457). Match on `code`; `effect` is `not_applied` or `unknown`.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(super) struct Problem {
     #[serde(rename = "type")]
     kind: String,
@@ -27,15 +30,15 @@ pub(super) struct Problem {
     retryable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     level: Option<&'static str>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     missing: Vec<Shortfall>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     rebuilding: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     acks: Vec<Tally>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 struct Shortfall {
     datacenter: String,
     required: usize,
@@ -43,7 +46,7 @@ struct Shortfall {
     replicas: usize,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 struct Tally {
     datacenter: String,
     acked: usize,
@@ -83,6 +86,15 @@ impl Problem {
         }
     }
 
+    /// Replaces the status of the error's code, in the body too.
+    pub(super) fn with_status(self, status: StatusCode) -> Self {
+        Self { status: status.as_u16(), ..self }
+    }
+
+    pub(super) fn with_advice(self, advice: &str) -> Self {
+        Self { detail: format!("{}; {advice}", self.detail), ..self }
+    }
+
     /// Says that something may have been written.
     pub(super) fn with_unknown_effect(self) -> Self {
         Self { effect: Effect::Unknown.name(), ..self }
@@ -110,6 +122,15 @@ impl From<&RequestError> for Problem {
             _ => {}
         }
         problem
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Request(error) => Problem::from(&error).into_response(),
+            Self::Door(code, why) => Problem::door(code, why).into_response(),
+        }
     }
 }
 

@@ -19,7 +19,7 @@ async fn every_route_checks_a_permission() {
     let bearer = format!("Bearer {}", add_user(&front, &[]));
     let mut router =
         router(Desk { front, metrics: Arc::new(Metrics::new()), health: Arc::new(Healthy) });
-    for (pattern, access, _) in routes() {
+    for route::Route { path: pattern, access, .. } in routes() {
         assert_eq!(access == Access::Public, pattern.starts_with("/health/"), "{pattern}");
         let path = pattern.replace("tables/{table}", "tables/a.b").replace(['{', '}', '*'], "");
         for method in ["GET", "PUT", "POST", "PATCH", "DELETE"] {
@@ -34,7 +34,40 @@ async fn every_route_checks_a_permission() {
             // Every user may list the nodes, and the tables on which it has a role.
             let mut reached = std::mem::take(&mut *service.0.lock());
             reached.retain(|request| request != "ListTables" && request != "Cluster");
-            assert!(reached.is_empty() && !status.is_success(), "{method} {path} needs no role");
+            let is_refused = !status.is_success() || path == "/openapi.json";
+            assert!(reached.is_empty() && is_refused, "{method} {path} needs no role");
         }
     }
+}
+
+#[test]
+fn every_route_is_described() {
+    let routes = routes();
+    let document = openapi::document(&routes);
+    let mut names = std::collections::BTreeSet::new();
+    for route in &routes {
+        let (path, method) = (route.path.replace('*', ""), route.method.as_str().to_lowercase());
+        let operation = &document["paths"][&path][&method];
+        assert_eq!(operation["operationId"], route.name, "{method} {path} is listed twice");
+        assert!(names.insert(route.name), "two routes are named {}", route.name);
+        assert_ne!(operation["summary"], "", "{} has no summary", route.name);
+        let mut statuses = operation["responses"].as_object().unwrap().keys();
+        assert!(statuses.any(|it| it.starts_with(['2', '3'])), "{} has no response", route.name);
+    }
+    for reference in document.to_string().split("\"$ref\":\"#").skip(1) {
+        let pointer = reference.split('"').next().unwrap();
+        assert!(document.pointer(pointer).is_some_and(|it| it.is_object()), "{pointer} is missing");
+    }
+}
+
+#[test]
+fn proto_comments_and_types_reach_the_document() {
+    let document = openapi::document(&routes());
+    let summary = &document["paths"]["/v1/flush"]["post"]["summary"];
+    assert_eq!(summary, "Writes all memtables of one node to SSTables.");
+    let schemas = &document["components"]["schemas"];
+    assert_eq!(schemas["v1.CompactRequest"]["additionalProperties"], false);
+    let tables = &schemas["v1.PrepareExportResponse"]["properties"]["tables"];
+    assert_eq!(tables["description"], "The id of each table, by name.");
+    assert_eq!(tables["additionalProperties"]["format"], "uint32");
 }

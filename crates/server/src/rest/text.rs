@@ -6,14 +6,16 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use meridian_service::RequestError;
 use percent_encoding::percent_decode_str;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::problem::invalid;
 use crate::token::token;
 
 /// Bytes in JSON: text where they are UTF-8, `{"base64": "..."}` otherwise.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "expected a string or {\"base64\": \"...\"}")]
+#[schemars(rename = "Bytes")]
 pub(super) enum JsonBytes {
     /// As text.
     Text(String),
@@ -21,8 +23,8 @@ pub(super) enum JsonBytes {
     Binary(Base64),
 }
 
-/// See [`JsonBytes`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Bytes in standard base64.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Base64 {
     base64: String,

@@ -6,23 +6,41 @@ use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use meridian_service::{DifferingRow, Outcome, Request, Verified, Verify};
 use meridian_types::VnodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
 use super::extract::{Call, Refusal};
 use super::kv::{JsonReplica, answer};
+use super::route::Route;
 use super::text::JsonBytes;
 use crate::token::{parse_token, token};
 
-#[derive(Deserialize)]
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(
+            Method::POST,
+            "/v1/repair/verify",
+            verify,
+            "Verify",
+            "Compares the replicas' data.",
+        )
+        .takes::<Wanted>()
+        .returns::<JsonVerified>(),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "Verify")]
 struct Wanted {
     keyspace: String,
     table: Option<String>,
-    /// None names all.
+    /// Empty means all vnodes.
     #[serde(default)]
     vnodes: Vec<u32>,
     cursor: Option<String>,
@@ -30,7 +48,8 @@ struct Wanted {
     mend: bool,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Verified")]
 struct JsonVerified {
     rows: u64,
     done: u64,
@@ -41,7 +60,8 @@ struct JsonVerified {
     next: Option<String>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "DifferingRow")]
 struct JsonRow {
     table: String,
     key: JsonBytes,
@@ -66,7 +86,7 @@ impl From<Verified> for JsonVerified {
     }
 }
 
-pub(super) async fn verify(
+async fn verify(
     State(desk): State<Desk>,
     call: Call,
     body: Result<Body, BytesRejection>,

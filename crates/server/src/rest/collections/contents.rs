@@ -1,0 +1,181 @@
+//! The elements of a typed key as JSON.
+
+use meridian_crdt::typed::{Element, Kind, estimate};
+use meridian_service::{KeyElement, KeyOutcome};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::rest::text::JsonBytes;
+
+/// The data type of a key or map field. A counter is a string that holds a number.
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum DataType {
+    String,
+    Register,
+    Flag,
+    GrowOnlyCounter,
+    Set,
+    GrowOnlySet,
+    Map,
+    SortedSet,
+    Hyperloglog,
+}
+
+impl From<Kind> for DataType {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::Value => Self::String,
+            Kind::MvRegister => Self::Register,
+            Kind::Flag => Self::Flag,
+            Kind::GCounter => Self::GrowOnlyCounter,
+            Kind::Set => Self::Set,
+            Kind::GSet => Self::GrowOnlySet,
+            Kind::Map => Self::Map,
+            Kind::SortedSet => Self::SortedSet,
+            Kind::HyperLogLog => Self::Hyperloglog,
+        }
+    }
+}
+
+/// A score. JSON numbers cannot be infinite, so the infinities are strings.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "a score must be a number, \"inf\" or \"-inf\"")]
+pub(super) enum Score {
+    Finite(f64),
+    Infinite(Infinity),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub(super) enum Infinity {
+    #[serde(rename = "inf")]
+    Positive,
+    #[serde(rename = "-inf")]
+    Negative,
+}
+
+impl From<f64> for Score {
+    fn from(score: f64) -> Self {
+        match score {
+            f64::INFINITY => Self::Infinite(Infinity::Positive),
+            f64::NEG_INFINITY => Self::Infinite(Infinity::Negative),
+            finite => Self::Finite(finite),
+        }
+    }
+}
+
+impl From<Score> for f64 {
+    fn from(score: Score) -> Self {
+        match score {
+            Score::Finite(finite) => finite,
+            Score::Infinite(Infinity::Positive) => Self::INFINITY,
+            Score::Infinite(Infinity::Negative) => Self::NEG_INFINITY,
+        }
+    }
+}
+
+/// A member of a sorted set.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Scored {
+    pub(super) member: JsonBytes,
+    pub(super) score: Score,
+}
+
+/// A field of a map. A field that holds a collection can continue on the next page.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Field {
+    pub(super) field: JsonBytes,
+    #[serde(flatten)]
+    pub(super) contents: KeyContents,
+}
+
+/// The elements of a key or map field. The type determines which property holds them.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct KeyContents {
+    #[serde(rename = "type")]
+    kind: DataType,
+    /// The value of a string or counter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<JsonBytes>,
+    /// The concurrent values of a register.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    versions: Option<Vec<JsonBytes>>,
+    /// The members of a set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    members: Option<Vec<JsonBytes>>,
+    /// The members of a sorted set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scores: Option<Vec<Scored>>,
+    /// The fields of a map.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Vec<Field>>,
+    /// The number of distinct items in a HyperLogLog key that was read in one page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    estimate: Option<u64>,
+}
+
+impl KeyContents {
+    /// Groups the elements of a read that started at the beginning of a key of this type.
+    #[must_use]
+    pub fn new(kind: Kind, read: &KeyOutcome) -> Self {
+        let mut contents = Self::of(kind, &read.elements);
+        if kind == Kind::HyperLogLog && read.next.is_none() {
+            let rows = read.elements.iter().filter_map(|it| match &it.element {
+                Element::Registers(_, registers) => Some(&**registers),
+                _ => None,
+            });
+            contents.estimate = Some(estimate(rows));
+        }
+        contents
+    }
+
+    /// Groups any run of elements.
+    pub(super) fn of(kind: Kind, elements: &[KeyElement]) -> Self {
+        let mut contents = Self {
+            kind: kind.into(),
+            value: None,
+            versions: None,
+            members: matches!(kind, Kind::Set | Kind::GSet).then(Vec::new),
+            scores: (kind == Kind::SortedSet).then(Vec::new),
+            fields: None,
+            estimate: None,
+        };
+        if kind == Kind::Map {
+            let fields = elements.chunk_by(|one, next| one.field == next.field);
+            contents.fields = Some(fields.filter_map(field).collect());
+        } else {
+            elements.iter().for_each(|it| contents.push(&it.element));
+        }
+        contents
+    }
+
+    fn push(&mut self, element: &Element) {
+        let text = |bytes: &bytes::Bytes| JsonBytes::from(bytes.as_ref());
+        match element {
+            Element::Value(value) => self.value = Some(text(value)),
+            Element::Versions(versions) => {
+                self.versions = Some(versions.iter().map(text).collect())
+            }
+            Element::Member(member) => self.members.get_or_insert_default().push(text(member)),
+            Element::Scored(member, score) => {
+                let scored = Scored { member: text(member), score: (*score).into() };
+                self.scores.get_or_insert_default().push(scored);
+            }
+            Element::On | Element::Registers(..) => {}
+        }
+    }
+}
+
+/// Elements do not tell whether their field is grow-only, so it shows as a string or a set.
+fn field(elements: &[KeyElement]) -> Option<Field> {
+    let first = elements.first()?;
+    let kind = match first.element {
+        Element::Value(_) => Kind::Value,
+        Element::Versions(_) => Kind::MvRegister,
+        Element::On => Kind::Flag,
+        Element::Member(_) => Kind::Set,
+        Element::Scored(..) => Kind::SortedSet,
+        Element::Registers(..) => Kind::HyperLogLog,
+    };
+    Some(Field { field: first.field.as_deref()?.into(), contents: KeyContents::of(kind, elements) })
+}

@@ -1,0 +1,64 @@
+//! Counters, sets, maps and sorted sets. A read is one `ReadKey` and an update is one `Change`, so
+//! the evaluator gives them the same guarantees as the Redis commands.
+
+mod contents;
+mod read;
+mod update;
+
+use axum::http::Method;
+use meridian_crdt::typed::Kind;
+
+use super::parameters::{CURSOR, EXPIRES, LIMIT, Parameter, TTL, WRITE_ID};
+use super::route::Route;
+pub use contents::KeyContents;
+pub(super) use read::{KeyPage, Preview, first_page, previews};
+use update::{CounterUpdate, MapUpdate, SetUpdate, SortedSetUpdate, Update, update};
+
+const IN_FIELD: Parameter =
+    Parameter::own::<String>("field", "Use this field of a map instead of the key itself.");
+const FIELDS: Parameter = Parameter::own::<Vec<String>>("field", "Read only these fields.");
+const MEMBERS: Parameter = Parameter::own::<Vec<String>>("member", "Read only these members.");
+const COUNT: Parameter = Parameter::own::<bool>("count", "Return only the number of elements.");
+const MIN: Parameter = Parameter::own::<f64>("min", "The lowest score, inclusive.");
+const MAX: Parameter = Parameter::own::<f64>("max", "The highest score, inclusive.");
+const REVERSE: Parameter = Parameter::own::<bool>("reverse", "Start with the highest score.");
+const OFFSET: Parameter = Parameter::own::<u64>("offset", "The number of members to skip.");
+
+const COUNTER: &str = "/v1/counters/{keyspace}/{table}/{*key}";
+const SET: &str = "/v1/sets/{keyspace}/{table}/{*key}";
+const MAP: &str = "/v1/maps/{keyspace}/{table}/{*key}";
+const SORTED_SET: &str = "/v1/sorted-sets/{keyspace}/{table}/{*key}";
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(Method::GET, COUNTER, read::counter, "GetCounter", "Reads a counter.")
+            .of_data()
+            .with(&[IN_FIELD])
+            .returns::<read::Counter>(),
+        updating::<CounterUpdate>(COUNTER, "UpdateCounter", "Adds to a counter.").with(&[IN_FIELD]),
+        reading(Kind::Set, SET, "GetSet", "Reads a set in byte order.").with(&[IN_FIELD, MEMBERS]),
+        updating::<SetUpdate>(SET, "UpdateSet", "Removes and adds members.").with(&[IN_FIELD]),
+        reading(Kind::Map, MAP, "GetMap", "Reads the fields of a map.").with(&[FIELDS]),
+        updating::<MapUpdate>(MAP, "UpdateMap", "Removes, sets and increments fields."),
+        reading(Kind::SortedSet, SORTED_SET, "GetSortedSet", "Reads a sorted set by score.")
+            .with(&[IN_FIELD, MEMBERS, MIN, MAX, REVERSE, OFFSET]),
+        updating::<SortedSetUpdate>(SORTED_SET, "UpdateSortedSet", "Changes members and scores.")
+            .with(&[IN_FIELD]),
+    ]
+}
+
+fn reading(kind: Kind, path: &'static str, name: &'static str, summary: &'static str) -> Route {
+    let handler = move |desk, call| read::collection(desk, call, kind);
+    Route::new(Method::GET, path, handler, name, summary)
+        .of_data()
+        .with(&[LIMIT, CURSOR, COUNT])
+        .returns::<read::Read>()
+}
+
+fn updating<U: Update>(path: &'static str, name: &'static str, summary: &'static str) -> Route {
+    Route::new(Method::POST, path, update::<U>, name, summary)
+        .of_data()
+        .with(&[TTL, EXPIRES, WRITE_ID])
+        .takes::<U>()
+        .returns::<U::Response>()
+}

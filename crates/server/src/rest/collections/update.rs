@@ -1,0 +1,272 @@
+//! Updates of typed keys. Each body becomes the steps of one atomic change.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::body::Bytes as Body;
+use axum::extract::State;
+use axum::extract::rejection::BytesRejection;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use meridian_crdt::typed::{Element, Kind, Operation};
+use meridian_service::{
+    Change, Expiry, KeyElement, Outcome, Request, RequestError, Shows, Step, StepOutcome,
+};
+use meridian_types::Hlc;
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::contents::Score;
+use super::read::{Counter, number};
+use super::{IN_FIELD, KeyContents};
+use crate::rest::Desk;
+use crate::rest::extract::{Call, Refusal};
+use crate::rest::kv::answer;
+use crate::rest::problem::invalid;
+use crate::rest::text::JsonBytes;
+
+/// A step with its result.
+type Done = (Step, StepOutcome);
+
+/// The body of an update.
+pub(super) trait Update: DeserializeOwned + JsonSchema + Send + 'static {
+    type Response: Serialize + JsonSchema;
+
+    fn steps(self) -> Result<Vec<Step>, RequestError>;
+
+    /// `None` if the results do not fit the steps.
+    fn response(done: Vec<Done>) -> Option<Self::Response>;
+}
+
+pub(super) async fn update<U: Update>(
+    State(desk): State<Desk>,
+    call: Call,
+    body: Result<Body, BytesRejection>,
+) -> Response {
+    let change = body.map_err(Refusal::from).and_then(|body| {
+        let update: U = call.json(&body)?;
+        Ok(change(&call, update.steps()?)?)
+    });
+    let steps = change.as_ref().map(|change| change.steps.clone()).unwrap_or_default();
+    answer(&desk, &call, change.map(Request::Change), |outcome| {
+        let Outcome::Changed(changed) = outcome else { return None };
+        let done = steps.into_iter().zip(changed.steps);
+        let done = done.filter(|(step, _)| !matches!(step.operation, Operation::Expire(_)));
+        Some(Json(U::response(done.collect())?).into_response())
+    })
+    .await
+}
+
+fn change(call: &Call, mut steps: Vec<Step>) -> Result<Change, RequestError> {
+    if [header::IF_MATCH, header::IF_NONE_MATCH].iter().any(|it| call.headers.contains_key(it)) {
+        return Err(invalid("headers", "collection updates take no preconditions".to_owned()));
+    }
+    if steps.is_empty() {
+        return Err(invalid("body", "the update is empty".to_owned()));
+    }
+    if let Some(field) = call.own(&IN_FIELD)? {
+        steps.iter_mut().for_each(|step| step.field = Some(field.clone()));
+    }
+    // Steps that only clear fields would match a key of any type.
+    let kind = steps.iter().any(|step| step.field.is_some()).then_some(Kind::Map);
+    let shows = if steps.iter().any(is_increment) { Shows::After } else { Shows::Nothing };
+    match call.expiry()? {
+        Expiry::TableDefault | Expiry::Keep => {}
+        Expiry::Never => steps.push(Step::new(Operation::Expire(None))),
+        Expiry::At(at) => steps.push(Step::new(Operation::Expire(Some(at)))),
+    }
+    Ok(Change {
+        table: call.table()?,
+        key: call.key()?,
+        kind,
+        replaces: false,
+        condition: None,
+        steps,
+        pop: None,
+        shows,
+        consistency: call.consistency,
+        write_id: call.write_id()?,
+    })
+}
+
+fn is_increment(step: &Step) -> bool {
+    matches!(step.operation, Operation::Add(_) | Operation::AddFloat(_) | Operation::Raise(..))
+}
+
+/// Values by name: an object, or a list if some names are not UTF-8.
+#[derive(Deserialize, JsonSchema)]
+#[serde(
+    untagged,
+    expecting = "expected an object, or a list of {\"name\", \"value\"}, whose values \
+    are strings in `set` and numbers in `add` and `increment`"
+)]
+#[schemars(rename = "{V}ByName")]
+enum ByName<V> {
+    Object(BTreeMap<String, V>),
+    List(Vec<Named<V>>),
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Named{V}")]
+struct Named<V> {
+    name: JsonBytes,
+    value: V,
+}
+
+fn pairs<V>(entries: Option<ByName<V>>) -> Result<Vec<(Bytes, V)>, RequestError> {
+    match entries {
+        None => Ok(Vec::new()),
+        Some(ByName::Object(all)) => Ok(all.into_iter().map(|(k, v)| (k.into(), v)).collect()),
+        Some(ByName::List(all)) => {
+            all.into_iter().map(|it| Ok((it.name.into_bytes("name")?, it.value))).collect()
+        }
+    }
+}
+
+fn each(names: Vec<JsonBytes>, step: impl Fn(Bytes) -> Step) -> Result<Vec<Step>, RequestError> {
+    names.into_iter().map(|name| name.into_bytes("name").map(&step)).collect()
+}
+
+/// The amount to add.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum CounterUpdate {
+    /// An integer. The counter must hold an integer.
+    Increment(i64),
+    /// Any number, added in exact decimal arithmetic.
+    IncrementFloat(f64),
+}
+
+impl Update for CounterUpdate {
+    type Response = Counter;
+
+    fn steps(self) -> Result<Vec<Step>, RequestError> {
+        Ok(vec![Step::new(match self {
+            Self::Increment(amount) => Operation::Add(amount),
+            Self::IncrementFloat(amount) => Operation::AddFloat(amount),
+        })])
+    }
+
+    fn response(done: Vec<Done>) -> Option<Counter> {
+        Some(Counter { value: number(done.first()?.1.element.as_ref()?)?, expires: None })
+    }
+}
+
+/// Removes members, then adds members.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SetUpdate {
+    #[serde(default)]
+    remove: Vec<JsonBytes>,
+    #[serde(default)]
+    add: Vec<JsonBytes>,
+}
+
+impl Update for SetUpdate {
+    type Response = Updated;
+
+    fn steps(self) -> Result<Vec<Step>, RequestError> {
+        let mut steps = each(self.remove, |member| Step::new(Operation::Remove(member)))?;
+        steps.extend(each(self.add, |member| Step::new(Operation::Insert(member)))?);
+        Ok(steps)
+    }
+
+    fn response(done: Vec<Done>) -> Option<Updated> {
+        Some(Updated::new(Kind::Set, done))
+    }
+}
+
+/// Removes fields, then sets fields, then increments fields.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct MapUpdate {
+    #[serde(default)]
+    remove: Vec<JsonBytes>,
+    set: Option<ByName<JsonBytes>>,
+    increment: Option<ByName<i64>>,
+}
+
+impl Update for MapUpdate {
+    type Response = Updated;
+
+    fn steps(self) -> Result<Vec<Step>, RequestError> {
+        let mut steps = each(self.remove, |field| Step::of_field(field, Operation::Clear))?;
+        for (field, value) in pairs(self.set)? {
+            steps.push(Step::of_field(field, Operation::Set(value.into_bytes("value")?)));
+        }
+        let increments = pairs(self.increment)?.into_iter();
+        steps.extend(increments.map(|(field, by)| Step::of_field(field, Operation::Add(by))));
+        Ok(steps)
+    }
+
+    fn response(done: Vec<Done>) -> Option<Updated> {
+        Some(Updated::new(Kind::Map, done))
+    }
+}
+
+/// Removes members, then sets scores, then increments scores.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SortedSetUpdate {
+    #[serde(default)]
+    remove: Vec<JsonBytes>,
+    add: Option<ByName<Score>>,
+    increment: Option<ByName<Score>>,
+}
+
+impl Update for SortedSetUpdate {
+    type Response = Updated;
+
+    fn steps(self) -> Result<Vec<Step>, RequestError> {
+        let mut steps = each(self.remove, |member| Step::new(Operation::Unscore(member)))?;
+        let scores = pairs(self.add)?.into_iter();
+        steps.extend(scores.map(|(member, to)| Step::new(Operation::Score(member, to.into()))));
+        let increments = pairs(self.increment)?.into_iter();
+        steps.extend(increments.map(|(member, by)| Step::new(Operation::Raise(member, by.into()))));
+        Ok(steps)
+    }
+
+    fn response(done: Vec<Done>) -> Option<Updated> {
+        Some(Updated::new(Kind::SortedSet, done))
+    }
+}
+
+/// The result of an update.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Updated {
+    /// The number of members or fields that were created.
+    added: usize,
+    /// The number of members or fields that were removed.
+    removed: usize,
+    /// The incremented fields or members with their new values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incremented: Option<KeyContents>,
+}
+
+impl Updated {
+    fn new(kind: Kind, done: Vec<Done>) -> Self {
+        let (mut added, mut removed, mut sums) = (0, 0, Vec::new());
+        for (step, StepOutcome { existed, element, .. }) in done {
+            match step.operation {
+                Operation::Clear | Operation::Remove(_) | Operation::Unscore(_) => {
+                    removed += usize::from(existed);
+                }
+                _ => added += usize::from(!existed),
+            }
+            let sum: Option<Element> = element.filter(|_| is_increment(&step));
+            sums.extend(sum.map(|it| KeyElement {
+                field: step.field,
+                element: it,
+                stamp: Hlc::ZERO,
+            }));
+        }
+        Self {
+            added,
+            removed,
+            incremented: (!sums.is_empty()).then(|| KeyContents::of(kind, &sums)),
+        }
+    }
+}

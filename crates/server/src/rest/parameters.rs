@@ -1,0 +1,126 @@
+//! Descriptions of query parameters and headers, and the parameters that several routes share.
+
+use std::sync::Arc;
+
+use axum::http::Uri;
+use bytes::Bytes;
+use meridian_service::RequestError;
+use meridian_types::ConsistencyLevel;
+use schemars::schema::{InstanceType, Schema, SchemaObject};
+use schemars::{JsonSchema, SchemaGenerator};
+
+use super::problem::invalid;
+use super::route::SchemaOf;
+use super::text::percent_decode;
+
+/// Where a parameter is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// In the query, as a field of [`super::extract::Query`], which every route parses.
+    Query,
+    /// In the query of only the routes that list it; see [`super::extract::Call::own`].
+    OwnQuery,
+    Header,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Parameter {
+    pub(super) name: &'static str,
+    pub(super) place: Place,
+    pub(super) schema: SchemaOf,
+    pub(super) description: &'static str,
+}
+
+impl Parameter {
+    pub(super) const fn query<T: JsonSchema>(
+        name: &'static str,
+        description: &'static str,
+    ) -> Self {
+        Self { name, place: Place::Query, schema: T::json_schema, description }
+    }
+
+    pub(super) const fn own<T: JsonSchema>(name: &'static str, description: &'static str) -> Self {
+        Self { place: Place::OwnQuery, ..Self::query::<T>(name, description) }
+    }
+
+    pub(super) const fn header(name: &'static str, description: &'static str) -> Self {
+        Self { place: Place::Header, ..Self::query::<String>(name, description) }
+    }
+}
+
+/// The decoded values of a route's own query parameters, which may be any bytes and may repeat.
+pub(super) type OwnValues = Vec<(&'static str, Bytes)>;
+
+/// The query parameters of a route that has its own. Such a route refuses all others.
+#[derive(Clone)]
+pub(super) struct Declared(Arc<[Parameter]>);
+
+impl Declared {
+    pub(super) fn of(parameters: &[Parameter]) -> Option<Self> {
+        let in_query = parameters.iter().filter(|it| it.place != Place::Header);
+        let has_own = parameters.iter().any(|it| it.place == Place::OwnQuery);
+        has_own.then(|| Self(in_query.copied().collect()))
+    }
+
+    /// Returns a URI with the shared parameters of a request, and the values of the others.
+    pub(super) fn split(&self, uri: &Uri) -> Result<(Uri, OwnValues), RequestError> {
+        let (mut shared, mut own) = (Vec::new(), Vec::new());
+        for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            match self.0.iter().find(|it| it.name == name) {
+                Some(Parameter { name, place: Place::OwnQuery, .. }) => {
+                    own.push((*name, percent_decode("query", &value.replace('+', " "))?));
+                }
+                Some(_) => shared.push(pair),
+                None => {
+                    let known = Vec::from_iter(self.0.iter().map(|it| it.name)).join(", ");
+                    return Err(invalid(
+                        "query",
+                        format!("unknown parameter `{name}`; use {known}"),
+                    ));
+                }
+            }
+        }
+        let shared = format!("/?{}", shared.join("&")).parse::<Uri>();
+        Ok((shared.map_err(|why| invalid("query", why.to_string()))?, own))
+    }
+}
+
+fn level(_: &mut SchemaGenerator) -> Schema {
+    let enum_values = Some(ConsistencyLevel::EVERY.iter().map(|it| it.name().into()).collect());
+    let instance_type = Some(InstanceType::String.into());
+    SchemaObject { instance_type, enum_values, ..SchemaObject::default() }.into()
+}
+
+fn uuid(_: &mut SchemaGenerator) -> Schema {
+    let (instance_type, format) = (Some(InstanceType::String.into()), Some("uuid".to_owned()));
+    SchemaObject { instance_type, format, ..SchemaObject::default() }.into()
+}
+
+pub(super) const CONSISTENCY: Parameter = Parameter {
+    schema: level,
+    ..Parameter::query::<String>("consistency", "How many replicas must answer.")
+};
+pub(super) const TIMEOUT: Parameter =
+    Parameter::query::<String>("timeout", "A duration with a unit, such as `500ms` or `2s`.");
+pub(super) const TTL: Parameter =
+    Parameter::query::<String>("ttl", "Time to live: a duration such as `7d`, `never` or `keep`.");
+pub(super) const EXPIRES: Parameter =
+    Parameter::query::<u64>("expires", "The expiry in Unix milliseconds, instead of `ttl`.");
+pub(super) const LIMIT: Parameter =
+    Parameter::query::<std::num::NonZeroU32>("limit", "The maximum number of results.");
+pub(super) const CURSOR: Parameter =
+    Parameter::query::<String>("cursor", "`next` from the previous page.");
+
+pub(super) const REQUEST_ID: Parameter = Parameter {
+    schema: uuid,
+    ..Parameter::header("Meridian-Request-Id", "Identifies the request in the logs.")
+};
+pub(super) const WRITE_ID: Parameter = Parameter {
+    schema: uuid,
+    ..Parameter::header("Idempotency-Key", "Repeat it in a retry, so that the write applies once.")
+};
+pub(super) const SESSION: Parameter =
+    Parameter::header("Meridian-Session", "Comma-separated session tokens, or `new` to start one.");
+pub(super) const NODE: Parameter =
+    Parameter::header("Meridian-Node", "The node that runs the operation. Default: this one.");

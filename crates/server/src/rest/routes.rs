@@ -1,0 +1,58 @@
+//! The route table.
+
+use axum::http::Method;
+use meridian_wire::v1;
+
+use super::route::Route;
+use super::{
+    catalog, collections, diagnosis, functions, heat, kv, layout, many, openapi, page, status,
+    verify,
+};
+
+/// Every route. A module with handlers lists its own.
+pub(super) fn routes() -> Vec<Route> {
+    let modules = [
+        kv::routes,
+        page::routes,
+        many::routes,
+        collections::routes,
+        catalog::routes,
+        heat::routes,
+        diagnosis::routes,
+        layout::routes,
+        functions::routes,
+        verify::routes,
+        operations,
+        status::routes,
+        openapi::routes,
+    ];
+    modules.into_iter().flat_map(|routes| routes()).collect()
+}
+
+/// The admin operations. `proto/meridian/v1/operations.proto` describes them.
+fn operations() -> Vec<Route> {
+    vec![
+        Route::operation::<v1::ListNodesRequest>(Method::GET, "/v1/nodes"),
+        Route::operation::<v1::ListUsersRequest>(Method::GET, "/v1/users"),
+        Route::operation::<v1::CreateUserRequest>(Method::POST, "/v1/users"),
+        Route::operation::<v1::AlterUserRequest>(Method::POST, "/v1/users/alter"),
+        Route::operation::<v1::DropUserRequest>(Method::POST, "/v1/users/drop"),
+        Route::operation::<v1::ExportUsersRequest>(Method::POST, "/v1/users/export"),
+        Route::operation::<v1::ImportUsersRequest>(Method::POST, "/v1/users/import"),
+        Route::operation::<v1::CreateTokenRequest>(Method::POST, "/v1/tokens"),
+        Route::operation::<v1::RevokeTokenRequest>(Method::POST, "/v1/tokens/revoke"),
+        Route::operation::<v1::PingRequest>(Method::POST, "/v1/ping"),
+        Route::operation::<v1::FlushRequest>(Method::POST, "/v1/flush"),
+        Route::operation::<v1::CompactRequest>(Method::POST, "/v1/compact"),
+        Route::operation::<v1::PrepareExportRequest>(Method::POST, "/v1/prepare-export"),
+        Route::operation::<v1::ExportRowsRequest>(Method::POST, "/v1/export-rows"),
+        Route::operation::<v1::ExportModuleRequest>(Method::POST, "/v1/export-module"),
+        Route::operation::<v1::ImportRowsRequest>(Method::POST, "/v1/import-rows"),
+        Route::operation::<v1::ConvertSerialRequest>(Method::POST, "/v1/convert-serial"),
+        Route::operation::<v1::GetTableSettingsRequest>(Method::POST, "/v1/table-settings"),
+        Route::operation::<v1::AlterTableSettingsRequest>(Method::POST, "/v1/table-settings/alter"),
+        Route::operation::<v1::CacheStatsRequest>(Method::GET, "/v1/cache"),
+        Route::operation::<v1::InvalidateCacheRequest>(Method::POST, "/v1/cache/invalidate"),
+        Route::operation::<v1::WarmCacheRequest>(Method::POST, "/v1/cache/warm"),
+    ]
+}
