@@ -225,6 +225,7 @@ fn failure(error: ClientError, addresses: &[String]) -> Failure {
             "{error}; is a node running at {addresses}? Start a cluster with `meridian dev`, or \
              choose another node with --address"
         )),
+        ClientError::Refused { .. } => Failure::Refused(error.to_string()),
         error if error.effect() == Effect::Unknown => Failure::Unknown(error.to_string()),
         error => Failure::Other(error.into()),
     }

@@ -1,14 +1,15 @@
 //! `get`, `put`, `del`: one key.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
+use meridian_server::DoorLimits;
 use meridian_service::{
-    Condition, Delete, Expiry, Get, GetOutcome, Outcome, Precondition, Put, PutItem, PutOutcome,
-    Request, ValueVersion,
+    Condition, Delete, Expiry, Get, GetOutcome, Mistyped, Outcome, Precondition, Put, PutItem,
+    PutOutcome, Request, RequestError, ValueVersion,
 };
 use meridian_types::{Millis, TableName, WriteId};
 use serde_json::{Map, Value, json};
@@ -17,7 +18,7 @@ use uuid::Uuid;
 use super::connect::{ConnectArgs, LevelArgs, duration};
 use super::output::{Failure, Output};
 use super::session::SessionArgs;
-use super::show;
+use super::{collections, show};
 
 #[derive(Debug, Args)]
 pub(super) struct GetArgs {
@@ -25,6 +26,10 @@ pub(super) struct GetArgs {
     table: TableName,
     /// Row key.
     key: String,
+    /// Print exactly the value's bytes, without escapes or a newline. Fails if the key has siblings
+    /// or holds a collection.
+    #[arg(long)]
+    raw: bool,
     #[command(flatten)]
     level: LevelArgs,
     #[command(flatten)]
@@ -89,16 +94,45 @@ pub(super) struct DelArgs {
 }
 
 pub(super) async fn get(args: &GetArgs, output: Output) -> Result<(), Failure> {
-    let session = args.connect.open_in(&args.session).await?;
-    let got = session.ask(get_of(&args.table, &args.key, &args.level), got).await?;
-    if output.json {
-        output.line(for_programs(args, &got))?;
-    } else {
-        for_people(args, &got, output)?;
+    if args.raw && output.json {
+        return Err(Failure::Usage("--raw cannot be combined with --json".to_owned()));
     }
-    match got.values.len() {
-        0 => Err(Failure::No(format!("key `{}` not found in {}", args.key, args.table))),
-        _ => Ok(()),
+    let session = args.connect.open_in(&args.session).await?;
+    let exists = match session.ask(get_of(&args.table, &args.key, &args.level), got).await {
+        Err(Failure::Request(RequestError::Mistyped(Mistyped::OtherKind))) if !args.raw => {
+            let (key, level) = ((&args.table, args.key.as_str()), args.level.consistency);
+            collections::print_any(session, key, level, output).await?
+        }
+        Err(failure) => return Err(failure),
+        Ok(got) => {
+            if args.raw {
+                raw(&got)?;
+            } else if output.json {
+                output.line(for_programs(args, &got))?;
+            } else {
+                for_people(args, &got, output)?;
+            }
+            !got.values.is_empty()
+        }
+    };
+    if exists {
+        return Ok(());
+    }
+    Err(Failure::No(format!("key `{}` not found in {}", args.key, args.table)))
+}
+
+fn raw(got: &GetOutcome) -> Result<(), Failure> {
+    match got.values.as_slice() {
+        [] => Ok(()),
+        [only] => {
+            let mut stdout = std::io::stdout().lock();
+            stdout.write_all(&only.value)?;
+            Ok(stdout.flush()?)
+        }
+        several => Err(Failure::No(format!(
+            "the key has {} concurrent values (siblings); read them without --raw",
+            several.len()
+        ))),
     }
 }
 
@@ -169,9 +203,7 @@ pub(super) async fn put(args: &PutArgs, output: Output) -> Result<(), Failure> {
         key: Bytes::from(args.key.clone()),
         value: Some(value(&args.value)?),
         expiry: match args.ttl {
-            Some(ttl) => {
-                Expiry::At(now()?.plus(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)))
-            }
+            Some(ttl) => Expiry::At(expiry_after(ttl)?),
             None => Expiry::TableDefault,
         },
         context,
@@ -251,14 +283,24 @@ fn value(text: &str) -> Result<Bytes, Failure> {
     if text != "-" {
         return Ok(Bytes::from(text.to_owned()));
     }
-    let mut bytes = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut bytes).context("cannot read standard input")?;
+    let (mut bytes, limit) = (Vec::new(), DoorLimits::DEFAULT.request_bytes);
+    let mut input = std::io::stdin().lock().take(limit as u64 + 1);
+    if input.read_to_end(&mut bytes).context("cannot read standard input")? > limit {
+        let effect = meridian_service::Effect::NotApplied.name();
+        let why = format!("the value exceeds the request limit of {limit} bytes [{effect}]");
+        return Err(Failure::Refused(why));
+    }
     Ok(Bytes::from(bytes))
 }
 
 /// A new write's name: the same in every retry, so that the write is stored once.
 pub(crate) fn new_write_id() -> WriteId {
     WriteId(Uuid::now_v7())
+}
+
+/// The time that is `ttl` from now.
+pub(super) fn expiry_after(ttl: std::time::Duration) -> Result<Millis, Failure> {
+    Ok(now()?.plus(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)))
 }
 
 pub(super) fn now() -> Result<Millis, Failure> {

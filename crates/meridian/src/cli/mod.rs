@@ -7,6 +7,7 @@ mod cache;
 mod cert;
 mod chaos;
 mod cluster;
+mod collections;
 mod config;
 mod confirm;
 pub(crate) mod connect;
@@ -84,12 +85,24 @@ enum Command {
     Init(init::InitArgs),
     /// Run a node.
     Server(serve::ServerArgs),
-    /// Read a key and print its value (or siblings) and causal context.
+    /// Read a key and print its value (or siblings) and causal context, or a collection's elements.
     Get(kv::GetArgs),
     /// Write a key.
     Put(kv::PutArgs),
     /// Delete a key.
     Del(kv::DelArgs),
+    /// Read and increment the counters of a typed table.
+    #[command(subcommand)]
+    Counter(collections::CounterCommand),
+    /// Read and change the sets of a typed table.
+    #[command(subcommand)]
+    Set(collections::SetCommand),
+    /// Read and change the maps (hashes) of a typed table.
+    #[command(subcommand)]
+    Map(collections::MapCommand),
+    /// Read and change the sorted sets of a typed table.
+    #[command(subcommand)]
+    SortedSet(collections::SortedSetCommand),
     /// Write several keys of one keyspace as an atomic batch.
     Batch(batch::BatchArgs),
     /// List the rows of a table in token order.
@@ -200,6 +213,10 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Get(args) => wait(kv::get(&args, output)),
         Command::Put(args) => wait(kv::put(&args, output)),
         Command::Del(args) => wait(kv::del(&args, output)),
+        Command::Counter(command) => wait(collections::counter(command, output)),
+        Command::Set(command) => wait(collections::set(command, output)),
+        Command::Map(command) => wait(collections::map(command, output)),
+        Command::SortedSet(command) => wait(collections::sorted_set(command, output)),
         Command::Batch(args) => wait(batch::batch(&args, output)),
         Command::Scan(args) => wait(scan::scan(&args, output)),
         Command::Import(args) => wait(import::import(&args, output)),

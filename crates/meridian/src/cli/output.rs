@@ -67,6 +67,10 @@ pub(crate) enum Failure {
     Unreachable(String),
     /// A node was asked and did not answer: a write may have been done.
     Unknown(String),
+    /// The request was refused before it ran; nothing was written.
+    Refused(String),
+    /// The arguments do not fit together.
+    Usage(String),
     /// Some of many failed; they were listed.
     Partial(String),
     /// A check came to no verdict.
@@ -84,7 +88,8 @@ impl Failure {
             Self::Quiet => 0,
             Self::Request(error) if error.effect() == Effect::Unknown => 4,
             Self::Request(_) | Self::No(_) | Self::Other(_) | Self::Partial(_) => 1,
-            Self::Undecided(_) => 2,
+            Self::Refused(_) => 1,
+            Self::Undecided(_) | Self::Usage(_) => 2,
             Self::Unreachable(_) => 3,
             Self::Unknown(_) => 4,
         }
@@ -100,6 +105,10 @@ impl Failure {
             Self::Unreachable(message) => json!({
                 "name": "unreachable", "effect": Effect::NotApplied.name(), "message": message
             }),
+            Self::Refused(message) => json!({
+                "name": "failed", "effect": Effect::NotApplied.name(), "message": message
+            }),
+            Self::Usage(message) => json!({ "name": "usage", "message": message }),
             Self::Partial(message) => json!({ "name": "partial", "message": message }),
             Self::Undecided(message) => json!({ "name": "undecided", "message": message }),
             Self::Quiet => Value::Null,
@@ -141,6 +150,8 @@ impl Display for Failure {
             Self::No(message)
             | Self::Unreachable(message)
             | Self::Unknown(message)
+            | Self::Refused(message)
+            | Self::Usage(message)
             | Self::Undecided(message)
             | Self::Partial(message) => f.write_str(message),
             Self::Quiet => Ok(()),

@@ -2,17 +2,22 @@
 
 use bytes::Bytes;
 use clap::Args;
+use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_service::{Outcome, Request, Scan, ScanRow};
 use meridian_types::TableName;
 use serde_json::{Map, Value};
 
-use super::connect::{ConnectArgs, LevelArgs};
+use super::collections::preview;
+use super::connect::{ConnectArgs, LevelArgs, Session};
 use super::output::{Failure, Output};
 use super::session::SessionArgs;
 use super::show;
 
 /// Rows of one page.
 const PAGE: usize = 500;
+
+/// Concurrent reads of collections. A session has one token for each, and a request may carry 8.
+const PREVIEWS_AT_ONCE: usize = 4;
 
 /// Most characters of a value that people are shown.
 const SHOWN: usize = 100;
@@ -59,11 +64,9 @@ pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure>
             _ => None,
         });
         let page = page.await?;
-        for row in &page.rows {
-            row_line(row, args.keys, output)?;
-        }
-        rows += page.rows.len();
-        left = left.saturating_sub(page.rows.len());
+        let printed = print_rows(&session, args, &page.rows, output).await?;
+        rows += printed;
+        left = left.saturating_sub(printed);
         cursor = page.next;
         if cursor.is_none() {
             break;
@@ -72,6 +75,35 @@ pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure>
     let more = if cursor.is_some() { "; use --limit or --all for more" } else { "" };
     output.note(format_args!("{rows} rows{more}"));
     Ok(())
+}
+
+/// Returns the number of rows printed. A collection arrives without values and is read separately.
+async fn print_rows(
+    session: &Session,
+    args: &ScanArgs,
+    rows: &[ScanRow],
+    output: Output,
+) -> Result<usize, Failure> {
+    let is_collection = |row: &ScanRow| !args.keys && row.values.is_empty();
+    let previews = stream::iter(rows.iter().filter(|row| is_collection(row)))
+        .map(|row| preview(session, (&args.table, &row.key), args.level.consistency));
+    let (mut previews, mut printed) = (previews.buffered(PREVIEWS_AT_ONCE), 0);
+    for row in rows {
+        if is_collection(row) {
+            // The key may have been deleted since the scan.
+            let Some((contents, summary)) = previews.try_next().await?.flatten() else { continue };
+            let mut object = Map::new();
+            show::put_bytes(&mut object, "key", &row.key);
+            object.insert("values".to_owned(), Value::Array(Vec::new()));
+            object.insert("contents".to_owned(), contents);
+            let line = format!("{}  {}", show::text(&row.key), shorten(summary));
+            output.answer(&object.into(), line)?;
+        } else {
+            row_line(row, args.keys, output)?;
+        }
+        printed += 1;
+    }
+    Ok(printed)
 }
 
 fn row_line(row: &ScanRow, keys_only: bool, output: Output) -> Result<(), Failure> {
