@@ -2,7 +2,8 @@
 //!
 //! A module is bytes, and its identity is their BLAKE3 ([`module_id`]): the same name of a module is the
 //! same function on every node for ever. It imports nothing, so it sees no clock, no randomness, no file and
-//! no other key; every merge runs in a fresh instance, so nothing is left from the one before.
+//! no other key; every merge runs in a fresh instance, so nothing is left from the one before. A file of
+//! [`meridian_merge::Rules`] can take the place of a module.
 //!
 //! ```
 //! use meridian_merge::MergeFn;
@@ -33,6 +34,7 @@ mod guarded;
 mod limits;
 mod module;
 mod package;
+mod wasm;
 
 pub use abi::ABI_VERSION;
 pub use guarded::Guarded;

@@ -1,16 +1,15 @@
-//! A module: loaded once, instantiated for every merge.
+//! A registered merge function: WebAssembly, or a rules file that is stored and versioned alike.
 
 use bytes::Bytes;
-use meridian_merge::{MergeFault, MergeFn};
+use meridian_merge::{MergeFault, MergeFn, Rules};
 use meridian_types::ModuleId;
-use wasmi::errors::{ErrorKind, InstantiationError};
-use wasmi::{
-    CompilationMode, Config, EnforcedLimits, Engine, Instance, Memory, Module, Store, StoreLimits,
-    StoreLimitsBuilder, TrapCode, WasmParams, WasmResults,
-};
 
 use crate::abi::{self, ABI_VERSION};
 use crate::limits::Limits;
+use crate::wasm::Wasm;
+
+/// The fuel that rules are charged per input byte. It only counts towards the budget of a law check.
+const RULES_FUEL_PER_BYTE: u64 = 20;
 
 /// The identity of these bytes, whether they are a module or not.
 #[must_use]
@@ -29,8 +28,8 @@ pub enum ModuleError {
         /// The limit.
         most: usize,
     },
-    /// It is no WebAssembly, or uses what is switched off here.
-    #[error("invalid or unsupported WebAssembly module: {0}")]
+    /// It is neither supported WebAssembly nor a valid rules file.
+    #[error("invalid or unsupported module: {0}")]
     Invalid(String),
     /// It wants something from outside. A merge may depend on the siblings and on nothing else.
     #[error("the module imports {0}; merge modules must not have imports")]
@@ -49,35 +48,35 @@ pub enum ModuleError {
     Unusable(MergeFault),
 }
 
-/// A merge function that a user brought.
-///
-/// Dropping it frees all that was compiled for it.
+/// A merge function that a user supplied.
 #[derive(Debug)]
 pub struct MergeModule {
     id: ModuleId,
-    module: Module,
     limits: Limits,
-    samples: Vec<Bytes>,
+    code: Code,
+}
+
+#[derive(Debug)]
+enum Code {
+    Wasm(Wasm),
+    Rules(Rules),
 }
 
 impl MergeModule {
-    /// Loads and compiles a module, and asks it for its version and its samples.
+    /// Loads a binary WebAssembly module or a file of [`Rules`].
     ///
     /// # Errors
     /// Why these bytes are no merge function.
-    pub fn new(wasm: &[u8], limits: Limits) -> Result<Self, ModuleError> {
-        if wasm.len() > limits.module_bytes {
-            return Err(ModuleError::TooLarge { bytes: wasm.len(), most: limits.module_bytes });
+    pub fn new(source: &[u8], limits: Limits) -> Result<Self, ModuleError> {
+        if source.len() > limits.module_bytes {
+            return Err(ModuleError::TooLarge { bytes: source.len(), most: limits.module_bytes });
         }
-        // An engine never forgets what it compiled, so each module has its own.
-        let module = Module::new(&Engine::new(&config()), wasm)
-            .map_err(|why| ModuleError::Invalid(why.to_string()))?;
-        if let Some(import) = module.imports().next() {
-            return Err(ModuleError::Imports(format!("`{}.{}`", import.module(), import.name())));
-        }
-        let mut loaded = Self { id: module_id(wasm), module, limits, samples: Vec::new() };
-        loaded.check_exports()?;
-        Ok(loaded)
+        let code = if Rules::detect(source) {
+            Code::Rules(Rules::parse(source).map_err(|why| ModuleError::Invalid(why.to_string()))?)
+        } else {
+            Code::Wasm(Wasm::new(source, limits)?)
+        };
+        Ok(Self { id: module_id(source), limits, code })
     }
 
     /// Its identity.
@@ -92,52 +91,15 @@ impl MergeModule {
         self.limits
     }
 
-    /// The names of all that it exports.
+    /// The names of its exports. Rules have none.
     pub fn exports(&self) -> impl Iterator<Item = &str> {
-        self.module.exports().map(|export| export.name())
+        let exports = match &self.code {
+            Code::Wasm(wasm) => Some(wasm.exports()),
+            Code::Rules(_) => None,
+        };
+        exports.into_iter().flatten()
     }
 
-    fn check_exports(&mut self) -> Result<(), ModuleError> {
-        let mut run = self.start().map_err(ModuleError::Unusable)?;
-        let instance = run.instance;
-        let has = |found: bool, what| if found { Ok(()) } else { Err(ModuleError::Missing(what)) };
-        has(run.memory.is_some(), "memory `memory`")?;
-        let alloc = instance.get_typed_func::<i32, i32>(&run.store, "alloc").is_ok();
-        has(alloc, "function `alloc(length: i32) -> i32`")?;
-        let merge = instance.get_typed_func::<(i32, i32), i64>(&run.store, "merge").is_ok();
-        has(merge, "function `merge(place: i32, length: i32) -> i64`")?;
-        let abi = instance.get_typed_func::<(), i32>(&run.store, "meridian_abi").is_ok();
-        has(abi, "function `meridian_abi() -> i32`")?;
-        let found: i32 = run.call("meridian_abi", ()).map_err(ModuleError::Unusable)?;
-        if found != ABI_VERSION {
-            return Err(ModuleError::OtherAbi { found });
-        }
-        if instance.get_func(&run.store, "samples").is_some() {
-            let samples = run.call("samples", ()).and_then(|answer| run.answer(answer));
-            let samples = samples.and_then(|list| abi::read_list(&list));
-            self.samples = samples.map_err(ModuleError::Unusable)?;
-        }
-        Ok(())
-    }
-
-    fn start(&self) -> Result<Run, MergeFault> {
-        let limits = StoreLimitsBuilder::new()
-            .memory_size(self.limits.memory_bytes)
-            // Functions that are called through pointers; a large Rust module has some hundred.
-            .table_elements(100_000)
-            .trap_on_grow_failure(true)
-            .build();
-        let mut store = Store::new(self.module.engine(), limits);
-        store.limiter(|limits| limits);
-        let fault = |why| fault(&why, self.limits);
-        store.set_fuel(self.limits.fuel).map_err(fault)?;
-        let instance = Instance::new(&mut store, &self.module, &[]).map_err(fault)?;
-        let memory = instance.get_memory(&store, "memory");
-        Ok(Run { store, instance, memory, limits: self.limits })
-    }
-}
-
-impl MergeModule {
     /// Merges, and says how much fuel that took.
     ///
     /// # Errors
@@ -147,16 +109,10 @@ impl MergeModule {
         if bytes > most {
             return Err(MergeFault::TooLarge { what: "siblings", bytes, most });
         }
-        let mut input = Vec::with_capacity(bytes);
-        abi::write_list(siblings, &mut input);
-        let mut run = self.start()?;
-        // Limits keep it far below 2 GiB.
-        let length = i32::try_from(bytes).unwrap_or(i32::MAX);
-        let place: i32 = run.call("alloc", length)?;
-        run.write(place.cast_unsigned() as usize, &input)?;
-        let answer = run.call("merge", (place, length))?;
-        let left = run.store.get_fuel().unwrap_or_default();
-        Ok((run.answer(answer)?, self.limits.fuel - left))
+        match &self.code {
+            Code::Wasm(wasm) => wasm.merge(siblings),
+            Code::Rules(rules) => Ok((rules.merge(siblings)?, bytes as u64 * RULES_FUEL_PER_BYTE)),
+        }
     }
 }
 
@@ -166,77 +122,9 @@ impl MergeFn for MergeModule {
     }
 
     fn samples(&self) -> Vec<Bytes> {
-        self.samples.clone()
-    }
-}
-
-/// One instance, for one merge.
-struct Run {
-    store: Store<StoreLimits>,
-    instance: Instance,
-    memory: Option<Memory>,
-    limits: Limits,
-}
-
-impl Run {
-    fn call<P: WasmParams, R: WasmResults>(
-        &mut self,
-        name: &str,
-        with: P,
-    ) -> Result<R, MergeFault> {
-        let function = self.instance.get_typed_func::<P, R>(&self.store, name);
-        let called = function.and_then(|function| function.call(&mut self.store, with));
-        called.map_err(|why| fault(&why, self.limits))
-    }
-
-    fn write(&mut self, place: usize, bytes: &[u8]) -> Result<(), MergeFault> {
-        let outside = || {
-            MergeFault::BadAnswer("`alloc` returned an address outside the module's memory".into())
-        };
-        let memory = self.memory.ok_or_else(outside)?.data_mut(&mut self.store);
-        let end = place.checked_add(bytes.len()).ok_or_else(outside)?;
-        memory.get_mut(place..end).ok_or_else(outside)?.copy_from_slice(bytes);
-        Ok(())
-    }
-
-    fn answer(&self, answer: i64) -> Result<Bytes, MergeFault> {
-        let Some((place, bytes)) = abi::unpack(answer) else {
-            return Err(MergeFault::NotUnderstood("the module returned an error".into()));
-        };
-        let most = self.limits.output_bytes;
-        if bytes > most {
-            return Err(MergeFault::TooLarge { what: "merged value", bytes, most });
+        match &self.code {
+            Code::Wasm(wasm) => wasm.samples.clone(),
+            Code::Rules(rules) => rules.samples(),
         }
-        let outside = || MergeFault::BadAnswer("the result is outside the module's memory".into());
-        let memory = self.memory.ok_or_else(outside)?.data(&self.store);
-        // Both are 32 bits.
-        memory.get(place..place + bytes).map(Bytes::copy_from_slice).ok_or_else(outside)
-    }
-}
-
-/// Deterministic to the last bit: whole modules are compiled before anything runs, so fuel does not depend
-/// on what ran before; NaNs are canonical (the `deterministic` feature, the only freedom that floating point
-/// has in WebAssembly); vector instructions, threads and imports are not there.
-fn config() -> Config {
-    let mut config = Config::default();
-    config
-        .consume_fuel(true)
-        .compilation_mode(CompilationMode::Eager)
-        .enforced_limits(EnforcedLimits::strict())
-        .ignore_custom_sections(true)
-        .wasm_multi_memory(false);
-    config
-}
-
-fn fault(why: &wasmi::Error, limits: Limits) -> MergeFault {
-    let out_of_memory = MergeFault::OutOfMemory { bytes: limits.memory_bytes };
-    // What a module wants to begin with is no trap.
-    if let ErrorKind::Instantiation(InstantiationError::FailedToInstantiateMemory(_)) = why.kind() {
-        return out_of_memory;
-    }
-    match why.as_trap_code() {
-        Some(TrapCode::OutOfFuel) => MergeFault::OutOfFuel { fuel: limits.fuel },
-        Some(TrapCode::GrowthOperationLimited | TrapCode::OutOfSystemMemory) => out_of_memory,
-        _ => MergeFault::Crashed(why.to_string()),
     }
 }

@@ -8,24 +8,17 @@ use meridian_merge::{MergeFault, MergeFn, Strength};
 use meridian_merge_wasm::{Limits, MergeModule};
 
 /// The Rust example, as it is: compiled and checked here also where no toolchain has the target.
-#[path = "../../../examples/merge/cart/src/lib.rs"]
-#[allow(
-    unsafe_code,
-    unreachable_pub,
-    clippy::cast_possible_truncation,
-    reason = "a crate of its own, which lives in 32 bits and reads what a node wrote into its memory"
-)]
+#[path = "../../../examples/merge/cart.rs"]
 mod cart;
 
 fn merge_carts(siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
-    let siblings: Vec<&[u8]> = siblings.iter().map(|cart| &cart[..]).collect();
-    let merged = cart::merge(&siblings).map(Bytes::from);
-    merged.ok_or_else(|| MergeFault::NotUnderstood("no cart".into()))
+    let merged = meridian_merge_guest::merge_json(cart::merge, siblings);
+    merged.map(Bytes::from).map_err(MergeFault::NotUnderstood)
 }
 
 #[test]
 fn a_cart_is_a_lattice_and_lets_things_be_taken_out_again() {
-    let values = cart::samples().into_iter().map(|cart| Bytes::from_static(cart.as_bytes()));
+    let values = cart::SAMPLES.into_iter().map(|cart| Bytes::from_static(cart.as_bytes()));
     let samples = Samples { values: values.collect(), golden: Vec::new() };
     let passed = check(&merge_carts, Strength::Lattice, &samples, Effort::default());
     assert!(passed.is_ok(), "{}", passed.unwrap_err());
@@ -39,6 +32,8 @@ fn a_cart_is_a_lattice_and_lets_things_be_taken_out_again() {
     let merged = merge_carts(&[cart("phone", 2, 0), cart("laptop", 1, 1), cart("phone", 2, 1)]);
     let expected = r#"{"milk":{"laptop":{"added":1,"removed":1},"phone":{"added":2,"removed":1}}}"#;
     assert_eq!(merged.unwrap(), expected);
+    let fault = merge_carts(&[cart("phone", 2, 0), "[]".into()]).unwrap_err();
+    assert!(fault.to_string().contains("sibling 2: invalid type"), "{fault}");
 }
 
 fn example(name: &str) -> MergeModule {

@@ -234,3 +234,48 @@ fn a_node_that_merges_otherwise_does_not_take_the_module() {
     let no_module = Package { wasm: "text".into(), golden: Vec::new() }.prove(LIMITS);
     assert!(matches!(no_module, Err(PackageError::Module(_))), "{no_module:?}");
 }
+
+#[test]
+fn every_instance_is_initialized_once_before_it_merges() {
+    let module = load(&format!(
+        r#"(module {MEMORY} {ABI} {ALLOC}
+            (func (export "_initialize")
+                (i32.store8 (i32.const 0) (i32.add (i32.load8_u (i32.const 0)) (i32.const 1))))
+            (func (export "merge") (param i32 i32) (result i64) (i64.const 1)))"#
+    ));
+    let module = module.unwrap();
+    for _ in 0..2 {
+        assert_eq!(module.merge(&siblings()).unwrap(), b"\x01"[..]);
+    }
+}
+
+#[test]
+fn a_module_explains_a_rejection_or_a_trap_in_one_short_line() {
+    let fault = |merge: &str, error: &str| {
+        let module = load(&format!(
+            r#"(module {MEMORY} {ABI} {ALLOC} (data (i32.const 0) "no\ncart")
+                (func (export "merge") (param i32 i32) (result i64) {merge})
+                (func (export "meridian_error") (result i64) {error}))"#
+        ));
+        module.unwrap().merge(&siblings()).unwrap_err()
+    };
+    let (reject, message) = ("(i64.const -1)", "(i64.const 7)");
+    assert_eq!(fault(reject, message), MergeFault::NotUnderstood("no cart".into()));
+    assert_eq!(fault("(unreachable)", message), MergeFault::Crashed("no cart".into()));
+    assert!(fault(reject, "(i64.const 1000)").to_string().len() < 300);
+    let endless = fault(reject, "(loop $again (br $again)) (unreachable)");
+    assert_eq!(endless, MergeFault::NotUnderstood("the module returned an error".into()));
+}
+
+#[test]
+fn a_stored_package_of_rules_stays_readable() {
+    let stored = Bytes::from_static(
+        b"\x01\x02\0\0\0\x0b\0\0\0{\"n\":\"max\"}\x25\0\0\0\
+          \x03\0\0\0\x07\0\0\0{\"n\":2}\x07\0\0\0{\"n\":1}\x07\0\0\0{\"n\":2}",
+    );
+    let package = Package::from_bytes(&stored).unwrap();
+    assert_eq!(package.golden.len(), 1);
+    assert_eq!(package.prove(LIMITS).unwrap().id(), module_id(br#"{"n":"max"}"#));
+    let newer = MergeModule::new(br#"{"n":"a future rule"}"#, LIMITS).unwrap_err();
+    assert!(newer.to_string().contains("unknown rule"), "{newer}");
+}

@@ -2,8 +2,11 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
+use serde::Deserializer as _;
+use serde::de::{Error as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::MergeFault;
@@ -47,8 +50,28 @@ impl PartialOrd for Number {
 impl Json {
     /// Reads a document. Of a field that is there twice the last one counts.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, MergeFault> {
-        let document = serde_json::from_slice::<&RawValue>(bytes).and_then(|raw| of(raw, 0));
-        document.map_err(|why| MergeFault::NotUnderstood(format!("invalid JSON: {why}")))
+        Self::parse(bytes, Duplicates::KeepLast).map_err(invalid)
+    }
+
+    /// As [`Self::read`], but rejects a repeated field instead of dropping one of its values.
+    pub(crate) fn read_strict(bytes: &[u8]) -> Result<Self, MergeFault> {
+        Self::parse(bytes, Duplicates::Reject).map_err(invalid)
+    }
+
+    pub(crate) fn parse(bytes: &[u8], duplicates: Duplicates) -> Result<Self, serde_json::Error> {
+        of(serde_json::from_slice(bytes)?, 0, duplicates)
+    }
+
+    /// The kind of the value, for messages.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::Null => "null",
+            Self::Bool(_) => "a boolean",
+            Self::Number(_) => "a number",
+            Self::Text(_) => "a string",
+            Self::Array(_) => "an array",
+            Self::Object(_) => "an object",
+        }
     }
 
     /// The document without spaces, fields in order.
@@ -89,23 +112,66 @@ fn write_text(text: &str, out: &mut String) {
     out.push_str(&serde_json::Value::from(text).to_string());
 }
 
+fn invalid(why: serde_json::Error) -> MergeFault {
+    MergeFault::NotUnderstood(format!("invalid JSON: {why}"))
+}
+
+/// What the parser does with a field that an object has twice.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Duplicates {
+    KeepLast,
+    Reject,
+}
+
+/// Collects the unparsed fields of an object.
+impl<'de> Visitor<'de> for Duplicates {
+    type Value = BTreeMap<String, &'de RawValue>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut fields = BTreeMap::new();
+        while let Some((name, value)) = map.next_entry::<String, _>()? {
+            if self == Self::Reject && fields.contains_key(&name) {
+                let name: String = name.chars().take(64).collect();
+                return Err(A::Error::custom(format_args!("the field {name:?} appears twice")));
+            }
+            fields.insert(name, value);
+        }
+        Ok(fields)
+    }
+}
+
 /// Goes level by level, because numbers keep their text only as raw values.
-fn of(raw: &RawValue, depth: usize) -> Result<Json, serde_json::Error> {
+fn of(raw: &RawValue, depth: usize, duplicates: Duplicates) -> Result<Json, serde_json::Error> {
     if depth > MAX_DEPTH {
-        return Err(serde::de::Error::custom(format_args!(
+        return Err(serde_json::Error::custom(format_args!(
             "nested more than {MAX_DEPTH} levels deep"
         )));
     }
     let text = raw.get();
     Ok(match text.as_bytes().first() {
         Some(b'{') => {
-            let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
-            let fields = fields.into_iter().map(|(name, raw)| Ok((name, of(raw, depth + 1)?)));
+            let fields = serde_json::Deserializer::from_str(text).deserialize_map(duplicates);
+            // The position would be relative to this object, not to the document.
+            let fields = fields.map_err(|why| match why.to_string().rsplit_once(" at line ") {
+                Some((text, _)) if why.is_data() => serde_json::Error::custom(text),
+                _ => why,
+            })?;
+            let fields =
+                fields.into_iter().map(|(name, raw)| Ok((name, of(raw, depth + 1, duplicates)?)));
             Json::Object(fields.collect::<Result<_, serde_json::Error>>()?)
         }
         Some(b'[') => {
             let items: Vec<&RawValue> = serde_json::from_str(text)?;
-            Json::Array(items.into_iter().map(|raw| of(raw, depth + 1)).collect::<Result<_, _>>()?)
+            Json::Array(
+                items
+                    .into_iter()
+                    .map(|raw| of(raw, depth + 1, duplicates))
+                    .collect::<Result<_, _>>()?,
+            )
         }
         Some(b'"') => Json::Text(serde_json::from_str(text)?),
         Some(b't' | b'f') => Json::Bool(text == "true"),

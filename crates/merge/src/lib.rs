@@ -2,7 +2,7 @@
 //!
 //! Two clients write a key without having seen each other. The store keeps both values, as siblings.
 //! A [`MergeFn`] makes one value of them: bytes in, bytes out, nothing else. [`builtin`] has ready
-//! ones by name; with the feature `crdts` any `CvRDT` of that crate is one; `merge-wasm` runs those
+//! ones by name; [`Rules`] describe one for JSON; with the feature `crdts` any `CvRDT` of that crate is one; `merge-wasm` runs those
 //! that users bring.
 //!
 //! ```
@@ -31,15 +31,17 @@ mod fault;
 mod json;
 pub mod laws;
 mod number;
+mod rules;
 
 use bytes::Bytes;
 
 pub use breaker::{Admission, Breaker};
-pub use builtin::{BUILTINS, Builtin, builtin};
+pub use builtin::{BUILTINS, Builtin, builtin, builtins};
 #[cfg(feature = "crdts")]
 pub use cvrdt::StateMerge;
 pub use fault::MergeFault;
 pub use meridian_types::Strength;
+pub use rules::{Rules, RulesError};
 
 /// Makes one value of concurrent ones.
 ///

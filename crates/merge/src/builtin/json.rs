@@ -36,7 +36,7 @@ fn merged(
 
 /// A document as a join would leave it: the arrays that may meet others are sets in order. Elements of
 /// arrays are taken or left as a whole, so they stay as they are.
-fn normal(document: Json) -> Json {
+pub(crate) fn normal(document: Json) -> Json {
     match document {
         Json::Array(items) => Json::Array(set(items)),
         Json::Object(fields) => {
@@ -52,7 +52,7 @@ fn set(mut items: Vec<Json>) -> Vec<Json> {
     items
 }
 
-fn join(mine: Json, theirs: Json) -> Json {
+pub(crate) fn join(mine: Json, theirs: Json) -> Json {
     match (mine, theirs) {
         (Json::Object(mut mine), Json::Object(theirs)) => {
             for (name, value) in theirs {

@@ -1,6 +1,8 @@
 //! The functions that every node has, by name.
 
-mod json;
+#[cfg(feature = "crdts")]
+mod crdts;
+pub(crate) mod json;
 mod order;
 mod text;
 
@@ -24,7 +26,8 @@ pub struct Builtin {
     function: fn(&[Bytes]) -> Result<Bytes, MergeFault>,
 }
 
-/// All of them. A name keeps its meaning for ever: nodes of two versions must answer alike.
+/// The functions that need no Cargo feature; [`builtins`] lists all. A name never changes its
+/// meaning, because nodes of two versions must answer alike.
 pub const BUILTINS: [Builtin; 6] = [
     Builtin {
         name: "max",
@@ -83,8 +86,17 @@ pub const BUILTINS: [Builtin; 6] = [
 /// The function with this name.
 #[must_use]
 pub fn builtin(name: &str) -> Option<&'static Builtin> {
-    const ALL: &[Builtin] = &BUILTINS;
-    ALL.iter().find(|builtin| builtin.name == name)
+    builtins().find(|builtin| builtin.name == name)
+}
+
+/// All built-in functions of this build.
+pub fn builtins() -> impl Iterator<Item = &'static Builtin> {
+    const GROUPS: &[&[Builtin]] = &[
+        &BUILTINS,
+        #[cfg(feature = "crdts")]
+        &crdts::BUILTINS,
+    ];
+    GROUPS.iter().copied().flatten()
 }
 
 impl MergeFn for Builtin {

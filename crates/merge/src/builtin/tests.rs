@@ -12,7 +12,7 @@ fn merged(name: &str, siblings: &[&'static str]) -> Result<String, MergeFault> {
 
 #[test]
 fn all_are_what_they_claim_to_be() {
-    for builtin in &BUILTINS {
+    for builtin in builtins() {
         for seed in 0..2 {
             let effort = Effort { seed, ..Effort::default() };
             let passed = check(builtin, builtin.strength, &Samples::default(), effort);

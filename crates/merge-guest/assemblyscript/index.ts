@@ -1,0 +1,4 @@
+// Meridian's guest library for merge functions.
+
+export { reject } from "./error";
+export { Json, Kind } from "./json";

@@ -1,0 +1,185 @@
+//! A WebAssembly module: compiled once, instantiated for every merge.
+
+use bytes::Bytes;
+use meridian_merge::MergeFault;
+use wasmi::errors::{ErrorKind, InstantiationError};
+use wasmi::{
+    CompilationMode, Config, EnforcedLimits, Engine, Instance, Memory, Module, Store, StoreLimits,
+    StoreLimitsBuilder, TrapCode, WasmParams, WasmResults,
+};
+
+use crate::abi::{self, ABI_VERSION};
+use crate::limits::Limits;
+use crate::module::ModuleError;
+
+/// The maximum length of a module's own error message.
+const MAX_MESSAGE_BYTES: usize = 256;
+
+/// A compiled module. Dropping it frees its code.
+#[derive(Debug)]
+pub(crate) struct Wasm {
+    module: Module,
+    limits: Limits,
+    pub(crate) samples: Vec<Bytes>,
+}
+
+impl Wasm {
+    /// Compiles a module, and asks it for its version and its samples.
+    pub(crate) fn new(wasm: &[u8], limits: Limits) -> Result<Self, ModuleError> {
+        // An engine never forgets what it compiled, so each module has its own.
+        let module = Module::new(&Engine::new(&config()), wasm)
+            .map_err(|why| ModuleError::Invalid(why.to_string()))?;
+        if let Some(import) = module.imports().next() {
+            return Err(ModuleError::Imports(format!("`{}.{}`", import.module(), import.name())));
+        }
+        let mut loaded = Self { module, limits, samples: Vec::new() };
+        loaded.check_exports()?;
+        Ok(loaded)
+    }
+
+    /// The names of all that it exports.
+    pub(crate) fn exports(&self) -> impl Iterator<Item = &str> {
+        self.module.exports().map(|export| export.name())
+    }
+
+    fn check_exports(&mut self) -> Result<(), ModuleError> {
+        let mut run = self.start().map_err(ModuleError::Unusable)?;
+        let instance = run.instance;
+        let has = |found: bool, what| if found { Ok(()) } else { Err(ModuleError::Missing(what)) };
+        has(run.memory.is_some(), "memory `memory`")?;
+        let alloc = instance.get_typed_func::<i32, i32>(&run.store, "alloc").is_ok();
+        has(alloc, "function `alloc(length: i32) -> i32`")?;
+        let merge = instance.get_typed_func::<(i32, i32), i64>(&run.store, "merge").is_ok();
+        has(merge, "function `merge(place: i32, length: i32) -> i64`")?;
+        let abi = instance.get_typed_func::<(), i32>(&run.store, "meridian_abi").is_ok();
+        has(abi, "function `meridian_abi() -> i32`")?;
+        let found: i32 = run.call("meridian_abi", ()).map_err(ModuleError::Unusable)?;
+        if found != ABI_VERSION {
+            return Err(ModuleError::OtherAbi { found });
+        }
+        if instance.get_func(&run.store, "samples").is_some() {
+            let samples = run.call("samples", ()).and_then(|answer| run.answer(answer));
+            let samples = samples.and_then(|list| abi::read_list(&list));
+            self.samples = samples.map_err(ModuleError::Unusable)?;
+        }
+        Ok(())
+    }
+
+    fn start(&self) -> Result<Run, MergeFault> {
+        let limits = StoreLimitsBuilder::new()
+            .memory_size(self.limits.memory_bytes)
+            // Functions that are called through pointers; a large Rust module has some hundred.
+            .table_elements(100_000)
+            .trap_on_grow_failure(true)
+            .build();
+        let mut store = Store::new(self.module.engine(), limits);
+        store.limiter(|limits| limits);
+        let fault = |why| fault(&why, self.limits);
+        store.set_fuel(self.limits.fuel).map_err(fault)?;
+        let instance = Instance::new(&mut store, &self.module, &[]).map_err(fault)?;
+        let memory = instance.get_memory(&store, "memory");
+        let mut run = Run { store, instance, memory, limits: self.limits };
+        // A reactor module runs its constructors here.
+        if instance.get_func(&run.store, "_initialize").is_some() {
+            run.call::<(), ()>("_initialize", ())?;
+        }
+        Ok(run)
+    }
+
+    /// Merges siblings that fit the input limit. Returns the result and the fuel used.
+    pub(crate) fn merge(&self, siblings: &[Bytes]) -> Result<(Bytes, u64), MergeFault> {
+        let mut input = Vec::with_capacity(abi::list_bytes(siblings));
+        abi::write_list(siblings, &mut input);
+        let mut run = self.start()?;
+        // Limits keep it far below 2 GiB.
+        let length = i32::try_from(input.len()).unwrap_or(i32::MAX);
+        let place: i32 = run.call("alloc", length)?;
+        run.write(place.cast_unsigned() as usize, &input)?;
+        let merged = run.call("merge", (place, length)).and_then(|answer| run.answer(answer));
+        let merged = merged.map_err(|fault| run.explain(fault))?;
+        Ok((merged, self.limits.fuel - run.store.get_fuel().unwrap_or_default()))
+    }
+}
+
+/// One instance, for one merge.
+struct Run {
+    store: Store<StoreLimits>,
+    instance: Instance,
+    memory: Option<Memory>,
+    limits: Limits,
+}
+
+impl Run {
+    fn call<P: WasmParams, R: WasmResults>(
+        &mut self,
+        name: &str,
+        with: P,
+    ) -> Result<R, MergeFault> {
+        let function = self.instance.get_typed_func::<P, R>(&self.store, name);
+        let called = function.and_then(|function| function.call(&mut self.store, with));
+        called.map_err(|why| fault(&why, self.limits))
+    }
+
+    /// Replaces the reason of a rejection or a trap with the module's own message, if it has one.
+    fn explain(&mut self, mut fault: MergeFault) -> MergeFault {
+        if let MergeFault::NotUnderstood(reason) | MergeFault::Crashed(reason) = &mut fault
+            && let Ok(message) = self.call("meridian_error", ()).and_then(|it| self.answer(it))
+            && !message.is_empty()
+        {
+            let message = &message[..message.len().min(MAX_MESSAGE_BYTES)];
+            *reason = String::from_utf8_lossy(message).replace(char::is_control, " ");
+        }
+        fault
+    }
+
+    fn write(&mut self, place: usize, bytes: &[u8]) -> Result<(), MergeFault> {
+        let outside = || {
+            MergeFault::BadAnswer("`alloc` returned an address outside the module's memory".into())
+        };
+        let memory = self.memory.ok_or_else(outside)?.data_mut(&mut self.store);
+        let end = place.checked_add(bytes.len()).ok_or_else(outside)?;
+        memory.get_mut(place..end).ok_or_else(outside)?.copy_from_slice(bytes);
+        Ok(())
+    }
+
+    fn answer(&self, answer: i64) -> Result<Bytes, MergeFault> {
+        let Some((place, bytes)) = abi::unpack(answer) else {
+            return Err(MergeFault::NotUnderstood("the module returned an error".into()));
+        };
+        let most = self.limits.output_bytes;
+        if bytes > most {
+            return Err(MergeFault::TooLarge { what: "merged value", bytes, most });
+        }
+        let outside = || MergeFault::BadAnswer("the result is outside the module's memory".into());
+        let memory = self.memory.ok_or_else(outside)?.data(&self.store);
+        // Both are 32 bits.
+        memory.get(place..place + bytes).map(Bytes::copy_from_slice).ok_or_else(outside)
+    }
+}
+
+/// Deterministic to the last bit: whole modules are compiled before anything runs, so fuel does not depend
+/// on what ran before; NaNs are canonical (the `deterministic` feature, the only freedom that floating point
+/// has in WebAssembly); vector instructions, threads and imports are not there.
+fn config() -> Config {
+    let mut config = Config::default();
+    config
+        .consume_fuel(true)
+        .compilation_mode(CompilationMode::Eager)
+        .enforced_limits(EnforcedLimits::strict())
+        .ignore_custom_sections(true)
+        .wasm_multi_memory(false);
+    config
+}
+
+fn fault(why: &wasmi::Error, limits: Limits) -> MergeFault {
+    let out_of_memory = MergeFault::OutOfMemory { bytes: limits.memory_bytes };
+    // What a module wants to begin with is no trap.
+    if let ErrorKind::Instantiation(InstantiationError::FailedToInstantiateMemory(_)) = why.kind() {
+        return out_of_memory;
+    }
+    match why.as_trap_code() {
+        Some(TrapCode::OutOfFuel) => MergeFault::OutOfFuel { fuel: limits.fuel },
+        Some(TrapCode::GrowthOperationLimited | TrapCode::OutOfSystemMemory) => out_of_memory,
+        _ => MergeFault::Crashed(why.to_string()),
+    }
+}
