@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_service::{
-    AdminCall, Effect, InSession, Outcome, Precondition, Request, SessionOutcome,
+    AdminCall, Effect, InSession, MergeFailure, Outcome, Precondition, Request, SessionOutcome,
 };
 use meridian_types::RequestId;
+use meridian_wire::client::{MERGE_FAULT, decode_merge_failure};
 use meridian_wire::client::{Malformed, REQUEST_ID, SESSION, error_of};
 use meridian_wire::operations::{NODE, RawCodec, grpc_path};
 use meridian_wire::v1::admin_client::AdminClient;
@@ -158,7 +159,11 @@ pub(crate) struct Envelope<'a> {
     pub(crate) authorization: Option<&'a MetadataValue<Ascii>>,
     pub(crate) answer_bytes: usize,
     pub(crate) session: Option<&'a SessionCall>,
+    pub(crate) merge_observer: Option<&'a MergeObserver>,
 }
+
+/// See [`crate::Client::on_merge_failure`].
+pub(crate) type MergeObserver = dyn Fn(MergeFailure) + Send + Sync;
 
 /// A session while one of its requests is asked.
 pub(crate) struct SessionCall {
@@ -197,6 +202,12 @@ impl Envelope<'_> {
             let token =
                 response.metadata().get_bin(SESSION).and_then(|value| value.to_bytes().ok());
             *session.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
+        }
+        if let Some(observer) = self.merge_observer
+            && let Some(header) = response.metadata().get(MERGE_FAULT)
+            && let Some(failure) = header.to_str().ok().and_then(decode_merge_failure)
+        {
+            observer(failure);
         }
         response.into_inner()
     }

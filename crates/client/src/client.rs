@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use uuid::Uuid;
 
-use crate::call::{ConditionalCall, Envelope, OperationCall, Sendable, error_from};
+use crate::call::{ConditionalCall, Envelope, MergeObserver, OperationCall, Sendable, error_from};
 use crate::retry::{Next, after};
 use crate::routing::{Router, Target, Tried};
 use crate::session::{Kept, Session};
@@ -29,6 +29,7 @@ pub struct Client {
     inner: Arc<Inner>,
     /// The session that its calls are part of.
     session: Option<Arc<Kept>>,
+    merge_observer: Option<Arc<MergeObserver>>,
 }
 
 struct Inner {
@@ -64,7 +65,7 @@ impl Client {
         authorization: Option<MetadataValue<Ascii>>,
     ) -> Self {
         let inner = Arc::new(Inner { options, router: Arc::new(router), authorization });
-        Self { inner, session: None }
+        Self { inner, session: None, merge_observer: None }
     }
 
     /// Connects to the first reachable endpoint and discovers the other nodes, which are connected
@@ -174,6 +175,16 @@ impl Client {
         Ok(*outcome)
     }
 
+    /// Returns a client that calls `observer` when a read succeeds although the table's merge
+    /// function failed. The call happens before the read returns. The connections are shared.
+    #[must_use]
+    pub fn on_merge_failure(
+        &self,
+        observer: impl Fn(crate::MergeFailure) + Send + Sync + 'static,
+    ) -> Self {
+        Self { merge_observer: Some(Arc::new(observer)), ..self.clone() }
+    }
+
     /// Starts a new [`Session`].
     #[must_use]
     pub fn session(&self) -> Session {
@@ -184,7 +195,7 @@ impl Client {
     #[must_use]
     pub fn session_from(&self, tokens: Vec<Bytes>) -> Session {
         let session = Some(Kept::new(tokens));
-        Session::new(Self { inner: Arc::clone(&self.inner), session })
+        Session::new(Self { session, ..self.clone() })
     }
 
     pub(crate) fn session_tokens(&self) -> Vec<Bytes> {
@@ -299,6 +310,7 @@ impl Client {
             authorization: authorization.as_ref(),
             answer_bytes: options.answer_bytes,
             session: None,
+            merge_observer: self.merge_observer.as_deref(),
         };
         let call = timeout(time, request.send(&envelope, channel)).await;
         let failed = match call {

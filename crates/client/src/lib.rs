@@ -122,6 +122,7 @@ pub use table::{Pages, Resolved, Scanning, Table};
 pub use update::Update;
 
 pub use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span};
+pub use meridian_service::MergeFailure;
 pub use meridian_service::{
     AcceptLoss, Aspect, AtomicBatch, Batch, BatchOutcome, Change, ChangeLayout, ChangeOutcome,
     ChangeTable, ClusterView, Condition, CreateKeyspace, CreateTable, Delete, Diagnose, Diagnosis,

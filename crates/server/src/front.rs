@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_service::{
-    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, Outcome, Program,
-    Publication, PutItem, Request, RequestError, Service, SessionOutcome, Shard, Step, Transaction,
-    TransactionOutcome, UserObserver,
+    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, MergeFailure,
+    Outcome, Program, Publication, PutItem, Request, RequestError, Service, SessionOutcome, Shard,
+    Step, Transaction, TransactionOutcome, UserObserver,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, KeyError, Millis, RequestId, TableName};
@@ -129,11 +129,27 @@ impl Front {
         self.to_the_end(async move { front.call(&caller, context, request).await }).await
     }
 
-    /// As [`Self::call_to_the_end`], for a request of several steps.
-    pub(crate) async fn to_the_end(
+    /// As [`Self::call_to_the_end`], and also returns the report of a failed merge.
+    pub(crate) async fn call_reporting(
         &self,
-        steps: impl Future<Output = Result<Outcome, RequestError>> + Send + 'static,
-    ) -> Result<Outcome, RequestError> {
+        caller: Principal,
+        context: CallContext,
+        request: Request,
+    ) -> (Result<Outcome, RequestError>, Option<MergeFailure>) {
+        let front = self.clone();
+        let served = self.to_the_end(async move {
+            let mut report = None;
+            let result = front.serve(&caller, context, request, Some(&mut report)).await;
+            Ok((result, report))
+        });
+        served.await.unwrap_or_else(|error| (Err(error), None))
+    }
+
+    /// As [`Self::call_to_the_end`], for a request of several steps.
+    pub(crate) async fn to_the_end<T: Send + 'static>(
+        &self,
+        steps: impl Future<Output = Result<T, RequestError>> + Send + 'static,
+    ) -> Result<T, RequestError> {
         match self.tasks.spawn(steps).await {
             Ok(result) => result,
             Err(ended) => match ended.try_into_panic() {
@@ -148,11 +164,21 @@ impl Front {
     }
 
     /// Checks, serves and measures one request.
-    pub(crate) async fn call(
+    pub(crate) fn call(
         &self,
         caller: &Principal,
         context: CallContext,
         request: Request,
+    ) -> impl Future<Output = Result<Outcome, RequestError>> {
+        self.serve(caller, context, request, None)
+    }
+
+    async fn serve(
+        &self,
+        caller: &Principal,
+        context: CallContext,
+        request: Request,
+        report: Option<&mut Option<MergeFailure>>,
     ) -> Result<Outcome, RequestError> {
         let started = Instant::now();
         let (operation, level) = labels(&request);
@@ -163,7 +189,11 @@ impl Front {
             match caller.check(permission).and_then(|()| check(self.limits(), &request)) {
                 Ok(()) => {
                     let span = span_of(&context, &request, operation, level);
-                    self.service.call(context, request).instrument(span).await
+                    let serving = match report {
+                        Some(report) => self.service.call_reporting(context, request, report),
+                        None => self.service.call(context, request),
+                    };
+                    serving.instrument(span).await
                 }
                 Err(refused) => Err(refused),
             };

@@ -14,6 +14,7 @@ mod error;
 mod function;
 mod heat;
 mod layout;
+mod merge_failure;
 mod outcome;
 mod precondition;
 mod request;
@@ -34,6 +35,7 @@ pub use layout::{
     ChangeLayout, LayoutEdit, LayoutFlow, LayoutProgress, LayoutStep, LayoutView, NewNode,
     NodeShare,
 };
+pub use merge_failure::MergeFailure;
 pub use outcome::{
     BatchOutcome, ClusterView, DcView, DifferingRow, GetOutcome, NodeView, Outcome, PutOutcome,
     ReadValue, ReplicaRow, ScanOutcome, ScanRow, SessionOutcome, TableView, TouchOutcome, Verified,
@@ -74,6 +76,17 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     /// See [`RequestError`]; each says whether anything may have changed.
     fn call(&self, context: CallContext, request: Request) -> Serving<'_>;
+
+    /// As [`Self::call`], and sets `report` if a merge function failed on a key that was read. The
+    /// default reports nothing.
+    fn call_reporting<'a>(
+        &'a self,
+        context: CallContext,
+        request: Request,
+        _report: &'a mut Option<MergeFailure>,
+    ) -> Serving<'a> {
+        self.call(context, request)
+    }
 
     /// Serves one admin operation. The default refuses it.
     fn admin(&self, _context: CallContext, call: AdminCall) -> AdminServing<'_> {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use meridian_service::{
-    AdminCall, AdminServing, Audience, CallContext, Interpreter, Publication, Request,
-    RequestError, Service, Serving, Shard, Transacting, Transaction, TransactionOutcome,
+    AdminCall, AdminServing, Audience, CallContext, Interpreter, MergeFailure, Publication,
+    Request, RequestError, Service, Serving, Shard, Transacting, Transaction, TransactionOutcome,
     UserObserver,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName};
 
 use super::Node;
+use crate::api::data::with_merge_report;
 use crate::load::Forwarded;
 
 impl Node {
@@ -28,6 +29,20 @@ impl Service for Node {
         Box::pin(async move {
             let context = self.accept(context)?;
             self.subsystems.router.admit_and_serve(context, request, Forwarded::No).await
+        })
+    }
+
+    fn call_reporting<'a>(
+        &'a self,
+        context: CallContext,
+        request: Request,
+        report: &'a mut Option<MergeFailure>,
+    ) -> Serving<'a> {
+        let serving = self.call(context, request);
+        Box::pin(async move {
+            let result;
+            (result, *report) = with_merge_report(serving).await;
+            result
         })
     }
 

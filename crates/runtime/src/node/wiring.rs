@@ -200,7 +200,7 @@ impl Subsystems {
         let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
 
         let resolver = build!(Resolver: env cluster);
-        let row_reader = build!(RowReader: store read_coordinator merger resolver);
+        let row_reader = build!(RowReader: env store read_coordinator merger resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leadership resolver row_reader);
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);

@@ -3,6 +3,7 @@
 use meridian_service::{Outcome, Request as ServiceRequest, RequestError};
 use meridian_types::RequestId;
 use meridian_wire::client::{IntoRequest, Malformed, REQUEST_ID, SESSION, status_of};
+use meridian_wire::client::{MERGE_FAULT, encode_merge_failure};
 use meridian_wire::v1;
 use meridian_wire::v1::admin_server::Admin;
 use meridian_wire::v1::conditional_server::Conditional;
@@ -28,13 +29,17 @@ impl Desk {
         let context = self.front.context(id, timeout);
         let caller = caller(&self.front, &request)?;
         let understood = understand(request.into_inner());
-        let result = match understood {
+        let (result, report) = match understood {
             Ok(request) => {
-                self.front.call_to_the_end(caller, context, in_session(session, request)).await
+                self.front.call_reporting(caller, context, in_session(session, request)).await
             }
-            Err(refused) => Err(refused),
+            Err(refused) => (Err(refused), None),
         };
-        respond(result, context.id)
+        let mut response = respond(result, context.id)?;
+        if let Some(value) = report.and_then(|it| encode_merge_failure(&it).parse().ok()) {
+            response.metadata_mut().insert(MERGE_FAULT, value);
+        }
+        Ok(response)
     }
 
     async fn ask<M, A>(&self, request: Request<M>) -> Result<Response<A>, Status>

@@ -10,6 +10,7 @@ use meridian_service::{
     ReadValue, ReplicaRow, Request, RequestError, ValueVersion,
 };
 use meridian_types::RequestId;
+use meridian_wire::client::{MERGE_FAULT, encode_merge_failure};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -89,17 +90,17 @@ pub(super) async fn answer(
     request: Result<Request, Refusal>,
     respond: impl FnOnce(Outcome) -> Option<Response>,
 ) -> Response {
-    let result = match request {
-        Ok(request) => {
-            let request = in_session(call.session.clone(), request);
-            desk.front
-                .call_to_the_end(call.caller.clone(), call.context, request)
-                .await
-                .map_err(Refusal::Request)
-        }
-        Err(refusal) => Err(refusal),
+    let request = match request {
+        Ok(request) => in_session(call.session.clone(), request),
+        Err(refusal) => return finish(call, Err(refusal), respond),
     };
-    finish(call, result, respond)
+    let (result, report) =
+        desk.front.call_reporting(call.caller.clone(), call.context, request).await;
+    let mut response = finish(call, result.map_err(Refusal::Request), respond);
+    if let Some(value) = report.and_then(|it| encode_merge_failure(&it).parse().ok()) {
+        response.headers_mut().insert(MERGE_FAULT, value);
+    }
+    response
 }
 
 fn finish(

@@ -12,6 +12,7 @@ mod error;
 pub(crate) mod function;
 mod heat;
 mod layout;
+mod merge_failure;
 mod outcome;
 mod request;
 mod selection;
@@ -22,6 +23,7 @@ mod verify;
 mod words;
 
 pub use error::{error_of, status_of};
+pub use merge_failure::{MERGE_FAULT, decode_merge_failure, encode_merge_failure};
 pub use request::{Defaults, IntoRequest};
 
 use meridian_types::ConsistencyLevel;

@@ -102,7 +102,9 @@ impl FunctionAdmin {
     ) -> Result<(), RequestError> {
         let name = register.name.clone();
         let own = &self.env.options().merge_functions;
-        if builtin(&name).is_some() || own.names().any(|own| own == name) {
+        // A function that is older than a built-in of its name keeps that name.
+        let is_builtin = builtin(&name).is_some() && self.store.catalog().function(&name).is_none();
+        if is_builtin || own.names().any(|own| own == name) {
             return Err(refused("name", format!("`{name}` is the name of a built-in function")));
         }
         let (bytes, strength) = (register.module.len(), register.strength);

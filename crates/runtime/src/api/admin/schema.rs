@@ -7,7 +7,7 @@ use futures::future::join_all;
 use meridian_coordinator::majority::{
     CATALOG_LEVEL, check_catalog_available, check_catalog_published,
 };
-use meridian_merge::BUILTINS;
+use meridian_merge::builtins;
 use meridian_service::{
     CallContext, ChangeTable, CreateKeyspace, CreateTable, Effect, Outcome, RequestError,
     TableChange, TableView,
@@ -323,8 +323,7 @@ impl Schema {
         }
         let catalog = self.store.catalog();
         let registered = catalog.functions().map(|function| function.name.as_str());
-        let here =
-            BUILTINS.iter().map(|it| it.name).chain(self.env.options().merge_functions.names());
+        let here = builtins().map(|it| it.name).chain(self.env.options().merge_functions.names());
         let names: Vec<&str> = here.chain(registered).collect();
         if !names.contains(&merge.function.as_str()) {
             return refused(format!(

@@ -7,6 +7,7 @@
 mod backup;
 mod batch;
 mod many;
+mod merge_failures;
 mod parts;
 mod read;
 mod resolve;
@@ -22,6 +23,7 @@ use meridian_service::RequestError;
 
 pub(crate) use backup::{Exporter, Importer};
 pub(crate) use batch::MultiKey;
+pub(crate) use merge_failures::with_merge_report;
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;
 pub(crate) use rows::RowReader;

@@ -121,7 +121,7 @@ impl Reads {
         let lineage = context.filter(|_| is_unconfirmed).and_then(|seen| row.lineage(seen));
         let context = lineage.as_ref().or(context).map(|it| self.resolver.seal(&table, &key, it));
         let values = match shown {
-            Shown::Merged => self.row_reader.shown_values(&table, row).await?,
+            Shown::Merged => self.row_reader.shown_values(&table, &key, row).await?,
             Shown::Stored => self.resolver.visible_values(row),
         };
         Ok(GetOutcome { values, context })

@@ -13,29 +13,34 @@ use meridian_crdt::Row;
 use meridian_service::{CallContext, ReadValue, RequestError};
 use meridian_store::Store;
 use meridian_telemetry::span::MERGE;
-use meridian_types::{ConsistencyLevel, Mutation, OnMergeFault, TableMerge, broken};
+use meridian_types::{ConsistencyLevel, Mutation, OnMergeFault, TableMerge, TableName, broken};
 use tracing::Instrument;
 
+use super::merge_failures::MergeFailures;
 use super::resolve::Resolver;
 use crate::cluster::TableRef;
 use crate::coordinate::{Merger, Need, OpenSession, ReadCoordinator};
+use crate::env::Env;
 
 /// Reads rows within a session and merges their siblings for clients.
 pub(crate) struct RowReader {
+    env: Arc<Env>,
     store: Store,
     read_coordinator: Arc<ReadCoordinator>,
     merger: Arc<Merger>,
     resolver: Arc<Resolver>,
+    failures: MergeFailures,
 }
 
 impl RowReader {
     pub(crate) fn new(
+        env: Arc<Env>,
         store: Store,
         read_coordinator: Arc<ReadCoordinator>,
         merger: Arc<Merger>,
         resolver: Arc<Resolver>,
     ) -> Self {
-        Self { store, read_coordinator, merger, resolver }
+        Self { env, store, read_coordinator, merger, resolver, failures: MergeFailures::default() }
     }
 
     /// What a reader sees of a row now: several values become one where the table says how.
@@ -45,20 +50,22 @@ impl RowReader {
     pub(super) async fn shown_values(
         self: &Arc<Self>,
         table: &TableRef,
+        key: &[u8],
         row: &Row,
     ) -> Result<Vec<ReadValue>, RequestError> {
-        self.merge_values(table, self.resolver.visible_values(row)).await
+        self.merge_values(table, key, self.resolver.visible_values(row)).await
     }
 
     /// As [`Self::shown_values`], from the row's visible values.
     pub(super) async fn merge_values(
         self: &Arc<Self>,
         table: &TableRef,
+        key: &[u8],
         values: Vec<ReadValue>,
     ) -> Result<Vec<ReadValue>, RequestError> {
         match &table.def.options.merge {
             Some(merge) if values.len() > 1 && !broken(Mutation::ShowSiblings) => {
-                Box::pin(self.merged(merge, values)).await
+                Box::pin(self.merged((&table.def.name, key), merge, values)).await
             }
             _ => Ok(values),
         }
@@ -66,6 +73,7 @@ impl RowReader {
 
     async fn merged(
         self: &Arc<Self>,
+        subject: (&TableName, &[u8]),
         merge: &TableMerge,
         siblings: Vec<ReadValue>,
     ) -> Result<Vec<ReadValue>, RequestError> {
@@ -85,6 +93,7 @@ impl RowReader {
             Err(fault) => fault,
         };
         tracing::debug!(function = merge.function, %fault, "cannot merge siblings");
+        self.failures.report(subject, &merge.function, &fault, self.env.now());
         match merge.on_fault {
             OnMergeFault::Siblings => Ok(siblings),
             // Siblings are sorted by dot, so equal timestamps are resolved as in an LWW table.

@@ -210,7 +210,7 @@ impl Scans {
             let is_shown = !values.is_empty();
             if !scan.with_values {
                 values.clear();
-            } else if let Ok(merged) = self.row_reader.shown_values(table, &row).await {
+            } else if let Ok(merged) = self.row_reader.shown_values(table, &key, &row).await {
                 // If the merge fails the siblings are returned, because an error would end the
                 // scan.
                 values = merged;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use meridian_merge::{BUILTINS, MergeFault, builtin, resolve};
+use meridian_merge::{MergeFault, builtin, builtins, resolve};
 use meridian_merge_wasm::{Guarded, Limits, MergeModule, Package};
 use meridian_store::{Store, StoreError};
 use meridian_telemetry::{MergeMetrics, Merges};
@@ -25,9 +25,11 @@ use crate::cluster::ClusterView;
 use crate::env::{Env, Host, OwnFunctions, Spawner};
 use crate::net::Rpc;
 
-/// The maximum size of the siblings that a built-in function merges, which holds a thread for about
-/// ten milliseconds.
+/// The maximum size of the siblings that a built-in function merges.
 const MAX_MERGED_BYTES: usize = 1 << 20;
+
+/// Larger siblings are merged off the request threads, because some built-ins take quadratic time.
+const MAX_INLINE_BYTES: usize = 16 << 10;
 
 /// The loaded merge functions.
 pub(crate) struct Functions {
@@ -76,7 +78,7 @@ struct Loaded {
 
 impl Functions {
     pub(crate) fn new(metrics: &Merges, own: &OwnFunctions) -> Self {
-        let names = BUILTINS.iter().map(|it| it.name).chain(own.names());
+        let names = builtins().map(|it| it.name).chain(own.names());
         let here = names.map(|name| (name.to_owned(), metrics.function(name)));
         Self {
             active: ArcSwap::default(),
@@ -225,14 +227,18 @@ impl Merger {
             return self.merge_apart(metrics.clone(), siblings, merge).await;
         }
         let builtin = builtin(function).ok_or_else(unknown)?;
-        self.counted(metrics, &siblings, |them, _| {
+        let merge = move |them: &[Bytes], _| {
             let bytes = them.iter().map(Bytes::len).sum();
             if bytes > MAX_MERGED_BYTES {
                 let (what, most) = ("siblings", MAX_MERGED_BYTES);
                 return Err(MergeFault::TooLarge { what, bytes, most });
             }
             resolve(builtin, them)
-        })
+        };
+        if siblings.iter().map(Bytes::len).sum::<usize>() > MAX_INLINE_BYTES {
+            return self.merge_apart(metrics.clone(), siblings, merge).await;
+        }
+        self.counted(metrics, &siblings, merge)
     }
 
     /// Runs a possibly slow function without blocking the tasks of this thread.

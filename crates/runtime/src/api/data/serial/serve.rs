@@ -183,6 +183,12 @@ impl SerialOps {
                 Ok(Some(Outcome::Put(done))) if done.applied && done.stamp != <_>::default() => {
                     return Ok(Some(Outcome::Put(done)));
                 }
+                // Siblings mean that the proposer's merge failed. Repeating it reports the fault.
+                Ok(Some(Outcome::Got(mut got))) if proposer != self.env.id() => {
+                    let (table, key) = (&target.table, &target.key.row.key);
+                    got.values = self.row_reader.merge_values(table, key, got.values).await?;
+                    return Ok(Some(Outcome::Got(got)));
+                }
                 other => return unknown.map_or(other, Err),
             }
         }
@@ -333,7 +339,7 @@ impl SerialOps {
         }
         let values = match state.values.len() {
             0 | 1 => state.values.clone(),
-            _ => self.row_reader.shown_values(&target.table, row).await?,
+            _ => self.row_reader.shown_values(&target.table, &target.key.row.key, row).await?,
         };
         Ok(GetOutcome { values, context: with_context.then(|| self.seal(target, state, context)) })
     }

@@ -109,7 +109,8 @@ impl Executor {
                 session.note_clock(keyspace, vnode, &clock, read_level(level));
             }
             if !table.is_typed() {
-                return Box::pin(self.plain.merge_siblings(table, outcome?)).await;
+                let key = transaction.keys.first().map_or(&[][..], |key| key);
+                return Box::pin(self.plain.merge_siblings(table, key, outcome?)).await;
             }
             return outcome;
         }

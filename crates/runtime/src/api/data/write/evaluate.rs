@@ -163,13 +163,14 @@ impl PlainEvaluator {
     pub(crate) async fn merge_siblings(
         &self,
         table: &TableRef,
+        key: &[u8],
         mut outcome: TransactionOutcome,
     ) -> Result<TransactionOutcome, RequestError> {
         if let Some(Results::Outcomes(outcomes)) = &mut outcome.results
             && let [Outcome::Got(got)] = outcomes.as_mut_slice()
         {
             let stored = std::mem::take(&mut got.values);
-            got.values = self.row_reader.merge_values(table, stored).await?;
+            got.values = self.row_reader.merge_values(table, key, stored).await?;
         }
         Ok(outcome)
     }
