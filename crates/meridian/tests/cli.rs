@@ -123,3 +123,31 @@ fn merge_functions_are_tried_out_and_looked_into() {
     assert_eq!(unknown.status.code(), Some(1));
     assert!(errors(&unknown).contains("merge builtins"), "{}", errors(&unknown));
 }
+
+#[test]
+fn rules_are_tested_and_run_without_a_compiler() {
+    let rules = example("profile.json");
+    assert_eq!(answer(&meridian(&["merge", "test", &rules, "--json"]))["passed"], true);
+    let siblings = [r#"{"best_score":9007199254740993}"#, r#"{"best_score":2,"badges":["a"]}"#];
+    let merged = meridian(&["merge", "run", &rules, siblings[0], siblings[1]]);
+    assert_eq!(merged.stdout, b"{\"badges\":[\"a\"],\"best_score\":9007199254740993}\n");
+    let refused = meridian(&["merge", "test", &rules, "--sample", r#"{"age":1}"#]);
+    assert!(String::from_utf8_lossy(&refused.stdout).contains("`age` has no rule"));
+    let source = meridian(&["merge", "test", &example("metadata.ts")]);
+    assert!(errors(&source).contains("not a compiled module"), "{}", errors(&source));
+}
+
+#[test]
+fn a_new_merge_project_overwrites_nothing_and_needs_a_valid_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let new = |name: &str| meridian(&["merge", "new", folder.path().join(name).to_str().unwrap()]);
+    assert!(new("cart").status.success());
+    let source = folder.path().join("cart/src/lib.rs");
+    std::fs::write(&source, "edited").unwrap();
+    assert!(errors(&new("cart")).contains("already exists"));
+    assert_eq!(std::fs::read_to_string(source).unwrap(), "edited");
+    for name in ["Cart", "2nd", "a\"b", "max"] {
+        assert_eq!(new(name).status.code(), Some(1), "{name}");
+        assert!(!folder.path().join(name).exists(), "{name}");
+    }
+}

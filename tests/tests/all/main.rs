@@ -22,6 +22,7 @@ mod l2;
 mod lost_nodes;
 mod lost_rows;
 mod membership;
+mod merge_functions;
 mod operations;
 mod process_kills;
 mod redis;

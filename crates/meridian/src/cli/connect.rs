@@ -12,6 +12,7 @@ use meridian_types::ConsistencyLevel;
 use meridian_types::duration::ParseDurationError;
 
 use super::credentials::{CredentialArgs, Credentials};
+use super::merge::MergeWarning;
 use super::output::Failure;
 use super::probe::obstacle;
 use super::session::{SessionArgs, SessionFile};
@@ -62,6 +63,7 @@ pub(crate) struct Session {
     addresses: Vec<String>,
     credentials: Credentials,
     kept: Option<SessionFile>,
+    pub(crate) merge_warning: MergeWarning,
 }
 
 impl ConnectArgs {
@@ -133,7 +135,9 @@ impl ConnectArgs {
         let client = routing(builder).connect().await;
         let client = client.map_err(|error| failure(error, &addresses));
         let client = explain(client, &addresses, &credentials).await?;
-        Ok(Session { client, addresses, credentials, kept: None })
+        let merge_warning = MergeWarning::default();
+        let client = merge_warning.observe(&client);
+        Ok(Session { client, addresses, credentials, kept: None, merge_warning })
     }
 
     /// Connects, for requests that may be part of a session.

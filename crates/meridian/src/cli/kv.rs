@@ -105,10 +105,15 @@ pub(super) async fn get(args: &GetArgs, output: Output) -> Result<(), Failure> {
         }
         Err(failure) => return Err(failure),
         Ok(got) => {
+            let merge_fault = session.merge_warning.print(output);
             if args.raw {
                 raw(&got)?;
             } else if output.json {
-                output.line(for_programs(args, &got))?;
+                let mut answer = for_programs(args, &got);
+                if let Some(fault) = merge_fault {
+                    answer["merge_fault"] = fault;
+                }
+                output.line(answer)?;
             } else {
                 for_people(args, &got, output)?;
             }

@@ -64,6 +64,7 @@ pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure>
             _ => None,
         });
         let page = page.await?;
+        session.merge_warning.print(output);
         let printed = print_rows(&session, args, &page.rows, output).await?;
         rows += printed;
         left = left.saturating_sub(printed);

@@ -1,25 +1,29 @@
 //! What a merge function is called on the command line, and where it is found.
 
+use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use meridian_merge::{Builtin, MergeFn, builtin};
+use meridian_merge::{Builtin, MergeFn, Rules, builtin};
 use meridian_merge_wasm::{Limits, MergeModule};
 
 use crate::cli::output::Failure;
+
+/// The most that is read of a file. WebAssembly text is larger than the module that it describes.
+const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// A merge function that was named on the command line.
 pub(in crate::cli) enum Function {
     Builtin(&'static Builtin),
     Module {
         module: Box<MergeModule>,
-        /// The binary module.
+        /// The binary module, or the rules in canonical form.
         wasm: Vec<u8>,
     },
 }
 
 impl Function {
-    /// A built-in function by its name, or a module by its path: binary, or as text.
+    /// Opens a built-in function by its name, or a module or rules file by its path.
     pub(in crate::cli) fn open(name: &str) -> Result<Self, Failure> {
         if let Some(builtin) = builtin(name) {
             return Ok(Self::Builtin(builtin));
@@ -30,12 +34,32 @@ impl Function {
                 "`{name}` is neither a file nor a built-in function (`meridian merge builtins`)"
             )));
         }
-        let read = std::fs::read(path).with_context(|| format!("cannot read {name}"))?;
-        let wasm = wat::parse_bytes(&read)
-            .with_context(|| format!("{name} is not a WebAssembly module"))?;
-        let module = MergeModule::new(&wasm, Limits::default());
+        let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
+        if path.is_dir() || extension == "rs" || extension == "ts" {
+            return Err(Failure::No(format!(
+                "{name} is not a compiled module; build it and pass the .wasm file (`meridian \
+                 merge new` writes a project with the build commands)"
+            )));
+        }
+        let mut read = Vec::new();
+        std::fs::File::open(path)
+            .and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut read))
+            .with_context(|| format!("cannot read {name}"))?;
+        let source = if extension == "json" || Rules::detect(&read) {
+            let rules = Rules::parse(&read).map_err(|why| Failure::No(format!("{name}: {why}")))?;
+            rules.to_bytes().to_vec()
+        } else {
+            let neither = || format!("{name} is neither a WebAssembly module nor JSON rules");
+            wat::parse_bytes(&read).with_context(neither)?.into_owned()
+        };
+        Self::load(name, source)
+    }
+
+    /// Loads the bytes that a cluster stores for a function.
+    pub(super) fn load(name: &str, source: Vec<u8>) -> Result<Self, Failure> {
+        let module = MergeModule::new(&source, Limits::default());
         let module = Box::new(module.map_err(|why| Failure::No(format!("{name}: {why}")))?);
-        Ok(Self::Module { module, wasm: wasm.into_owned() })
+        Ok(Self::Module { module, wasm: source })
     }
 
     pub(in crate::cli) fn merge_fn(&self) -> &dyn MergeFn {

@@ -1,8 +1,12 @@
 //! `meridian merge`: checks merge functions and tries them out, without a cluster; registers them with one.
 
+mod comparison;
 mod function;
+mod new;
+mod preview;
 mod registered;
 mod samples;
+mod warning;
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +14,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use meridian_merge::laws::{Call, Counterexample, Effort, Passed, Refusal, check};
-use meridian_merge::{BUILTINS, MergeFault, Strength};
+use meridian_merge::laws::{Call, Counterexample, Effort, Passed, Refusal, Samples, check};
+use meridian_merge::{MergeFault, MergeFn, Rules, Strength};
 use meridian_service::MergeFunctions;
 use serde_json::{Value, json};
 
@@ -20,6 +24,7 @@ use super::output::{Failure, Output, table};
 use super::wait;
 pub(super) use function::Function;
 pub(super) use samples::read as read_samples;
+pub(super) use warning::MergeWarning;
 
 #[derive(Debug, Args)]
 pub(super) struct MergeArgs {
@@ -29,11 +34,18 @@ pub(super) struct MergeArgs {
 
 #[derive(Debug, Subcommand)]
 enum MergeCommand {
-    /// Property-test a merge function against the merge laws. Needs no cluster.
-    Test(TestArgs),
+    /// Create a Rust or AssemblyScript project for a merge function. Needs no cluster.
+    New(new::NewArgs),
+    /// Property-test a merge function against the merge laws. Needs a cluster only with --table.
+    Test {
+        #[command(flatten)]
+        test: TestArgs,
+        #[command(flatten)]
+        preview: preview::PreviewArgs,
+    },
     /// Merge the given values in order and print the result. Needs no cluster.
     Run {
-        /// WebAssembly module (`.wasm` or `.wat`) or name of a built-in function.
+        /// WebAssembly module (`.wasm` or `.wat`), JSON rules file or name of a built-in function.
         function: String,
         /// Sibling values to merge.
         #[arg(required = true)]
@@ -48,7 +60,7 @@ enum MergeCommand {
     },
     /// List the built-in merge functions.
     Builtins,
-    /// Test a module and distribute it to all nodes, for tables with the policy `merge:NAME`.
+    /// Test a module or rules file and distribute it to all nodes, for the policy `merge:NAME`.
     ///
     /// The first module registered under a name is active immediately. Activate later versions with
     /// `merge promote`.
@@ -86,7 +98,7 @@ struct RegisterArgs {
 
 #[derive(Debug, Args)]
 struct TestArgs {
-    /// WebAssembly module (`.wasm` or `.wat`) or name of a built-in function.
+    /// WebAssembly module (`.wasm` or `.wat`), JSON rules file or name of a built-in function.
     function: String,
     /// Laws to check: a `lattice` may also collapse stored siblings; a `resolver` only combines
     /// them on reads.
@@ -97,6 +109,9 @@ struct TestArgs {
     /// `merged`.
     #[arg(long, value_name = "DIR")]
     samples: Option<PathBuf>,
+    /// Sample value; repeat to add more.
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
+    sample: Vec<String>,
     /// Number of sibling sets to test.
     #[arg(long, default_value_t = Effort::default().cases)]
     cases: u32,
@@ -110,7 +125,14 @@ struct TestArgs {
 
 pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
     match args.command {
-        MergeCommand::Test(args) => test(&args, output),
+        MergeCommand::New(args) => new::create(&args, output),
+        MergeCommand::Test { test, preview } => match &preview.table {
+            Some(table) => wait(preview::run(&test, (table, &preview), output)),
+            None => {
+                let function = Function::open(&test.function)?;
+                Verdict::of(&test, function.merge_fn(), &test.read_samples()?).print(output)
+            }
+        },
         MergeCommand::Run { function, values } => try_out(&function, &values, output),
         MergeCommand::Inspect { function, connect } => match Path::new(&function).exists() {
             true => inspect(&function, output),
@@ -128,24 +150,53 @@ pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
     }
 }
 
-fn test(args: &TestArgs, output: Output) -> Result<(), Failure> {
-    let function = Function::open(&args.function)?;
-    let samples = args.samples.as_deref().map(samples::read).transpose()?.unwrap_or_default();
-    let effort = Effort { cases: args.cases, seed: args.seed, edits: !args.only_samples };
-    let name = &args.function;
-    match check(function.merge_fn(), args.strength, &samples, effort) {
-        Ok(passed) => output.answer(&passed_json(name, &passed), told(name, &passed)),
-        Err(refusal) => {
-            output.answer(&refusal_json(name, args.strength, &refusal), &refusal)?;
-            let may_resolve = matches!(&refusal, Refusal::Broken(_))
-                && args.strength == Strength::Lattice
-                && check(function.merge_fn(), Strength::Resolver, &samples, effort).is_ok();
-            let hint = match may_resolve {
-                true => "; it passes with --as resolver, which merges only on reads",
-                false => "",
-            };
-            Err(Failure::No(format!("{}{hint}", verdict(args, &refusal))))
+impl TestArgs {
+    fn read_samples(&self) -> Result<Samples, Failure> {
+        let mut read = self.samples.as_deref().map(samples::read).transpose()?.unwrap_or_default();
+        read.values.extend(self.sample.iter().cloned().map(Bytes::from));
+        Ok(read)
+    }
+
+    fn effort(&self) -> Effort {
+        Effort { cases: self.cases, seed: self.seed, edits: !self.only_samples }
+    }
+}
+
+/// The result of `merge test`.
+struct Verdict {
+    json: Value,
+    text: String,
+    /// Why the command fails, if it does.
+    failure: Option<String>,
+}
+
+impl Verdict {
+    fn of(args: &TestArgs, function: &dyn MergeFn, samples: &Samples) -> Self {
+        let name = &args.function;
+        let refusal = match check(function, args.strength, samples, args.effort()) {
+            Ok(passed) => {
+                let (json, text) = (passed_json(name, &passed), told(name, &passed));
+                return Self { json, text, failure: None };
+            }
+            Err(refusal) => refusal,
+        };
+        let may_resolve = matches!(&refusal, Refusal::Broken(_))
+            && args.strength == Strength::Lattice
+            && check(function, Strength::Resolver, samples, args.effort()).is_ok();
+        let hint = match may_resolve {
+            true => "; it passes with --as resolver, which merges only on reads",
+            false => "",
+        };
+        Self {
+            json: refusal_json(name, args.strength, &refusal),
+            text: refusal.to_string(),
+            failure: Some(format!("{}{hint}", verdict(args, &refusal))),
         }
+    }
+
+    fn print(self, output: Output) -> Result<(), Failure> {
+        output.answer(&self.json, self.text)?;
+        self.failure.map_or(Ok(()), |why| Err(Failure::No(why)))
     }
 }
 
@@ -154,8 +205,8 @@ fn verdict(args: &TestArgs, refusal: &Refusal) -> String {
     let TestArgs { function, strength, .. } = args;
     match refusal {
         Refusal::NoSamples => format!(
-            "cannot test {function} without sample values; pass --samples DIR (one value per \
-             file), or export `samples` from the module"
+            "cannot test {function} without sample values; pass --sample VALUE or --samples DIR \
+             (one value per file), or export `samples` from the module"
         ),
         Refusal::SampleRefused { .. } => format!("{function} rejected a sample value"),
         Refusal::Golden { name, .. } => {
@@ -237,7 +288,7 @@ fn inspect(name: &str, output: Output) -> Result<(), Failure> {
     let Function::Module { module, wasm } = Function::open(name)? else {
         return Err(Failure::No(format!("`{name}` is a built-in function; see `merge builtins`")));
     };
-    let samples = meridian_merge::MergeFn::samples(&*module);
+    let samples = module.samples();
     let cost = match samples.as_slice() {
         [] => None,
         samples => {
@@ -249,7 +300,11 @@ fn inspect(name: &str, output: Output) -> Result<(), Failure> {
     let mut told = table(["property", "value"]);
     told.add_row(["hash (BLAKE3)", &module.id().to_string()]);
     told.add_row(["bytes", &wasm.len().to_string()]);
-    told.add_row(["exports", &exports.join(", ")]);
+    let rules = Rules::detect(&wasm).then(|| String::from_utf8_lossy(&wasm));
+    match &rules {
+        Some(rules) => told.add_row(["rules", rules]),
+        None => told.add_row(["exports", &exports.join(", ")]),
+    };
     told.add_row(["embedded samples", &samples.len().to_string()]);
     if let Some(cost) = cost {
         let cost = format!("{cost} of {} units of fuel", limits.fuel);
@@ -259,7 +314,7 @@ fn inspect(name: &str, output: Output) -> Result<(), Failure> {
         &json!({
             "blake3": module.id().to_string(), "bytes": wasm.len(), "exports": exports,
             "samples": samples.len(), "fuel": cost, "fuel_limit": limits.fuel,
-            "memory_limit_bytes": limits.memory_bytes,
+            "memory_limit_bytes": limits.memory_bytes, "rules": rules,
         }),
         told,
     )
@@ -267,11 +322,10 @@ fn inspect(name: &str, output: Output) -> Result<(), Failure> {
 
 fn builtins(output: Output) -> Result<(), Failure> {
     let mut told = table(["name", "kind", "description"]);
-    for builtin in &BUILTINS {
+    for builtin in meridian_merge::builtins() {
         told.add_row([builtin.name, builtin.strength.name(), builtin.about]);
     }
-    let all: Vec<_> = BUILTINS
-        .iter()
+    let all: Vec<_> = meridian_merge::builtins()
         .map(|b| json!({ "name": b.name, "is": b.strength.name(), "does": b.about }))
         .collect();
     output.answer(&json!({ "builtins": all }), told)

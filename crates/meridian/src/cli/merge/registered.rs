@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_merge::laws::{Effort, Golden, check};
+use meridian_merge::laws::{Golden, check};
 use meridian_service::{
     FunctionView, GoldenMerge, MergeFunctions, ModuleState, Outcome, RegisterModule, Request,
 };
 use serde_json::{Value, json};
 
 use super::function::Function;
-use super::{RegisterArgs, refusal_json, samples, verdict};
-use crate::cli::connect::ConnectArgs;
+use super::{RegisterArgs, refusal_json, verdict};
+use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output, table};
 
 /// How many digits of a module's identity are shown to people: enough to tell some dozen apart.
@@ -30,9 +30,8 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
             test.function
         )));
     };
-    let samples = test.samples.as_deref().map(samples::read).transpose()?.unwrap_or_default();
-    let effort = Effort { cases: test.cases, seed: test.seed, edits: !test.only_samples };
-    if let Err(refusal) = check(&*module, test.strength, &samples, effort) {
+    let samples = test.read_samples()?;
+    if let Err(refusal) = check(&*module, test.strength, &samples, test.effort()) {
         output.answer(&refusal_json(&test.function, test.strength, &refusal), &refusal)?;
         let why = format!("{}; nothing was registered", verdict(&test, &refusal));
         return Err(Failure::No(why));
@@ -92,7 +91,15 @@ async fn ask(request: MergeFunctions, connect: &ConnectArgs) -> Result<Vec<Funct
     if !matches!(request, MergeFunctions::List) {
         connect.timeout = connect.timeout.max(TRIED_WITHIN);
     }
-    let session = connect.open().await?;
+    send(request, &connect.open().await?).await
+}
+
+/// The registered functions.
+pub(super) async fn all(session: &Session) -> Result<Vec<FunctionView>, Failure> {
+    send(MergeFunctions::List, session).await
+}
+
+async fn send(request: MergeFunctions, session: &Session) -> Result<Vec<FunctionView>, Failure> {
     let answer = session.ask(Request::MergeFunctions(request), |outcome| match outcome {
         Outcome::Functions(functions) => Some(functions),
         _ => None,

@@ -1,0 +1,46 @@
+//! Tells the user that a table's merge function failed on a read.
+
+use std::sync::Arc;
+
+use meridian_client::{Client, MergeFailure};
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+
+use crate::cli::output::{Output, say};
+use crate::cli::show;
+
+/// The report of the latest read on which a merge function failed.
+#[derive(Clone, Default)]
+pub(crate) struct MergeWarning(Arc<Mutex<Option<MergeFailure>>>);
+
+impl MergeWarning {
+    /// Returns a client whose reads are observed.
+    pub(crate) fn observe(&self, client: &Client) -> Client {
+        let latest = Arc::clone(&self.0);
+        client.on_merge_failure(move |failure| *latest.lock() = Some(failure))
+    }
+
+    /// Prints a pending report on standard error, and returns its JSON form.
+    pub(crate) fn print(&self, output: Output) -> Option<Value> {
+        let MergeFailure { function, keys, key, reason, .. } = self.0.lock().take()?;
+        let others = match keys {
+            0 | 1 => String::new(),
+            keys => format!(" and {} more", keys - 1),
+        };
+        output.note(format_args!(
+            "warning: merge function `{function}` failed on key `{}`{others}: {}; the siblings stay \
+             stored",
+            show::text(&key),
+            show::text(reason.as_bytes()),
+        ));
+        let mut report = Map::new();
+        show::put_bytes(&mut report, "key", &key);
+        let mut report = Value::from(report);
+        (report["function"], report["keys"]) = (function.into(), keys.into());
+        report["reason"] = reason.into();
+        if output.json {
+            say(json!({ "merge_fault": report }));
+        }
+        Some(report)
+    }
+}

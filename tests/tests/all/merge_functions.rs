@@ -1,0 +1,129 @@
+//! Merge rules, previews on stored siblings and fault reports, as clients of a real node see them.
+
+use std::fs;
+use std::process::Command;
+use std::sync::mpsc;
+
+use anyhow::Result;
+use meridian_client::ConsistencyLevel;
+use meridian_tests::sockets::http;
+use meridian_tests::{Cluster, binary};
+use serde_json::{Value, json};
+
+/// Runs a command that may fail, and returns its exit code, output and errors.
+fn run(cluster: &Cluster, arguments: &[&str]) -> Result<(Option<i32>, String, String)> {
+    let mut command = Command::new(binary()?);
+    let output = command
+        .args(arguments)
+        .args(["--timeout", "1m", "--data"])
+        .arg(cluster.folder())
+        .output()?;
+    Ok((output.status.code(), String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rules_are_previewed_on_stored_siblings_promoted_and_kept_across_a_restart() -> Result<()> {
+    let mut cluster = Cluster::start("one-node").await?;
+    let [first, second, narrow] = [
+        ("first.json", r#"{"score": "max"}"#),
+        ("second.json", r#"{"score": "min", "tags": "union"}"#),
+        ("narrow.json", r#"{"tags": "union"}"#),
+    ]
+    .map(|(name, rules)| {
+        let path = cluster.folder().join(name);
+        fs::write(&path, rules).unwrap();
+        path.display().to_string()
+    });
+    cluster.meridian(&["merge", "register", "game", &first])?;
+    cluster.meridian(&["table", "create", "app.games", "--policy", "merge:game"])?;
+    for (key, values) in [
+        ("changed", &[r#"{"score":1}"#, r#"{"score":18446744073709551617}"#][..]),
+        ("unchanged", &[r#"{"score":1}"#, "{}"][..]),
+        ("resolved", &[r#"{"tags":["a"]}"#, r#"{"tags":["b"]}"#][..]),
+        ("single", &[r#"{"score":5}"#][..]),
+    ] {
+        for value in values {
+            cluster.meridian(&["put", "app.games", key, value])?;
+        }
+    }
+    let read = |cluster: &Cluster| -> Result<Value> {
+        Ok(cluster.meridian(&["get", "app.games", "changed"])?["values"][0]["value"].take())
+    };
+    let before = read(&cluster)?;
+    assert_eq!(before, r#"{"score":18446744073709551617}"#);
+
+    cluster.meridian(&["merge", "register", "game", &second])?;
+    let report =
+        cluster.meridian(&["merge", "test", "game", "--table", "app.games"])?["table"].take();
+    let counts = ["keys", "unchanged", "changed", "resolved", "failed"].map(|name| &report[name]);
+    assert_eq!(counts, [4, 1, 1, 1, 0], "{report}");
+    let example = &report["examples"][0];
+    assert_eq!((&example["key"], &example["current"]["value"]), (&json!("changed"), &before));
+    assert_eq!(read(&cluster)?, before, "a preview changes nothing");
+
+    let (code, text, errors) = run(&cluster, &["merge", "test", &narrow, "--table", "app.games"])?;
+    assert_eq!(code, Some(1), "{text}");
+    assert!(text.contains("`score` has no rule") && errors.contains("fails on 3 keys"), "{errors}");
+    let part =
+        cluster.meridian(&["merge", "test", &second, "--table", "app.games", "--limit", "2"])?;
+    assert_eq!((&part["table"]["keys"], &part["table"]["complete"]), (&json!(2), &json!(false)));
+
+    cluster.meridian(&["merge", "promote", "game"])?;
+    cluster.restart().await?;
+    assert_eq!(read(&cluster)?, example["candidate"]["value"]);
+    cluster.meridian(&["merge", "rollback", "game"])?;
+    assert_eq!(read(&cluster)?, before);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_merge_is_reported_to_every_reader_and_logged() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let rest = cluster.nodes()?.remove(0).rest;
+    for (table, fallback) in [("app.tags", "siblings"), ("app.last", "lww")] {
+        let policy = ["--policy", "merge:union-json", "--on-merge-error", fallback];
+        cluster.meridian(&[&["table", "create", table][..], &policy[..]].concat())?;
+        for (key, other) in [("good", "[2]"), ("bad", "{}"), ("worse", "{}")] {
+            cluster.meridian(&["put", table, key, "[1]"])?;
+            cluster.meridian(&["put", table, key, other])?;
+        }
+    }
+    let reason = "the function rejected the values: not a JSON array";
+    let header = |request: &str, body: &str| -> Result<(u16, Option<String>)> {
+        let (status, head, _) = http(&rest, request, body)?;
+        let value = head.lines().find_map(|line| line.strip_prefix("meridian-merge-fault: "));
+        Ok((status, value.map(str::to_owned)))
+    };
+    let bad = Some(format!("function=union-json; keys=1; key=bad; reason={reason}"));
+    assert_eq!(header("GET /v1/kv/app/tags/bad", "")?, (300, bad.clone()));
+    assert_eq!(header("GET /v1/kv/app/last/bad", "")?, (200, bad.clone()));
+    assert_eq!(header("GET /v1/kv/app/tags/good", "")?, (200, None));
+    let many = "POST /v1/kv/app/tags:mget\r\nContent-Type: application/json";
+    assert_eq!(header(many, r#"{"keys":["good","bad"]}"#)?, (200, bad));
+
+    let (sender, reports) = mpsc::channel();
+    let client =
+        cluster.client("local").await?.on_merge_failure(move |it| sender.send(it).unwrap());
+    let tags = client.session().table("app.tags")?;
+    assert_eq!(tags.clone().at(ConsistencyLevel::Serial).get("bad").await?.values.len(), 2);
+    tags.get("good").await?;
+    tags.scan().pages().next_page().await?;
+    let reports: Vec<_> = reports.try_iter().map(|it| (it.keys, it.reason)).collect();
+    assert_eq!(reports, [(1, reason.to_owned()), (2, reason.to_owned())]);
+
+    assert_eq!(cluster.meridian(&["get", "app.last", "bad"])?["merge_fault"]["reason"], reason);
+    for command in [&["get", "app.tags", "bad"][..], &["scan", "app.tags"]] {
+        let (code, _, errors) = run(&cluster, command)?;
+        assert_eq!(code, Some(0), "{errors}");
+        assert!(errors.contains("warning: merge function `union-json` failed on key"), "{errors}");
+    }
+
+    let log = cluster.folder().join("local-1/log");
+    let is_logged = || {
+        fs::read_to_string(&log)
+            .unwrap()
+            .lines()
+            .any(|line| line.contains("WARN") && line.contains("app.tags") && line.contains(reason))
+    };
+    meridian_tests::eventually("the fault is logged", async || is_logged()).await
+}
