@@ -6,8 +6,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
-    Delete, Expiry, Get, GetOutcome, Mistyped, Outcome, Precondition, Put, PutItem, PutOutcome,
-    ReadValue, ReplicaRow, Request, RequestError, ValueVersion,
+    Delete, Expiry, Get, GetOutcome, MergeFailure, Mistyped, Outcome, Precondition, Put, PutItem,
+    PutOutcome, ReadValue, ReplicaRow, Request, RequestError, ValueVersion,
 };
 use meridian_types::RequestId;
 use meridian_wire::client::{MERGE_FAULT, encode_merge_failure};
@@ -47,7 +47,7 @@ pub(super) fn routes() -> Vec<Route> {
             .returns::<Found>()
             .reply(300, "Siblings, one in each part", Some(Content::opaque("multipart/mixed")))
             .reply(304, "`If-None-Match` matches the value", None)
-            .returns_headers(&[context, etag, stamp, expires]),
+            .returns_headers(&[context, etag, stamp, expires, parameters::MERGE_FAULT]),
         Route::new(Method::PUT, KEY, put, "Put", "Writes a key.")
             .of_data()
             .with(&[TTL, parameters::EXPIRES, context, WRITE_ID, if_match, if_none_match])
@@ -96,7 +96,10 @@ pub(super) async fn answer(
     };
     let (result, report) =
         desk.front.call_reporting(call.caller.clone(), call.context, request).await;
-    let mut response = finish(call, result.map_err(Refusal::Request), respond);
+    with_merge_fault(finish(call, result.map_err(Refusal::Request), respond), report)
+}
+
+pub(super) fn with_merge_fault(mut response: Response, report: Option<MergeFailure>) -> Response {
     if let Some(value) = report.and_then(|it| encode_merge_failure(&it).parse().ok()) {
         response.headers_mut().insert(MERGE_FAULT, value);
     }
@@ -184,10 +187,14 @@ fn read(call: &Call) -> Result<Get, Refusal> {
 
 async fn get(State(desk): State<Desk>, call: Call) -> Response {
     let mut response = match read_value(&desk, &call).await {
-        Ok((precondition, outcome)) => finish(&call, Ok(outcome), |outcome| match outcome {
-            Outcome::Got(got) => Some(show(&call, &precondition, &got)),
-            _ => None,
-        }),
+        Ok((precondition, outcome, report)) => {
+            finish(&call, Ok(outcome), |outcome| match outcome {
+                Outcome::Got(got) => {
+                    Some(with_merge_fault(show(&call, &precondition, &got), report))
+                }
+                _ => None,
+            })
+        }
         Err(Refusal::Request(RequestError::Mistyped(Mistyped::OtherKind))) => {
             with_id(read_collection(&desk, &call).await.into_response(), call.context.id)
         }
@@ -200,13 +207,15 @@ async fn get(State(desk): State<Desk>, call: Call) -> Response {
     response
 }
 
-async fn read_value(desk: &Desk, call: &Call) -> Result<(Precondition, Outcome), Refusal> {
+async fn read_value(
+    desk: &Desk,
+    call: &Call,
+) -> Result<(Precondition, Outcome, Option<MergeFailure>), Refusal> {
     let precondition = precondition(&call.headers)?;
     let request = in_session(call.session.clone(), Request::Get(read(call)?));
-    Ok((
-        precondition,
-        desk.front.call_to_the_end(call.caller.clone(), call.context, request).await?,
-    ))
+    let (result, report) =
+        desk.front.call_reporting(call.caller.clone(), call.context, request).await;
+    Ok((precondition, result?, report))
 }
 
 /// A collection has no bytes of its own, so only a client that asks for JSON gets it.

@@ -33,7 +33,8 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(Method::POST, MGET, post, "MultiGet", "Reads several keys.")
             .of_data()
             .takes::<Keys>()
-            .returns::<Results<Envelope>>(),
+            .returns::<Results<Envelope>>()
+            .returns_headers(&[super::parameters::MERGE_FAULT]),
         Route::new(Method::POST, BATCH, post, "Batch", "Writes or deletes several keys.")
             .of_data()
             .takes::<Items>()

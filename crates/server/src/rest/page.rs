@@ -11,8 +11,8 @@ use serde::Serialize;
 use super::Desk;
 use super::collections::{Preview, previews};
 use super::extract::{Call, Refusal};
-use super::kv::{JsonValue, with_id, with_session};
-use super::parameters::{CURSOR, LIMIT, Parameter};
+use super::kv::{JsonValue, with_id, with_merge_fault, with_session};
+use super::parameters::{CURSOR, LIMIT, MERGE_FAULT, Parameter};
 use super::route::Route;
 use super::text::JsonBytes;
 use crate::codes;
@@ -32,7 +32,8 @@ pub(super) fn routes() -> Vec<Route> {
         )
         .of_data()
         .with(&[LIMIT, CURSOR, prefix, values])
-        .returns::<Page>(),
+        .returns::<Page>()
+        .returns_headers(&[MERGE_FAULT]),
     ]
 }
 
@@ -69,8 +70,9 @@ async fn page(desk: &Desk, call: &Call) -> Result<Response, Refusal> {
         consistency: call.consistency,
     });
     let request = in_session(call.session.clone(), scan);
-    let outcome = desk.front.call_to_the_end(call.caller.clone(), call.context, request).await?;
-    let (Outcome::Page(found), session) = apart(outcome) else {
+    let (outcome, report) =
+        desk.front.call_reporting(call.caller.clone(), call.context, request).await;
+    let (Outcome::Page(found), session) = apart(outcome?) else {
         return Err(Refusal::Door(codes::BUG, "unexpected response type".to_owned()));
     };
     // The service returns a collection as a row without values.
@@ -87,5 +89,6 @@ async fn page(desk: &Desk, call: &Call) -> Result<Response, Refusal> {
         })
     });
     let page = Page { rows: rows.collect(), next: found.next.as_deref().map(token) };
-    Ok(with_session(Json(page).into_response(), session.and_then(|mut it| it.pop())))
+    let response = with_merge_fault(Json(page).into_response(), report);
+    Ok(with_session(response, session.and_then(|mut it| it.pop())))
 }

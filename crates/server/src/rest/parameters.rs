@@ -120,6 +120,8 @@ pub(super) const WRITE_ID: Parameter = Parameter {
     schema: uuid,
     ..Parameter::header("Idempotency-Key", "Repeat it in a retry, so that the write applies once.")
 };
+pub(super) const MERGE_FAULT: Parameter =
+    Parameter::header("Meridian-Merge-Fault", "Present if the merge function failed on a key.");
 pub(super) const SESSION: Parameter =
     Parameter::header("Meridian-Session", "Comma-separated session tokens, or `new` to start one.");
 pub(super) const NODE: Parameter =
