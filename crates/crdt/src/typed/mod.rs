@@ -37,7 +37,7 @@ pub use checkpoint::{Checkpoint, observed_by};
 pub use element::{Element, Reading};
 #[cfg(any(test, fuzzing))]
 pub(crate) use expiry::fuzz_lifetime;
-pub use expiry::{Expired, Expiry};
+pub use expiry::{Expired, Expiry, Forecast, Rebuild, Stage, Timeline};
 pub use head::Head;
 pub use mask::{Hiding, Mask, Purge};
 pub use number::{Format, TOMBSTONE_EXPIRY, detach_increment, needs_reset, reset_cleared};

@@ -5,6 +5,8 @@
 //! that it is computed on every read, so a renewal that arrives late undoes it.
 
 mod lifetime;
+mod rebuild;
+mod timeline;
 mod write;
 
 use std::borrow::Cow;
@@ -15,6 +17,9 @@ use meridian_types::varint::DecodeError;
 use self::lifetime::{Generation, Lifetime, Rule};
 use super::{Cell, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY, head};
 use crate::{Dot, DotSet, Entry, Row};
+
+pub use self::rebuild::Rebuild;
+pub use self::timeline::{Forecast, Stage, Timeline};
 
 /// The lifetimes of a key's entries at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -190,6 +190,26 @@ impl Expiry {
         Ok(Some(sparing(head_delta(seen, cleared, lifetime), seen.row, &kept)))
     }
 
+    /// A head write for [`super::Rebuild`]: it makes the rule with a deadline name more entries, and
+    /// leaves the rules with other deadlines in place.
+    pub(super) fn extend_rule(
+        &self,
+        seen: &Seen<'_>,
+        rule: Option<(Option<Millis>, DotSet)>,
+        horizon: Millis,
+    ) -> Delta {
+        let (mut lifetime, mut kept) = (self.lifetime(), DotSet::default());
+        lifetime.horizon = lifetime.horizon.max(horizon);
+        lifetime.rule = rule.map(|(until, dots)| Rule { until, dots });
+        for pending in &self.pending {
+            match lifetime.rule.as_mut().filter(|rule| rule.until == pending.until) {
+                Some(rule) => rule.dots.union_with(&pending.observed),
+                None => _ = kept.insert(pending.dot),
+            }
+        }
+        sparing(head_delta(seen, key_mask(seen).dots().clone(), lifetime), seen.row, &kept)
+    }
+
     /// What every head write repeats of the entries that it replaces.
     fn lifetime(&self) -> Lifetime {
         let generations = self.generations.clone();

@@ -10,3 +10,4 @@ mod expiry;
 mod laws;
 mod library;
 mod replica;
+mod timelines;

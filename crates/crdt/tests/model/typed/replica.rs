@@ -62,7 +62,7 @@ impl Replica {
         self.stamp = Hlc(self.stamp.0 + 10);
     }
 
-    fn row(&self, subkey: &Subkey) -> Row {
+    pub(crate) fn row(&self, subkey: &Subkey) -> Row {
         self.rows.get(&Bytes::from(subkey.to_bytes())).cloned().unwrap_or_default()
     }
 
@@ -79,7 +79,7 @@ impl Replica {
         self.mask(subkey).shown(subkey, &self.row(subkey)).unwrap()
     }
 
-    fn mask(&self, subkey: &Subkey) -> Mask {
+    pub(crate) fn mask(&self, subkey: &Subkey) -> Mask {
         let mut hidden = DotSet::default();
         self.masks(subkey).iter().for_each(|mask| hidden.union_with(mask.dots()));
         Mask::from(hidden)

@@ -1,0 +1,205 @@
+//! What the rows of a key will show over time if nobody writes to it. A backup stores this, because
+//! the rules and dots behind it mean nothing in another cluster.
+
+use bytes::Bytes;
+use meridian_types::Millis;
+use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
+
+use super::{Expiry, is_string, written_under};
+use crate::Row;
+use crate::typed::{Element, Kind, Mask, Part, Subkey};
+
+const WHAT: &str = "timeline of an element";
+
+/// A value, and when it ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stage {
+    /// The text of a string or counter, a big-endian score, a register's value, the registers of a
+    /// HyperLogLog, or nothing for a member or flag.
+    pub value: Bytes,
+    /// `None` if it stays.
+    pub until: Option<Millis>,
+}
+
+/// The successive values of an element, or of one version of a multi-value register.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Timeline {
+    /// The deadline that the key reports, and that later writes inherit.
+    pub key_deadline: Option<Millis>,
+    /// At least one, with rising deadlines. A counter has several if its increments expire apart.
+    pub stages: Vec<Stage>,
+}
+
+impl Timeline {
+    /// Whether this is one value that ends with its key.
+    #[must_use]
+    pub fn ends_with_key(&self) -> bool {
+        matches!(&self.stages[..], [only] if only.until == self.key_deadline)
+    }
+
+    /// When the last stage ends.
+    #[must_use]
+    pub fn end(&self) -> Option<Millis> {
+        self.stages.last().and_then(|stage| stage.until)
+    }
+
+    /// The encoding of `docs/formats/backup.md`.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
+        let number = |deadline: Option<Millis>| deadline.map_or(0, |at| at.0.max(1));
+        let mut out = Vec::new();
+        put_u64(&mut out, number(self.key_deadline));
+        for Stage { value, until } in &self.stages {
+            put_u64(&mut out, number(*until));
+            put_bytes(&mut out, value);
+        }
+        out.into()
+    }
+
+    /// Reverses [`Self::to_bytes`].
+    ///
+    /// # Errors
+    /// The bytes are truncated, have no stage, or their deadlines do not rise.
+    pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let deadline = |number| Some(Millis(number)).filter(|at| at.0 != 0);
+        let mut reader = Reader::new(bytes);
+        let (key_deadline, mut stages) = (deadline(reader.u64(WHAT)?), Vec::<Stage>::new());
+        while stages.is_empty() || reader.remaining() > 0 {
+            let until = deadline(reader.u64(WHAT)?);
+            if stages.last().is_some_and(|last| !is_before(last.until, until)) {
+                return Err(reader.invalid(WHAT));
+            }
+            stages.push(Stage { value: reader.shared_bytes(bytes, WHAT)?, until });
+        }
+        Ok(Self { key_deadline, stages })
+    }
+}
+
+/// Compares two deadlines, of which `None` is the latest.
+pub(super) fn is_before(one: Option<Millis>, other: Option<Millis>) -> bool {
+    one.is_some_and(|one| other.is_none_or(|other| one < other))
+}
+
+/// A key's head row, evaluated now and at each deadline that it names.
+#[derive(Clone, Debug)]
+pub struct Forecast {
+    head: Row,
+    present: Expiry,
+    /// In the order of time.
+    later: Vec<Expiry>,
+}
+
+impl Forecast {
+    /// Evaluates a head row.
+    ///
+    /// # Errors
+    /// A value that no head encodes to.
+    pub fn new(head: &Row, now: Millis) -> Result<Self, DecodeError> {
+        let present = Expiry::at(head.entries(), now)?;
+        let times = present.pending_deadlines().chain(present.whole_key).chain([present.horizon]);
+        let later = evaluate_at(head, now, times)?;
+        Ok(Self { head: head.clone(), present, later })
+    }
+
+    /// The forecast of a key that has no head row.
+    #[must_use]
+    pub fn without_head(now: Millis) -> Self {
+        Self { head: Row::default(), present: Expiry::without_head(now), later: Vec::new() }
+    }
+
+    /// The lifetimes now.
+    #[must_use]
+    pub const fn present(&self) -> &Expiry {
+        &self.present
+    }
+
+    /// The timelines of a stored row; none if it shows nothing now.
+    ///
+    /// `first_deadline` is the key's deadline if earlier rows of the collection were read. A TTL that
+    /// has changed since then is ignored, so that the elements that share it also end together.
+    ///
+    /// # Errors
+    /// A value that the row cannot have.
+    pub fn timelines(
+        &self,
+        mask: &Mask,
+        (subkey, row): (&Subkey, &Row),
+        first_deadline: Option<Option<Millis>>,
+    ) -> Result<Vec<Timeline>, DecodeError> {
+        let values = |expiry: &Expiry| match expiry.has_ended() {
+            true => Ok(Vec::new()),
+            false => Ok(values_of(Element::of(subkey, &expiry.shown(mask, subkey, row)?)?)),
+        };
+        let shown: Vec<Bytes> = values(&self.present)?;
+        if shown.is_empty() {
+            return Ok(Vec::new());
+        }
+        let key_deadline = match first_deadline {
+            Some(deadline) => deadline,
+            None => self.present.deadline(mask, subkey, row)?,
+        };
+        let own;
+        let mut later = &self.later;
+        if is_string(subkey) {
+            let times = row.entries().iter().filter_map(written_under);
+            let times = times.chain(self.later.iter().map(Expiry::now));
+            own = evaluate_at(&self.head, self.present.now, times)?;
+            later = &own;
+        }
+        let start = |value| Timeline { key_deadline, stages: vec![Stage { value, until: None }] };
+        let mut all: Vec<Timeline> = shown.into_iter().map(start).collect();
+        let is_register = matches!(subkey.part, Part::Row(Kind::MvRegister, _));
+        for expiry in later {
+            let (left, until): (Vec<Bytes>, _) = (values(expiry)?, Some(expiry.now));
+            for Timeline { stages, .. } in &mut all {
+                let Some(last) = stages.last_mut().filter(|it| it.until.is_none()) else {
+                    continue;
+                };
+                // A string's TTL is that of one of its stages, even if the value stays the same.
+                if left.contains(&last.value) && !(is_string(subkey) && until == key_deadline) {
+                    continue;
+                }
+                last.until = until;
+                let next = left.first().filter(|_| !is_register);
+                stages.extend(next.map(|value| Stage { value: value.clone(), until: None }));
+            }
+        }
+        if first_deadline.is_some() && !self.present.pending.is_empty() {
+            for timeline in &mut all {
+                if let [only] = &mut timeline.stages[..]
+                    && only.until == self.present.collection_deadline()
+                {
+                    only.until = key_deadline;
+                }
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// Evaluates a head row at each of the times that are after `now`, in order.
+fn evaluate_at(
+    head: &Row,
+    now: Millis,
+    times: impl Iterator<Item = Millis>,
+) -> Result<Vec<Expiry>, DecodeError> {
+    let mut times: Vec<Millis> = times.filter(|at| *at > now).collect();
+    times.sort_unstable();
+    times.dedup();
+    times.into_iter().map(|at| Expiry::at(head.entries(), at)).collect()
+}
+
+fn values_of(element: Option<Element>) -> Vec<Bytes> {
+    match element {
+        None => Vec::new(),
+        Some(Element::Value(value)) => vec![value],
+        Some(Element::Versions(mut versions)) => {
+            // They are stored in the order of their dots, which a restore does not keep.
+            versions.sort();
+            versions
+        }
+        Some(Element::On | Element::Member(_)) => vec![Bytes::new()],
+        Some(Element::Scored(_, score)) => vec![Bytes::copy_from_slice(&score.to_be_bytes())],
+        Some(Element::Registers(_, registers)) => vec![registers.to_bytes()],
+    }
+}
