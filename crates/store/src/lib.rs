@@ -113,6 +113,7 @@ pub use options::{LogMode, StoreOptions};
 pub use recovery::orphans::REISSUED_ROWS;
 pub use recovery::ownership::{DROPPED_ROWS, Promise};
 pub use recovery::rebuild::{Before, Mark, Progress};
+pub use rows::mint_group::NewValue;
 pub use rows::observer::{ChangeSource, RowObserver};
 pub use rows::read::Read;
 pub use rows::reserve_dots::{Reserved, ReservedDot, Reserving};

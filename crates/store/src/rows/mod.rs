@@ -4,6 +4,7 @@
 //! - `scan`: pages of a table in ring order.
 //! - `write`: minting and applying deltas.
 //! - `group`: storing the deltas of a transaction in one batch.
+//! - `mint_group`: minting many values in one batch.
 //! - `future_timestamps`: recovery from timestamps that a wrong clock issued.
 //! - `repair`: the entry points that join rows from read repair and pulls.
 //! - `join_batch`: the batch that joins many rows under one vnode lock.
@@ -17,6 +18,7 @@ mod future_timestamps;
 pub(crate) mod group;
 mod held_dots;
 pub(crate) mod join_batch;
+pub(crate) mod mint_group;
 pub(crate) mod observer;
 pub(crate) mod read;
 mod repair;
