@@ -73,6 +73,7 @@ pub(crate) struct PartWriter<'a> {
     repository: &'a Repository,
     /// The range's chunks in the previous backup, and their positions by anchor.
     earlier: Vec<Chunk>,
+    earlier_index: Option<Object>,
     anchors: BTreeMap<u64, usize>,
     /// The position after the last earlier chunk whose anchor was found again.
     unmatched: usize,
@@ -84,6 +85,7 @@ pub(crate) struct PartWriter<'a> {
 
 impl<'a> PartWriter<'a> {
     pub(crate) async fn new(repository: &'a Repository, earlier: Option<&Part>) -> Result<Self> {
+        let earlier_index = earlier.and_then(|part| part.index);
         let earlier = match earlier {
             Some(part) => undamaged(repository.read_index(part).await)?.unwrap_or_default(),
             None => Vec::new(),
@@ -92,6 +94,7 @@ impl<'a> PartWriter<'a> {
             repository,
             anchors: earlier.iter().enumerate().map(|(at, chunk)| (chunk.anchor, at)).collect(),
             earlier,
+            earlier_index,
             unmatched: 0,
             buffer: Vec::new(),
             anchor: 0,
@@ -165,13 +168,13 @@ impl<'a> PartWriter<'a> {
         Ok(object)
     }
 
-    /// Stores the last chunk and the index. `earlier` is the same as for [`Self::new`].
-    pub(crate) async fn finish(mut self, earlier: Option<&Part>) -> Result<Part> {
+    /// Stores the last chunk and the index.
+    pub(crate) async fn finish(mut self) -> Result<Part> {
         self.flush().await?;
         if self.chunks.is_empty() {
             return Ok(self.part);
         }
-        let index = match earlier.and_then(|part| part.index) {
+        let index = match self.earlier_index {
             Some(index) if self.chunks == self.earlier => index,
             _ => self.write(crate::manifest::to_json(&self.chunks)?.into()).await?,
         };

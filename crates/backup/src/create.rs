@@ -1,21 +1,22 @@
 //! Takes a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_service::{MergeFunctions, ModuleState, Outcome, Request};
 use meridian_types::{TableDef, TableName};
 use meridian_wire::operations::{
-    ExportModuleRequest, ExportRowsRequest, ExportUsersRequest, GetTableSettingsRequest,
-    PrepareExportRequest,
+    ExportModuleRequest, ExportRowsRequest, ExportRowsResponse, ExportUsersRequest,
+    GetTableSettingsRequest, PrepareExportRequest,
 };
 use meridian_wire::records::{Records, from_base64};
+use parking_lot::Mutex;
 
 use crate::chunk::{PartWriter, undamaged};
 use crate::connection::{describe_cluster, identity_of, list_tables};
 use crate::error::Result;
-use crate::job::{compute, retry};
+use crate::job::{RETRY_FOR, compute, retry, retry_for};
 use crate::lease::{Holder, Lease};
 use crate::manifest::{Folder, Function, Manifest, Part, Source, Table, new_id, unix_millis};
 use crate::object::Object;
@@ -28,13 +29,16 @@ const PART_TOKENS: u64 = u64::MAX / PARTS as u64 + 1;
 /// The shortest time between two saves of the incomplete manifest.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 
+/// How long a page is retried before the backup goes on without the replicas that have failed.
+const WAIT_FOR_REPLICA: Duration = Duration::from_secs(10);
+
 /// What to back up, and how.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct CreateOptions {
     /// The keyspace; `None` for the whole cluster.
     pub keyspace: Option<String>,
-    /// The replicas that must answer: `local`, `local-quorum` or `all`.
+    /// The replicas that must answer: `reachable`, `all`, `local` or `local-quorum`.
     pub replicas: String,
     /// Whether to write every file again instead of building on earlier backups.
     pub full: bool,
@@ -44,11 +48,12 @@ pub struct CreateOptions {
 
 impl Default for CreateOptions {
     fn default() -> Self {
-        Self { keyspace: None, replicas: "local".to_owned(), full: false, resume: false }
+        Self { keyspace: None, replicas: "reachable".to_owned(), full: false, resume: false }
     }
 }
 
-/// Takes a backup of a running cluster.
+/// Takes a backup of a running cluster. It holds every write that the contacted datacenter had
+/// acknowledged, unless the options or [`crate::Summary::unread_nodes`] say otherwise.
 ///
 /// # Errors
 /// The backup could not be completed. What it has saved stays as an incomplete backup.
@@ -59,7 +64,8 @@ pub async fn create(
     job: &Job,
 ) -> Result<Listed> {
     let lease = Lease::acquire(repository, Holder::Backup).await?;
-    let backup = Backup { cluster, repository, options, job, lease: &lease };
+    let backup =
+        Backup { cluster, repository, options, job, lease: &lease, skipped: Mutex::default() };
     lease.hold(Box::pin(backup.run())).await
 }
 
@@ -69,6 +75,8 @@ struct Backup<'a, C> {
     options: &'a CreateOptions,
     job: &'a Job,
     lease: &'a Lease<'a>,
+    /// The nodes whose replicas are no longer read.
+    skipped: Mutex<BTreeSet<String>>,
 }
 
 impl<C: Connection> Backup<'_, C> {
@@ -95,15 +103,26 @@ impl<C: Connection> Backup<'_, C> {
         self.repository.write_manifest(folder, manifest).await
     }
 
+    fn prepare_request(&self) -> PrepareExportRequest {
+        PrepareExportRequest {
+            keyspace: self.options.keyspace.clone().unwrap_or_default(),
+            replicas: self.options.replicas.clone(),
+            only_pending: false,
+        }
+    }
+
+    fn skip<'n>(&self, nodes: impl Iterator<Item = &'n String>) {
+        for node in nodes.filter(|node| self.skipped.lock().insert((*node).clone())) {
+            self.job.note(format!("continuing without {node}, which cannot be read"));
+        }
+    }
+
     /// Reads the schema. The definitions are in the order of the manifest's tables.
     async fn prepare(&self) -> Result<(Manifest, Vec<TableDef>)> {
         let (started, CreateOptions { keyspace, replicas, .. }) =
             (SystemTime::now(), self.options.clone());
-        let request = PrepareExportRequest {
-            keyspace: keyspace.clone().unwrap_or_default(),
-            replicas: replicas.clone(),
-        };
-        let prepared = self.cluster.admin(&request).await?;
+        let prepared = self.cluster.admin(&self.prepare_request()).await?;
+        self.skip(prepared.down.iter());
         let is_wanted = |name: &str| keyspace.as_ref().is_none_or(|wanted| wanted == name);
         let (mut keyspaces, mut tables) = list_tables(self.cluster).await?;
         keyspaces.retain(|def| is_wanted(&def.name));
@@ -125,6 +144,7 @@ impl<C: Connection> Backup<'_, C> {
             id: new_id(started)?,
             started_ms: unix_millis(started),
             source: Source { cluster, datacenter: prepared.datacenter, keyspace, replicas },
+            unread_nodes: prepared.down.into_iter().chain(prepared.pending).collect(),
             keyspaces: keyspaces.into_iter().map(|def| (def.name, def.replication)).collect(),
             functions: self.save_functions(&tables).await?,
             users: self.save_users().await?,
@@ -196,6 +216,7 @@ impl<C: Connection> Backup<'_, C> {
                 }
             }
             (manifest.id, manifest.started_ms) = (earlier.id, earlier.started_ms);
+            manifest.unread_nodes.extend(earlier.unread_nodes);
             self.job.note(format!("continuing the backup {id}"));
             break;
         }
@@ -248,7 +269,7 @@ impl<C: Connection> Backup<'_, C> {
                 replicas: source.replicas.clone(),
                 first_token,
                 last_token: first_token + (PART_TOKENS - 1),
-                cursor: String::new(),
+                ..ExportRowsRequest::default()
             };
             let earlier = earlier.get(&def.name).and_then(|parts| parts.get(part)?.as_ref());
             self.copy_part(request, earlier).await.map(|saved| (table, part, saved))
@@ -257,6 +278,7 @@ impl<C: Connection> Backup<'_, C> {
         let mut saved_at = Instant::now();
         while let Some((table, part, saved)) = copies.try_next().await? {
             manifest.tables[table].parts[part] = Some(saved);
+            manifest.unread_nodes.extend(self.skipped.lock().iter().cloned());
             self.job.advance(1, 0);
             if saved_at.elapsed() >= SAVE_EVERY {
                 self.save(Folder::Incomplete, manifest).await?;
@@ -266,6 +288,22 @@ impl<C: Connection> Backup<'_, C> {
         Ok(())
     }
 
+    /// Reads a page. If that keeps failing, the nodes that are down or refuse reads are skipped.
+    async fn read_page(&self, request: &mut ExportRowsRequest) -> Result<ExportRowsResponse> {
+        let until = Instant::now() + RETRY_FOR;
+        loop {
+            request.skipped = self.skipped.lock().iter().cloned().collect();
+            match retry_for(WAIT_FOR_REPLICA, || self.cluster.admin(&*request)).await {
+                Err(error) if error.is_retryable && Instant::now() < until => {}
+                result => return Ok(result?),
+            }
+            // If this fails too, the next attempt at the page reports why.
+            if let Ok(found) = self.cluster.admin(&self.prepare_request()).await {
+                self.skip(found.down.iter().chain(&found.refusing));
+            }
+        }
+    }
+
     async fn copy_part(
         &self,
         mut request: ExportRowsRequest,
@@ -273,7 +311,7 @@ impl<C: Connection> Backup<'_, C> {
     ) -> Result<Part> {
         let mut writer = PartWriter::new(self.repository, earlier).await?;
         loop {
-            let page = retry(|| self.cluster.admin(&request)).await?;
+            let page = self.read_page(&mut request).await?;
             request.cursor = page.cursor;
             let records = compute(move || from_base64(&page.records)).await?;
             let records = records.ok_or_else(CallError::unexpected)?;
@@ -286,7 +324,7 @@ impl<C: Connection> Backup<'_, C> {
             self.job.advance(0, records.len() as u64);
             self.job.throttle(records.len()).await;
             if request.cursor.is_empty() {
-                return writer.finish(earlier).await;
+                return writer.finish().await;
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::{BackupError, CallError};
 
 /// How long a failing call is repeated: long enough for a node to restart.
-const RETRY_FOR: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_FOR: Duration = Duration::from_secs(60);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
@@ -120,15 +120,26 @@ impl Job {
 }
 
 /// Repeats a call while its error is retryable, for a limited time.
-pub(crate) async fn retry<T, F>(mut call: impl FnMut() -> F) -> Result<T>
+pub(crate) async fn retry<T, F>(call: impl FnMut() -> F) -> Result<T>
 where
     F: Future<Output = std::result::Result<T, CallError>>,
 {
-    let (until, mut pause) = (Instant::now() + RETRY_FOR, FIRST_PAUSE);
+    Ok(retry_for(RETRY_FOR, call).await?)
+}
+
+/// As [`retry`], for a given time.
+pub(crate) async fn retry_for<T, F>(
+    time: Duration,
+    mut call: impl FnMut() -> F,
+) -> std::result::Result<T, CallError>
+where
+    F: Future<Output = std::result::Result<T, CallError>>,
+{
+    let (until, mut pause) = (Instant::now() + time, FIRST_PAUSE);
     loop {
         match call().await {
             Err(error) if error.is_retryable && Instant::now() < until => sleep(pause).await,
-            result => return Ok(result?),
+            result => return result,
         }
         pause = LONGEST_PAUSE.min(pause * 2);
     }

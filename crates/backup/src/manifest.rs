@@ -1,6 +1,6 @@
 //! Manifests: the schema of one backup and the indexes of its tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
@@ -43,6 +43,9 @@ pub(crate) struct Manifest {
     pub(crate) id: String,
     pub(crate) started_ms: u64,
     pub(crate) source: Source,
+    /// The nodes that may hold acknowledged writes which the backup lacks.
+    #[serde(default)]
+    pub(crate) unread_nodes: BTreeSet<String>,
     /// The replication factors of each keyspace.
     pub(crate) keyspaces: BTreeMap<String, BTreeMap<String, u8>>,
     pub(crate) functions: Vec<Function>,
@@ -103,6 +106,8 @@ pub struct Summary {
     pub keyspace: Option<String>,
     /// The replicas that had to answer.
     pub replicas: String,
+    /// The nodes that could not be read. The backup lacks the writes that only they held.
+    pub unread_nodes: BTreeSet<String>,
     /// The tables.
     pub tables: Vec<TableName>,
     /// The number of values, siblings and elements.
@@ -157,6 +162,7 @@ impl Manifest {
             datacenter,
             keyspace,
             replicas,
+            unread_nodes: self.unread_nodes.clone(),
             tables: self.tables.iter().map(|table| table.name.clone()).collect(),
             records: self.parts().map(|part| part.records).sum(),
             bytes: self.parts().map(|part| part.bytes).sum(),

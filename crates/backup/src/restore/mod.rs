@@ -127,7 +127,7 @@ impl<C: Connection> Restore<'_, C> {
             let why = "a restore writes at local-quorum, quorum, each-quorum or all";
             return Err(BackupError::Refused(why.to_owned()));
         }
-        self.check_cluster(plan).await?;
+        self.check_replication().await?;
         let tables: Vec<_> = plan.tables.iter().map(|target| target.source).collect();
         let damaged = find_damage(self.repository, plan.manifest, &tables, self.job).await?;
         if let Some(first) = damaged.first() {
@@ -136,8 +136,13 @@ impl<C: Connection> Restore<'_, C> {
                 if others > 0 { format!(" (and {others} more files)") } else { <_>::default() };
             return Err(BackupError::Refused(format!("cannot restore {id}: {first}{more}")));
         }
-        // The verification can take hours.
-        self.check_cluster(plan).await
+        let unread = &plan.manifest.unread_nodes;
+        if !unread.is_empty() {
+            let nodes = Vec::from_iter(unread.iter().map(String::as_str)).join(", ");
+            self.job.note(format!("the backup lacks any writes that only {nodes} held"));
+        }
+        // Last, because the verification can take hours.
+        self.check_tables(plan).await
     }
 
     async fn write(&self, plan: &Plan<'_>, earlier: Option<Checkpoint>) -> Result<Restored> {

@@ -4,21 +4,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use meridian_types::TableDef;
+use meridian_types::{ConflictPolicy, TableDef};
 use meridian_wire::operations::ImportRowsRequest;
-use meridian_wire::records::{Records, to_base64};
+use meridian_wire::records::{MAX_IMPORTED, Records, to_base64};
 
 use super::Restore;
 use super::checkpoint::Checkpoint;
 use super::select::Plan;
 use crate::Connection;
+use crate::chunk::Chunk;
 use crate::error::Result;
 use crate::job::{compute, retry};
 use crate::manifest::Part;
 
 /// A request stays within both limits, unless it is a single record.
-const REQUEST_RECORDS: u64 = 1_000;
+const REQUEST_RECORDS: u64 = MAX_IMPORTED as u64;
 const REQUEST_BYTES: usize = 1 << 20;
+
+/// The limit on typed tables, where some records need a transaction of their own.
+const TYPED_RECORDS: u64 = 1_000;
 
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 
@@ -37,14 +41,13 @@ struct Batch {
 }
 
 /// Splits verified records into requests.
-fn batches(content: &Bytes) -> Vec<Batch> {
+fn batches(content: &Bytes, max_records: u64) -> Vec<Batch> {
     let (mut batches, mut start, mut end, mut records) = (Vec::new(), 0, 0, 0);
     let mut cut = |bytes: &[u8], records| {
         batches.push(Batch { base64: to_base64(bytes), records, bytes: bytes.len() });
     };
     for (_, encoded) in Records::new(content).flatten() {
-        if records == REQUEST_RECORDS || records > 0 && end - start + encoded.len() > REQUEST_BYTES
-        {
+        if records == max_records || records > 0 && end - start + encoded.len() > REQUEST_BYTES {
             cut(&content[start..end], records);
             (start, records) = (end, 0);
         }
@@ -76,7 +79,9 @@ impl<C: Connection> Restore<'_, C> {
                 is_repeat,
                 ..ImportRowsRequest::default()
             };
-            self.copy_part(request, (number, part), checkpoint)
+            let is_typed = def.options.policy == ConflictPolicy::Typed;
+            let max_records = if is_typed { TYPED_RECORDS } else { REQUEST_RECORDS };
+            self.copy_part((request, max_records), (number, part), checkpoint)
         });
         let add = async |all: Counts, part: Counts| {
             Ok(Counts { sent: all.sent + part.sent, expired: all.expired + part.expired })
@@ -98,18 +103,19 @@ impl<C: Connection> Restore<'_, C> {
     /// Sends a part's records in order, because siblings are listed oldest first.
     async fn copy_part(
         &self,
-        template: ImportRowsRequest,
+        (template, max_records): (ImportRowsRequest, u64),
         (number, part): (usize, &Part),
         checkpoint: &Checkpoint,
     ) -> Result<Counts> {
         let (mut counts, written) = (Counts::default(), checkpoint.written(number));
-        for (at, chunk) in self.repository.read_index(part).await?.iter().enumerate() {
-            if at < written {
-                self.job.advance(chunk.length(), 0);
-                continue;
-            }
+        let chunks = self.repository.read_index(part).await?;
+        let (done, left) = chunks.split_at(written.min(chunks.len()));
+        self.job.advance(done.iter().map(Chunk::length).sum(), 0);
+        for chunk in left {
             let content = self.repository.read_chunk(chunk).await?;
-            for Batch { base64, records, bytes } in compute(move || batches(&content)).await? {
+            for Batch { base64, records, bytes } in
+                compute(move || batches(&content, max_records)).await?
+            {
                 self.job.throttle(bytes).await;
                 let mut is_repeat = template.is_repeat;
                 let attempt = || {

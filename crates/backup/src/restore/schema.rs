@@ -43,8 +43,7 @@ impl<C: Connection> Restore<'_, C> {
         Ok(existing)
     }
 
-    /// Refuses to overwrite data. Returns the checkpoint of an interrupted restore.
-    pub(super) async fn check_cluster(&self, plan: &Plan<'_>) -> Result<Option<Checkpoint>> {
+    pub(super) async fn check_replication(&self) -> Result<()> {
         let view = describe_cluster(self.cluster).await?;
         for (dc, &factor) in &self.options.replication {
             let nodes = nodes_in(&view, dc);
@@ -53,6 +52,11 @@ impl<C: Connection> Restore<'_, C> {
                 return Err(BackupError::Refused(why));
             }
         }
+        Ok(())
+    }
+
+    /// Refuses to overwrite data. Returns the checkpoint of an interrupted restore.
+    pub(super) async fn check_tables(&self, plan: &Plan<'_>) -> Result<Option<Checkpoint>> {
         let existing = self.existing_tables(plan).await?;
         if existing.len() == plan.tables.len()
             && let Some(checkpoint) = Checkpoint::find(self.repository, plan, &existing).await?

@@ -116,7 +116,8 @@ impl Connection for Fake {
                 let table = self.table.borrow();
                 let tables = table.iter().map(|def| (def.name.to_string(), def.id.0)).collect();
                 let datacenter = "dc".to_owned();
-                PrepareExportRequest::encode_response(&PrepareExportResponse { datacenter, tables })
+                let prepared = PrepareExportResponse { datacenter, tables, ..<_>::default() };
+                PrepareExportRequest::encode_response(&prepared)
             }
             "GetTableSettings" => Bytes::new(),
             ExportUsersRequest::NAME => Bytes::new(),

@@ -1,8 +1,9 @@
-//! Reads from every replica of one datacenter, which no consistency level expresses.
+//! Reads from every one of some replicas, which no consistency level expresses.
 
 use meridian_service::RequestError;
-use meridian_topology::Topology;
-use meridian_types::DcId;
+use meridian_topology::{Replicas, Topology};
+use meridian_types::{ConsistencyLevel, DcId, NodeId};
+use smallvec::SmallVec;
 
 use super::{ReadPlan, refuse_unreachable};
 use crate::tally::{DcCount, Tally};
@@ -25,12 +26,36 @@ impl ReadPlan {
         self.contacts = self.replicas.len();
         Ok(self)
     }
+
+    /// Plans a read that needs the answer of each wanted replica, whether or not it is thought to be
+    /// alive. `level` only selects the class of reads that they must be eligible for.
+    ///
+    /// # Errors
+    /// No replica is wanted.
+    pub fn of_each(
+        level: ConsistencyLevel,
+        (local_dc, self_id): (DcId, NodeId),
+        replicas: Replicas<'_>,
+        is_wanted: impl Fn(NodeId) -> bool,
+        topology: &Topology,
+    ) -> Result<Self, RequestError> {
+        let one = ConsistencyLevel::One;
+        let mut plan = Self::new(one, local_dc, self_id, replicas, |_| true, |_| false, topology)?;
+        plan.replicas.retain(|replica| is_wanted(replica.node));
+        let none = |count: &DcCount| DcCount { required: 0, failed: count.replicas, ..*count };
+        let mut counts: SmallVec<[DcCount; 4]> = plan.tally.dcs().iter().map(none).collect();
+        for replica in &plan.replicas {
+            let count = &mut counts[usize::from(replica.dc)];
+            (count.required, count.failed) = (count.required + 1, count.failed - 1);
+        }
+        plan.tally = Tally::new(1, false, counts, None);
+        refuse_unreachable(level, &plan.tally, topology)?;
+        Ok(Self { level, contacts: plan.replicas.len(), ..plan })
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use meridian_types::{ConsistencyLevel, NodeId};
-
     use super::*;
     use crate::testing::{Cluster, HOME};
 

@@ -90,6 +90,12 @@ fn date(days: u64) -> (u64, u64, u64) {
     (year, month, day)
 }
 
+/// A number with a noun whose plural ends in s.
+pub(crate) fn count(number: impl std::fmt::Display, noun: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -215,9 +215,10 @@ impl Subsystems {
         let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
             row_reader sibling_caps reads typed_writes transactions l2);
         let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
-        let exporter = build!(Exporter: env store cluster catalog_sync modes read_coordinator);
-        let importer = build!(Importer: env store cluster rpc load modes write_coordinator reads
-            writes transactions);
+        let exporter = build!(Exporter: env store cluster rpc replica hints batchlog catalog_sync modes
+            read_coordinator);
+        let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
+            transactions);
         let multi_key = build!(MultiKey: env store cluster batches resolver sibling_caps reads
             writes staged transactions);
         let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy

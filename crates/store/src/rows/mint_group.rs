@@ -57,7 +57,7 @@ impl Store {
         stored_table.vnodes.admit(id, epoch)?;
         stored_table.vnodes.check_here(id)?;
         let first_dot = inner.next_dot(&vnode, vnode.clock())?;
-        let (mut staged, mut carried) = (StagedGroup::default(), Carried::default());
+        let (mut staged, mut carried) = (StagedGroup::new(inner), Carried::default());
         let mut group: Vec<(RowKey, Delta)> = Vec::with_capacity(values.len());
         for (NewValue { row, value, expires }, place) in values.into_iter().zip(places) {
             let stored = place.table.row_now(&place.key)?;

@@ -108,9 +108,12 @@ async fn a_cluster_is_restored_to_another_size_and_a_table_into_the_live_one() -
     let sees_it = async || rest(node, "GET /v1/cluster", "").unwrap()["nodes"][2]["alive"] == false;
     eventually("the stopped node is seen as down", sees_it).await?;
     let create = format!("backup create {source} --keyspace rf3");
-    location.refuses(&create, "incomplete while local-3 cannot be reached")?;
-    let quorum = copy.fingerprints(&format!("{source} --keyspace rf3 --replicas local-quorum"))?;
-    assert!(quorum.iter().all(|(table, found)| *found == saved[table]));
+    location.refuses(&format!("{create} --replicas all"), "while local-3 cannot be reached")?;
+    location.refuses(&create, "lacks any writes that only local-3 held")?;
+    for flag in ["--allow-unreachable", "--replicas local-quorum"] {
+        let found = copy.fingerprints(&format!("{source} --keyspace rf3 {flag}"))?;
+        assert!(found.iter().all(|(table, found)| *found == saved[table]), "{flag}");
+    }
     Ok(())
 }
 

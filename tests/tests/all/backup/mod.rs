@@ -2,6 +2,7 @@
 
 mod clusters;
 pub(crate) mod data;
+mod partitions;
 mod s3;
 
 use std::collections::BTreeMap;

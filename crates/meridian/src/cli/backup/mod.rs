@@ -33,8 +33,9 @@ pub(super) struct BackupArgs {
 enum BackupCommand {
     /// Back up a running cluster or one keyspace.
     ///
-    /// Reads the replicas in the datacenter of the contacted node, and stores only what has changed
-    /// since the previous backup in LOCATION.
+    /// Reads every reachable replica, and stores only what has changed since the previous backup in
+    /// LOCATION. If a node cannot be read, the backup is still taken and can be restored, but the
+    /// command exits with 1.
     Create(Box<CreateArgs>),
     /// List the backups, oldest first.
     List(LocationArgs),
@@ -84,10 +85,13 @@ struct CreateArgs {
     /// Back up only this keyspace.
     #[arg(long, value_parser = keyspace_name)]
     keyspace: Option<String>,
-    /// Replicas that must answer: all in this datacenter, a majority of those, or all in the
-    /// cluster.
-    #[arg(long, default_value = "local", value_parser = super::spelling::OneOf(&["local", "local-quorum", "all"]))]
+    /// Replicas to read: every reachable one; or, refusing to start without them, all in the
+    /// cluster, all in this datacenter, or a majority of those.
+    #[arg(long, default_value = "reachable", value_parser = super::spelling::OneOf(&["reachable", "all", "local", "local-quorum"]))]
     replicas: String,
+    /// Exit with 0 even if the backup may lack writes that only unreachable nodes hold.
+    #[arg(long)]
+    allow_unreachable: bool,
     /// Write all data again, without building on earlier backups.
     #[arg(long)]
     full: bool,
@@ -172,7 +176,16 @@ fn run(ranges: u8, command: impl Future<Output = Result<(), Failure>>) -> Result
 }
 
 async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
-    let CreateArgs { location, keyspace, replicas, full, resume, throttle, connect } = args;
+    let CreateArgs {
+        location,
+        keyspace,
+        replicas,
+        allow_unreachable,
+        full,
+        resume,
+        throttle,
+        connect,
+    } = args;
     let cluster = Cluster::open(connect).await?;
     let repository =
         Repository::open_or_create(&location.location, location.s3_endpoint.as_deref())?;
@@ -184,23 +197,45 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
     let created = watch(&job, output, create).await?;
     let described = created.summary.as_ref().map(|summary| {
         format!(
-            "{} tables, {} records, {} of data, {} written",
-            summary.tables.len(),
-            summary.records,
+            "{}, {}, {} of data, {} written",
+            show::count(summary.tables.len(), "table"),
+            show::count(summary.records, "record"),
             HumanBytes(summary.bytes),
             HumanBytes(summary.added_bytes)
         )
     });
     let (described, seconds) = (described.unwrap_or_default(), begun.elapsed().as_secs_f64());
     let text = format_args!("created backup {} in {seconds:.1} s: {described}", created.id);
-    output.answer(&json!(created), text)
+    output.answer(&json!(created), text)?;
+    match shortfall(&created) {
+        Some(why) if !allow_unreachable => Err(Failure::Partial(format!(
+            "{why}; it can be restored. Take another when the cluster is whole, or pass \
+             --allow-unreachable to accept this"
+        ))),
+        why => {
+            why.iter().for_each(|why| output.note(why));
+            Ok(())
+        }
+    }
+}
+
+/// Says which acknowledged writes a backup may lack.
+fn shortfall(backup: &Listed) -> Option<String> {
+    let nodes = &backup.summary.as_ref()?.unread_nodes;
+    let names = show::text(Vec::from_iter(nodes.iter().map(String::as_str)).join(", ").as_bytes());
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "backup {} lacks any writes that only {names} held, which could not be read",
+            backup.id
+        )
+    })
 }
 
 async fn list(location: &LocationArgs, output: Output) -> Result<(), Failure> {
     let backups = meridian_backup::list(&location.open()?).await?;
     let mut rows =
         table(["id", "state", "started", "source", "keyspace", "tables", "data", "written"]);
-    for Listed { id, state, summary, error, .. } in &backups {
+    for backup @ Listed { id, state, summary, error, .. } in &backups {
         let mut row = vec![id.clone(), (*state).to_owned()];
         if let Some(summary) = summary {
             row.extend([
@@ -213,7 +248,7 @@ async fn list(location: &LocationArgs, output: Output) -> Result<(), Failure> {
             ]);
         }
         rows.add_row(row.iter().map(|cell| show::text(cell.as_bytes())));
-        error.iter().for_each(|error| output.note(error));
+        error.iter().chain(&shortfall(backup)).for_each(|why| output.note(why));
     }
     output.answer(&json!({ "backups": backups }), rows)
 }
@@ -248,7 +283,10 @@ async fn prune(args: PruneArgs, output: Output) -> Result<(), Failure> {
         watch(&job, output, Box::pin(meridian_backup::prune(&repository, &options, &job))).await?;
     let verb = if dry_run { "would remove" } else { "removed" };
     let mut lines: Vec<_> = pruned.removed.iter().map(|id| format!("{verb} backup {id}")).collect();
-    let (files, bytes, kept) = (pruned.files, HumanBytes(pruned.bytes), pruned.kept.len());
-    lines.push(format!("{verb} {files} files ({bytes}); {kept} backups remain"));
+    let (files, bytes) = (show::count(pruned.files, "file"), HumanBytes(pruned.bytes));
+    lines.push(format!(
+        "{verb} {files} ({bytes}); kept {}",
+        show::count(pruned.kept.len(), "backup")
+    ));
     output.answer(&json!(pruned), lines.join("\n"))
 }

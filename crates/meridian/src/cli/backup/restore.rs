@@ -13,6 +13,7 @@ use super::{LocationArgs, ThrottleArgs, keyspace_name, run};
 use crate::cli::connect::ConnectArgs;
 use crate::cli::output::{Failure, Output};
 use crate::cli::schema::replicas;
+use crate::cli::show::count;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("selection")))]
@@ -80,11 +81,10 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     let restore = meridian_backup::restore(&cluster, &repository, &options, &job);
     let restored = watch(&job, output, restore).await?;
     let Restored { id, tables, records, expired, .. } = &restored;
-    let (tables, seconds) = (tables.len(), begun.elapsed().as_secs_f64());
-    let plural = if tables == 1 { "" } else { "s" };
+    let (tables, records) = (count(tables.len(), "table"), count(records, "record"));
+    let seconds = begun.elapsed().as_secs_f64();
     let text = format_args!(
-        "restored backup {id} in {seconds:.1} s: {tables} table{plural}, {records} records written, \
-         {expired} expired"
+        "restored backup {id} in {seconds:.1} s: {tables}, {records} written, {expired} expired"
     );
     output.answer(&json!(restored), text)
 }

@@ -17,6 +17,7 @@ use meridian_chaos::simulate::simulate_recorded;
 use serde_json::{Value, json};
 
 use crate::cli::output::{Failure, Output, table};
+use crate::cli::show::count;
 
 #[derive(Debug, Args)]
 pub(super) struct CheckArgs {
@@ -198,7 +199,6 @@ fn as_text(history: &History, judgement: &Judgement) -> String {
     }
     let mut parts = vec![rows.to_string()];
     parts.extend(judgement.violations().map(|(_, violation)| format!("{violation}\n")));
-    let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
     let operations = count(history.calls.len() + history.requests.len(), "operation");
     let (faults, verdict) =
         (count(history.faults.len(), "fault"), verdict_name(&judgement.verdict));

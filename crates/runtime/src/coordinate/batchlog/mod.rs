@@ -99,6 +99,11 @@ impl Batchlog {
         Ok(false)
     }
 
+    /// The stored batches.
+    pub(crate) fn log(&self) -> &Batches {
+        &self.log
+    }
+
     /// Leaves a batch to [`BatchCoordinator::finish`].
     fn finish_later(&self, batch: LoggedBatch, since: Millis) {
         let mut finishing = self.finishing.lock();

@@ -5,10 +5,10 @@ use meridian_crdt::typed::Kind;
 use meridian_types::{Millis, RingPosition};
 use meridian_wire::records::{from_base64, to_base64};
 
-use crate::api::data::typed::OpenKey;
+use super::export_typed::OpenKey;
 
-/// The token, the two kinds and the deadline.
-const FIXED_BYTES: usize = 8 + 2 + 8;
+/// The token, the two kinds, the deadline and a flag.
+const FIXED_BYTES: usize = 8 + 2 + 8 + 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
@@ -30,6 +30,7 @@ impl Cursor {
         out.put_u8(number(self.open.map(|open| open.kind)));
         out.put_u8(number(self.open.and_then(|open| open.field_kind)));
         out.put_u64(self.open.and_then(|open| open.expires).map_or(0, |at| at.0));
+        out.put_u8(self.open.is_some_and(|open| open.has_timelines).into());
         out.put_slice(&self.after.key);
         to_base64(&out)
     }
@@ -40,7 +41,8 @@ impl Cursor {
         let [kind, field_kind] = [bytes.get_u8(), bytes.get_u8()]
             .map(|number| Kind::ALL.into_iter().find(|kind| *kind as u8 == number));
         let expires = Some(Millis(bytes.get_u64())).filter(|at| at.0 != 0);
-        let open = kind.map(|kind| OpenKey { kind, field_kind, expires });
+        let has_timelines = bytes.get_u8() != 0;
+        let open = kind.map(|kind| OpenKey { kind, field_kind, expires, has_timelines });
         Some(Self { after: RingPosition { token, key: bytes }, open })
     }
 }

@@ -1,14 +1,13 @@
 //! The admin operations that a backup reads with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use meridian_coordinator::ReadPlan;
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::Store;
-use meridian_types::{ConsistencyLevel, ModuleId, NodeId, RingPosition, VnodeId};
+use meridian_types::{ModuleId, NodeId, RingPosition};
 use meridian_wire::operations::{
     ExportModuleRequest, ExportModuleResponse, ExportRowsRequest, ExportRowsResponse,
     PrepareExportRequest, PrepareExportResponse,
@@ -17,13 +16,16 @@ use meridian_wire::records::to_base64;
 
 use super::cursor::Cursor;
 use super::range::RangeReader;
+use super::sources::Sources;
 use super::{check_converted, invalid, same_table};
-use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::ReadCoordinator;
+use crate::cluster::ClusterView;
+use crate::coordinate::{Batchlog, ReadCoordinator};
 use crate::env::{Env, Host, Spawner, millis};
+use crate::hints::Hints;
 use crate::load::Budget;
-use crate::net::operation_failed;
+use crate::net::{Rpc, operation_failed};
 use crate::paxos::{CatalogSync, TableModes};
+use crate::replica::Replica;
 
 /// A response ends with the first page that brings it to this size.
 const RESPONSE_BYTES: usize = 1 << 20;
@@ -31,54 +33,60 @@ const RESPONSE_BYTES: usize = 1 << 20;
 /// The polling interval while a starting node waits for gossip.
 const POLL_MS: u64 = 20;
 
-/// The replicas that must answer an export.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sources {
-    Local,
-    LocalQuorum,
-    All,
-}
-
-impl Sources {
-    fn parse(name: &str) -> Result<Self, RequestError> {
-        match name {
-            "local" => Ok(Self::Local),
-            "local-quorum" => Ok(Self::LocalQuorum),
-            "all" => Ok(Self::All),
-            _ => Err(invalid("replicas", "use `local`, `local-quorum` or `all`")),
-        }
-    }
-}
-
 /// Serves the reads of a backup.
 pub(crate) struct Exporter {
     pub(super) env: Arc<Env>,
     pub(super) store: Store,
-    cluster: Arc<ClusterView>,
+    pub(super) cluster: Arc<ClusterView>,
+    pub(super) rpc: Arc<Rpc>,
+    pub(super) replica: Arc<Replica>,
+    pub(super) hints: Arc<Hints>,
+    pub(super) batchlog: Arc<Batchlog>,
     catalog_sync: Arc<CatalogSync>,
     modes: Arc<TableModes>,
     pub(super) read_coordinator: Arc<ReadCoordinator>,
 }
 
 impl Exporter {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) const fn new(
         env: Arc<Env>,
         store: Store,
         cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        replica: Arc<Replica>,
+        hints: Arc<Hints>,
+        batchlog: Arc<Batchlog>,
         catalog_sync: Arc<CatalogSync>,
         modes: Arc<TableModes>,
         read_coordinator: Arc<ReadCoordinator>,
     ) -> Self {
-        Self { env, store, cluster, catalog_sync, modes, read_coordinator }
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            replica,
+            hints,
+            batchlog,
+            catalog_sync,
+            modes,
+            read_coordinator,
+        }
     }
 
-    /// Refuses, before anything is copied, a backup that could not be complete.
+    /// Refuses, before anything is copied, a backup that could not be complete, and reports the
+    /// nodes that it would have to do without.
     pub(crate) async fn prepare(
         self: Arc<Self>,
         context: CallContext,
         request: PrepareExportRequest,
     ) -> Result<PrepareExportResponse, RequestError> {
-        let sources = Sources::parse(&request.replicas)?;
+        if request.only_pending {
+            return self.await_own_pending(&context, &request).await;
+        }
+        let (mut sources, budget) =
+            (self.sources(&request.replicas, &[])?, Budget::new(&context, self.env.now()));
         self.await_serial_marks(&context).await?;
         self.update_catalog().await?;
         let (catalog, keyspace) = (self.store.catalog(), request.keyspace.as_str());
@@ -86,6 +94,7 @@ impl Exporter {
             return Err(invalid("keyspace", format!("`{keyspace}` does not exist")));
         }
         let (mut tables, mut checked) = (BTreeMap::new(), None);
+        let mut refusing = BTreeSet::new();
         for def in catalog.tables() {
             if !keyspace.is_empty() && def.name.keyspace() != keyspace {
                 continue;
@@ -93,12 +102,25 @@ impl Exporter {
             let table = self.cluster.table(&def.name)?;
             check_converted(&self.modes, &table)?;
             if checked.replace(def.keyspace) != Some(def.keyspace) {
-                self.check_replicas(&table, sources)?;
+                if let Sources::Reachable(down) = &mut sources {
+                    self.survey(&table, (down, &mut refusing));
+                }
+                self.check_replicas(&table, &sources)?;
             }
             tables.insert(def.name.to_string(), table.def.id.0);
         }
         let datacenter = self.cluster.dc_name_of(self.env.id()).to_owned();
-        Ok(PrepareExportResponse { datacenter, tables })
+        let mut response = PrepareExportResponse { datacenter, tables, ..<_>::default() };
+        if matches!(sources, Sources::Reachable(_) | Sources::All) {
+            response.pending = self.names(self.await_pending_writes(&budget, &request).await);
+        }
+        if let Sources::Reachable(down) = sources {
+            (response.down, response.refusing) = (self.names(down), self.names(refusing));
+        } else if !response.pending.is_empty() {
+            let nodes = response.pending.join(", ");
+            return Err(invalid("replicas", format!("{nodes} may hold undelivered ANY writes")));
+        }
+        Ok(response)
     }
 
     /// Waits until gossip has said which tables have separate SERIAL values.
@@ -140,53 +162,12 @@ impl Exporter {
         Err(operation_failed(why, false))
     }
 
-    fn check_replicas(&self, table: &TableRef, sources: Sources) -> Result<(), RequestError> {
-        let mut segments = table.keyspace.segments().iter();
-        match segments.try_for_each(|segment| self.plan(table, segment.vnode, sources).map(drop)) {
-            Err(RequestError::Unavailable { .. }) => {
-                let down = self.cluster.down().into_iter().map(|node| self.cluster.name_of(node));
-                let advice = match sources {
-                    Sources::LocalQuorum => "",
-                    _ => ", or pass `--replicas local-quorum` to save only writes at quorum levels",
-                };
-                let why = format!(
-                    "a backup of keyspace {} would be incomplete while {} cannot be reached; start \
-                     the missing nodes{advice}",
-                    table.def.name.keyspace(),
-                    down.collect::<Vec<_>>().join(", "),
-                );
-                Err(invalid("replicas", why))
-            }
-            result => result,
-        }
-    }
-
-    /// Plans a read of a vnode. One without local replicas is read from the other datacenters.
-    pub(super) fn plan(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        sources: Sources,
-    ) -> Result<ReadPlan, RequestError> {
-        let dc = self.env.dc();
-        let is_local = !table.keyspace.placement.replicas(vnode).in_dc(dc).is_empty();
-        let plan = |level| self.read_coordinator.plan_read(table, vnode, level);
-        match (sources, is_local) {
-            (Sources::Local, true) => {
-                plan(ConsistencyLevel::LocalQuorum)?.requiring_all_in(dc, self.cluster.topology())
-            }
-            (Sources::LocalQuorum, true) => plan(ConsistencyLevel::LocalQuorum),
-            (Sources::LocalQuorum, false) => plan(ConsistencyLevel::EachQuorum),
-            (Sources::Local | Sources::All, _) => plan(ConsistencyLevel::All),
-        }
-    }
-
     pub(crate) async fn rows(
         self: Arc<Self>,
         context: CallContext,
         request: ExportRowsRequest,
     ) -> Result<ExportRowsResponse, RequestError> {
-        let sources = Sources::parse(&request.replicas)?;
+        let sources = self.sources(&request.replicas, &request.skipped)?;
         let (here, wanted) = (self.cluster.dc_name_of(self.env.id()), &request.datacenter);
         if here != wanted {
             let why = format!("this node is in {here}; use only addresses of nodes in {wanted}");

@@ -4,37 +4,35 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt, TryStreamExt};
-use meridian_service::{CallContext, Effect, Expiry, Get, Put, PutItem, RequestError};
-use meridian_store::{LocalWrite, Store};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, NodeId, RowName};
+use futures::future::try_join_all;
+use meridian_service::{CallContext, Effect, RequestError};
+use meridian_store::Store;
+use meridian_types::{ConsistencyLevel, NodeId, VnodeId};
 use meridian_wire::operations::{AdminOperation, ImportRowsRequest, ImportRowsResponse};
 use meridian_wire::records::{MAX_IMPORTED, Record, Records, from_base64, to_base64};
 
+use super::import_local::{has_timeline, timeline_of};
 use super::import_typed::{check_typed, is_version};
 use super::{check_converted, invalid, same_table};
-use crate::api::data::many::{KEYS_AT_ONCE, sent_together};
-use crate::api::data::read::Reads;
 use crate::api::data::transact::Transactions;
-use crate::api::data::write::Writes;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::WriteCoordinator;
 use crate::env::Env;
 use crate::load::{Budget, Forwarded, Load};
 use crate::net::{Rpc, operation_failed};
 use crate::paxos::TableModes;
+use crate::replica::Replica;
 
 /// Serves the writes of a restore.
 pub(crate) struct Importer {
     pub(super) env: Arc<Env>,
     pub(super) store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
+    pub(super) cluster: Arc<ClusterView>,
+    pub(super) rpc: Arc<Rpc>,
+    pub(super) load: Arc<Load>,
+    pub(super) replica: Arc<Replica>,
     modes: Arc<TableModes>,
-    write_coordinator: Arc<WriteCoordinator>,
-    reads: Arc<Reads>,
-    writes: Arc<Writes>,
+    pub(super) write_coordinator: Arc<WriteCoordinator>,
     pub(super) transactions: Arc<Transactions>,
 }
 
@@ -55,24 +53,12 @@ impl Importer {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         load: Arc<Load>,
+        replica: Arc<Replica>,
         modes: Arc<TableModes>,
         write_coordinator: Arc<WriteCoordinator>,
-        reads: Arc<Reads>,
-        writes: Arc<Writes>,
         transactions: Arc<Transactions>,
     ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            load,
-            modes,
-            write_coordinator,
-            reads,
-            writes,
-            transactions,
-        }
+        Self { env, store, cluster, rpc, load, replica, modes, write_coordinator, transactions }
     }
 
     pub(crate) async fn rows(
@@ -96,8 +82,8 @@ impl Importer {
         let (budget, is_repeat) = (Budget::new(&context, self.env.now()), request.is_repeat);
         let import = Import { importer: &self, table, level, is_repeat, budget };
         let result = match request.as_siblings {
-            true => import.add_here(records).await,
-            false => Box::pin(import.write(&records)).await,
+            true => Box::pin(import.write_here(import.by_vnode(records))).await,
+            false => Box::pin(import.write(records)).await,
         };
         // Other records may have been written, whatever the failed one reports.
         result.map(|()| ImportRowsResponse { expired }).map_err(|error| match error.effect() {
@@ -121,8 +107,13 @@ impl Importer {
                 return Err(invalid("records", format!("at most {MAX_IMPORTED} are allowed")));
             }
             limits.check_key(&record.key)?;
-            limits.check_value(record.value.len())?;
+            let timeline = timeline_of(&record).map(|(_, timeline)| timeline);
+            match &timeline {
+                Some(it) => it.stages.iter().try_for_each(|it| limits.check_value(it.value.len())),
+                None => limits.check_value(record.value.len()),
+            }?;
             let is_valid = match table.is_typed() {
+                true if timeline.is_some() => true,
                 true => check_typed(&record) && (!as_siblings || is_version(&record)),
                 false => record.subkey.is_empty(),
             };
@@ -149,71 +140,42 @@ impl Import<'_> {
         self.budget.left(self.importer.env.now())
     }
 
-    async fn write(&self, records: &[Record]) -> Result<(), RequestError> {
-        let siblings = match self.table.is_typed() {
-            true => Box::pin(self.write_typed(records)).await?,
-            false => {
-                let keys = records.chunk_by(|one, next| one.key == next.key);
-                let puts: Vec<_> = keys.map(|values| self.put_values(values)).collect();
-                let puts = stream::iter(puts).buffer_unordered(KEYS_AT_ONCE);
-                sent_together(puts.try_concat()).await?
-            }
-        };
-        self.add_on_replicas(siblings).await
+    async fn write(&self, mut records: Vec<Record>) -> Result<(), RequestError> {
+        if self.table.is_typed() {
+            // The simple records of a key precede its timelines.
+            let siblings = Box::pin(self.write_typed(&records)).await?;
+            records.retain(has_timeline);
+            records.splice(..0, siblings);
+        }
+        self.write_on_replicas(records).await
     }
 
-    /// Puts the values of one key in order. Returns those that exceed the sibling caps, which the
-    /// source can have passed through concurrent writes.
-    async fn put_values(&self, values: &[Record]) -> Result<Vec<Record>, RequestError> {
-        let Importer { reads, writes, .. } = self.importer;
-        let (table, consistency) = (&self.table.def.name, self.level);
-        let mut stored = Vec::new();
-        if self.is_repeat && self.table.def.options.policy == ConflictPolicy::Siblings {
-            let key = values[0].key.clone();
-            let get = Get { table: table.clone(), key, consistency, with_context: false };
-            stored = Box::pin(reads.get_stored(&self.left(), get, None)).await?.values;
-        }
-        let mut refused = Vec::new();
-        for record in values {
-            if stored.iter().any(|it| it.value == record.value && it.expires == record.expires) {
-                continue;
-            }
-            let item = PutItem {
-                key: record.key.clone(),
-                value: Some(record.value.clone()),
-                expiry: record.expires.map_or(Expiry::Never, Expiry::At),
-                context: None,
-                write_id: None,
-            };
-            let table = table.clone();
-            let put = Put { table, item, condition: None, consistency, with_context: false };
-            match writes.put_restored(&self.left(), put).await {
-                Ok(_) => {}
-                Err(RequestError::Siblings { .. }) => refused.push(record.clone()),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(refused)
-    }
-
-    /// Has a replica of each key add these records as siblings, because only replicas mint dots.
-    async fn add_on_replicas(&self, records: Vec<Record>) -> Result<(), RequestError> {
-        let Importer { env, store, cluster, rpc, .. } = self.importer;
-        let mut by_node: BTreeMap<NodeId, Vec<Record>> = BTreeMap::new();
+    /// Groups records by vnode, and keeps their order.
+    fn by_vnode(&self, records: Vec<Record>) -> Vec<(VnodeId, Vec<Record>)> {
+        let mut vnodes: BTreeMap<VnodeId, Vec<Record>> = BTreeMap::new();
         for record in records {
-            let replicas = self.table.keyspace.placement.replicas(store.vnode_of(&record.key));
+            vnodes.entry(self.importer.store.vnode_of(&record.key)).or_default().push(record);
+        }
+        vnodes.into_iter().collect()
+    }
+
+    /// Has a replica of each vnode write its records, because only replicas mint dots.
+    async fn write_on_replicas(&self, records: Vec<Record>) -> Result<(), RequestError> {
+        let Importer { env, cluster, rpc, .. } = self.importer;
+        let mut by_node: BTreeMap<NodeId, Vec<(VnodeId, Vec<Record>)>> = BTreeMap::new();
+        for (vnode, records) in self.by_vnode(records) {
+            let replicas = self.table.keyspace.placement.replicas(vnode);
             let live = replicas.all().iter().copied().filter(|node| cluster.is_alive(*node));
             let nearest = live.min_by_key(|node| (*node != env.id(), !cluster.is_near(*node)));
             let changed = RequestError::OwnersChanged { level: self.level, write: false };
-            by_node.entry(nearest.ok_or(changed)?).or_default().push(record);
+            by_node.entry(nearest.ok_or(changed)?).or_default().push((vnode, records));
         }
-        for (node, records) in by_node {
+        let write = |(node, vnodes): (NodeId, Vec<(VnodeId, Vec<Record>)>)| async move {
             if node == env.id() {
-                self.add_here(records).await?;
-                continue;
+                return self.write_here(vnodes).await;
             }
             let mut bytes = Vec::new();
-            records.iter().for_each(|record| record.encode(&mut bytes));
+            vnodes.iter().flat_map(|it| &it.1).for_each(|record| record.encode(&mut bytes));
             let request = ImportRowsRequest {
                 table: self.table.def.name.to_string(),
                 table_id: self.table.def.id.0,
@@ -222,26 +184,8 @@ impl Import<'_> {
                 is_repeat: self.is_repeat,
                 as_siblings: true,
             };
-            rpc.forward_operation(&self.left(), node, &request.to_call(None), false).await?;
-        }
-        Ok(())
-    }
-
-    /// Writes each record without a context, so that it replaces nothing.
-    async fn add_here(&self, records: Vec<Record>) -> Result<(), RequestError> {
-        let coordinator = &self.importer.write_coordinator;
-        for batch in records.chunks(KEYS_AT_ONCE) {
-            let mut waiting = Vec::new();
-            for Record { key, subkey, expires, value } in batch.iter().cloned() {
-                let name = if self.table.is_typed() { RowName::join(&key, &subkey) } else { key };
-                let write = LocalWrite { value: Some(value), expires, ..LocalWrite::default() };
-                let (left, table) = (self.left(), &self.table);
-                waiting.push(coordinator.put_row(&left, table, name, write, self.level)?);
-            }
-            for write in waiting {
-                write.written(self.level).await?;
-            }
-        }
-        Ok(())
+            rpc.forward_operation(&self.left(), node, &request.to_call(None), false).await.map(drop)
+        };
+        try_join_all(by_node.into_iter().map(write)).await.map(drop)
     }
 }

@@ -88,7 +88,7 @@ impl<'a> Group<'a> {
 }
 
 impl Import<'_> {
-    /// Returns the register values that must still be added as siblings.
+    /// Returns the register values that must still be added as siblings. Timelines are left out.
     pub(super) async fn write_typed(
         &self,
         records: &[Record],

@@ -2,9 +2,12 @@
 
 mod cursor;
 mod export;
+mod export_typed;
 mod import;
+mod import_local;
 mod import_typed;
 mod range;
+mod sources;
 
 use std::sync::Arc;
 

@@ -13,8 +13,9 @@ use meridian_types::{Epoch, Millis, ReadClass, RingPosition, RowName};
 use meridian_wire::records::Record;
 
 use super::cursor::Cursor;
-use super::export::{Exporter, Sources};
-use crate::api::data::typed::KeyExport;
+use super::export::Exporter;
+use super::export_typed::KeyExport;
+use super::sources::Sources;
 use crate::cluster::TableRef;
 use crate::load::Budget;
 
@@ -150,7 +151,7 @@ impl RangeReader<'_> {
             let why = format!("no vnode has the token {}", after.token);
             RequestError::Storage { why, effect: Effect::NotApplied }
         })?;
-        let plan = self.exporter.plan(table, segment.vnode, self.sources)?;
+        let plan = self.exporter.plan(table, segment.vnode, &self.sources)?;
         let until = segment.last.min(last_token);
         let request = PageRequest {
             keyspace: table.keyspace.def.id,
@@ -195,7 +196,7 @@ impl RangeReader<'_> {
     async fn row(&self, name: Bytes) -> Result<Row, RequestError> {
         let (Exporter { env, store, read_coordinator, .. }, table) = (self.exporter, &self.table);
         let row = store.row_key(&table.def, name);
-        let plan = self.exporter.plan(table, row.vnode, self.sources)?;
+        let plan = self.exporter.plan(table, row.vnode, &self.sources)?;
         let left = self.budget.left(env.now());
         let read = read_coordinator.get_by_plan(&left, table, row, &plan, false, None)?;
         Ok(read.answer().await?.row)

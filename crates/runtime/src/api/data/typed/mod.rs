@@ -4,7 +4,6 @@
 
 mod change;
 mod count;
-mod export;
 mod plain;
 mod read;
 mod scan;
@@ -16,8 +15,6 @@ use std::sync::Arc;
 use super::resolve::Resolver;
 use super::transact::Transactions;
 use crate::env::Env;
-
-pub(super) use export::{KeyExport, OpenKey};
 
 /// Serves changes of typed keys.
 pub(crate) struct TypedWrites {

@@ -46,9 +46,7 @@ impl Writes {
         let replicas = table.keyspace.placement.replicas(self.store.vnode_of(&key));
         let is_replica = replicas.contains(self.env.id());
         let is_remote = replicas.in_dc(self.env.dc()).is_empty();
-        // The sender of a forwarded put has checked it. Above ANY, it comes from a restore.
-        let is_restored = forwarded == Forwarded::Yes && put.consistency != ConsistencyLevel::Any;
-        if policy.strategy == Strategy::WriteBehind && !is_restored {
+        if policy.strategy == Strategy::WriteBehind {
             check_level(table, put.consistency)?;
             if is_conditional || put.item.expiry == Expiry::Keep || session.is_some() {
                 let why = "on a write-behind table supports no condition, kept TTL or session";

@@ -108,19 +108,6 @@ impl Writes {
         self.put_to_replicas(context, &table, put, forwarded, session).await
     }
 
-    /// Writes a restored value at its level, also to a write-behind table.
-    pub(crate) async fn put_restored(
-        self: &Arc<Self>,
-        context: &CallContext,
-        put: Put,
-    ) -> Result<Outcome, RequestError> {
-        let table = self.resolver.check_write(&put.table, &put.item)?;
-        match cached::is_write_behind(&table) && scope_of(put.consistency).is_none() {
-            true => Box::pin(self.put_to_replicas(context, &table, put, Forwarded::No, None)).await,
-            false => self.put(context, put, Forwarded::No, None).await,
-        }
-    }
-
     async fn put_to_replicas(
         self: &Arc<Self>,
         context: &CallContext,

@@ -1,0 +1,115 @@
+//! Turns the rows of one typed key into backup records, across any number of pages.
+
+use bytes::Bytes;
+use meridian_crdt::typed::{Forecast, Head, Hiding, Kind, Mask, Part, Subkey, Timeline};
+use meridian_crdt::{DecodeError, Row};
+use meridian_types::Millis;
+use meridian_wire::records::Record;
+
+/// Precedes the subkey of a record whose value is a [`Timeline`]. No subkey starts with it.
+pub(super) const TIMELINE: u8 = 0xff;
+
+/// What the earlier rows of a key have decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct OpenKey {
+    /// The type of the last element.
+    pub(super) kind: Kind,
+    /// The type of the map field in which the page ended, if that field has shown an element.
+    pub(super) field_kind: Option<Kind>,
+    /// The deadline that the key reported.
+    pub(super) expires: Option<Millis>,
+    /// Whether an element needed a timeline. All later ones get one too, because a simple record is
+    /// restored with an `EXPIRE`, which would change the lifetimes of the elements before it.
+    pub(super) has_timelines: bool,
+}
+
+/// The export of one key.
+pub(super) struct KeyExport {
+    key: Bytes,
+    forecast: Forecast,
+    hiding: Hiding,
+    open: Option<OpenKey>,
+    /// The field that [`OpenKey::field_kind`] describes.
+    field: Option<Bytes>,
+}
+
+impl KeyExport {
+    /// Starts before the key's first row.
+    pub(super) fn new(key: Bytes, now: Millis) -> Self {
+        let forecast = Forecast::without_head(now);
+        Self { key, forecast, hiding: Hiding::default(), open: None, field: None }
+    }
+
+    /// Continues in the middle of a key. `field` is the map field in which the last page ended,
+    /// with its head row.
+    pub(super) fn resume(
+        key: Bytes,
+        now: Millis,
+        head: &Row,
+        field: Option<(Bytes, Row)>,
+        open: Option<OpenKey>,
+    ) -> Result<Self, DecodeError> {
+        let mut export = Self { open, ..Self::new(key, now) };
+        export.take_head(head)?;
+        if let Some((name, head)) = field {
+            export.hiding.go_to(&Subkey::head(Some(name.clone())), &head)?;
+            export.field = Some(name);
+        }
+        Ok(export)
+    }
+
+    pub(super) const fn key(&self) -> &Bytes {
+        &self.key
+    }
+
+    fn take_head(&mut self, row: &Row) -> Result<(), DecodeError> {
+        self.forecast = Forecast::new(row, self.forecast.present().now())?;
+        self.hiding = Hiding::by(Mask::from(Head::of(row.entries())?.cleared));
+        Ok(())
+    }
+
+    /// Appends the records of the key's next row to `out`.
+    pub(super) fn take(
+        &mut self,
+        encoded: Bytes,
+        row: &Row,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DecodeError> {
+        if encoded.is_empty() {
+            return self.take_head(row);
+        }
+        let subkey = Subkey::from_bytes(&encoded)?;
+        self.hiding.go_to(&subkey, row)?;
+        let (Some(kind), &Part::Row(part, _)) = (subkey.kind(), &subkey.part) else {
+            return Ok(());
+        };
+        let deadline = self.open.filter(|open| open.kind == kind).map(|open| open.expires);
+        let timelines = self.forecast.timelines(self.hiding.mask(), (&subkey, row), deadline)?;
+        let Some(expires) = timelines.first().map(|it| it.key_deadline) else { return Ok(()) };
+        // A concurrent write of another type is hidden, but appears if the shown one expires first.
+        let is_hidden = |open: OpenKey| {
+            open.kind != kind
+                || subkey.field == self.field && open.field_kind.is_some_and(|it| it != part)
+        };
+        let has_timelines = self.open.is_some_and(|open| open.has_timelines || is_hidden(open))
+            || !timelines.iter().all(Timeline::ends_with_key);
+        let field_kind = subkey.field.is_some().then_some(part);
+        self.open = Some(OpenKey { kind, field_kind, expires, has_timelines });
+        self.field = subkey.field;
+        for mut timeline in timelines {
+            let (key, expires) = (self.key.clone(), timeline.end());
+            let (subkey, value) = match has_timelines {
+                true => ([&[TIMELINE], &encoded[..]].concat().into(), timeline.to_bytes()),
+                false => (encoded.clone(), timeline.stages.swap_remove(0).value),
+            };
+            Record { key, subkey, expires, value }.encode(out);
+        }
+        Ok(())
+    }
+
+    /// The state for a page that continues after the row with this subkey.
+    pub(super) fn open_at(&self, subkey: &Subkey) -> Option<OpenKey> {
+        let open = self.open?;
+        Some(OpenKey { field_kind: open.field_kind.filter(|_| subkey.field == self.field), ..open })
+    }
+}

@@ -1,0 +1,199 @@
+//! Writes records on a replica of their keys, with one WAL batch and one message for each vnode.
+
+use bytes::Bytes;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_coordinator::WritePlan;
+use meridian_coordinator::message::Refusal;
+use meridian_crdt::typed::{Rebuild, Refused, Subkey, Timeline};
+use meridian_crdt::{Delta, Dot, Row};
+use meridian_service::{Effect, Program, RequestError, Transaction};
+use meridian_store::{Commit, NewValue, SlotTransaction, SlotWrite, StoreError};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Millis, RowKey, RowName, VnodeId};
+use meridian_wire::records::Record;
+
+use super::export_typed::TIMELINE;
+use super::import::Import;
+use crate::coordinate::Group;
+use crate::load::Forwarded;
+
+/// The maximum number of records in one group, which holds its vnode's lock.
+const GROUP_RECORDS: usize = 1_024;
+
+/// The maximum size of a group's records, unless it has only one.
+const GROUP_BYTES: usize = 512 << 10;
+
+/// The number of vnodes that one request writes at once.
+const AT_ONCE: usize = 64;
+
+/// The deltas of a group, and the commit that must settle before they are sent.
+type Minted = (Vec<(RowKey, Delta)>, Commit);
+
+/// Why a group was not stored.
+#[derive(Debug, thiserror::Error)]
+enum MintError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Row(#[from] Refused),
+}
+
+/// The element of a record that holds a valid timeline.
+pub(super) fn timeline_of(record: &Record) -> Option<(Subkey, Timeline)> {
+    if !has_timeline(record) {
+        return None;
+    }
+    let subkey = Subkey::from_bytes(&record.subkey.slice(1..)).ok()?;
+    let timeline = Timeline::from_bytes(&record.value).ok()?;
+    timeline.fits(&subkey).then_some((subkey, timeline))
+}
+
+pub(super) fn has_timeline(record: &Record) -> bool {
+    record.subkey.first() == Some(&TIMELINE)
+}
+
+/// The length of the first group of some records. A group has only timelines or none.
+fn group_length(records: &[Record]) -> usize {
+    let mut bytes = 0;
+    let fits = |record: &&Record| {
+        bytes += record.key.len() + record.subkey.len() + record.value.len();
+        bytes <= GROUP_BYTES && has_timeline(record) == has_timeline(&records[0])
+    };
+    records.iter().take(GROUP_RECORDS).take_while(fits).count().max(1)
+}
+
+impl Import<'_> {
+    /// Writes records of vnodes that this node is a replica of. Each vnode's are written in order.
+    pub(super) async fn write_here(
+        &self,
+        vnodes: Vec<(VnodeId, Vec<Record>)>,
+    ) -> Result<(), RequestError> {
+        let writes: Vec<_> = vnodes.into_iter().map(|it| self.write_vnode(it.0, it.1)).collect();
+        stream::iter(writes).buffer_unordered(AT_ONCE).try_collect().await
+    }
+
+    async fn write_vnode(&self, vnode: VnodeId, records: Vec<Record>) -> Result<(), RequestError> {
+        let has_siblings = self.table.def.options.policy == ConflictPolicy::Siblings;
+        if self.is_repeat && (has_siblings || records.iter().any(has_timeline)) {
+            // The increments of an interrupted attempt may exist on only one replica.
+            let needs_all = records.iter().filter_map(timeline_of).any(|it| it.1.stages.len() > 1);
+            let level = if needs_all { ConsistencyLevel::All } else { self.level };
+            Box::pin(self.catch_up(records[0].key.clone(), level)).await?;
+        }
+        let mut left = &records[..];
+        while !left.is_empty() {
+            let group;
+            (group, left) = left.split_at(group_length(left));
+            self.write_group(vnode, group, self.is_repeat && has_siblings).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs an empty transaction here. Afterwards this replica has what a read of the key's vnode
+    /// would find, and the level's replicas have what this one has.
+    async fn catch_up(&self, key: Bytes, level: ConsistencyLevel) -> Result<(), RequestError> {
+        let (table, program) = (self.table.def.name.clone(), Program::Requests(Vec::new()));
+        let mut transaction = Transaction::new(table, vec![key], program, level);
+        transaction.read_only = true;
+        let (transactions, left) = (&self.importer.transactions, self.left());
+        transactions.run(&left, transaction, Forwarded::Yes, None).await.map(drop)
+    }
+
+    async fn write_group(
+        &self,
+        vnode: VnodeId,
+        records: &[Record],
+        skip_stored: bool,
+    ) -> Result<(), RequestError> {
+        let (importer, level) = (self.importer, self.level);
+        let (env, cluster) = (&importer.env, &importer.cluster);
+        let replicas = self.table.keyspace.placement.replicas(vnode);
+        let alive = |node| cluster.is_alive(node);
+        let plan = WritePlan::new(level, env.dc(), env.id(), replicas, alive, cluster.topology())?;
+        importer.load.check_time(&self.left(), level)?;
+        importer.rpc.check_room()?;
+        let epoch = Some(plan.epochs.of(env.dc()));
+        let minted = match has_timeline(&records[0]) {
+            true => self.mint_timelines(vnode, records, epoch),
+            false => self.mint_values(records, (epoch, skip_stored)),
+        };
+        let (writes, commit) = minted.map_err(|error| self.request_error(&error))?;
+        let (group, left) = (Group { writes, write_id: None, basis: None }, self.left());
+        importer.write_coordinator.replicate_group(&left, plan, &group, Some(commit)).await
+    }
+
+    fn mint_values(
+        &self,
+        records: &[Record],
+        options: (Option<Epoch>, bool),
+    ) -> Result<Minted, MintError> {
+        let store = &self.importer.store;
+        let value = |Record { key, subkey, expires, value }: &Record| {
+            let name = if self.table.is_typed() { RowName::join(key, subkey) } else { key.clone() };
+            let row = store.row_key(&self.table.def, name);
+            NewValue { row, value: value.clone(), expires: *expires }
+        };
+        let values = records.iter().map(value).collect();
+        Ok(store.mint_group(values, options, self.importer.env.wall())?)
+    }
+
+    fn mint_timelines(
+        &self,
+        vnode: VnodeId,
+        records: &[Record],
+        epoch: Option<Epoch>,
+    ) -> Result<Minted, MintError> {
+        let now = self.importer.env.wall();
+        self.importer.store.with_slot((self.table.def.id, vnode), epoch, now, |slot| {
+            let (mut next, mut writes) = (slot.first_dot()?, Vec::new());
+            for elements in records.chunk_by(|one, other| one.key == other.key) {
+                writes.extend(rebuild_key(slot, (elements, &mut next), now)?);
+            }
+            Ok((slot.commit(writes)?, slot.last_commit(true)))
+        })?
+    }
+
+    fn request_error(&self, error: &MintError) -> RequestError {
+        let (level, why) = (self.level, error.to_string());
+        let MintError::Store(error) = error else {
+            return RequestError::Storage { why, effect: Effect::NotApplied };
+        };
+        match self.importer.replica.refusal(error) {
+            Refusal::StaleEpoch { .. } => RequestError::OwnersChanged { level, write: false },
+            Refusal::Storage(why) => RequestError::Storage { why, effect: Effect::Unknown },
+            _ => RequestError::Failed { level, acks: Vec::new(), why, write: false },
+        }
+    }
+}
+
+/// The writes for some timeline records of one key. They take the dots from `next` on.
+fn rebuild_key(
+    slot: &mut SlotTransaction<'_>,
+    (records, next): (&[Record], &mut Dot),
+    now: Millis,
+) -> Result<Vec<SlotWrite>, MintError> {
+    let name = &records[0].key;
+    let (key, mut elements) = (slot.locate(name)?, Vec::new());
+    for (subkey, timeline) in records.iter().filter_map(timeline_of) {
+        let field_head = match &subkey.field {
+            Some(field) => slot.row(&key, &Subkey::head(Some(field.clone())).to_bytes())?,
+            None => Row::default(),
+        };
+        elements.push((slot.row(&key, &subkey.to_bytes())?, field_head, subkey, timeline));
+    }
+    // A rule lists its elements by dot, and consecutive dots are stored as one range.
+    elements.sort_by_key(|(.., timeline)| timeline.end());
+    let (head, clock) = (slot.row(&key, b"")?, slot.clock().clone());
+    let mut mint = || {
+        let following = Dot::new(next.actor, next.counter.saturating_add(1));
+        (std::mem::replace(next, following), slot.next_stamp())
+    };
+    let mut rebuild = Rebuild::new(head, &clock, now, &mut mint)?;
+    for (row, field_head, subkey, timeline) in &elements {
+        rebuild.add((subkey, row), field_head, timeline)?;
+    }
+    let write = |(subkey, delta): (Subkey, Delta)| {
+        let name = RowName::join(name, &subkey.to_bytes());
+        SlotWrite { key: key.clone(), name, delta, stored: None }
+    };
+    Ok(rebuild.finish().into_iter().map(write).collect())
+}
