@@ -134,7 +134,12 @@ impl Door {
         if self.shared.refusals.lock().record(node, refusal, Instant::now()) {
             let name = |node| self.shared.inbound.label(node);
             let why = refusal.describe(name);
-            tracing::warn!({ span::PEER } = %name(node), "refused a handshake: {why}");
+            // A new node dials its peers until `layout join` makes it a member.
+            if *refusal == HandshakeRefusal::UnknownPeer {
+                tracing::info!({ span::PEER } = %name(node), "refused a handshake: {why}");
+            } else {
+                tracing::warn!({ span::PEER } = %name(node), "refused a handshake: {why}");
+            }
         }
         let reason = match refusal {
             HandshakeRefusal::OtherProtocol { .. } => Reason::OtherProtocol,

@@ -19,8 +19,8 @@ use crate::incumbent::Incumbent;
 use crate::outage::Outage;
 use crate::queue::{Queue, QueueBounds};
 use crate::{
-    Class, ClassStats, Inbound, LinkOptions, LinkProblem, LinkState, Peer, PeerState, PeerStats,
-    SendRefused,
+    Class, ClassStats, HandshakeRefusal, Inbound, LinkOptions, LinkProblem, LinkState, Peer,
+    PeerState, PeerStats, SendRefused,
 };
 
 /// A peer and its streams.
@@ -298,7 +298,10 @@ impl PeerLink {
                 LinkProblem::Refused(refusal) => refusal.describe(|node| self.inbound.label(node)),
                 other => other.to_string(),
             };
-            if level == Level::WARN {
+            // A node that waits for `layout join` is not a member yet.
+            if level == Level::WARN
+                && problem != LinkProblem::Refused(HandshakeRefusal::UnknownPeer)
+            {
                 tracing::warn!({ span::PEER } = %peer, %address, "no link to the peer: {why}");
             } else {
                 tracing::info!({ span::PEER } = %peer, %address, "no link to the peer: {why}");
