@@ -1,22 +1,26 @@
 //! `layout`: who holds what, and changing it.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressStyle};
 use meridian_service::{
-    ChangeLayout, LayoutEdit, LayoutFlow, LayoutStep, LayoutView, NewNode, NodeShare, Outcome,
-    Request,
+    ChangeLayout, LayoutEdit, LayoutFlow, LayoutProgress, LayoutStep, LayoutView, NewNode,
+    NodeShare, Outcome, Request,
 };
 use serde_json::{Value, json};
 
-use super::connect::{ConnectArgs, Session};
+use super::connect::{ConnectArgs, Session, duration};
 use super::members::describe_new_node;
 use super::output::{Failure, Output, table};
 
 /// How often it is asked how far a change is.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// The interval between progress lines when standard error is not a terminal.
+const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Questions in a row that may go unanswered: the change goes on by itself, and nodes are busy with it.
 const MAX_UNANSWERED: u32 = 20;
@@ -175,6 +179,9 @@ struct ChangeArgs {
     /// Wait until all data has moved.
     #[arg(long, requires = "commit")]
     wait: bool,
+    /// Stop waiting after this time, such as 30m, and exit with 1. The change continues.
+    #[arg(long, requires = "wait", value_name = "TIME", value_parser = duration)]
+    wait_timeout: Option<Duration>,
     #[command(flatten)]
     status: StatusArgs,
 }
@@ -196,7 +203,10 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
         LayoutCommand::RemoveDatacenter { name, gone, commit, connect } => {
             let gone = gone.then(|| name.clone()).into_iter().collect();
             let status = StatusArgs { datacenter: Some(name), connect };
-            (LayoutEdit::Remove, ChangeArgs { gone, commit, wait: false, status })
+            (
+                LayoutEdit::Remove,
+                ChangeArgs { gone, commit, wait: false, wait_timeout: None, status },
+            )
         }
         LayoutCommand::Replace { node, by, new, how } => {
             (LayoutEdit::Replace { node, by, new: new.node() }, how)
@@ -208,14 +218,15 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
         LayoutCommand::MoveRack { node, rack, how } => (LayoutEdit::MoveRack { node, rack }, how),
         LayoutCommand::Rebalance { how } => (LayoutEdit::Rebalance, how),
     };
-    let ChangeArgs { gone, commit, wait, status: StatusArgs { datacenter, connect } } = how;
+    let ChangeArgs { gone, commit, wait, wait_timeout, status: StatusArgs { datacenter, connect } } =
+        how;
     let session = connect.open().await?;
     let step = if commit { LayoutStep::Commit } else { LayoutStep::Plan };
     let mut change = ChangeLayout { datacenter, edits: vec![edit], gone, step };
     describe_new_node(&session, &mut change, is_new_datacenter, output).await?;
     let mut view = ask(&session, change).await?;
     if wait {
-        wait_for_end(&session, &mut view, output).await?;
+        wait_for_end(&session, &mut view, wait_timeout, output).await?;
     }
     if output.json {
         return output.line(view_json(&view));
@@ -253,17 +264,31 @@ async fn ask(session: &Session, change: ChangeLayout) -> Result<LayoutView, Fail
 async fn wait_for_end(
     session: &Session,
     view: &mut LayoutView,
+    timeout: Option<Duration>,
     output: Output,
 ) -> Result<(), Failure> {
     let (bar, mut unanswered) = (progress(output), 0);
+    let (begun, mut logged, mut last_obstacles) = (Instant::now(), Instant::now(), String::new());
     while !view.moving.is_empty() {
-        let sum =
-            |of: fn(&meridian_service::LayoutProgress) -> u64| view.moving.iter().map(of).sum();
-        bar.set_length(sum(|it| it.planned));
-        bar.set_position(sum(|it| it.moved));
-        if let Some((node, _)) = view.moving.iter().flat_map(|it| &it.missing).next() {
-            bar.set_message(format!("waiting for {node}"));
+        let sum = |of: fn(&LayoutProgress) -> u64| view.moving.iter().map(of).sum::<u64>();
+        let (moved, planned, obstacles) =
+            (sum(|it| it.moved), sum(|it| it.planned), obstacles(view));
+        let state = format!("{moved} of {planned} vnodes moved{obstacles}");
+        if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
+            bar.finish_and_clear();
+            return Err(Failure::No(format!(
+                "--wait-timeout has passed with {state}. The change continues; follow it with \
+                 `meridian layout status`, or end it with `meridian layout stop`"
+            )));
         }
+        if bar.is_hidden() && (obstacles != last_obstacles || logged.elapsed() >= LOG_EVERY) {
+            output.note(&state);
+            logged = Instant::now();
+        }
+        bar.set_length(planned);
+        bar.set_position(moved);
+        bar.set_message(obstacles.clone());
+        last_obstacles = obstacles;
         tokio::time::sleep(LOOK_EVERY).await;
         let datacenter = Some(view.datacenter.clone());
         match ask(session, ChangeLayout { datacenter, ..ChangeLayout::default() }).await {
@@ -279,13 +304,25 @@ async fn wait_for_end(
     Ok(())
 }
 
+/// What keeps a change from going on, as clauses that each start with a semicolon.
+fn obstacles(view: &LayoutView) -> String {
+    let mut clauses = BTreeSet::new();
+    for LayoutProgress { missing, waits_for, lost, .. } in &view.moving {
+        clauses.extend(missing.keys().map(|node| format!("; waiting for unreachable node {node}")));
+        clauses.extend(waits_for.iter().map(|name| format!("; waiting for {name}")));
+        clauses
+            .extend((*lost > 0).then(|| "; waiting for `meridian repair accept-loss`".to_owned()));
+    }
+    clauses.into_iter().collect()
+}
+
 fn progress(output: Output) -> ProgressBar {
     if output.json || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
     let bar = ProgressBar::new(0);
     // The template is a constant; one that were wrong would leave the default bar.
-    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} vnodes  {eta} left {msg}")
+    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} vnodes  {eta} left{msg}")
     {
         bar.set_style(style);
     }
