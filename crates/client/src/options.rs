@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -59,23 +59,13 @@ impl ClientOptions {
 #[derive(Clone)]
 pub struct Password(String);
 
-/// The size limit of a password file.
-const MAX_PASSWORD_BYTES: u64 = 16 << 10;
-
 impl Password {
     /// Reads a password or token from a file. A final line break is not part of it.
     ///
     /// # Errors
-    /// The file is unreadable, empty, not UTF-8, or longer than 16 KiB.
+    /// The file is unreadable, empty, not UTF-8, longer than 16 KiB, or has several lines.
     pub fn from_file(path: impl AsRef<Path>) -> io::Result<Self> {
-        let mut text = String::new();
-        let bytes = File::open(path)?.take(MAX_PASSWORD_BYTES + 1).read_to_string(&mut text)?;
-        let password = text.trim_end_matches(['\r', '\n']);
-        if password.is_empty() || bytes as u64 > MAX_PASSWORD_BYTES {
-            let why = "the file is empty or longer than 16 KiB";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-        }
-        Ok(password.into())
+        meridian_tls::read_secret(File::open(path)?).map(Self)
     }
 
     /// Its text, to be sent and for nothing else.

@@ -18,6 +18,7 @@ mod permissions;
 mod readiness;
 mod reload;
 mod resident;
+mod secret;
 mod seeds;
 mod server;
 

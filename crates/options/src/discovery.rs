@@ -12,7 +12,8 @@ use crate::options::{DoorsOptions, LinksOptions, Options};
 use crate::raw::{self, Raw};
 use crate::validate::{Validation, is_host_and_port};
 
-const MAX_SEEDS: usize = 16;
+/// The most addresses that `cluster.seeds` may list.
+pub const MAX_SEEDS: usize = 16;
 
 /// How a node finds its peers, and what it tells them. Addresses are `host:port`.
 #[derive(Clone, Debug, Default)]
@@ -143,11 +144,7 @@ impl Validation<'_> {
         let how =
             "a node that gets its ID from `cluster.seeds` needs a name, a datacenter and a rack";
         let name = given.ok_or_else(|| self.missing(key, how))?;
-        let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-        if !(1..=Shape::MAX_NAME).contains(&name.len()) || !name.bytes().all(is_plain) {
-            let allowed = format!("1 to {} characters from a-z, 0-9 and -", Shape::MAX_NAME);
-            return Err(self.invalid(key, format!("{name:?}"), allowed));
-        }
+        check_name(name).map_err(|allowed| self.invalid(key, format!("{name:?}"), allowed))?;
         Ok(name.to_owned())
     }
 
@@ -245,6 +242,18 @@ impl Validation<'_> {
             return Err(self.invalid(key, format!("{given:?}"), "host or host:port"));
         }
         Ok(Some(address))
+    }
+}
+
+/// Checks the name of a node, datacenter or rack.
+///
+/// # Errors
+/// A description of the allowed names.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    match (1..=Shape::MAX_NAME).contains(&name.len()) && name.bytes().all(is_plain) {
+        true => Ok(()),
+        false => Err(format!("1 to {} characters from a-z, 0-9 and -", Shape::MAX_NAME)),
     }
 }
 

@@ -36,7 +36,7 @@ mod tests;
 
 pub use alias::key_alias;
 pub use check::{Effective, Loaded};
-pub use discovery::{DiscoveryOptions, Enrollment};
+pub use discovery::{DiscoveryOptions, Enrollment, MAX_SEEDS, check_name};
 pub use error::OptionsError;
 pub use keys::{Default, KEYS, Key, Kind};
 pub use options::{

@@ -1,11 +1,12 @@
 //! Keys that name the file of a secret, such as `cluster.secret_file`.
 
+use std::fs::File;
 use std::mem::discriminant;
 use std::path::Path;
 
 use crate::OptionsError;
 use crate::keys::{KEYS, Kind};
-use crate::source::{Layers, Origin, read_text};
+use crate::source::{Layers, Origin};
 
 /// Gives each secret the contents of its file, unless a stronger layer sets the secret itself.
 pub(crate) fn read_all(layers: &mut Layers) -> Result<(), OptionsError> {
@@ -31,15 +32,12 @@ fn read(layers: &mut Layers, secret: &str) -> Result<(), OptionsError> {
         Origin::File { path, .. } => path.parent(),
         _ => None,
     };
-    let text = read_text("the secret file", &folder.unwrap_or(Path::new("")).join(&written))?;
-    let line = text.trim_end_matches(['\r', '\n']);
-    if line.is_empty() || line.contains('\n') {
-        let (value, origin) = (format!("{written:?}"), origin.clone());
-        let allowed = "a file with exactly one line".to_owned();
-        return Err(OptionsError::Invalid { key, value, origin, allowed });
-    }
+    let path = folder.unwrap_or(Path::new("")).join(&written);
+    let line = File::open(&path).and_then(meridian_tls::read_secret);
+    let line =
+        line.map_err(|source| OptionsError::Unreadable { what: "the secret file", path, source })?;
     let (_, name) = secret.split_once('.').unwrap_or_default();
-    let given = file.standing_for(name, line.to_owned());
+    let given = file.standing_for(name, line);
     layers.0.push(given);
     Ok(())
 }

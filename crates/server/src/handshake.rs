@@ -5,17 +5,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use meridian_telemetry::Door;
-use meridian_tls::{HandshakeError, Mode, NodeTls};
+use meridian_tls::{HandshakeError, Mode, NodeTls, REQUIRED_HEADER};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::listener::Stream;
 
-const RESP_NEEDS_TLS: &[u8] = b"-ERR this listener requires TLS\r\n";
-
-const HTTP_NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
-    content-length: 27\r\nconnection: close\r\n\r\nthis listener requires TLS\n";
+const NEEDS_TLS: &str = "this listener requires TLS";
 
 /// Closing with unread input would discard the refusal, so some input is read first.
 const LINGER_FOR: Duration = Duration::from_secs(1);
@@ -52,8 +49,15 @@ impl Handshake {
     }
 
     async fn refuse_plaintext(&self, mut stream: Stream) -> io::Result<u64> {
-        let is_http = matches!(self.door, Door::Rest | Door::Grpc);
-        stream.write_all(if is_http { HTTP_NEEDS_TLS } else { RESP_NEEDS_TLS }).await?;
+        let refusal = match self.door {
+            Door::Rest | Door::Grpc => format!(
+                "HTTP/1.1 400 Bad Request\r\n{REQUIRED_HEADER}\r\ncontent-type: text/plain\r\n\
+                 content-length: {}\r\nconnection: close\r\n\r\n{NEEDS_TLS}\n",
+                NEEDS_TLS.len() + 1
+            ),
+            _ => format!("-ERR {NEEDS_TLS}\r\n"),
+        };
+        stream.write_all(refusal.as_bytes()).await?;
         stream.shutdown().await?;
         tokio::io::copy(&mut stream.take(LINGER_BYTES), &mut tokio::io::sink()).await
     }

@@ -17,6 +17,7 @@ mod connector;
 mod error;
 mod node;
 mod pem;
+mod secret;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -26,4 +27,8 @@ pub use certificate::{CertificateInfo, NodeNames};
 pub use connector::{Connector, TlsOptions};
 pub use error::{HandshakeError, TlsError};
 pub use node::{Mode, NodeTls, NodeTlsOptions, TlsStatus};
+pub use secret::read_secret;
 pub use stream::Stream;
+
+/// The HTTP header line with which a listener that requires TLS refuses a plaintext request.
+pub const REQUIRED_HEADER: &str = "meridian-tls: required";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meridian_tls::HandshakeError;
+use meridian_tls::{HandshakeError, REQUIRED_HEADER};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::credentials::Credentials;
@@ -59,7 +59,7 @@ pub(super) async fn obstacle(address: &str, credentials: &Credentials) -> Option
         let (mut stream, mut response) = (stream.take(MAX_RESPONSE_BYTES), Vec::new());
         while stream.read_buf(&mut response).await? > 0 {
             let response = String::from_utf8_lossy(&response);
-            if response.contains("this listener requires TLS") {
+            if response.lines().any(|line| line == REQUIRED_HEADER) {
                 return Ok(Some(Obstacle::NeedsTls));
             }
             if let Some(protocol) = identify(&response) {

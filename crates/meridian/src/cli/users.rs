@@ -1,19 +1,17 @@
 //! `user` and `token`.
 
 use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use meridian_auth::Role;
 use meridian_client::operations::{
     AdminOperation, AlterUserRequest, CreateTokenRequest, CreateUserRequest, DropUserRequest,
     ListUsersRequest, RevokeTokenRequest, UsersChanged,
 };
+use meridian_tls::read_secret;
 use meridian_types::Millis;
 use serde_json::json;
 
@@ -21,11 +19,6 @@ use super::connect::{ConnectArgs, duration};
 use super::output::{Failure, Output, table};
 use super::schema::millis;
 use super::show;
-
-/// The randomness of a generated password.
-const GENERATED_BYTES: usize = 18;
-/// More than the longest password, so that the node refuses a longer one.
-const MAX_FILE_BYTES: u64 = 4 << 10;
 
 #[derive(Debug, Args)]
 pub(super) struct UserArgs {
@@ -133,27 +126,15 @@ impl NewPassword {
             return Ok((String::new(), None));
         }
         if let Some(path) = &self.new_password_file {
-            let read = read_password(path);
+            let read = match path == Path::new("-") {
+                true => read_secret(std::io::stdin()),
+                false => File::open(path).and_then(read_secret),
+            };
             return Ok((read.with_context(|| format!("cannot read {}", path.display()))?, None));
         }
-        let mut random = [0; GENERATED_BYTES];
-        getrandom::fill(&mut random).map_err(|why| anyhow!("cannot generate a password: {why}"))?;
-        // A leading `-` would make the password look like a flag.
-        let generated = URL_SAFE_NO_PAD.encode(random).replace('-', ".");
+        let generated = crate::secret::generate()?;
         Ok((generated.clone(), Some(generated)))
     }
-}
-
-fn read_password(path: &Path) -> anyhow::Result<String> {
-    let source: Box<dyn Read> = if path == Path::new("-") {
-        Box::new(std::io::stdin())
-    } else {
-        Box::new(File::open(path)?)
-    };
-    let text = std::io::read_to_string(source.take(MAX_FILE_BYTES))?;
-    let password = text.trim_end_matches(['\r', '\n']);
-    anyhow::ensure!(!password.is_empty(), "the password is empty");
-    Ok(password.to_owned())
 }
 
 pub(super) async fn user(args: UserArgs, output: Output) -> Result<(), Failure> {

@@ -7,7 +7,6 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use base64::Engine;
 use meridian_tls::TlsOptions;
 use meridian_topology::Shape;
 use serde::{Deserialize, Serialize};
@@ -117,7 +116,7 @@ impl Folder {
         match fs::read_to_string(&path) {
             Ok(text) => Ok(text.trim().to_owned()),
             Err(_) => {
-                let text = random_text()?;
+                let text = crate::secret::generate()?;
                 write_private(&path, &text)?;
                 Ok(text)
             }
@@ -272,16 +271,6 @@ fn clear(folder: &Path) -> Result<()> {
         gone.with_context(|| format!("cannot delete {}", path.display()))?;
     }
     Ok(())
-}
-
-fn random_text() -> Result<String> {
-    let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).context("cannot read the system random number generator")?;
-    Ok(base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes))
-}
-
-pub(super) fn random_token() -> Result<String> {
-    random_text()
 }
 
 /// A whole new file that only its owner reads: it appears complete or not at all.

@@ -8,10 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
-use meridian_options::{Options, Sources};
+use meridian_options::{MAX_SEEDS, Options, Sources, check_name};
 use meridian_tls::{Authority, CA_VALIDITY, CERTIFICATE_VALIDITY};
 use meridian_topology::Shape;
 use serde_json::json;
@@ -22,9 +20,8 @@ use config::{
 };
 use staging::Staging;
 
-/// How many nodes of each datacenter become seeds, and the most seeds that a node accepts.
+/// How many nodes of each datacenter become seeds.
 const SEEDS_PER_DATACENTER: usize = 2;
-const MAX_SEEDS: usize = 16;
 
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
@@ -108,7 +105,8 @@ fn new_cluster(args: &InitArgs, source: &str) -> Result<(ClusterPlan, Vec<NodePl
         }
         true => Some(Authority::create(staging.path(), CA_VALIDITY)?),
     };
-    let shared = Shared { secret: random()?, password: random()?, authority, topology: text };
+    let line = || crate::secret::generate().map(|secret| secret + "\n");
+    let shared = Shared { secret: line()?, password: line()?, authority, topology: text };
     staging.write_secret(SECRET, &shared.secret)?;
     staging.write_secret(PASSWORD, &shared.password)?;
     staging.write(PLAN, &cluster.to_toml()?)?;
@@ -123,11 +121,7 @@ fn add_node(
     datacenter: &str,
     rack: &str,
 ) -> Result<(ClusterPlan, Vec<NodePlan>)> {
-    let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-    ensure!(
-        !name.is_empty() && name.bytes().all(is_plain),
-        "invalid node name {name:?}; use a-z, 0-9 and -"
-    );
+    check_name(name).map_err(|allowed| anyhow!("invalid node name {name:?}; use {allowed}"))?;
     let directory = &args.directory;
     let plan = read(&directory.join(PLAN)).context("--add needs a directory that `init` wrote")?;
     let mut cluster: ClusterPlan =
@@ -215,13 +209,6 @@ fn write_node(
 
 fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
-}
-
-/// A line with 256 random bits.
-fn random() -> Result<String> {
-    let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).context("cannot read the system random number generator")?;
-    Ok(URL_SAFE_NO_PAD.encode(bytes) + "\n")
 }
 
 fn report(

@@ -17,7 +17,7 @@ use crate::cli::credentials::Credentials;
 use crate::cli::output::{Failure, Output};
 use crate::dev::args::DevArgs;
 use crate::dev::control::{self, Contact, WAITING_COMMANDS};
-use crate::dev::folder::{Folder, random_token};
+use crate::dev::folder::Folder;
 use crate::dev::health;
 use crate::dev::network::{Network, Proxied};
 use crate::dev::ports::local;
@@ -80,7 +80,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
         });
     }
     let credentials = Credentials::new(tls.as_ref().map(ClientFiles::options), None, password)?;
-    let token = random_token()?;
+    let token = crate::secret::generate()?;
     let (address, door) = control::open(token.clone(), asked_sender).await?;
     let contact = Contact {
         address,
