@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 
 pub use load::Load;
 pub use rest::{metric, rest, values};
-pub use servers::free_address;
-pub use servers::{FakeClock, Servers};
+pub use servers::{FakeClock, Servers, free_address};
 
 /// When the fixture generator's clock starts, in Unix seconds (2025-01-01). A fixed date in the past
 /// keeps the fixture's timestamps behind the clock of every machine that opens it.

@@ -36,6 +36,7 @@ mod sessions;
 mod story;
 mod table_settings;
 mod tls;
+mod tls_migration;
 mod transfer;
 mod typed;
 mod upgrade;

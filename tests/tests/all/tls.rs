@@ -1,4 +1,4 @@
-//! TLS with real processes: `dev --secure`, rotation, and the migration of a running cluster.
+//! TLS with real processes: `dev --secure`, rotation and client certificates.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -6,15 +6,13 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
-use meridian_client::{Client, ClientOptions, ConsistencyLevel, Security, TlsOptions};
-use meridian_tests::release::Servers;
+use anyhow::{Context, Result};
 use meridian_tests::sockets::{http, resp};
-use meridian_tests::{PATIENCE, binary, eventually, older_binary};
+use meridian_tests::{binary, eventually};
 use serde_json::Value;
 
 /// Runs a command line in a directory, and returns its exit code and all of its output.
-fn run(dir: &Path, line: &str) -> (i32, String) {
+pub(crate) fn run(dir: &Path, line: &str) -> (i32, String) {
     let mut command = Command::new(binary().unwrap());
     command.args(line.split(' ')).current_dir(dir).env("MERIDIAN_TIMEOUT", "1m");
     let output = command.stdin(Stdio::null()).output().unwrap();
@@ -134,50 +132,5 @@ async fn a_node_can_require_a_client_certificate_and_a_password() -> Result<()> 
     );
     expect(dir, &format!("{check} {files}"), 1, "not a certificate of node local-1");
     expect(dir, "dev stop", 0, "all nodes stopped cleanly");
-    Ok(())
-}
-
-/// `MERIDIAN_OLDER` starts it from an older release.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_plaintext_cluster_gets_mutual_tls_by_rolling_restarts() -> Result<()> {
-    let mut servers = Servers::configure("", None)?;
-    migrate(&mut servers).await.with_context(|| servers.logs())
-}
-
-async fn migrate(servers: &mut Servers) -> Result<()> {
-    let (dir, nodes) = (servers.folder().to_owned(), servers.nodes.clone());
-    servers.start(&older_binary()?).await?;
-    expect(&dir, "cert ca", 0, "");
-    let doctor = format!("doctor --json --address {}", nodes[0].grpc);
-    expect(&dir, &format!("{doctor} --tls-ca certs/ca.crt"), 3, "does not use TLS");
-    let tls =
-        Security::default().with_tls(TlsOptions::default().with_ca_file(dir.join("certs/ca.crt")));
-    for mode in ["optional", "required"] {
-        for (index, node) in nodes.iter().enumerate() {
-            let (name, config) = (&node.name, dir.join(format!("{}.toml", node.name)));
-            expect(&dir, &format!("cert node {name} --force"), 0, "");
-            let text = fs::read_to_string(&config)?;
-            let base = text.split("[tls]").next().unwrap_or_default();
-            let files =
-                format!("cert_file = 'certs/node-{name}.crt'\nkey_file = 'certs/node-{name}.key'");
-            let modes = format!("internode = '{mode}'\nclients = 'optional'");
-            fs::write(
-                &config,
-                format!("{base}[tls]\n{files}\nca_file = 'certs/ca.crt'\n{modes}\n"),
-            )?;
-            servers.stop(index).await?;
-            servers.start(&binary()?).await?;
-            // Written over TLS on this node, and read in plaintext on the next.
-            let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::new([&node.grpc]) };
-            let client = Client::builder(options).security(&tls).endpoints_only();
-            let table = client.connect().await?.table("redis.db0")?;
-            let key = format!("{mode}-{name}");
-            table.at(ConsistencyLevel::All).put(key.clone(), "value").await?;
-            ensure!(resp(&nodes[(index + 1) % 3].resp, &["GET", &key])?.contains("value"));
-        }
-        let findings = run(&dir, &doctor).1;
-        ensure!(findings.contains("tls.internode is optional") == (mode == "optional"), findings);
-        ensure!(findings.contains("tls.clients is optional"), findings);
-    }
     Ok(())
 }

@@ -3,8 +3,9 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use meridian_tests::release::free_address;
 
-use super::servers::{Deployment, SECRET, free_address};
+use super::servers::{Deployment, SECRET};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_another_configuration_is_refused_and_doctor_names_the_difference() -> Result<()>

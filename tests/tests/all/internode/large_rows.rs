@@ -2,10 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use meridian_tests::eventually;
+use meridian_tests::release::free_address;
 use meridian_tests::sockets::http;
 use meridian_types::ConsistencyLevel::One;
 
-use super::servers::{Deployment, Server, TABLE, free_address};
+use super::servers::{Deployment, Server, TABLE};
 use super::slow_links::throttled;
 
 const MIB: usize = 1 << 20;

@@ -4,10 +4,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use meridian_tests::eventually;
+use meridian_tests::release::free_address;
 use meridian_types::ConsistencyLevel;
 use serde_json::Value;
 
-use super::servers::{Deployment, Server, free_address};
+use super::servers::{Deployment, Server};
 
 /// A node's row in `meridian nodes`, once it has this state and a client address.
 async fn listed(server: &Server, name: &str, state: &str) -> Result<Value> {
@@ -87,6 +88,10 @@ async fn seeded_nodes_join_move_and_return_after_a_wipe() -> Result<()> {
     layout(&n0, "join n2")?;
     layout(&n0, "join n3")?;
     n3.sees(4).await?;
+    for log in [n0.log(), n2.log()] {
+        let is_alarm = |line: &str| line.contains("WARN") && line.contains("cluster member");
+        ensure!(!log.lines().any(is_alarm), "{log}");
+    }
 
     // n1 moves away from the address in n0's [peers], and n2 from the one in the layout. n3 misses
     // both moves, and no restarted node has a seed that answers.
@@ -151,4 +156,18 @@ async fn a_node_joins_a_cluster_that_has_none_of_its_initial_nodes() -> Result<(
     layout(&n1, "join n2")?;
     n2.sees(2).await?;
     reads_all(&n2, &keys).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_for_a_node_that_never_started_names_it_and_times_out() -> Result<()> {
+    let deployment = Deployment::new(2)?;
+    let [n0, _n1] = deployment.start().await?;
+    let line = format!(
+        "layout replace n1 --by n9 --node-id 9 --rack a --internode-address {} --commit --wait \
+         --wait-timeout 3s",
+        free_address()?
+    );
+    let error = n0.cli(&line.split(' ').collect::<Vec<_>>())?;
+    ensure!(error.contains("waiting for unreachable node n9. The change continues"), "{error}");
+    Ok(())
 }

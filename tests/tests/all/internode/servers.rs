@@ -1,13 +1,12 @@
 //! Nodes that are configured and started one by one, without `meridian dev`.
 
 use std::cell::RefCell;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use meridian_client::{Client, ClientOptions, Table};
+use meridian_tests::release::free_address;
 use meridian_tests::{PATIENCE, binary, eventually};
 use meridian_types::ConsistencyLevel;
 use tempfile::{NamedTempFile, TempDir};
@@ -193,12 +192,4 @@ impl Drop for Server {
 pub(super) fn host(number: u8) -> String {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     format!("127.{}.{low}.{number}", 128 + high % 64)
-}
-
-/// An address that stays free while its node is down: the host is this process's own, the port is
-/// below the ephemeral range, and it is handed out only once.
-pub(super) fn free_address() -> Result<String> {
-    static NEXT: AtomicU32 = AtomicU32::new(2_000);
-    let next = |_| format!("{}:{}", host(100), NEXT.fetch_add(1, Ordering::Relaxed));
-    (0..1_000).map(next).find(|address| TcpListener::bind(address).is_ok()).context("no free port")
 }
