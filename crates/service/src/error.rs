@@ -250,6 +250,10 @@ impl ErrorCode {
     pub const FORBIDDEN: Self =
         Self::new("MER-0010", "forbidden", 403, grpc::PERMISSION_DENIED, "NOPERM");
 
+    /// The code of [`RequestError::cursor_expired`].
+    pub const CURSOR_EXPIRED: Self =
+        Self::new("MER-1012", "cursor_expired", 410, grpc::OUT_OF_RANGE, "ERR");
+
     /// Every code of the service, in the order of their ids.
     pub const EVERY: [Self; 20] = [
         Self::new("MER-1001", "invalid_argument", 400, grpc::INVALID_ARGUMENT, "ERR"),
@@ -281,11 +285,28 @@ const NOT_UPGRADED: &str = " must be upgraded to run transactions";
 /// The argument name that marks [`RequestError::forbidden`].
 const FORBIDDEN: &str = "permission denied";
 
+/// The argument name that marks [`RequestError::cursor_expired`].
+const CURSOR_EXPIRED: &str = "cursor expired";
+
 impl RequestError {
     /// The refusal of a request that the client may not make. Its code is [`ErrorCode::FORBIDDEN`].
     #[must_use]
     pub fn forbidden(why: String) -> Self {
         Self::InvalidArgument { what: FORBIDDEN, why }
+    }
+
+    /// The end of a watch whose changes can no longer all be listed. Its code is
+    /// [`ErrorCode::CURSOR_EXPIRED`].
+    #[must_use]
+    pub fn cursor_expired(cause: &str) -> Self {
+        let why = format!("{cause}; start a new watch without a cursor and read the keys again");
+        Self::InvalidArgument { what: CURSOR_EXPIRED, why }
+    }
+
+    /// Whether this is [`Self::cursor_expired`].
+    #[must_use]
+    pub fn is_cursor_expired(&self) -> bool {
+        self.code() == ErrorCode::CURSOR_EXPIRED
     }
 
     /// The refusal of a transaction whose replica still runs the first release. It has no effect.
@@ -305,6 +326,7 @@ impl RequestError {
     pub fn code(&self) -> ErrorCode {
         let at = match self {
             Self::InvalidArgument { what: FORBIDDEN, .. } => return ErrorCode::FORBIDDEN,
+            Self::InvalidArgument { what: CURSOR_EXPIRED, .. } => return ErrorCode::CURSOR_EXPIRED,
             Self::InvalidArgument { .. } => 0,
             Self::Key(_) => 1,
             Self::Context(_) => 2,

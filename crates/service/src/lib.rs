@@ -22,6 +22,7 @@ mod shard;
 mod transaction;
 mod typed;
 mod users;
+mod watch;
 
 pub use admin::{AdminCall, AdminServing};
 pub use channel::{Audience, Publication};
@@ -55,6 +56,9 @@ pub use typed::{
     Shows, Step, StepOutcome,
 };
 pub use users::UserObserver;
+pub use watch::{
+    Checkpoint, KeyChange, Watch, WatchEvent, WatchStream, WatchedKeys, WatchedState, Watching,
+};
 
 use std::future::Future;
 use std::pin::Pin;
@@ -110,6 +114,12 @@ pub trait Service: Send + Sync + 'static {
         _parts: Vec<Transaction>,
     ) -> Transacting<'_, Vec<TransactionOutcome>> {
         transaction::unsupported()
+    }
+
+    /// Opens a watch. The default refuses it.
+    fn watch(&self, _context: CallContext, _watch: Watch) -> Watching<'_, Box<dyn WatchStream>> {
+        let why = "this node does not support watches".to_owned();
+        Box::pin(std::future::ready(Err(RequestError::InvalidArgument { what: "watch", why })))
     }
 
     /// The hash slot of a key. `None` means that the cluster's partitioner has no slots, so that a

@@ -20,6 +20,7 @@ mod selection;
 mod tests;
 mod typed;
 mod verify;
+mod watch;
 mod words;
 
 pub use error::{error_of, status_of};
