@@ -89,6 +89,7 @@ mod store;
 mod sync;
 mod tables;
 mod vnode;
+mod watch;
 
 pub use collections::cardinality::Counted;
 pub use collections::lookup::{Field, Look};
@@ -132,5 +133,7 @@ pub use vnode::replica_state::{
     EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
 };
 pub use vnode::session_waiters::{Awaited, MAX_WAITING};
+pub use watch::changes::{ChangePage, Changes, ChangesSince};
+pub use watch::feed::{ChangedVnodes, NextChanges};
 
 pub use meridian_lsm::{Commit, LogDriver, RateLimit, SyncPolicy, Unsynced};

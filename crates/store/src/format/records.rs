@@ -29,6 +29,7 @@ const TENURE: u8 = 0x0e;
 const MINTED: u8 = 0x0f;
 const AGREED: u8 = 0x10;
 const CHECKPOINT: u8 = 0x11;
+const COPIED: u8 = 0x12;
 
 pub(crate) const MARK_KEY: [u8; 1] = [MARK];
 pub(crate) const LIFE_KEY: [u8; 1] = [LIFE];
@@ -98,6 +99,10 @@ pub(crate) fn agreed_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
 /// The prefix of the keys of a vnode's counter checkpoints.
 pub(crate) fn checkpoints_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
     key_of(CHECKPOINT, keyspace, vnode)
+}
+
+pub(crate) fn copied_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
+    key_of(COPIED, keyspace, vnode)
 }
 
 pub(crate) fn fence_key(keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) -> [u8; 13] {

@@ -407,6 +407,8 @@ impl Inner {
             batch.put(&table.tree, key, after.to_bytes());
         }
         if !dead.is_empty() {
+            let dots = dead.iter().map(|entry| entry.dot).collect();
+            self.collected_keys.note(&vnode, table.def.id, key, &dots);
             self.note_agreed(&mut batch, &mut vnode, &judged.agreed);
         }
         self.write_in(&mut vnode, batch, Carried::default())?;

@@ -34,6 +34,7 @@ use crate::vnode::locks::Vnodes;
 use crate::vnode::member_index::Orders;
 use crate::vnode::recent_dots::Recent;
 use crate::vnode::session_waiters::WaitingRoom;
+use crate::watch::history::CollectedKeys;
 
 mod open;
 
@@ -75,6 +76,8 @@ pub(crate) struct Inner {
     pub(crate) write_ids: WriteIds,
     pub(crate) counted_anew: u64,
     pub(crate) recent: Recent,
+    /// The keys that were collected last, for watchers.
+    pub(crate) collected_keys: CollectedKeys,
     /// Writes between two clocks of a vnode that are remembered.
     pub(crate) clocks_apart: u64,
     pub(crate) reservations: Reservations,

@@ -37,6 +37,7 @@ use crate::tables::view::View;
 use crate::vnode::member_index::Orders;
 use crate::vnode::recent_dots::Recent;
 use crate::vnode::session_waiters::WaitingRoom;
+use crate::watch::history::CollectedKeys;
 
 /// What a start found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,6 +220,7 @@ impl Start<'_> {
             write_ids: WriteIds::new(options.write_id_table_bytes, options.write_id_ttl_ms),
             counted_anew: options.counted_anew,
             recent: Recent::new(options.recent_dots),
+            collected_keys: CollectedKeys::default(),
             clocks_apart: options.recent_dots as u64 / CLOCKS_PER_RECENT,
             actor: Actor { node: self.actor_node, incarnation: life.incarnation },
             view: ArcSwap::from_pointee(View {

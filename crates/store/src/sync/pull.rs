@@ -214,7 +214,7 @@ impl Inner {
 }
 
 /// The dots that were applied here and that the puller lacks.
-fn missing(clock: &VnodeClock, puller: &VnodeClock, closings: &[Closing]) -> DotSet {
+pub(crate) fn missing(clock: &VnodeClock, puller: &VnodeClock, closings: &[Closing]) -> DotSet {
     let mut missing = clock.beyond(puller).counted();
     closings.iter().for_each(|closing| {
         missing.union_with(&closing.applied.difference(puller.dots()));

@@ -32,6 +32,7 @@ use super::session_waiters::Waiters;
 use super::watches::Watches;
 use crate::error::StoreError;
 use crate::format::key::StoredKey;
+use crate::watch::feed::Feed;
 
 /// Dots added one by one to the stored clock, after which it is stored whole: fewer than the engine
 /// lets operands pile up before it reads and merges them on the writer's thread.
@@ -63,6 +64,8 @@ pub(crate) struct Vnode {
     pub(crate) closings: Closings,
     /// Readers that wait for the clock.
     waiters: Waiters,
+    /// Tells the keyspace's watchers when the clock changes.
+    feed: Arc<Feed>,
     /// Full pulls of it that are under way.
     pub(crate) passing: Passing,
     /// What its clock was.
@@ -180,6 +183,7 @@ impl Vnode {
         Arc::make_mut(&mut self.clock).insert(dot);
         self.digest = None;
         self.waiters.wake(&self.clock);
+        self.feed.changed(self.id.1);
     }
 
     /// As [`Self::insert`], of many.
@@ -190,6 +194,7 @@ impl Vnode {
         self.clock = Arc::new(clock);
         self.digest = None;
         self.waiters.wake(&self.clock);
+        self.feed.changed(self.id.1);
     }
 
     /// Remembers the clock as it is after a write of the store, the last one or that of this vnode. Clocks are so many
@@ -246,6 +251,8 @@ pub(crate) struct Vnodes {
     pub(crate) suspected: Mutex<BTreeSet<(VnodeId, TableId, Bytes)>>,
     /// Announces long waits for a lock.
     fs: Arc<dyn Fs>,
+    /// The vnodes that changed lately, for watchers.
+    pub(crate) feed: Arc<Feed>,
 }
 
 impl Vnodes {
@@ -257,7 +264,8 @@ impl Vnodes {
     ) -> Self {
         let slots = count.vnodes().map(|_| OnceLock::new()).collect();
         let (published, suspected) = (AtomicU64::new(0), Mutex::default());
-        Self { keyspace, count, slots, empty: Arc::default(), published, floor, suspected, fs }
+        let (empty, feed) = Default::default();
+        Self { keyspace, count, slots, empty, published, floor, suspected, fs, feed }
     }
 
     pub(crate) fn check(&self, vnode: VnodeId) -> Result<(), StoreError> {
@@ -287,6 +295,7 @@ impl Vnodes {
             forgetting: Forgetting::default(),
             closings: Closings::default(),
             waiters: Waiters::default(),
+            feed: Arc::clone(&self.feed),
             passing: Passing::default(),
             past: Past::default(),
             tallies: Tallies::default(),

@@ -29,6 +29,7 @@ mod threads;
 mod typed;
 mod verify;
 mod waits;
+mod watches;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -205,7 +205,7 @@ impl<'a> Joining<'a> {
                     vnode.forgetting.set_debris(true);
                 }
                 put_stored(batch, &place.table.tree, &place.key, &after);
-                inner.note_forgotten(batch, vnode, &before, &after);
+                inner.note_forgotten(batch, vnode, &place, (&before, &after));
             }
             for stamp in other.entries().iter().map(|entry| entry.stamp) {
                 self.carried = self.carried.max(inner.stamps.follow(stamp));
@@ -252,13 +252,20 @@ impl<'a> Joining<'a> {
 impl Inner {
     /// What others forgot goes here as well when their row is joined: who lacks it must see it go from this replica,
     /// too ([`crate::Store::lacks_forgotten`]). The record is stored with the row.
-    fn note_forgotten(&self, batch: &mut WriteBatch, vnode: &mut Vnode, before: &Row, after: &Row) {
+    fn note_forgotten(
+        &self,
+        batch: &mut WriteBatch,
+        vnode: &mut Vnode,
+        place: &Place,
+        (before, after): (&Row, &Row),
+    ) {
+        let went = before.entries().iter().filter(|entry| after.entry(entry.dot).is_none());
+        let went: DotSet = went.filter(|entry| passes(entry)).map(|entry| entry.dot).collect();
+        self.collected_keys.note(vnode, place.table.def.id, &place.key, &went);
         // What was overwritten is covered by what came.
         if after.entries().iter().any(|entry| before.entry(entry.dot).is_none()) {
             return;
         }
-        let went = before.entries().iter().filter(|entry| after.entry(entry.dot).is_none());
-        let went: DotSet = went.filter(|entry| passes(entry)).map(|entry| entry.dot).collect();
         self.note_agreed(batch, vnode, &went.into());
     }
 }

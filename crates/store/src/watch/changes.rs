@@ -1,0 +1,231 @@
+//! The keys of one table and vnode that changed since a vnode clock.
+//!
+//! A write that still matters has left an entry with its dot, or was collected. The rows are found
+//! as for a pull: by the index of recent dots, by sequence number, or by a scan.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Entry, VnodeClock};
+use meridian_lsm::{Looked, Seqno, Snapshot};
+use meridian_types::{TableId, VnodeId};
+
+use super::history::{head_of, overlap};
+use crate::collections::operations::end_behind;
+use crate::error::StoreError;
+use crate::format::key;
+use crate::store::{Inner, Store};
+use crate::sync::pull::{PULL_ROWS_EXAMINED, missing};
+use crate::tables::view::Table;
+
+/// The number of keys after which a page ends.
+const PAGE_KEYS: usize = 1_000;
+
+/// A request for a page of changed keys.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangesSince<'a> {
+    /// The table.
+    pub table: TableId,
+    /// The vnode.
+    pub vnode: VnodeId,
+    /// The writes that the watcher has seen.
+    pub seen: &'a VnodeClock,
+    /// Only keys with this prefix are listed.
+    pub prefix: &'a [u8],
+    /// Whether `prefix` is a whole key.
+    pub is_key: bool,
+    /// Whether unchanged keys that hold a value are listed too.
+    pub initial: bool,
+    /// Where the page starts; empty for the first one. `None` only checks `seen` and lists no keys.
+    pub from: Option<&'a Bytes>,
+}
+
+/// The answer to [`ChangesSince`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Changes {
+    /// The changed keys.
+    Page(ChangePage),
+    /// This replica, whose clock is given, lacks writes that the watcher has seen.
+    Behind(Arc<VnodeClock>),
+    /// The watcher lacks a write whose key is no longer known here.
+    Expired,
+}
+
+/// A page of changed keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangePage {
+    /// The vnode's clock. After the last page the watcher has seen the clock of the *first* one.
+    pub clock: Arc<VnodeClock>,
+    /// Each key, and the position after it.
+    pub keys: Vec<(Bytes, Bytes)>,
+    /// Where the next page starts; `None` after the last.
+    pub next: Option<Bytes>,
+}
+
+/// Where the rows with unseen entries are.
+enum Search {
+    /// All are among the keys found already.
+    Done,
+    WrittenAfter(Seqno),
+    Scan,
+}
+
+impl Store {
+    /// Lists a page of the keys that changed since a clock. It may list unchanged keys too.
+    ///
+    /// # Errors
+    /// There is no such table or vnode, or a row cannot be read.
+    pub fn changes_since(&self, wanted: &ChangesSince<'_>) -> Result<Changes, StoreError> {
+        let inner = &*self.inner;
+        let table = inner.view().tables.get(&wanted.table).cloned();
+        let table = table.ok_or(StoreError::UnknownTable(wanted.table))?;
+        table.vnodes.check(wanted.vnode)?;
+        let vnode = table.vnodes.lock(wanted.vnode);
+        let (place, clock) = (vnode.id(), Arc::clone(vnode.clock()));
+        if !wanted.seen.is_covered_by(&clock) {
+            return Ok(Changes::Behind(clock));
+        }
+        let unseen = missing(&clock, wanted.seen, &inner.closings_for(place, &clock, wanted.seen)?);
+        let Some(mut heads) = inner.collected_keys.find(&vnode, wanted.table, &unseen) else {
+            return Ok(Changes::Expired);
+        };
+        if !unseen.is_empty() && overlap(&unseen, &inner.never_stored(place)?) {
+            return Ok(Changes::Expired);
+        }
+        let Some(from) = wanted.from else {
+            return Ok(Changes::Page(ChangePage { clock, keys: Vec::new(), next: None }));
+        };
+        let search = if wanted.initial {
+            Search::Scan
+        } else if let Some(rows) = inner.recent.rows_of(place, &unseen) {
+            let rows = rows.iter().filter(|(of, _)| *of == wanted.table);
+            heads.extend(rows.map(|(_, stored)| head_of(stored)));
+            Search::Done
+        } else {
+            vnode.seen_by(wanted.seen).map_or(Search::Scan, Search::WrittenAfter)
+        };
+        let snapshot = inner.db.snapshot();
+        drop(vnode);
+        let mut finder = Finder { table: &table, wanted, snapshot, heads: BTreeSet::new() };
+        let next = match (search, inner.watched_range(wanted, from)) {
+            (Search::Done, _) | (_, None) => None,
+            (Search::WrittenAfter(since), Some(range)) => finder.written_after(range, since)?,
+            (Search::Scan, Some(range)) => finder.scan(range)?,
+        };
+        for head in heads {
+            // A page can start or end within the rows of a key.
+            let is_in_page = end_behind(&head) > from && next.as_ref().is_none_or(|it| head < it);
+            if is_in_page && finder.is_watched(&head)? {
+                finder.heads.insert(head);
+            }
+        }
+        finder.into_page(clock, next).map(Changes::Page)
+    }
+}
+
+type Range = (Bound<Bytes>, Bound<Bytes>);
+
+impl Inner {
+    /// The stored keys of the watched rows from a position on, if any are left.
+    fn watched_range(&self, wanted: &ChangesSince<'_>, from: &Bytes) -> Option<Range> {
+        let (first, end) = if wanted.is_key {
+            let head = key::encode(self.partitioner.token(wanted.prefix).high(), wanted.prefix);
+            (Bound::Included(Bytes::copy_from_slice(&head)), Bound::Excluded(end_behind(&head)))
+        } else {
+            self.stored_range(wanted.vnode)
+        };
+        let Bound::Included(first) = first else { return None };
+        let start = first.max(from.clone());
+        let is_empty = matches!(&end, Bound::Excluded(end) if *end <= start);
+        (!is_empty).then_some((Bound::Included(start), end))
+    }
+}
+
+/// Collects the keys of one page. Its searches return where the next page starts.
+struct Finder<'a> {
+    table: &'a Table,
+    wanted: &'a ChangesSince<'a>,
+    snapshot: Snapshot,
+    /// The stored keys of their first rows.
+    heads: BTreeSet<Bytes>,
+}
+
+impl Finder<'_> {
+    fn scan(&mut self, range: Range) -> Result<Option<Bytes>, StoreError> {
+        for (examined, found) in self.table.tree.scan(range, &self.snapshot).enumerate() {
+            let (stored, value) = found.map_err(|cause| self.table.failed(b"", cause))?;
+            self.examine(&stored, Some(value))?;
+            if examined >= PULL_ROWS_EXAMINED || self.heads.len() >= PAGE_KEYS {
+                return Ok(Some(self.after(&stored)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn written_after(&mut self, range: Range, since: Seqno) -> Result<Option<Bytes>, StoreError> {
+        let tree = &self.table.tree;
+        let (mut changed, mut entries) =
+            (tree.changed(range, since, &self.snapshot), PULL_ROWS_EXAMINED);
+        let failed = |cause| self.table.failed(b"", cause);
+        loop {
+            let stored = match changed.look(&mut entries).map_err(failed)? {
+                Looked::Changed(stored) => stored,
+                Looked::Passed(stored) => return Ok(Some(self.after(&stored))),
+                Looked::End => return Ok(None),
+            };
+            let value = tree.get(&stored, &self.snapshot).map_err(failed)?;
+            self.examine(&stored, value)?;
+            if self.heads.len() >= PAGE_KEYS {
+                return Ok(Some(self.after(&stored)));
+            }
+        }
+    }
+
+    /// The found key that a row belongs to. Rows are examined in order, so it can only be the last.
+    fn found(&self, stored: &Bytes) -> Option<&Bytes> {
+        self.heads.last().filter(|head| stored.starts_with(head))
+    }
+
+    /// The position after a row, and after the other rows of its key if that was found.
+    fn after(&self, stored: &Bytes) -> Bytes {
+        let successor = || [&stored[..], &[0]].concat().into();
+        self.found(stored).map_or_else(successor, |head| end_behind(head))
+    }
+
+    fn examine(&mut self, stored: &Bytes, value: Option<Bytes>) -> Result<(), StoreError> {
+        if self.found(stored).is_some() || !self.is_watched(stored)? {
+            return Ok(());
+        }
+        let ChangesSince { seen, initial, .. } = self.wanted;
+        let is_news =
+            |entry: &Entry| !seen.contains(entry.dot) || *initial && entry.value.is_some();
+        if self.table.decode(stored, value)?.entries().iter().any(is_news) {
+            self.heads.insert(head_of(stored));
+        }
+        Ok(())
+    }
+
+    fn key_of(&self, stored: &Bytes) -> Result<Bytes, StoreError> {
+        key::key_of(stored).map_err(|cause| self.table.corrupt(stored, None, cause.to_string()))
+    }
+
+    fn is_watched(&self, stored: &Bytes) -> Result<bool, StoreError> {
+        let (key, ChangesSince { prefix, is_key, .. }) = (self.key_of(stored)?, self.wanted);
+        Ok(if *is_key { key == prefix } else { key.starts_with(prefix) })
+    }
+
+    fn into_page(
+        self,
+        clock: Arc<VnodeClock>,
+        mut next: Option<Bytes>,
+    ) -> Result<ChangePage, StoreError> {
+        let mut heads = self.heads.iter();
+        let keys = heads.by_ref().take(PAGE_KEYS);
+        let keys = keys.map(|head| Ok((self.key_of(head)?, end_behind(head))));
+        let keys = keys.collect::<Result<_, StoreError>>()?;
+        next = heads.next().cloned().or(next);
+        Ok(ChangePage { clock, keys, next })
+    }
+}
