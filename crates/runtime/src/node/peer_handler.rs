@@ -15,6 +15,7 @@ use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMess
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
 use crate::api::admin::Operations;
+use crate::api::data::WatchSource;
 use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads, Stager};
@@ -118,6 +119,7 @@ pub(crate) struct PeerHandler {
     operations: Arc<Operations>,
     router: Arc<Router>,
     transact: Arc<TransactApi>,
+    watch_source: Arc<WatchSource>,
 }
 
 impl PeerHandler {
@@ -144,6 +146,7 @@ impl PeerHandler {
         operations: Arc<Operations>,
         router: Arc<Router>,
         transact: Arc<TransactApi>,
+        watch_source: Arc<WatchSource>,
     ) -> Self {
         Self {
             env,
@@ -167,6 +170,7 @@ impl PeerHandler {
             operations,
             router,
             transact,
+            watch_source,
         }
     }
 
@@ -210,6 +214,9 @@ impl PeerHandler {
         let caller = Caller { node, class, call, trace, deadline };
         if self.rpc.is_late(caller) {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));
+        }
+        if operation.operation == WatchSource::OPERATION {
+            return self.watch_source.serve_peer(caller, operation.request);
         }
         self.serve_forwarded(caller, move |this, context| async move {
             let result = this.operations.call(context, operation).await;

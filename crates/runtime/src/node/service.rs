@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, MergeFailure, Publication,
     Request, RequestError, Service, Serving, Shard, Transacting, Transaction, TransactionOutcome,
-    UserObserver,
+    UserObserver, Watch, WatchStream, Watching,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName};
 
@@ -64,6 +64,10 @@ impl Service for Node {
 
     fn admin(&self, context: CallContext, call: AdminCall) -> AdminServing<'_> {
         Box::pin(self.subsystems.operations.call(context, call))
+    }
+
+    fn watch(&self, context: CallContext, watch: Watch) -> Watching<'_, Box<dyn WatchStream>> {
+        Box::pin(async move { self.subsystems.watches.open(self.accept(context)?, watch).await })
     }
 
     fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {

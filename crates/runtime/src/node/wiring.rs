@@ -14,7 +14,7 @@ use crate::api::admin::{
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
-    SerialOps, SerialUpkeep, SiblingCaps, Transactions, TypedWrites, Writes,
+    SerialOps, SerialUpkeep, SiblingCaps, Transactions, TypedWrites, WatchSource, Watches, Writes,
 };
 use crate::api::{Router, TransactApi};
 use crate::cache::L2;
@@ -99,6 +99,7 @@ pub(super) struct Subsystems {
     pub(super) router: Arc<Router>,
     pub(super) executor: Arc<Executor>,
     pub(super) transact: Arc<TransactApi>,
+    pub(super) watches: Arc<Watches>,
     pub(super) peer_handler: Arc<PeerHandler>,
     pub(super) control_plane: Arc<ControlPlane>,
 }
@@ -270,10 +271,13 @@ impl Subsystems {
         let router = build!(Router: env cluster load resolver reads typed_writes writes scans
             multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
         let transact = build!(TransactApi: env cluster load resolver transactions);
+        let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
+            row_reader);
+        let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub discovery load
             replica_server repair_server catalog_sync acceptor snapshots stager pending batches
-            follower migration catalog_server operations router transact);
+            follower migration catalog_server operations router transact watch_source);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
             handoff rebuild_state anti_entropy rebuilder modes reconfiguration led_vnodes migration);
 
@@ -319,6 +323,7 @@ impl Subsystems {
             router,
             executor,
             transact,
+            watches,
             peer_handler,
             control_plane,
         })

@@ -146,8 +146,11 @@ impl RebuildState {
         pull: &EndedPull,
         clock: &VnodeClock,
     ) -> Result<(), StoreError> {
-        let is_sound = self.store.standing(keyspace, vnode).kind() == VnodeKind::Sound;
-        if is_sound || self.replica.is_joining(keyspace, vnode) {
+        let kind = self.store.standing(keyspace, vnode).kind();
+        if pull.full || kind.is_unproven() {
+            self.store.note_copied(keyspace, vnode, clock)?;
+        }
+        if kind == VnodeKind::Sound || self.replica.is_joining(keyspace, vnode) {
             return self.store.join_clock(keyspace, vnode, clock);
         }
         let others = self.other_replicas(keyspace, vnode);

@@ -36,6 +36,7 @@ mod snapshots;
 mod space;
 mod stale_replica;
 mod stalled;
+mod watch;
 mod world;
 
 use std::collections::BTreeMap;

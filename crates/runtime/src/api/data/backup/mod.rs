@@ -35,7 +35,7 @@ fn same_table(cluster: &ClusterView, name: &str, id: u32) -> Result<Arc<TableRef
 }
 
 /// Refuses a table whose SERIAL values are not in its rows.
-fn check_converted(modes: &TableModes, table: &TableRef) -> Result<(), RequestError> {
+pub(super) fn check_converted(modes: &TableModes, table: &TableRef) -> Result<(), RequestError> {
     if modes.of(table.def.id).is_none_or(|mode| mode == Mode::Converted) {
         return Ok(());
     }

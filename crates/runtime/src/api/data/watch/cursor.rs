@@ -1,0 +1,238 @@
+//! The encoding of a watch's position (`docs/formats/watch-cursor.md`).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use meridian_crdt::{
+    Actor, Context, ContextToken, CounterSet, DotSet, TokenKey, TokenScope, VnodeClock,
+};
+use meridian_service::{RequestError, WatchedKeys};
+use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
+use meridian_types::{Incarnation, NodeId, TableId, TableName, VnodeId};
+
+const VERSION: u8 = 1;
+
+/// What a watcher has seen of one vnode.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Seen {
+    pub(super) clock: VnodeClock,
+    /// Whether the keys that existed at the start are still to be delivered.
+    pub(super) initial: bool,
+}
+
+/// What a watcher has seen. It has seen nothing of a vnode that is not listed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cursor(pub(super) BTreeMap<VnodeId, Seen>);
+
+/// The table generation and the ring that a cursor's clocks refer to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Origin {
+    pub(super) table: TableId,
+    pub(super) vnodes: u32,
+}
+
+/// What a cursor is bound to. With other keys, or in another cluster, it would skip changes.
+pub(super) struct CursorScope<'a> {
+    pub(super) secret: &'a TokenKey,
+    pub(super) table: &'a TableName,
+    pub(super) keys: &'a WatchedKeys,
+}
+
+impl CursorScope<'_> {
+    /// The text that the seal authenticates.
+    fn message(&self, body: &[u8]) -> Vec<u8> {
+        let (kind, keys) = match self.keys {
+            WatchedKeys::Key(key) => ("key", key),
+            WatchedKeys::Prefix(prefix) => ("prefix", prefix),
+        };
+        let mut message = format!("watch {} {kind} ", self.table).into_bytes();
+        put_bytes(&mut message, keys);
+        message.extend_from_slice(body);
+        message
+    }
+}
+
+/// Encodes and authenticates a position. `vnodes` must be in ascending order.
+pub(super) fn seal<'a>(
+    origin: Origin,
+    vnodes: impl Iterator<Item = (VnodeId, &'a Seen)>,
+    scope: &CursorScope<'_>,
+) -> Bytes {
+    let body = encode(origin, vnodes);
+    let signed = TokenScope { table: TableId(0), key: &scope.message(&body) };
+    let mut out = vec![VERSION];
+    put_bytes(&mut out, ContextToken::seal(scope.secret, signed, &Context::default()).as_bytes());
+    out.extend_from_slice(&body);
+    out.into()
+}
+
+fn encode<'a>(origin: Origin, vnodes: impl Iterator<Item = (VnodeId, &'a Seen)>) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_u64(&mut out, origin.table.0.into());
+    put_u64(&mut out, origin.vnodes.into());
+    let (mut actors, mut next) = (BTreeMap::new(), 0);
+    for (VnodeId(vnode), seen) in vnodes.filter(|(_, it)| it.initial || !it.clock.is_empty()) {
+        put_u64(&mut out, u64::from(vnode - next) << 1 | u64::from(seen.initial));
+        next = vnode + 1;
+        let dots = seen.clock.dots();
+        put_u64(&mut out, (dots.closings().count() + dots.actors().count()) as u64);
+        for (node, incarnation) in dots.closings() {
+            put_actor(&mut out, &mut actors, Actor { node, incarnation }, true);
+            put_u64(&mut out, 0);
+        }
+        for (actor, counters) in dots.actors() {
+            let has_gaps = counters.base() != counters.highest();
+            put_actor(&mut out, &mut actors, actor, has_gaps);
+            if !has_gaps {
+                put_u64(&mut out, counters.base());
+                continue;
+            }
+            put_u64(&mut out, counters.ranges().len() as u64);
+            for (first, last) in counters.ranges() {
+                put_u64(&mut out, first - 1);
+                put_u64(&mut out, last);
+            }
+        }
+    }
+    out
+}
+
+/// Writes an actor's number, and at its first use the actor. Most vnodes share a few actors.
+fn put_actor(out: &mut Vec<u8>, actors: &mut BTreeMap<Actor, u64>, actor: Actor, is_list: bool) {
+    let known = actors.len() as u64;
+    let number = *actors.entry(actor).or_insert(known);
+    put_u64(out, number << 1 | u64::from(is_list));
+    if number == known {
+        put_u64(out, actor.node.0.into());
+        out.extend_from_slice(&actor.incarnation.0.to_be_bytes());
+    }
+}
+
+impl Cursor {
+    /// Checks and decodes the result of [`seal`].
+    pub(super) fn open(
+        sealed: &[u8],
+        scope: &CursorScope<'_>,
+    ) -> Result<(Origin, Self), RequestError> {
+        let invalid = |why: &str| RequestError::InvalidArgument { what: "cursor", why: why.into() };
+        let foreign = || invalid("damaged, or from a watch of other keys or another cluster");
+        let mut reader = Reader::new(sealed);
+        if reader.u8("version") != Ok(VERSION) {
+            return Err(invalid("not a watch cursor, or one of a newer release"));
+        }
+        let token = reader.bytes("seal").map_err(|_truncated| foreign())?;
+        let message = scope.message(&sealed[reader.position()..]);
+        ContextToken::open(scope.secret, TokenScope { table: TableId(0), key: &message }, token)
+            .map_err(|_forged| foreign())?;
+        Self::decode(&mut reader).map_err(|why| invalid(&why.to_string()))
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<(Origin, Self), DecodeError> {
+        let origin = Origin { table: TableId(reader.u32("table")?), vnodes: reader.u32("vnodes")? };
+        let (mut cursor, mut actors, mut next) = (Self::default(), Vec::new(), 0_u32);
+        while reader.remaining() > 0 {
+            let header = reader.u32("vnode")?;
+            let vnode = next.saturating_add(header >> 1);
+            next = vnode.saturating_add(1);
+            let mut dots = DotSet::default();
+            for _ in 0..reader.count(2, "actors")? {
+                read_counters(reader, &mut actors, &mut dots)?;
+            }
+            cursor.0.insert(VnodeId(vnode), Seen { clock: dots.into(), initial: header & 1 == 1 });
+        }
+        Ok((origin, cursor))
+    }
+}
+
+fn read_counters(
+    reader: &mut Reader<'_>,
+    actors: &mut Vec<Actor>,
+    dots: &mut DotSet,
+) -> Result<(), DecodeError> {
+    let header = reader.u32("actor")? as usize;
+    if header >> 1 == actors.len() {
+        let node = NodeId(reader.u32("node")?);
+        actors.push(Actor { node, incarnation: Incarnation(reader.fixed_u64("incarnation")?) });
+    }
+    let actor = *actors.get(header >> 1).ok_or_else(|| reader.invalid("actor"))?;
+    if header & 1 == 0 {
+        dots.insert_counters(actor, &CounterSet::up_to(reader.u64("counter")?));
+        return Ok(());
+    }
+    let ranges = reader.count(2, "ranges")?;
+    if ranges == 0 {
+        dots.close(actor.node, actor.incarnation);
+    }
+    for _ in 0..ranges {
+        let (below, last) = (reader.u64("range")?, reader.u64("range")?);
+        dots.insert_counters(actor, &CounterSet::up_to(last).above(below));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_crdt::Dot;
+
+    use super::*;
+
+    const ORIGIN: Origin = Origin { table: TableId(7), vnodes: 4_096 };
+
+    fn actor(node: u32) -> Actor {
+        Actor { node: NodeId(node), incarnation: Incarnation(9) }
+    }
+
+    fn example() -> Cursor {
+        let mut clock = VnodeClock::default();
+        clock.close(NodeId(1), Incarnation(8));
+        for (node, counter) in [(1, 1), (1, 2), (2, 1), (2, 3)] {
+            clock.insert(Dot::new(actor(node), counter));
+        }
+        let waiting = Seen { clock: VnodeClock::default(), initial: true };
+        Cursor([(VnodeId(2), Seen { clock, initial: false }), (VnodeId(5), waiting)].into())
+    }
+
+    fn vnodes(cursor: &Cursor) -> impl Iterator<Item = (VnodeId, &Seen)> {
+        cursor.0.iter().map(|(vnode, seen)| (*vnode, seen))
+    }
+
+    #[test]
+    fn version_1_keeps_its_bytes() {
+        let golden =
+            b"\x07\x80\x20\x04\x03\x01\x01\0\0\0\0\0\0\0\x08\0\x02\x01\0\0\0\0\0\0\0\x09\x02\
+                       \x05\x02\0\0\0\0\0\0\0\x09\x02\0\x01\x02\x03\x05\0";
+        assert_eq!(encode(ORIGIN, vnodes(&example())), golden);
+        assert_eq!(Cursor::decode(&mut Reader::new(golden)), Ok((ORIGIN, example())));
+    }
+
+    #[test]
+    fn a_cursor_opens_only_unchanged_and_for_its_own_watch() {
+        let (secret, table) = (&TokenKey::derive(b"one"), &"a.b".parse().unwrap());
+        let scope = CursorScope { secret, table, keys: &WatchedKeys::Prefix("k".into()) };
+        let sealed = seal(ORIGIN, vnodes(&example()), &scope);
+        assert_eq!(Cursor::open(&sealed, &scope), Ok((ORIGIN, example())));
+        for other in [
+            CursorScope { keys: &WatchedKeys::ALL, ..scope },
+            CursorScope { keys: &WatchedKeys::Key("k".into()), ..scope },
+            CursorScope { table: &"a.c".parse().unwrap(), ..scope },
+            CursorScope { secret: &TokenKey::derive(b"two"), ..scope },
+        ] {
+            assert!(Cursor::open(&sealed, &other).is_err());
+        }
+        for at in 0..sealed.len() {
+            let mut changed = sealed.to_vec();
+            changed[at] ^= 1;
+            assert!(Cursor::open(&changed, &scope).is_err(), "byte {at}");
+            assert!(Cursor::open(&sealed[..at], &scope).is_err(), "{at} bytes");
+        }
+    }
+
+    #[test]
+    fn three_busy_writers_take_eleven_bytes_per_vnode() {
+        let mut dots = DotSet::default();
+        (1..=3).for_each(|node| dots.insert_counters(actor(node), &CounterSet::up_to(10_000)));
+        let seen = Seen { clock: dots.into(), initial: false };
+        let body = encode(ORIGIN, (0..ORIGIN.vnodes).map(|vnode| (VnodeId(vnode), &seen)));
+        assert_eq!(body.len() / 4_096, 11);
+    }
+}

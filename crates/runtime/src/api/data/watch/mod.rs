@@ -1,0 +1,261 @@
+//! Watches: streams of the keys that changed since a set of vnode clocks (ADR 0056).
+//!
+//! - `cursor`: the encoding of those clocks.
+//! - `progress`: the pure state machine that follows one replica of each vnode.
+//! - `stream`: runs that machine for one client.
+//! - `source`: answers the machine's requests from this replica's rows.
+//! - `parked`: cursors that are too long for an HTTP header.
+
+mod cursor;
+mod parked;
+mod progress;
+mod source;
+mod stream;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use meridian_service::{AdminCall, CallContext, RequestError, Watch, WatchStream, WatchedKeys};
+use meridian_store::Store;
+use meridian_types::{NodeId, VnodeId};
+use meridian_wire::v1;
+use meridian_wire::v1::watch_replica_request::Request as ReplicaRequest;
+use prost::Message;
+use tokio::sync::Semaphore;
+
+use self::cursor::{Cursor, CursorScope};
+use self::parked::Reference;
+pub(crate) use self::source::WatchSource;
+use self::stream::Stream;
+use super::backup::check_converted;
+use super::resolve::Resolver;
+use crate::cluster::{ClusterView, TableRef};
+use crate::env::{Env, Host, Spawner};
+use crate::net::{Rpc, operation_failed};
+use crate::paxos::TableModes;
+
+/// The maximum number of watches on one node.
+const MAX_WATCHES: u32 = 1_024;
+
+/// A watch counts once for each so many vnodes, because it holds a clock of each.
+const VNODES_PER_WATCH: u32 = 1_024;
+
+/// The maximum number of vnodes of one watch. Its cursor then has a few megabytes.
+const MAX_VNODES: u32 = 65_536;
+
+/// The maximum number of requests that watches have open at other nodes. It leaves three quarters
+/// of the requests in flight to clients.
+const MAX_REMOTE_CALLS: usize = 4_096;
+
+/// How long a replica may take for a request, besides the wait of a poll.
+const CALL_TIMEOUT_MS: u64 = 3_000;
+
+/// How long a fetch may take, whose response can hold a large key. A dead replica is noticed
+/// earlier, by its link.
+const FETCH_TIMEOUT_MS: u64 = 15_000;
+
+/// The number of other nodes that keep a parked cursor.
+const PARKED_COPIES: usize = 2;
+
+/// Opens watches, and carries their requests to the replicas.
+pub(crate) struct Watches {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    modes: Arc<TableModes>,
+    resolver: Arc<Resolver>,
+    source: Arc<WatchSource>,
+    open: Arc<Semaphore>,
+    remote_calls: Semaphore,
+}
+
+impl Watches {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        modes: Arc<TableModes>,
+        resolver: Arc<Resolver>,
+        source: Arc<WatchSource>,
+    ) -> Self {
+        let open = Arc::new(Semaphore::new(MAX_WATCHES as usize));
+        let remote_calls = Semaphore::new(MAX_REMOTE_CALLS);
+        Self { env, store, cluster, rpc, modes, resolver, source, open, remote_calls }
+    }
+
+    /// Returns once a replica of every vnode has accepted the watch.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        context: CallContext,
+        mut watch: Watch,
+    ) -> Result<Box<dyn WatchStream>, RequestError> {
+        let table = self.cluster.table(&watch.table)?;
+        check_converted(&self.modes, &table)?;
+        let vnodes = self.vnodes_of(&watch.keys)?;
+        let weight = (vnodes.end - vnodes.start).div_ceil(VNODES_PER_WATCH);
+        let Ok(permit) = Arc::clone(&self.open).try_acquire_many_owned(weight) else {
+            return Err(RequestError::Overloaded { queue: "watches", limit: MAX_WATCHES as usize });
+        };
+        let cursor = match watch.cursor.take() {
+            Some(sealed) => Some(self.read_cursor(&context, &table, &watch, sealed).await?),
+            None => None,
+        };
+        let vnodes = vnodes.map(VnodeId);
+        let progress = match cursor {
+            Some(cursor) => progress::Progress::resume(vnodes, cursor),
+            None => progress::Progress::start(vnodes, watch.initial),
+        };
+        let mut stream = Box::new(Stream::new(self, context, (&table, watch), progress, permit));
+        stream.establish().await?;
+        Ok(stream)
+    }
+
+    fn vnodes_of(&self, keys: &WatchedKeys) -> Result<std::ops::Range<u32>, RequestError> {
+        let (limits, count) = (&self.env.options().limits, self.vnode_count());
+        match keys {
+            WatchedKeys::Key(key) => {
+                limits.check_key(key)?;
+                let VnodeId(vnode) = self.store.vnode_of(key);
+                return Ok(vnode..vnode + 1);
+            }
+            WatchedKeys::Prefix(prefix) if !prefix.is_empty() => limits.check_key(prefix)?,
+            WatchedKeys::Prefix(_) => {}
+        }
+        if count > MAX_VNODES {
+            let why = format!("only single keys can be watched with more than {MAX_VNODES} vnodes");
+            return Err(RequestError::InvalidArgument { what: "watch", why });
+        }
+        Ok(0..count)
+    }
+
+    fn vnode_count(&self) -> u32 {
+        self.cluster.topology().vnode_count().get()
+    }
+
+    fn scope<'a>(&'a self, watch: &'a Watch) -> CursorScope<'a> {
+        CursorScope { secret: self.resolver.token_key(), table: &watch.table, keys: &watch.keys }
+    }
+
+    async fn read_cursor(
+        &self,
+        context: &CallContext,
+        table: &TableRef,
+        watch: &Watch,
+        mut sealed: Bytes,
+    ) -> Result<Cursor, RequestError> {
+        if let Some(reference) = Reference::decode(&sealed) {
+            sealed = self.unpark(context, &reference).await?;
+        }
+        let (origin, cursor) = Cursor::open(&sealed, &self.scope(watch))?;
+        if origin.table != table.def.id {
+            return Err(match self.store.is_dropped(origin.table) {
+                true => table_was_emptied(watch),
+                false => operation_failed("this node's schema is outdated".to_owned(), false),
+            });
+        }
+        if origin.vnodes != self.vnode_count() {
+            return Err(RequestError::cursor_expired("the number of vnodes has changed"));
+        }
+        Ok(cursor)
+    }
+
+    /// Keeps a cursor here and, without waiting for them, on the next live nodes.
+    fn park(self: &Arc<Self>, context: CallContext, reference: &Reference, cursor: Bytes) {
+        let parked = reference.with(cursor);
+        self.source.park(&parked);
+        let (me, topology) = (self.env.id(), self.cluster.topology());
+        let mut others: Vec<NodeId> = self.live_nodes().filter(|node| *node != me).collect();
+        others
+            .sort_by_key(|node| (topology.dc_of(*node) != Some(self.env.dc()), *node < me, *node));
+        for node in others.into_iter().take(PARKED_COPIES) {
+            let request = ReplicaRequest::Park(parked.clone());
+            // A client whose cursor is missing resumes from an earlier one, or is refused.
+            self.spawn(move |this| async move {
+                drop(this.ask::<v1::ParkedCursor>(&context, node, request).await);
+            });
+        }
+    }
+
+    /// Finds a parked cursor, or the latest earlier one of the same stream.
+    async fn unpark(
+        &self,
+        context: &CallContext,
+        reference: &Reference,
+    ) -> Result<Bytes, RequestError> {
+        let wanted = reference.with(Bytes::new());
+        let own = self.source.unpark(&wanted);
+        if own.sequence == wanted.sequence && !own.cursor.is_empty() {
+            return Ok(own.cursor);
+        }
+        let ask = |node| {
+            self.ask::<v1::ParkedCursor>(context, node, ReplicaRequest::Unpark(wanted.clone()))
+        };
+        let answers = join_all(self.live_nodes().map(ask)).await;
+        let failure = answers.iter().find_map(|answer| answer.clone().err());
+        let found = answers.into_iter().flatten().filter(|parked| !parked.cursor.is_empty());
+        match found.max_by_key(|parked| parked.sequence) {
+            Some(parked) => Ok(parked.cursor),
+            None => Err(failure.filter(RequestError::is_retryable).unwrap_or_else(|| {
+                RequestError::cursor_expired("no reachable node has kept this cursor")
+            })),
+        }
+    }
+
+    fn live_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let nodes = self.cluster.topology().nodes().iter().map(|node| node.id);
+        nodes.filter(|node| self.cluster.is_alive(*node))
+    }
+
+    /// The order in which nodes are preferred as the source of a vnode; the lowest is first.
+    fn preferences(&self) -> BTreeMap<NodeId, (bool, bool, bool)> {
+        let rank = |node: NodeId, dc| {
+            let is_down = !self.cluster.is_alive(node) || self.cluster.is_suspect(node);
+            (is_down, dc != self.env.dc(), node != self.env.id())
+        };
+        self.cluster.topology().nodes().iter().map(|it| (it.id, rank(it.id, it.dc))).collect()
+    }
+
+    /// Sends a request to a replica, which may be this node.
+    async fn ask<R: Message + Default>(
+        &self,
+        context: &CallContext,
+        node: NodeId,
+        request: ReplicaRequest,
+    ) -> Result<R, RequestError> {
+        let response = if node == self.env.id() {
+            self.source.serve(request).await?
+        } else {
+            let Ok(_permit) = self.remote_calls.try_acquire() else {
+                let (queue, limit) = ("requests of watches", MAX_REMOTE_CALLS);
+                return Err(RequestError::Overloaded { queue, limit });
+            };
+            let timeout = match &request {
+                ReplicaRequest::Fetch(_) => FETCH_TIMEOUT_MS,
+                ReplicaRequest::Poll(poll) if poll.since.is_some() => {
+                    source::POLL_MS + CALL_TIMEOUT_MS
+                }
+                _ => CALL_TIMEOUT_MS,
+            };
+            let context = CallContext { timeout: Duration::from_millis(timeout), ..*context };
+            let request = v1::WatchReplicaRequest { request: Some(request) }.encode_to_vec();
+            let call = AdminCall::new(WatchSource::OPERATION, request.into(), None);
+            self.rpc.forward_operation(&context, node, &call, true).await?
+        };
+        R::decode(response).map_err(|_malformed| self.rpc.unexpected_reply(node))
+    }
+}
+
+impl Spawner for Watches {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+fn table_was_emptied(watch: &Watch) -> RequestError {
+    RequestError::cursor_expired(&format!("{} was truncated or recreated", watch.table))
+}

@@ -1,0 +1,365 @@
+//! Decides which replica a watch follows for each vnode, what it asks, and what it has seen.
+//!
+//! Each source has one poll open, which names the vnodes that changed there, and at most one fetch,
+//! which lists their changed keys. This module does no I/O.
+//!
+//! INVARIANTS:
+//! - A vnode's clock becomes that of a pass's first page, and only after the last page.
+//! - Keys are read only from a replica that has all of that clock. Otherwise a stale state could
+//!   be the last one delivered. If no replica has all, the clock is lowered, and the client must get
+//!   a checkpoint before another change.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use meridian_crdt::VnodeClock;
+use meridian_types::{Millis, NodeId, VnodeId};
+use meridian_wire::v1::{WatchPolled, WatchPosition};
+
+use super::cursor::{Cursor, Seen};
+
+/// The number of vnodes in one fetch.
+const FETCH_VNODES: usize = 256;
+
+/// The number of fetches of one watch at a time. With the size of a response, it bounds the memory
+/// of a slow watcher.
+const MAX_FETCHES: usize = 4;
+
+/// How long a replica that failed or refused is avoided while another one serves the vnode.
+const AVOID_MS: u64 = 10_000;
+
+/// Lists a vnode's replicas, the preferred one first.
+pub(super) type Replicas<'a> = &'a dyn Fn(VnodeId) -> Vec<NodeId>;
+
+/// A request to a source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Ask {
+    Poll(Option<WatchPosition>),
+    Fetch(Vec<Wanted>),
+}
+
+/// One vnode of a fetch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) vnode: VnodeId,
+    /// `None` asks for the clock at which the watch starts.
+    pub(super) clock: Option<VnodeClock>,
+    pub(super) initial: bool,
+    pub(super) from: Bytes,
+}
+
+/// A source's answer for one vnode: its clock and the position of the next page.
+pub(super) type Fetched = Result<(VnodeClock, Option<Bytes>), Refusal>;
+
+/// Why a replica does not serve a vnode.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Unavailable,
+    Behind(VnodeClock),
+    Expired,
+}
+
+/// A vnode that no replica serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stall {
+    pub(super) vnode: VnodeId,
+    pub(super) since: Millis,
+    /// The number of replicas that found the cursor too old.
+    pub(super) expired: usize,
+    /// The number of replicas that did not answer or cannot be read.
+    pub(super) unavailable: usize,
+}
+
+#[derive(Debug, Default)]
+struct Slot {
+    seen: Seen,
+    /// Whether a replica has accepted `seen`, or provided it.
+    is_open: bool,
+    source: Option<NodeId>,
+    is_queued: bool,
+    is_fetching: bool,
+    /// The clock of the running pass's first page, and the position of its next one.
+    pass: Option<(VnodeClock, Bytes)>,
+    refusals: Vec<(NodeId, Millis, Refusal)>,
+}
+
+#[derive(Debug, Default)]
+struct Source {
+    /// The number of vnodes that it serves.
+    vnodes: usize,
+    position: Option<WatchPosition>,
+    is_polling: bool,
+    /// The vnodes of the fetch in flight.
+    fetching: Vec<VnodeId>,
+    /// Vnodes that may have changed, oldest first. Some may have moved to another source since.
+    queue: VecDeque<VnodeId>,
+}
+
+/// The state of one watch.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    slots: BTreeMap<VnodeId, Slot>,
+    sources: BTreeMap<NodeId, Source>,
+    stalls: BTreeMap<VnodeId, Stall>,
+    /// The source of the last fetch, so that all take turns.
+    last_fetched: Option<NodeId>,
+    has_cursor: bool,
+    unopened: usize,
+    /// Whether [`Self::assign`] has something to retry.
+    pub(super) is_unsettled: bool,
+    /// Whether the position has moved. The caller resets it at a checkpoint.
+    pub(super) has_moved: bool,
+    /// Whether a clock was lowered. The caller resets it at a checkpoint.
+    pub(super) was_lowered: bool,
+}
+
+impl Progress {
+    /// A watch that starts at the replicas' present clocks.
+    pub(super) fn start(vnodes: impl Iterator<Item = VnodeId>, initial: bool) -> Self {
+        Self::of(vnodes.map(|vnode| (vnode, Seen { initial, ..Seen::default() })), false)
+    }
+
+    pub(super) fn resume(vnodes: impl Iterator<Item = VnodeId>, mut cursor: Cursor) -> Self {
+        Self::of(vnodes.map(|vnode| (vnode, cursor.0.remove(&vnode).unwrap_or_default())), true)
+    }
+
+    fn of(seen: impl Iterator<Item = (VnodeId, Seen)>, has_cursor: bool) -> Self {
+        let slots: BTreeMap<_, _> =
+            seen.map(|(vnode, seen)| (vnode, Slot { seen, ..Slot::default() })).collect();
+        Self { unopened: slots.len(), slots, has_cursor, is_unsettled: true, ..Self::default() }
+    }
+
+    /// Whether every vnode has a clock. Until then fetches only check, and list no keys.
+    pub(super) const fn is_open(&self) -> bool {
+        self.unopened == 0
+    }
+
+    pub(super) fn seen(&self) -> impl Iterator<Item = (VnodeId, &Seen)> {
+        self.slots.iter().map(|(vnode, slot)| (*vnode, &slot.seen))
+    }
+
+    pub(super) fn stalls(&self) -> impl Iterator<Item = &Stall> {
+        self.stalls.values()
+    }
+
+    /// Moves each vnode to its best replica, and retries those that refused.
+    pub(super) fn assign(&mut self, replicas: Replicas<'_>, now: Millis) {
+        self.is_unsettled = false;
+        for vnode in Vec::from_iter(self.slots.keys().copied()) {
+            let Some(slot) = self.slots.get_mut(&vnode) else { continue };
+            let is_served = slot.source.is_some();
+            slot.refusals.retain(|(_, at, _)| is_served && now < at.plus(AVOID_MS));
+            self.choose(vnode, replicas, now);
+        }
+    }
+
+    fn choose(&mut self, vnode: VnodeId, replicas: Replicas<'_>, now: Millis) {
+        let Some(slot) = self.slots.get_mut(&vnode) else { return };
+        self.is_unsettled |= slot.is_fetching || !slot.refusals.is_empty();
+        if slot.is_fetching {
+            return;
+        }
+        let has_refused = |node: &NodeId| slot.refusals.iter().any(|(by, ..)| by == node);
+        let mut best = replicas(vnode).into_iter().find(|node| !has_refused(node));
+        if best.is_none() {
+            best = slot.lower();
+            self.was_lowered |= best.is_some();
+        }
+        if best.is_none() {
+            let since = self.stalls.get(&vnode).map_or(now, |stall| stall.since);
+            let expired = slot.refusals.iter().filter(|(.., why)| *why == Refusal::Expired).count();
+            let unavailable = slot.refusals.len() - expired;
+            self.stalls.insert(vnode, Stall { vnode, since, expired, unavailable });
+            self.is_unsettled = true;
+        }
+        if slot.source != best {
+            if let Some(old) = slot.source.and_then(|node| self.sources.get_mut(&node)) {
+                old.vnodes -= 1;
+            }
+            (slot.source, slot.is_queued, slot.pass) = (best, false, None);
+            best.into_iter().for_each(|node| self.sources.entry(node).or_default().vnodes += 1);
+            self.enqueue(vnode);
+        }
+    }
+
+    fn enqueue(&mut self, vnode: VnodeId) {
+        if let Some(slot) = self.slots.get_mut(&vnode).filter(|slot| !slot.is_queued)
+            && let Some(source) = slot.source.and_then(|node| self.sources.get_mut(&node))
+        {
+            slot.is_queued = true;
+            source.queue.push_back(vnode);
+        }
+    }
+
+    /// The requests to send now. Each must be answered by one call of the methods below.
+    pub(super) fn requests(&mut self) -> Vec<(NodeId, Ask)> {
+        self.sources.retain(|_, it| it.vnodes > 0 || it.is_polling || !it.fetching.is_empty());
+        let mut requests = Vec::new();
+        for (node, source) in self.sources.iter_mut().filter(|(_, it)| it.vnodes > 0) {
+            // Changes accumulate at the source during a fetch, so a busy one needs few polls.
+            if source.fetching.is_empty() && !std::mem::replace(&mut source.is_polling, true) {
+                requests.push((*node, Ask::Poll(source.position)));
+            }
+        }
+        let running = self.sources.values().filter(|source| !source.fetching.is_empty()).count();
+        let mut room = MAX_FETCHES.saturating_sub(running);
+        let mut nodes = Vec::from_iter(self.sources.keys().copied());
+        nodes.sort_by_key(|node| Some(*node) <= self.last_fetched);
+        for node in nodes {
+            if room > 0
+                && let Some(wanted) = self.next_fetch(node)
+            {
+                (room, self.last_fetched) = (room - 1, Some(node));
+                requests.push((node, Ask::Fetch(wanted)));
+            }
+        }
+        requests
+    }
+
+    fn next_fetch(&mut self, node: NodeId) -> Option<Vec<Wanted>> {
+        let is_open = self.is_open();
+        // A fetch before the first poll's answer would have to be repeated.
+        let source = self.sources.get_mut(&node).filter(|source| source.position.is_some())?;
+        if !source.fetching.is_empty() {
+            return None;
+        }
+        let (mut wanted, mut later) = (Vec::new(), Vec::new());
+        while wanted.len() < FETCH_VNODES
+            && let Some(vnode) = source.queue.pop_front()
+        {
+            let is_due = |slot: &&mut Slot| slot.is_queued && slot.source == Some(node);
+            let Some(slot) = self.slots.get_mut(&vnode).filter(is_due) else { continue };
+            if slot.is_open && !is_open {
+                later.push(vnode);
+                continue;
+            }
+            (slot.is_queued, slot.is_fetching) = (false, true);
+            source.fetching.push(vnode);
+            wanted.push(Wanted {
+                vnode,
+                clock: (slot.is_open || self.has_cursor).then(|| slot.seen.clock.clone()),
+                initial: slot.seen.initial,
+                from: slot.pass.as_ref().map(|(_, from)| from.clone()).unwrap_or_default(),
+            });
+        }
+        source.queue.extend(later);
+        (!wanted.is_empty()).then_some(wanted)
+    }
+
+    /// Takes the answer to a poll; `None` if it failed.
+    pub(super) fn polled(
+        &mut self,
+        node: NodeId,
+        answer: Option<WatchPolled>,
+        replicas: Replicas<'_>,
+        now: Millis,
+    ) {
+        let Some(source) = self.sources.get_mut(&node) else { return };
+        source.is_polling = false;
+        source.position = answer.as_ref().and_then(|answer| answer.position);
+        let is_served =
+            |vnode: &VnodeId| self.slots.get(vnode).is_some_and(|it| it.source == Some(node));
+        let vnodes: Vec<VnodeId> = match &answer {
+            Some(answer) if !answer.all => {
+                answer.vnodes.iter().copied().map(VnodeId).filter(is_served).collect()
+            }
+            _ => self.slots.keys().copied().filter(is_served).collect(),
+        };
+        for vnode in vnodes {
+            match answer {
+                Some(_) => self.enqueue(vnode),
+                None => self.refused(vnode, (node, Refusal::Unavailable), replicas, now),
+            }
+        }
+    }
+
+    /// Takes the answers for the first vnodes of a fetch; none if it failed. The caller delivers
+    /// their changes before its next checkpoint.
+    pub(super) fn fetched(
+        &mut self,
+        node: NodeId,
+        answers: Vec<Fetched>,
+        replicas: Replicas<'_>,
+        now: Millis,
+    ) {
+        let Some(source) = self.sources.get_mut(&node) else { return };
+        let (has_failed, mut answers) = (answers.is_empty(), answers.into_iter());
+        let mut unanswered = Vec::new();
+        for vnode in std::mem::take(&mut source.fetching) {
+            self.slots.entry(vnode).and_modify(|slot| slot.is_fetching = false);
+            match answers.next().or(has_failed.then_some(Err(Refusal::Unavailable))) {
+                Some(Ok((clock, next))) => self.paged(vnode, clock, next),
+                Some(Err(refusal)) => self.refused(vnode, (node, refusal), replicas, now),
+                None => unanswered.push(vnode),
+            }
+        }
+        // They keep their turn.
+        for vnode in unanswered.into_iter().rev() {
+            if let Some((slot, source)) =
+                self.slots.get_mut(&vnode).zip(self.sources.get_mut(&node))
+                && !std::mem::replace(&mut slot.is_queued, true)
+            {
+                source.queue.push_front(vnode);
+            }
+        }
+    }
+
+    fn paged(&mut self, vnode: VnodeId, clock: VnodeClock, next: Option<Bytes>) {
+        let Some(slot) = self.slots.get_mut(&vnode) else { return };
+        self.stalls.remove(&vnode);
+        if !slot.is_open {
+            (slot.is_open, self.unopened) = (true, self.unopened - 1);
+            if !self.has_cursor {
+                slot.seen.clock = clock.clone();
+            }
+        } else {
+            let first = slot.pass.take().map_or_else(|| clock.clone(), |(first, _)| first);
+            match next {
+                // The source has restarted and lost writes, so the pass starts again.
+                _ if !first.is_covered_by(&clock) => return self.enqueue(vnode),
+                Some(next) => slot.pass = Some((first, next)),
+                None => {
+                    let seen = Seen { clock: first, initial: false };
+                    self.has_moved |= seen != slot.seen;
+                    slot.seen = seen;
+                }
+            }
+        }
+        if slot.pass.is_some() || slot.seen.initial || slot.seen.clock != clock {
+            self.enqueue(vnode);
+        }
+    }
+
+    fn refused(
+        &mut self,
+        vnode: VnodeId,
+        (node, refusal): (NodeId, Refusal),
+        replicas: Replicas<'_>,
+        now: Millis,
+    ) {
+        let Some(slot) = self.slots.get_mut(&vnode) else { return };
+        slot.refusals.retain(|(by, ..)| *by != node);
+        slot.refusals.push((node, now, refusal));
+        // The vnode may stay with this source, whose poll does not report it again.
+        self.enqueue(vnode);
+        self.choose(vnode, replicas, now);
+    }
+}
+
+impl Slot {
+    /// Gives up the writes that the first lagging replica lacks, and returns that replica. They are
+    /// delivered again if they reach it.
+    fn lower(&mut self) -> Option<NodeId> {
+        let at = self.refusals.iter().position(|(.., why)| matches!(why, Refusal::Behind(_)))?;
+        let (node, _, Refusal::Behind(theirs)) = self.refusals.remove(at) else { return None };
+        let (ours, theirs) = (self.seen.clock.dots(), theirs.dots());
+        // Each order loses the incarnations that only its first operand has retired.
+        let mut common = ours.intersection(theirs);
+        common.union_with(&theirs.intersection(ours));
+        self.seen.clock = common.into();
+        Some(node)
+    }
+}
+
+#[cfg(test)]
+mod tests;

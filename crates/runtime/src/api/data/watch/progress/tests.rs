@@ -1,0 +1,101 @@
+use meridian_crdt::{Actor, Dot};
+use meridian_types::Incarnation;
+
+use super::*;
+
+const VNODE: VnodeId = VnodeId(0);
+const NEAR: NodeId = NodeId(1);
+const FAR: NodeId = NodeId(2);
+
+fn clock(writes: u64) -> VnodeClock {
+    let actor = Actor { node: NEAR, incarnation: Incarnation(1) };
+    let mut clock = VnodeClock::default();
+    (1..=writes).for_each(|counter| _ = clock.insert(Dot::new(actor, counter)));
+    clock
+}
+
+fn replicas(_: VnodeId) -> Vec<NodeId> {
+    vec![NEAR, FAR]
+}
+
+/// A watch of one vnode that has seen so many writes.
+fn resumed(writes: u64) -> Progress {
+    let cursor = Cursor([(VNODE, Seen { clock: clock(writes), initial: false })].into());
+    let mut progress = Progress::resume([VNODE].into_iter(), cursor);
+    progress.assign(&replicas, Millis(0));
+    progress
+}
+
+/// Answers first polls, and then the next fetch, which must go to `node`.
+fn answer(progress: &mut Progress, node: NodeId, answer: Fetched) -> Wanted {
+    loop {
+        let requests = progress.requests();
+        assert!(!requests.is_empty(), "nothing is fetched");
+        for (asked, request) in requests {
+            match request {
+                Ask::Poll(Some(_)) => {}
+                Ask::Poll(None) => {
+                    let position = Some(WatchPosition::default());
+                    let polled = WatchPolled { position, all: true, vnodes: Vec::new() };
+                    progress.polled(asked, Some(polled), &replicas, Millis(0));
+                }
+                Ask::Fetch(mut wanted) => {
+                    assert_eq!(asked, node);
+                    progress.fetched(node, vec![answer], &replicas, Millis(0));
+                    return wanted.remove(0);
+                }
+            }
+        }
+    }
+}
+
+fn seen(progress: &Progress) -> VnodeClock {
+    progress.seen().next().unwrap().1.clock.clone()
+}
+
+#[test]
+fn a_pass_adopts_the_clock_of_its_first_page_after_its_last() {
+    let mut progress = resumed(1);
+    answer(&mut progress, NEAR, Ok((clock(2), None)));
+    assert_eq!(seen(&progress), clock(1), "the check lists no keys");
+    answer(&mut progress, NEAR, Ok((clock(2), Some("b".into()))));
+    assert_eq!(seen(&progress), clock(1));
+    assert_eq!(answer(&mut progress, NEAR, Ok((clock(3), None))).from, "b");
+    assert_eq!(seen(&progress), clock(2));
+    assert_eq!(answer(&mut progress, NEAR, Ok((clock(3), None))).from, "");
+    assert_eq!((seen(&progress), progress.requests()), (clock(3), Vec::new()));
+}
+
+#[test]
+fn a_pass_starts_again_if_its_source_lost_writes() {
+    let mut progress = resumed(1);
+    answer(&mut progress, NEAR, Ok((clock(3), None)));
+    answer(&mut progress, NEAR, Ok((clock(3), Some("b".into()))));
+    answer(&mut progress, NEAR, Ok((clock(2), None)));
+    assert_eq!(seen(&progress), clock(1));
+    assert_eq!(answer(&mut progress, NEAR, Ok((clock(2), None))).from, "");
+}
+
+#[test]
+fn the_clock_is_lowered_only_when_no_replica_has_all_of_it() {
+    let mut progress = resumed(3);
+    answer(&mut progress, NEAR, Err(Refusal::Behind(clock(2))));
+    assert_eq!((seen(&progress), progress.was_lowered), (clock(3), false));
+    answer(&mut progress, FAR, Err(Refusal::Unavailable));
+    assert!(progress.was_lowered);
+    assert_eq!(answer(&mut progress, NEAR, Ok((clock(2), None))).clock, Some(clock(2)));
+}
+
+#[test]
+fn a_vnode_that_every_replica_refuses_stalls_until_one_serves_it() {
+    let mut progress = resumed(1);
+    answer(&mut progress, NEAR, Err(Refusal::Expired));
+    assert_eq!(progress.stalls().count(), 0);
+    answer(&mut progress, FAR, Err(Refusal::Unavailable));
+    let stall = Stall { vnode: VNODE, since: Millis(0), expired: 1, unavailable: 1 };
+    assert_eq!(progress.stalls().next(), Some(&stall));
+    progress.assign(&replicas, Millis(250));
+    answer(&mut progress, NEAR, Err(Refusal::Expired));
+    answer(&mut progress, FAR, Ok((clock(1), None)));
+    assert_eq!((progress.stalls().count(), progress.is_open()), (0, true));
+}

@@ -1,0 +1,322 @@
+//! Answers the requests of watches from this replica's rows.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::VnodeClock;
+use meridian_service::{
+    KeyChange, KeyPart, ReadKey, RequestError, Watch, WatchedKeys, WatchedState,
+};
+use meridian_store::{ChangePage, Changes, ChangesSince, Store, StoreError};
+use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, ReadClass, VnodeId};
+use meridian_wire::v1;
+use meridian_wire::v1::watch_fetched::{Status, Vnode as Answer};
+use meridian_wire::v1::watch_replica_request::Request;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::Semaphore;
+
+use super::parked::Parked;
+use crate::api::data::resolve::Resolver;
+use crate::api::data::rows::RowReader;
+use crate::cluster::{ClusterView, TableRef};
+use crate::env::{Env, Host, Spawner};
+use crate::net::{Caller, Rpc, operation_failed};
+use crate::replica::{Attempt, Evaluator, Replica};
+
+/// How long a poll waits for a change.
+pub(super) const POLL_MS: u64 = 5_000;
+
+/// The maximum number of other nodes' requests that wait or run here.
+const MAX_PEER_REQUESTS: usize = 16_384;
+
+/// The number of fetches that read rows at once.
+const MAX_READING: usize = 4;
+
+/// A response ends with the key that brings it to this size.
+const RESPONSE_BYTES: usize = 256 << 10;
+
+/// A response ends with the vnode that brings its reading time to this.
+const RESPONSE_MS: u64 = 100;
+
+/// The approximate size of a change besides its key and values.
+const CHANGE_BYTES: usize = 64;
+
+/// The number of elements that an event shows of a typed key.
+const ELEMENTS: usize = 1_000;
+
+/// The answer for one vnode, with siblings that are not merged yet.
+type Unmerged = (Answer, Vec<KeyChange>);
+
+/// Serves polls and fetches, and keeps parked cursors.
+pub(crate) struct WatchSource {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    replica: Arc<Replica>,
+    evaluator: Arc<Evaluator>,
+    resolver: Arc<Resolver>,
+    row_reader: Arc<RowReader>,
+    peer_requests: Arc<Semaphore>,
+    reading: Semaphore,
+    parked: Mutex<Parked>,
+    /// Tells this start's feed positions from those of earlier ones. It is drawn on first use.
+    start: std::sync::OnceLock<u64>,
+}
+
+impl WatchSource {
+    /// The name under which requests are forwarded. No client can call it.
+    pub(crate) const OPERATION: &str = "Watch";
+
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        replica: Arc<Replica>,
+        evaluator: Arc<Evaluator>,
+        resolver: Arc<Resolver>,
+        row_reader: Arc<RowReader>,
+    ) -> Self {
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            replica,
+            evaluator,
+            resolver,
+            row_reader,
+            peer_requests: Arc::new(Semaphore::new(MAX_PEER_REQUESTS)),
+            reading: Semaphore::new(MAX_READING),
+            parked: Mutex::default(),
+            start: std::sync::OnceLock::new(),
+        }
+    }
+
+    /// Serves another node. Polls wait for seconds, so they do not count as forwarded requests.
+    pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, request: Bytes) {
+        let Ok(permit) = Arc::clone(&self.peer_requests).try_acquire_owned() else {
+            let (queue, limit) = ("requests of watches", MAX_PEER_REQUESTS);
+            return self
+                .rpc
+                .answer_operation(caller, Err(RequestError::Overloaded { queue, limit }));
+        };
+        self.spawn(move |this| async move {
+            let result = match v1::WatchReplicaRequest::decode(request) {
+                Ok(v1::WatchReplicaRequest { request: Some(request) }) => this.serve(request).await,
+                _ => Err(failed("the request is malformed")),
+            };
+            this.rpc.answer_operation(caller, result);
+            drop(permit);
+        });
+    }
+
+    /// Returns the encoded response.
+    pub(super) async fn serve(self: &Arc<Self>, request: Request) -> Result<Bytes, RequestError> {
+        if self.env.is_stopping() {
+            return Err(RequestError::Stopping);
+        }
+        Ok(Bytes::from(match request {
+            Request::Poll(poll) => self.poll(poll).await?.encode_to_vec(),
+            Request::Fetch(fetch) => Box::pin(self.fetch(fetch)).await?.encode_to_vec(),
+            Request::Unpark(wanted) => self.unpark(&wanted).encode_to_vec(),
+            Request::Park(parked) => {
+                self.park(&parked);
+                Vec::new()
+            }
+        }))
+    }
+
+    pub(super) fn park(&self, parked: &v1::ParkedCursor) {
+        self.parked.lock().insert(parked);
+    }
+
+    pub(super) fn unpark(&self, wanted: &v1::ParkedCursor) -> v1::ParkedCursor {
+        self.parked.lock().find(wanted)
+    }
+
+    async fn poll(&self, poll: v1::WatchPoll) -> Result<v1::WatchPolled, RequestError> {
+        let start = *self.start.get_or_init(|| self.env.random() ^ self.env.wall().0);
+        let since = poll.since.filter(|since| since.start == start).map(|since| since.sequence);
+        let next =
+            self.store.next_changes(KeyspaceId(poll.keyspace), since, poll.vnode.map(VnodeId));
+        let next = next.map_err(failed)?;
+        tokio::select! {
+            biased;
+            changed = next => Ok(v1::WatchPolled {
+                position: Some(v1::WatchPosition { start, sequence: changed.position }),
+                all: changed.vnodes.is_none(),
+                vnodes: changed.vnodes.into_iter().flatten().map(|vnode| vnode.0).collect(),
+            }),
+            () = self.env.pause(POLL_MS) => {
+                Ok(v1::WatchPolled { position: poll.since, all: false, vnodes: Vec::new() })
+            }
+        }
+    }
+
+    async fn fetch(
+        self: &Arc<Self>,
+        mut fetch: v1::WatchFetch,
+    ) -> Result<v1::WatchFetched, RequestError> {
+        let watch = Watch::try_from(fetch.watch.take().unwrap_or_default())?;
+        let table = self.cluster.table(&watch.table)?;
+        if table.def.id.0 != fetch.table_id {
+            return Err(failed("the nodes have different versions of the table"));
+        }
+        let (permit, of) = (self.reading.acquire().await, Arc::clone(&table));
+        let read = self.off_thread(move |this| this.read_vnodes(&of, &watch.keys, &fetch)).await;
+        drop(permit);
+        let read = read.map_err(|_aborted| RequestError::Stopping)?;
+        // A watcher must not see a write that a crash of this process would undo.
+        self.replica.committed(&self.store.latest()).await.map_err(failed)?;
+        let mut vnodes = Vec::with_capacity(read.len());
+        for (mut answer, changes) in read {
+            for mut change in changes {
+                if let WatchedState::Plain(values) = &mut change.state
+                    && values.len() > 1
+                    // A faulty merge function must not block the other keys, so siblings stay.
+                    && let Ok(merged) = self.row_reader.merge_values(&table, &change.key, values.clone()).await
+                {
+                    *values = merged;
+                }
+                answer.changes.push(change.into());
+            }
+            vnodes.push(answer);
+        }
+        Ok(v1::WatchFetched { vnodes })
+    }
+
+    fn read_vnodes(
+        &self,
+        table: &TableRef,
+        keys: &WatchedKeys,
+        fetch: &v1::WatchFetch,
+    ) -> Vec<Unmerged> {
+        let (until, mut bytes, mut answers) = (self.env.now().plus(RESPONSE_MS), 0, Vec::new());
+        for asked in &fetch.vnodes {
+            let check = || {
+                let (keyspace, vnode) = (table.keyspace.def.id, VnodeId(asked.vnode));
+                self.replica.check_read(keyspace, vnode, Epoch(0), ReadClass::One).map_err(failed)
+            };
+            let read = check()
+                .and_then(|()| self.read_vnode(table, keys, (asked, fetch.check_only), &mut bytes))
+                // Rows that a departing vnode has dropped meanwhile must not pass for deletes.
+                .and_then(|answer| check().map(|()| answer));
+            answers.push(read.unwrap_or_else(|error| {
+                tracing::debug!(vnode = asked.vnode, %error, "cannot serve a watch");
+                (answer(Status::Unavailable, &VnodeClock::default()), Vec::new())
+            }));
+            if bytes >= RESPONSE_BYTES || self.env.now() >= until {
+                break;
+            }
+        }
+        answers
+    }
+
+    fn read_vnode(
+        &self,
+        table: &TableRef,
+        keys: &WatchedKeys,
+        (asked, check_only): (&v1::watch_fetch::Vnode, bool),
+        bytes: &mut usize,
+    ) -> Result<Unmerged, RequestError> {
+        let vnode = VnodeId(asked.vnode);
+        let without_keys = |status, clock: &VnodeClock| Ok((answer(status, clock), Vec::new()));
+        let Some(seen) = &asked.clock else {
+            return without_keys(Status::Ok, &self.store.clock(table.keyspace.def.id, vnode));
+        };
+        let (WatchedKeys::Key(prefix) | WatchedKeys::Prefix(prefix)) = keys;
+        let found = self.store.changes_since(&ChangesSince {
+            table: table.def.id,
+            vnode,
+            seen: &VnodeClock::from_bytes(seen).map_err(failed)?,
+            prefix,
+            is_key: matches!(keys, WatchedKeys::Key(_)),
+            initial: asked.initial,
+            from: (!check_only).then_some(&asked.from),
+        });
+        let ChangePage { clock, keys, mut next } = match found.map_err(|it| self.unreadable(&it))? {
+            Changes::Page(page) => page,
+            Changes::Behind(clock) => return without_keys(Status::Behind, &clock),
+            Changes::Expired => return without_keys(Status::Expired, &VnodeClock::default()),
+        };
+        let (count, mut changes) = (keys.len(), Vec::new());
+        for (key, after) in keys {
+            let state = self.state_of(table, &key)?;
+            *bytes += CHANGE_BYTES + key.len() + size_of_state(&state);
+            changes.push(KeyChange { key, state });
+            if *bytes >= RESPONSE_BYTES && changes.len() < count {
+                next = Some(after);
+                break;
+            }
+        }
+        Ok((Answer { next, ..answer(Status::Ok, &clock) }, changes))
+    }
+
+    /// Reads a key from this replica, which has every write that the page's clock names.
+    fn state_of(&self, table: &TableRef, key: &Bytes) -> Result<WatchedState, RequestError> {
+        if !table.is_typed() {
+            let read = self.store.read(&self.store.row_key(&table.def, key.clone()));
+            let values =
+                self.resolver.visible_values(&read.map_err(|it| self.unreadable(&it))?.row);
+            let is_deleted = values.is_empty();
+            return Ok(if is_deleted {
+                WatchedState::Deleted
+            } else {
+                WatchedState::Plain(values)
+            });
+        }
+        let (limit, mut after) = (ELEMENTS.min(self.env.options().limits.page_rows), None);
+        loop {
+            let read = ReadKey {
+                table: table.def.name.clone(),
+                key: key.clone(),
+                field: None,
+                part: KeyPart::Page { after, limit },
+                consistency: ConsistencyLevel::LocalOne,
+            };
+            let Attempt::Done(done) = self.evaluator.read(table, &read, self.env.wall(), false)?
+            else {
+                return Err(failed("a page of a key could not be read at once"));
+            };
+            let page = done.outcome?;
+            if page.kind.is_some() {
+                return Ok(WatchedState::Typed(page));
+            }
+            if page.next.is_none() {
+                return Ok(WatchedState::Deleted);
+            }
+            // The page held only tombstones.
+            after = page.next;
+        }
+    }
+
+    fn unreadable(&self, error: &StoreError) -> RequestError {
+        failed(self.replica.refusal(error))
+    }
+}
+
+impl Spawner for WatchSource {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+fn answer(status: Status, clock: &VnodeClock) -> Answer {
+    Answer { status: status.into(), clock: clock.to_bytes().into(), ..Answer::default() }
+}
+
+fn failed(why: impl ToString) -> RequestError {
+    operation_failed(why.to_string(), false)
+}
+
+fn size_of_state(state: &WatchedState) -> usize {
+    match state {
+        WatchedState::Deleted => 0,
+        WatchedState::Plain(values) => values.iter().map(|read| read.value.len()).sum(),
+        WatchedState::Typed(page) => page.elements.iter().map(|it| CHANGE_BYTES + it.bytes()).sum(),
+    }
+}

@@ -1,0 +1,319 @@
+//! Runs one watch. It asks the replicas only while the client waits for an event, so a slow client
+//! leaves changes in their rows and not in a queue.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use meridian_crdt::VnodeClock;
+use meridian_service::{
+    CallContext, Checkpoint, DcShortfall, KeyChange, RequestError, Watch, WatchEvent, WatchStream,
+    WatchedKeys, Watching,
+};
+use meridian_types::{ConsistencyLevel, Millis, NodeId, TableId, VnodeId};
+use meridian_wire::v1;
+use meridian_wire::v1::watch_fetched::Status;
+use meridian_wire::v1::watch_replica_request::Request;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+use super::cursor::{Origin, seal};
+use super::parked::{MAX_SHORT_BYTES, Reference};
+use super::progress::{Ask, Fetched, Progress, Refusal, Stall, Wanted};
+use super::{Watches, table_was_emptied};
+use crate::cluster::TableRef;
+use crate::env::{Alarm, Spawner};
+use crate::net::operation_failed;
+
+/// The interval at which a watch looks at the schema, the layout and the live nodes.
+const REVIEW_MS: u64 = 500;
+
+/// How long a new watch waits for a vnode that no replica serves. It outlasts one request to a
+/// replica that has just died.
+const OPEN_MS: u64 = 4_000;
+
+/// How long a running watch waits for such a vnode.
+const STALL_MS: u64 = 10_000;
+
+/// The silence after which a heartbeat is sent.
+const HEARTBEAT_MS: u64 = 4_000;
+
+/// The shortest interval between checkpoints.
+const CHECKPOINT_MS: u64 = 100;
+
+/// The bandwidth that checkpoints may use, in bytes per millisecond.
+const CHECKPOINT_RATE: u64 = 32;
+
+enum Reply {
+    Polled(Result<v1::WatchPolled, RequestError>),
+    Fetched(Result<v1::WatchFetched, RequestError>),
+}
+
+/// What the choice of sources depends on: the layout and the order of the nodes.
+type Surroundings = (u64, BTreeMap<NodeId, (bool, bool, bool)>);
+
+pub(super) struct Stream {
+    watches: Arc<Watches>,
+    context: CallContext,
+    watch: Watch,
+    table: TableId,
+    progress: Progress,
+    surroundings: Surroundings,
+    /// Fetched changes that the client has not taken yet.
+    changes: VecDeque<KeyChange>,
+    /// Holds at most one poll per source and the fetches that `progress` allows.
+    replies: mpsc::UnboundedReceiver<(NodeId, Reply)>,
+    reply_to: mpsc::UnboundedSender<(NodeId, Reply)>,
+    /// Why a request failed last, for the error of a stalled vnode.
+    last_failure: Option<RequestError>,
+    /// Names the last parked cursor.
+    parked: Option<Reference>,
+    alarm: Alarm,
+    review_at: Millis,
+    checkpoint_at: Millis,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl WatchStream for Stream {
+    fn next(&mut self) -> Watching<'_, WatchEvent> {
+        Box::pin(self.next_event())
+    }
+}
+
+impl Stream {
+    pub(super) fn new(
+        watches: &Arc<Watches>,
+        context: CallContext,
+        (table, watch): (&TableRef, Watch),
+        progress: Progress,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
+        let (now, (reply_to, replies)) = (watches.env.now(), mpsc::unbounded_channel());
+        Self {
+            watches: Arc::clone(watches),
+            context,
+            watch,
+            table: table.def.id,
+            progress,
+            surroundings: Surroundings::default(),
+            changes: VecDeque::new(),
+            replies,
+            reply_to,
+            last_failure: None,
+            parked: None,
+            alarm: Alarm::new(Arc::clone(watches.env.host())),
+            review_at: now,
+            checkpoint_at: now,
+            _permit: permit,
+        }
+    }
+
+    /// Runs until every vnode has a clock. The first event is then a checkpoint.
+    pub(super) async fn establish(&mut self) -> Result<(), RequestError> {
+        let deadline = self.watches.env.now().plus(OPEN_MS);
+        while !self.progress.is_open() {
+            if let Some(stall) = self.worst_stall().filter(|_| self.watches.env.now() >= deadline) {
+                return Err(self.stalled(stall));
+            }
+            self.step(self.review_at).await?;
+        }
+        self.progress.has_moved = true;
+        Ok(())
+    }
+
+    async fn next_event(&mut self) -> Result<WatchEvent, RequestError> {
+        let heartbeat_at = self.watches.env.now().plus(HEARTBEAT_MS);
+        loop {
+            if let Some(change) = self.changes.pop_front() {
+                return Ok(WatchEvent::Change(change));
+            }
+            let (now, has_moved) = (self.watches.env.now(), self.progress.has_moved);
+            if self.progress.was_lowered || has_moved && now >= self.checkpoint_at {
+                return Ok(WatchEvent::Checkpoint(self.checkpoint(now)));
+            }
+            if now >= heartbeat_at {
+                return Ok(WatchEvent::Heartbeat);
+            }
+            let until = self.review_at.min(heartbeat_at);
+            self.step(if has_moved { until.min(self.checkpoint_at) } else { until }).await?;
+        }
+    }
+
+    /// Sends the requests that are due, and takes one reply or waits until a time.
+    async fn step(&mut self, until: Millis) -> Result<(), RequestError> {
+        if self.watches.env.now() >= self.review_at {
+            return self.review();
+        }
+        let table = self.current_table()?;
+        for (node, ask) in self.progress.requests() {
+            self.send(&table, node, ask);
+        }
+        drop(table);
+        let reply = tokio::select! {
+            biased;
+            reply = self.replies.recv() => reply,
+            () = self.alarm.until(Some(until)) => None,
+        };
+        let Some((node, reply)) = reply else { return Ok(()) };
+        self.take(node, reply)?;
+        let now = self.watches.env.now();
+        let is_final = |stall: &Stall| {
+            stall.expired > 0 && stall.unavailable == 0 || now >= stall.since.plus(STALL_MS)
+        };
+        self.worst_stall().filter(is_final).map_or(Ok(()), |stall| Err(self.stalled(stall)))
+    }
+
+    /// The table with its present placement. Holding it across a wait would delay migrations.
+    fn current_table(&self) -> Result<Arc<TableRef>, RequestError> {
+        if self.watches.env.is_stopping() {
+            return Err(RequestError::Stopping);
+        }
+        let table = self.watches.cluster.known_table(&self.watch.table)?;
+        if table.def.id == self.table { Ok(table) } else { Err(table_was_emptied(&self.watch)) }
+    }
+
+    fn review(&mut self) -> Result<(), RequestError> {
+        let (table, now) = (self.current_table()?, self.watches.env.now());
+        self.review_at = now.plus(REVIEW_MS);
+        let surroundings = (table.keyspace.layout(), self.watches.preferences());
+        if self.progress.is_unsettled || surroundings != self.surroundings {
+            self.surroundings = surroundings;
+            self.progress.assign(&|vnode| replicas(&table, &self.surroundings, vnode), now);
+        }
+        Ok(())
+    }
+
+    fn send(&self, table: &TableRef, node: NodeId, ask: Ask) {
+        let (context, replies) = (self.context, self.reply_to.clone());
+        let request = match ask {
+            Ask::Poll(since) => {
+                let vnode = match &self.watch.keys {
+                    WatchedKeys::Key(key) => Some(self.watches.store.vnode_of(key).0),
+                    WatchedKeys::Prefix(_) => None,
+                };
+                Request::Poll(v1::WatchPoll { keyspace: table.keyspace.def.id.0, since, vnode })
+            }
+            Ask::Fetch(wanted) => Request::Fetch(v1::WatchFetch {
+                watch: Some(self.watch.clone().into()),
+                table_id: self.table.0,
+                check_only: !self.progress.is_open(),
+                vnodes: wanted.into_iter().map(encode_wanted).collect(),
+            }),
+        };
+        // A task of its own finishes, and frees the replica, even if the client stops reading.
+        self.watches.spawn(move |watches| async move {
+            let call = async {
+                match request {
+                    Request::Poll(_) => Reply::Polled(watches.ask(&context, node, request).await),
+                    _ => Reply::Fetched(watches.ask(&context, node, request).await),
+                }
+            };
+            // A request to another node stays in flight until its answer, and must stay counted.
+            let is_cancelled = async {
+                replies.closed().await;
+                if node != watches.env.id() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                biased;
+                reply = call => drop(replies.send((node, reply))),
+                () = is_cancelled => {}
+            }
+        });
+    }
+
+    fn take(&mut self, node: NodeId, reply: Reply) -> Result<(), RequestError> {
+        let (table, now) = (self.current_table()?, self.watches.env.now());
+        let replicas = |vnode| replicas(&table, &self.surroundings, vnode);
+        match reply {
+            Reply::Polled(result) => {
+                let answer = result.map_err(|error| self.last_failure = Some(error)).ok();
+                self.progress.polled(node, answer, &replicas, now);
+            }
+            Reply::Fetched(result) => {
+                let fetched = result.map_err(|error| self.last_failure = Some(error));
+                let decode = |answer| decode_answer(answer, &mut self.changes);
+                let answers = fetched.unwrap_or_default().vnodes.into_iter().map(decode).collect();
+                self.progress.fetched(node, answers, &replicas, now);
+            }
+        }
+        Ok(())
+    }
+
+    fn checkpoint(&mut self, now: Millis) -> Checkpoint {
+        let origin = Origin { table: self.table, vnodes: self.watches.vnode_count() };
+        let mut cursor = seal(origin, self.progress.seen(), &self.watches.scope(&self.watch));
+        self.checkpoint_at = now.plus(CHECKPOINT_MS.max(cursor.len() as u64 / CHECKPOINT_RATE));
+        self.progress.has_moved = false;
+        if std::mem::take(&mut self.progress.was_lowered) {
+            // The earlier cursors claim more than this one, so they cannot stand in for it.
+            self.parked = None;
+        }
+        if self.watch.short_cursors && cursor.len() > MAX_SHORT_BYTES {
+            let reference = match self.parked {
+                Some(last) => Reference { sequence: last.sequence + 1, ..last },
+                None => Reference { watch: self.watches.env.fresh_uuid().as_u128(), sequence: 0 },
+            };
+            self.watches.park(self.context, &reference, cursor);
+            (cursor, self.parked) = (reference.encode(), Some(reference));
+        }
+        Checkpoint { cursor, initial_done: self.progress.seen().all(|(_, seen)| !seen.initial) }
+    }
+
+    /// A stalled vnode whose cursor has expired everywhere, or else the oldest one.
+    fn worst_stall(&self) -> Option<Stall> {
+        self.progress.stalls().min_by_key(|stall| (stall.unavailable > 0, stall.since)).copied()
+    }
+
+    fn stalled(&self, Stall { vnode, expired, unavailable, .. }: Stall) -> RequestError {
+        let table = &self.watch.table;
+        if expired > 0 {
+            return RequestError::cursor_expired(&format!(
+                "no reachable replica of vnode {vnode} still knows all deletes of {table} since \
+                 the cursor"
+            ));
+        }
+        match &self.last_failure {
+            Some(overloaded @ RequestError::Overloaded { .. }) => overloaded.clone(),
+            // A replica runs a release without watches, which may change soon.
+            Some(old @ RequestError::InvalidArgument { .. }) => operation_failed(
+                format!("vnode {vnode} of {table} cannot be watched: {old}"),
+                false,
+            ),
+            // This error sends clients to another node, which may reach the replicas.
+            _ => {
+                let datacenter = "*".to_owned();
+                let missing =
+                    DcShortfall { datacenter, required: 1, alive: 0, replicas: unavailable };
+                let (level, rebuilding) = (ConsistencyLevel::One, Vec::new());
+                RequestError::Unavailable { level, missing: vec![missing], rebuilding }
+            }
+        }
+    }
+}
+
+/// The owners of a vnode, the preferred one first.
+fn replicas(table: &TableRef, (_, preferences): &Surroundings, vnode: VnodeId) -> Vec<NodeId> {
+    let mut nodes = table.keyspace.placement.replicas(vnode).all().to_vec();
+    nodes.sort_by_key(|node| preferences.get(node).unwrap_or(&(true, true, true)));
+    nodes
+}
+
+fn encode_wanted(Wanted { vnode, clock, initial, from }: Wanted) -> v1::watch_fetch::Vnode {
+    let clock = clock.map(|clock| clock.to_bytes().into());
+    v1::watch_fetch::Vnode { vnode: vnode.0, clock, initial, from }
+}
+
+/// Appends the answer's changes to `changes`.
+fn decode_answer(answer: v1::watch_fetched::Vnode, changes: &mut VecDeque<KeyChange>) -> Fetched {
+    let clock = VnodeClock::from_bytes(&answer.clock).or(Err(Refusal::Unavailable))?;
+    match answer.status() {
+        Status::Ok => {}
+        Status::Behind => return Err(Refusal::Behind(clock)),
+        Status::Expired => return Err(Refusal::Expired),
+        Status::Unavailable => return Err(Refusal::Unavailable),
+    }
+    for change in answer.changes {
+        changes.push_back(change.try_into().or(Err(Refusal::Unavailable))?);
+    }
+    Ok((clock, answer.next))
+}
