@@ -49,6 +49,7 @@ mod tests {
             BUG,
             TOO_SLOW,
             ErrorCode::FORBIDDEN,
+            ErrorCode::CURSOR_EXPIRED,
             LOGIN_THROTTLED,
         ];
         for code in own.iter().chain(&ErrorCode::EVERY) {

@@ -152,7 +152,7 @@ impl Doors {
         let shard = bind(&options, Door::RespCluster, options.resp_cluster).await?;
         let rest = bind(&options, Door::Rest, options.rest).await?;
         let grpc = bind(&options, Door::Grpc, options.grpc).await?;
-        let stopping = CancellationToken::new();
+        let stopping = front.stopping().clone();
         let tls = settings.tls.filter(|tls| tls.options().clients != Mode::Off);
         let hall = |door| {
             let handshake =

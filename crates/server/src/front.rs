@@ -8,15 +8,17 @@ use bytes::Bytes;
 use meridian_service::{
     AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, MergeFailure,
     Outcome, Program, Publication, PutItem, Request, RequestError, Service, SessionOutcome, Shard,
-    Step, Transaction, TransactionOutcome, UserObserver,
+    Step, Transaction, TransactionOutcome, UserObserver, Watch,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, KeyError, Millis, RequestId, TableName};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 use uuid::Uuid;
 
 use crate::access::{Audit, Authenticator, Principal, permissions};
+use crate::watch::ClientWatch;
 use crate::{DoorLimits, DoorsOptions};
 
 /// Longest causal context, in bytes: one of a key with a hundred siblings has a few kilobytes.
@@ -37,6 +39,8 @@ pub(crate) struct Front {
     pub(crate) options: Arc<DoorsOptions>,
     /// Requests whose client may be gone already.
     tasks: TaskTracker,
+    /// Cancelled when the listeners close.
+    stopping: CancellationToken,
 }
 
 impl Front {
@@ -48,7 +52,8 @@ impl Front {
         let authenticator = Arc::new(Authenticator::new(options.password.clone()));
         let observer: Arc<dyn UserObserver> = authenticator.clone();
         service.watch_users(&observer);
-        Self { service, authenticator, requests, options, tasks: TaskTracker::new() }
+        let (tasks, stopping) = (TaskTracker::new(), CancellationToken::new());
+        Self { service, authenticator, requests, options, tasks, stopping }
     }
 
     pub(crate) fn authenticator(&self) -> &Arc<Authenticator> {
@@ -106,6 +111,10 @@ impl Front {
     /// See [`Service::set_interpreter`].
     pub(crate) fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {
         self.service.set_interpreter(interpreter);
+    }
+
+    pub(crate) fn stopping(&self) -> &CancellationToken {
+        &self.stopping
     }
 
     /// The requests that may outlive their connections.
@@ -260,6 +269,22 @@ impl Front {
         let ended = result_label(context, result.as_ref().err());
         self.requests.observe(operation, level, started.elapsed(), ended);
         result
+    }
+
+    /// Checks and opens a watch. Opening it is measured as a scan.
+    pub(crate) async fn watch(
+        &self,
+        caller: Principal,
+        context: CallContext,
+        watch: Watch,
+    ) -> Result<ClientWatch, RequestError> {
+        let table = watch.table.clone();
+        let open = async {
+            caller.check(permissions::read(&table))?;
+            self.service.watch(context, watch).await
+        };
+        let events = self.measured(&context, (Operation::Scan, Level::NONE), open).await?;
+        Ok(ClientWatch::new(self.clone(), caller, table, events))
     }
 
     /// Checks, serves and measures one admin operation.

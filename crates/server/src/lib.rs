@@ -40,6 +40,7 @@ mod password;
 mod resp;
 mod rest;
 mod token;
+mod watch;
 
 pub use doors::{DoorError, Doors, ListenerSettings};
 pub use health::{Check, CheckStatus, Health, HealthSource, Readiness};

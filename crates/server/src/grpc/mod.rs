@@ -6,6 +6,7 @@ mod elements;
 mod gate;
 mod operations;
 mod services;
+mod watch;
 
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use meridian_wire::operations::SERVICE as OPERATIONS;
 use meridian_wire::v1::admin_server::AdminServer;
 use meridian_wire::v1::conditional_server::ConditionalServer;
 use meridian_wire::v1::kv_server::KvServer;
+use meridian_wire::v1::watcher_server::WatcherServer;
 use tokio::net::TcpListener;
 use tonic::metadata::MetadataMap;
 
@@ -41,7 +43,9 @@ pub(crate) struct HealthReporter(tonic_health::server::HealthReporter);
 
 const HEALTH: &str = "grpc.health.v1.Health";
 const CONDITIONAL: &str = "meridian.v1.Conditional";
-const SERVICES: [&str; 5] = ["", "meridian.v1.Kv", "meridian.v1.Admin", CONDITIONAL, OPERATIONS];
+const WATCHER: &str = "meridian.v1.Watcher";
+const SERVICES: [&str; 6] =
+    ["", "meridian.v1.Kv", "meridian.v1.Admin", CONDITIONAL, OPERATIONS, WATCHER];
 
 impl HealthReporter {
     pub(crate) async fn not_serving(&self) {
@@ -138,6 +142,9 @@ pub(crate) async fn open(
         .max_decoding_message_size(bytes)
         .max_encoding_message_size(usize::MAX);
     let admin = AdminServer::new(Desk { front: front.clone() }).max_decoding_message_size(bytes);
+    let watcher = WatcherServer::new(Desk { front: front.clone() })
+        .max_decoding_message_size(bytes)
+        .max_encoding_message_size(usize::MAX);
     let conditional = ConditionalServer::new(Desk { front: front.clone() })
         .max_decoding_message_size(bytes)
         .max_encoding_message_size(usize::MAX);
@@ -152,6 +159,7 @@ pub(crate) async fn open(
     let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
     let routes = tonic::service::Routes::new(kv)
         .add_service(admin)
+        .add_service(watcher)
         .add_service(conditional)
         .add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(reflection_alpha.max_decoding_message_size(SMALL_MESSAGE_BYTES))

@@ -25,6 +25,7 @@ mod routes;
 mod status;
 mod text;
 mod verify;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use meridian_wire::v1;
 use super::route::Route;
 use super::{
     catalog, collections, diagnosis, functions, heat, kv, layout, many, openapi, page, status,
-    verify,
+    verify, watch,
 };
 
 /// Every route. A module with handlers lists its own.
@@ -16,6 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
         page::routes,
         many::routes,
         collections::routes,
+        watch::routes,
         catalog::routes,
         heat::routes,
         diagnosis::routes,

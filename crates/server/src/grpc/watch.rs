@@ -1,0 +1,28 @@
+//! The `Watcher` service.
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use meridian_wire::client::status_of;
+use meridian_wire::v1;
+use meridian_wire::v1::watcher_server::Watcher;
+use tonic::{Request, Response, Status};
+
+use super::services::with_id;
+use super::{Desk, caller, request_id};
+
+#[tonic::async_trait]
+impl Watcher for Desk {
+    type WatchStream = BoxStream<'static, Result<v1::WatchEvent, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let context = self.front.context(request_id(request.metadata())?, None);
+        let caller = caller(&self.front, &request)?;
+        let status = move |error| with_id(status_of(&error), context.id);
+        let watch = request.into_inner().try_into().map_err(status)?;
+        let events = self.front.watch(caller, context, watch).await.map_err(status)?.into_stream();
+        Ok(Response::new(events.map(move |event| event.map(Into::into).map_err(status)).boxed()))
+    }
+}

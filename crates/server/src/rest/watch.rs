@@ -1,0 +1,119 @@
+//! Watches as server-sent events.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{Method, header};
+use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
+use meridian_service::{KeyChange, RequestError, Watch, WatchEvent, WatchedKeys, WatchedState};
+use serde::Serialize;
+use serde_json::json;
+
+use super::Desk;
+use super::collections::KeyPage;
+use super::extract::Call;
+use super::kv::{JsonValue, with_id};
+use super::parameters::Parameter;
+use super::problem::Problem;
+use super::route::{Content, Route};
+use super::text::JsonBytes;
+use crate::token::{parse_token, token};
+
+const EVENT_STREAM: &str = "text/event-stream";
+
+const PREFIX: Parameter = Parameter::own::<String>("prefix", "Watch only keys with this prefix.");
+const INITIAL: Parameter = Parameter::own::<bool>("initial", "Deliver the existing keys too.");
+const CURSOR: Parameter = Parameter::query::<String>("cursor", "Resume after this checkpoint.");
+const LAST_EVENT_ID: Parameter =
+    Parameter::header("Last-Event-ID", "As `cursor`, which it overrides.");
+
+pub(super) fn routes() -> Vec<Route> {
+    let (table, key) = ("/v1/watch/{keyspace}/{table}", "/v1/watch/{keyspace}/{table}/{*key}");
+    let routes = [
+        Route::new(Method::GET, table, watch, "WatchTable", "Streams the changes of a table.")
+            .with(&[PREFIX]),
+        Route::new(Method::GET, key, watch, "WatchKey", "Streams the changes of a key."),
+    ];
+    let (events, content) = ("`change`, `checkpoint` and `failure`", Content::opaque(EVENT_STREAM));
+    let describe = |route: Route| {
+        route.with(&[INITIAL, CURSOR, LAST_EVENT_ID]).reply(200, events, Some(content))
+    };
+    routes.map(describe).into()
+}
+
+/// The data of a `change` event.
+#[derive(Serialize)]
+struct Change {
+    key: JsonBytes,
+    deleted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    values: Option<Vec<JsonValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    contents: Option<KeyPage>,
+}
+
+impl From<KeyChange> for Change {
+    fn from(KeyChange { key, state }: KeyChange) -> Self {
+        let (values, contents) = match &state {
+            WatchedState::Deleted => (None, None),
+            WatchedState::Plain(values) => (Some(values.iter().map(Into::into).collect()), None),
+            WatchedState::Typed(page) => (None, page.kind.map(|it| KeyPage::new(it, page, true))),
+        };
+        Self { key: key.as_ref().into(), deleted: state == WatchedState::Deleted, values, contents }
+    }
+}
+
+async fn watch(State(desk): State<Desk>, call: Call) -> Response {
+    let open = async { desk.front.watch(call.caller.clone(), call.context, request(&call)?).await };
+    let response = match open.await {
+        Ok(watch) => {
+            let events = watch.into_stream().map(|event| Ok::<_, Infallible>(encode(event)));
+            let headers = [
+                (header::CONTENT_TYPE, EVENT_STREAM),
+                // nginx would otherwise hold events back until its buffer is full.
+                (header::HeaderName::from_static("x-accel-buffering"), "no"),
+            ];
+            (headers, Body::from_stream(events)).into_response()
+        }
+        Err(error) => Problem::from(&error).into_response(),
+    };
+    with_id(response, call.context.id)
+}
+
+fn request(call: &Call) -> Result<Watch, RequestError> {
+    let key = call.key()?;
+    let keys = match key.is_empty() {
+        true => WatchedKeys::Prefix(call.own(&PREFIX)?.unwrap_or_default()),
+        false => WatchedKeys::Key(key),
+    };
+    let mut watch = Watch::new(call.table()?, keys);
+    // A browser reconnects with the original URL and the last id.
+    watch.cursor = match call.headers.get(LAST_EVENT_ID.name).filter(|id| !id.is_empty()) {
+        Some(id) => Some(parse_token(LAST_EVENT_ID.name, id.as_bytes())?),
+        None => call.cursor()?,
+    };
+    watch.initial = call.own_parsed(&INITIAL)?.unwrap_or(false);
+    watch.short_cursors = true;
+    Ok(watch)
+}
+
+/// One event. Compact JSON has no line break, so no key or value can forge another event.
+fn encode(event: Result<WatchEvent, RequestError>) -> String {
+    match event {
+        Ok(WatchEvent::Change(change)) => frame("change", &Change::from(change)),
+        Ok(WatchEvent::Checkpoint(checkpoint)) => {
+            let data = json!({ "initial_done": checkpoint.initial_done });
+            format!("id: {}\n{}", token(&checkpoint.cursor), frame("checkpoint", &data))
+        }
+        Ok(_) => ": heartbeat\n\n".to_owned(),
+        // Browsers use the name `error` for a broken connection.
+        Err(error) => frame("failure", &Problem::from(&error)),
+    }
+}
+
+fn frame(name: &str, data: &impl Serialize) -> String {
+    // These types have only string keys, so they always serialize.
+    format!("event: {name}\ndata: {}\n\n", serde_json::to_string(data).unwrap_or_default())
+}
