@@ -48,7 +48,8 @@ impl From<Malformed> for Failure {
 
 /// A request on its way. What an `async fn` does is compiled by whoever waits for it, all of gRPC in each program:
 /// behind this box it is compiled once.
-type Asking<'a, T = Outcome> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
+pub(crate) type Asking<'a, T = Outcome> =
+    Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 
 /// A call that the client sends with retries and failover.
 pub(crate) trait Sendable: Sync {
@@ -173,7 +174,7 @@ pub(crate) struct SessionCall {
 }
 
 impl Envelope<'_> {
-    fn around<M>(&self, message: impl Into<M>) -> tonic::Request<M> {
+    pub(crate) fn around<M>(&self, message: impl Into<M>) -> tonic::Request<M> {
         let mut request = tonic::Request::new(message.into());
         request.set_timeout(self.timeout);
         if let Ok(id) = self.id.to_string().parse() {

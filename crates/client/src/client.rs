@@ -251,7 +251,7 @@ impl Client {
         O::decode_response(self.send(&call).await?).map_err(|_malformed| self.other_kind())
     }
 
-    async fn send<R: Sendable>(&self, request: &R) -> Result<R::Response, ClientError> {
+    pub(crate) async fn send<R: Sendable>(&self, request: &R) -> Result<R::Response, ClientError> {
         let id = RequestId(Uuid::now_v7());
         let Inner { options, router, .. } = &*self.inner;
         let (deadline, destination) = (Instant::now() + options.timeout, request.destination());

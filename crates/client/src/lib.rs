@@ -109,6 +109,7 @@ mod security;
 mod session;
 mod table;
 mod update;
+mod watch;
 
 pub use builder::ClientBuilder;
 pub use client::Client;
@@ -120,6 +121,7 @@ pub use security::Security;
 pub use session::Session;
 pub use table::{Pages, Resolved, Scanning, Table};
 pub use update::Update;
+pub use watch::Watcher;
 
 pub use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span};
 pub use meridian_service::MergeFailure;
@@ -134,6 +136,7 @@ pub use meridian_service::{
     ScanRow, Severity, Shows, Step, StepOutcome, TableChange, TableView, TableWrite, Touch,
     TouchOutcome, ValueVersion, Verified, Verify, Versions,
 };
+pub use meridian_service::{Checkpoint, KeyChange, Watch, WatchEvent, WatchedKeys, WatchedState};
 pub use meridian_tls::TlsOptions;
 pub use meridian_types::{
     ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, Strength, TableDef, TableEdit,

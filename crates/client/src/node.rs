@@ -14,6 +14,9 @@ use crate::{ClientError, ClientOptions};
 /// Bytes that may be on their way to the client: answers with large values come in one go.
 const WINDOW_BYTES: u32 = 4 << 20;
 
+/// Room for all 256 streams, so that a watch that is not being read blocks no other call.
+const CONNECTION_WINDOW_BYTES: u32 = 256 * WINDOW_BYTES;
+
 /// Time between keep-alives on a connection that carries something.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
@@ -62,7 +65,7 @@ impl Node {
             .map_err(|why| bad(why.to_string()))?
             .connect_timeout(options.connect_timeout)
             .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .tcp_nodelay(true);

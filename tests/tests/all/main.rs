@@ -41,3 +41,4 @@ mod transfer;
 mod typed;
 mod upgrade;
 mod users;
+mod watch;

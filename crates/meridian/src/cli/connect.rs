@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use meridian_client::operations::AdminOperation;
-use meridian_client::{Client, ClientBuilder, ClientError, ClientOptions};
+use meridian_client::{Client, ClientBuilder, ClientError, ClientOptions, Watch, Watcher};
 use meridian_service::{Effect, Outcome, Precondition, Put, PutOutcome, Request, RequestError};
 use meridian_types::ConsistencyLevel;
 use meridian_types::duration::ParseDurationError;
@@ -174,6 +174,17 @@ impl Session {
             kept.save()?;
         }
         Ok(done)
+    }
+
+    /// Starts or resumes a watch.
+    pub(crate) async fn watch(&self, watch: Watch) -> Result<Watcher, Failure> {
+        let opened = self.client.watch(watch).await.map_err(|error| self.failure(error));
+        explain(opened, &self.addresses, &self.credentials).await
+    }
+
+    /// Converts an error of this session's client.
+    pub(crate) fn failure(&self, error: ClientError) -> Failure {
+        failure(error, &self.addresses)
     }
 
     /// Runs an admin operation on the named node, or on the contacted one.

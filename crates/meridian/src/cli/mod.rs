@@ -46,6 +46,7 @@ mod spelling;
 mod table_settings;
 mod users;
 mod verify;
+mod watch;
 
 pub(crate) use serve::{SourceArgs, key_and_value, raise_limits};
 
@@ -107,6 +108,11 @@ enum Command {
     Batch(batch::BatchArgs),
     /// List the rows of a table in token order.
     Scan(scan::ScanArgs),
+    /// Print the changes of a key, a prefix or a table as they happen.
+    ///
+    /// Each line shows the latest state of a changed key, and a state can be printed twice. If a
+    /// node fails, the command resumes on another address.
+    Watch(watch::WatchArgs),
     /// Import a JSON, CSV or export file into a table.
     ///
     /// The whole file is checked first, and a damaged or ambiguous one changes nothing. Of rows
@@ -219,6 +225,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::SortedSet(command) => wait(collections::sorted_set(command, output)),
         Command::Batch(args) => wait(batch::batch(&args, output)),
         Command::Scan(args) => wait(scan::scan(&args, output)),
+        Command::Watch(args) => wait(watch::watch(&args, output)),
         Command::Import(args) => wait(import::import(&args, output)),
         Command::Export(args) => wait(export::export(&args, output)),
         Command::Backup(args) => backup::backup(args, output),

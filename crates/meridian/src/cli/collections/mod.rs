@@ -14,7 +14,7 @@ use meridian_types::TableName;
 use super::connect::{ConnectArgs, LevelArgs, duration};
 use super::output::{Failure, Output};
 use super::session::SessionArgs;
-pub(super) use read::{preview, print_any};
+pub(super) use read::{describe, preview, print_any};
 
 /// The arguments of a command on one key.
 #[derive(Debug, Args)]

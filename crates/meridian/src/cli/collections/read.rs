@@ -214,9 +214,12 @@ pub(in crate::cli) async fn preview(
     consistency: ConsistencyLevel,
 ) -> Result<Option<(Value, String)>, Failure> {
     let reader = Reader::new(session.clone(), table, key.clone(), consistency);
-    let page = reader.first(PREVIEW_ELEMENTS).await?;
-    let Some(kind) = page.kind else { return Ok(None) };
-    let mut contents = json!(KeyContents::new(kind, &page));
+    Ok(describe(&reader.first(PREVIEW_ELEMENTS).await?))
+}
+
+/// The first page of a key as JSON and as text; `None` if the key is missing.
+pub(in crate::cli) fn describe(page: &KeyOutcome) -> Option<(Value, String)> {
+    let mut contents = json!(KeyContents::new(page.kind?, page));
     contents["truncated"] = page.next.is_some().into();
     contents["expires"] = json!(page.expires.map(show::time));
     let fields = page.elements.chunk_by(|one, next| one.field.is_some() && one.field == next.field);
@@ -235,5 +238,5 @@ pub(in crate::cli) async fn preview(
         None => parts.chain(page.next.is_some().then(|| "...".to_owned())).collect(),
     };
     let summary = format!("{} {{{}}}", type_name(&contents), parts.join(", "));
-    Ok(Some((contents, summary)))
+    Some((contents, summary))
 }

@@ -1,0 +1,150 @@
+//! Watches that resume by themselves.
+
+use std::time::Duration;
+
+use meridian_service::{Effect, Watch, WatchEvent};
+use meridian_wire::v1;
+use meridian_wire::v1::watcher_client::WatcherClient;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use crate::call::{Asking, Envelope, Failure, Sendable, error_from};
+use crate::retry::{Next, after};
+use crate::{Client, ClientError};
+
+/// How long a stream may be silent: three missed heartbeats.
+const SILENCE: Duration = Duration::from_secs(15);
+
+/// How long [`Watcher::next`] tries to resume.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The first and the longest pause between attempts to resume.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+
+/// An open watch. Dropping it ends the watch.
+pub struct Watcher {
+    client: Client,
+    /// Holds the cursor of the last checkpoint that was returned.
+    watch: Watch,
+    connection: Option<Connection>,
+}
+
+struct Connection {
+    /// The first checkpoint, until it is returned.
+    first: Option<WatchEvent>,
+    events: Streaming<v1::WatchEvent>,
+}
+
+impl Client {
+    /// Starts or resumes a watch. Without a cursor, it reports every write that starts after this
+    /// call returns.
+    ///
+    /// ```no_run
+    /// use meridian_client::{Watch, WatchEvent, WatchedKeys};
+    /// # async fn example(client: meridian_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let watch = Watch::new("shop.carts".parse()?, WatchedKeys::Prefix("eu/".into()));
+    /// let mut watcher = client.watch(watch).await?;
+    /// loop {
+    ///     if let WatchEvent::Change(change) = watcher.next().await? {
+    ///         println!("{:?} is now {:?}", change.key, change.state);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`ClientError`] and [`Watcher::next`].
+    pub async fn watch(&self, watch: Watch) -> Result<Watcher, ClientError> {
+        let connection = Some(self.send(&Open(&watch)).await?);
+        Ok(Watcher { client: self.clone(), watch, connection })
+    }
+}
+
+impl Watcher {
+    /// Waits for the next change or checkpoint; the first event is a checkpoint. If the stream
+    /// breaks, it resumes on any node from the last checkpoint, which can repeat changes. Dropping
+    /// the future loses no event.
+    ///
+    /// # Errors
+    /// - [`RequestError::is_cursor_expired`](crate::RequestError::is_cursor_expired): start a new
+    ///   watch and read the keys again.
+    /// - The table was dropped, or the client may no longer read it.
+    /// - No node has served the watch for a minute. Another call keeps trying.
+    pub async fn next(&mut self) -> Result<WatchEvent, ClientError> {
+        let (mut pause, mut failing_since) = (PAUSES.0, None);
+        loop {
+            let error = match self.receive().await {
+                Ok(WatchEvent::Heartbeat) => {
+                    (pause, failing_since) = (PAUSES.0, None);
+                    continue;
+                }
+                Ok(event) => {
+                    if let WatchEvent::Checkpoint(checkpoint) = &event {
+                        self.watch.cursor = Some(checkpoint.cursor.clone());
+                    }
+                    return Ok(event);
+                }
+                Err(error) => error,
+            };
+            self.connection = None;
+            let since = *failing_since.get_or_insert_with(Instant::now);
+            if after(true, &error) == Next::GiveUp || since.elapsed() >= PATIENCE {
+                return Err(error);
+            }
+            sleep(pause).await;
+            pause = PAUSES.1.min(pause * 2);
+        }
+    }
+
+    async fn receive(&mut self) -> Result<WatchEvent, ClientError> {
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            none => none.insert(self.client.send(&Open(&self.watch)).await?),
+        };
+        if let Some(first) = connection.first.take() {
+            return Ok(first);
+        }
+        let endpoint = "the watched node";
+        match timeout(SILENCE, read(&mut connection.events)).await {
+            Ok(event) => event.map_err(|failure| error_from(failure, false, endpoint)),
+            Err(_elapsed) => Err(ClientError::NoAnswer {
+                endpoint: endpoint.to_owned(),
+                why: "its heartbeats have stopped".to_owned(),
+                effect: Effect::NotApplied,
+            }),
+        }
+    }
+}
+
+async fn read(events: &mut Streaming<v1::WatchEvent>) -> Result<WatchEvent, Failure> {
+    let event = events.message().await?.ok_or_else(|| Status::unavailable("the stream ended"))?;
+    Ok(event.try_into()?)
+}
+
+/// Opens a stream and waits for its first checkpoint, without which it could not be resumed.
+struct Open<'a>(&'a Watch);
+
+impl Sendable for Open<'_> {
+    type Response = Connection;
+
+    fn writes(&self) -> bool {
+        false
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Connection> {
+        Box::pin(async move {
+            let mut request = envelope.around::<v1::WatchRequest>(self.0.clone());
+            // The timeout is for opening; a proxy would apply it to the whole stream.
+            request.metadata_mut().remove("grpc-timeout");
+            let mut client =
+                WatcherClient::new(to).max_decoding_message_size(envelope.answer_bytes);
+            let mut events = client.watch(request).await?.into_inner();
+            Ok(Connection { first: Some(read(&mut events).await?), events })
+        })
+    }
+}
