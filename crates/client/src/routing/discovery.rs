@@ -104,6 +104,7 @@ impl Router {
             authorization: self.authorization.as_ref(),
             answer_bytes: self.options.answer_bytes,
             session: None,
+            merge_observer: None,
         };
         let call = OperationCall { call: request.to_call(None), read_only: true };
         let Ok(result) = timeout(envelope.timeout, call.send(&envelope, channel)).await else {
