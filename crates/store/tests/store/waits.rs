@@ -27,7 +27,7 @@ fn a_wait_for_a_held_vnode_is_announced() {
     let (_dir, store) = on_disk(|wait| count(&WAITS, wait));
     let def = store.table(table("ks.lww")).unwrap();
     let before = WAITS.load(Ordering::SeqCst);
-    store.clock(def.keyspace, VnodeId(0));
+    assert!(store.clock(def.keyspace, VnodeId(0)).dots().is_empty());
     std::thread::scope(|scope| {
         let hold = |_: &mut meridian_store::SlotTransaction<'_>| {
             assert_eq!(WAITS.load(Ordering::SeqCst), before, "a free lock is no wait");
