@@ -47,14 +47,14 @@ impl Check {
     }
 }
 
-/// The node's health. A load balancer looks at the worst of it, an operator at the reasons.
+/// The health of a node, by aspect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Health {
-    /// This process: started, not stopping, its jobs run.
+    /// The process and its background jobs.
     pub node: Check,
     /// The other nodes, as this one sees them.
     pub cluster: Check,
-    /// What is stored: readable, synced, repaired.
+    /// Storage and repair.
     pub data: Check,
     /// Latencies, stalls, queues.
     pub performance: Check,

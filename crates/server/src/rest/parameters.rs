@@ -97,14 +97,27 @@ fn uuid(_: &mut SchemaGenerator) -> Schema {
     SchemaObject { instance_type, format, ..SchemaObject::default() }.into()
 }
 
+fn matching(pattern: &str) -> Schema {
+    let mut schema = SchemaObject {
+        instance_type: Some(InstanceType::String.into()),
+        ..SchemaObject::default()
+    };
+    schema.string().pattern = Some(pattern.to_owned());
+    schema.into()
+}
+
 pub(super) const CONSISTENCY: Parameter = Parameter {
     schema: level,
     ..Parameter::query::<String>("consistency", "How many replicas must answer.")
 };
-pub(super) const TIMEOUT: Parameter =
-    Parameter::query::<String>("timeout", "A duration with a unit, such as `500ms` or `2s`.");
-pub(super) const TTL: Parameter =
-    Parameter::query::<String>("ttl", "Time to live: a duration such as `7d`, `never` or `keep`.");
+pub(super) const TIMEOUT: Parameter = Parameter {
+    schema: |_| matching("^[0-9]+(ms|s|m|h|d)$"),
+    ..Parameter::query::<String>("timeout", "A duration with a unit, such as `500ms` or `2s`.")
+};
+pub(super) const TTL: Parameter = Parameter {
+    schema: |_| matching("^([0-9]+(ms|s|m|h|d)|never|keep)$"),
+    ..Parameter::query::<String>("ttl", "Time to live: a duration such as `7d`, `never` or `keep`.")
+};
 pub(super) const EXPIRES: Parameter =
     Parameter::query::<u64>("expires", "The expiry in Unix milliseconds, instead of `ttl`.");
 pub(super) const LIMIT: Parameter =

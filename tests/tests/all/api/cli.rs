@@ -24,6 +24,7 @@ async fn collections_are_changed_read_and_scanned() {
         ("counter get @ hits", 0, "0\n"),
         ("counter increment @ hits", 0, "1\n"),
         ("counter increment @ hits -3.5 --json", 0, "{\"value\":-2.5}\n"),
+        ("counter increment @ hits 1", 0, "-1.5\n"),
         ("set add @ tags b a c --ttl 1h", 0, "3 added, 0 existed\n"),
         ("set remove @ tags c d", 0, "1 removed\n"),
         ("set members @ tags", 0, "a\nb\n"),
@@ -54,7 +55,7 @@ async fn collections_are_changed_read_and_scanned() {
     lines.sort_unstable();
     let map = "ann  map {city: Oslo, seen: 2, tags: {x, y}}";
     let sorted_set = "top  sorted set {a: 3, b: -1, c: 2.5}";
-    assert_eq!(lines, [map, "hits  -2.5", "tags  set {a, b}", sorted_set]);
+    assert_eq!(lines, [map, "hits  -1.5", "tags  set {a, b}", sorted_set]);
 
     // More members than one request returns.
     let pairs = Vec::from_iter((0..1_100).map(|n| format!("m{n} {n}"))).join(" ");

@@ -128,7 +128,7 @@ pub(super) struct FieldAmount {
 
 #[derive(Debug, Args)]
 pub(super) struct Scores {
-    /// Members, each followed by its score.
+    /// Members, each followed by its score. Put `--` first if one starts with a hyphen, as `-inf` does.
     #[arg(required = true, num_args = 2.., value_names = ["MEMBER", "SCORE"])]
     #[arg(allow_negative_numbers = true)]
     pairs: Vec<String>,

@@ -2,7 +2,9 @@
 
 use clap::Args;
 use meridian_client::{Element, Kind, Operation};
-use meridian_service::{Change, Outcome, Request, Shows, Step, StepOutcome};
+use meridian_service::{
+    Change, Mistyped, Outcome, Request, RequestError, Shows, Step, StepOutcome,
+};
 use serde_json::json;
 
 use super::read::print_number;
@@ -43,7 +45,16 @@ impl<A: Args> OnUpdate<A> {
 
     /// Runs an increment, and prints the sum.
     pub(super) async fn increment(&self, step: Step, output: Output) -> Result<(), Failure> {
-        match self.run(vec![step], Shows::After).await?.pop().and_then(|step| step.element) {
+        let mut done = self.run(vec![step.clone()], Shows::After).await;
+        // An integer increment is refused, and not applied, if the counter has a fraction.
+        if let Err(Failure::Request(RequestError::Mistyped(Mistyped::NotANumber))) = done
+            && let Operation::Add(amount) = step.operation
+            && amount.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS
+        {
+            let step = Step { operation: Operation::AddFloat(amount as f64), ..step };
+            done = self.run(vec![step], Shows::After).await;
+        }
+        match done?.pop().and_then(|step| step.element) {
             Some(Element::Value(sum)) => print_number(&show::text(&sum), output),
             Some(Element::Scored(_, sum)) => print_number(&sum.to_string(), output),
             _ => Err(Failure::Unknown("the node did not return the new value".to_owned())),

@@ -102,7 +102,7 @@ fn is_increment(step: &Step) -> bool {
     expecting = "expected an object, or a list of {\"name\", \"value\"}, whose values \
     are strings in `set` and numbers in `add` and `increment`"
 )]
-#[schemars(rename = "{V}ByName")]
+#[schemars(rename = "ByName_{V}")]
 enum ByName<V> {
     Object(BTreeMap<String, V>),
     List(Vec<Named<V>>),
@@ -110,7 +110,7 @@ enum ByName<V> {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "Named{V}")]
+#[schemars(rename = "Named_{V}")]
 struct Named<V> {
     name: JsonBytes,
     value: V,
