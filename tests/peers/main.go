@@ -1,0 +1,94 @@
+// Command peers measures Meridian beside Redis, Kvrocks and Cassandra on one machine. It starts every
+// server itself, interleaves the rounds, and prints medians and ratios.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// A bench holds the settings of a run.
+type bench struct {
+	binary   string
+	rounds   int
+	duration time.Duration
+	requests int
+	keys     int
+	warmup   time.Duration
+}
+
+// A suite measures its servers, which end with its sandbox.
+type suite func(*bench, *sandbox) ([]table, error)
+
+var suites = map[string]suite{
+	"node":     compareNode,
+	"cluster":  compareCluster,
+	"growth":   measureGrowth,
+	"overload": measureOverload,
+}
+
+func main() {
+	log.SetFlags(log.Ltime)
+	var b bench
+	names := flag.String("suites", "node,growth,overload,cluster", "the suites to run, separated by commas")
+	asJSON := flag.Bool("json", false, "print JSON instead of tables")
+	flag.IntVar(&b.rounds, "rounds", 3, "rounds per figure, of which the median is reported")
+	flag.DurationVar(&b.duration, "duration", 10*time.Second, "length of a timed round")
+	flag.IntVar(&b.requests, "requests", 100_000, "requests per round of redis-benchmark; three times as many with pipelining")
+	flag.IntVar(&b.keys, "keys", 100_000, "distinct keys; the growth suite uses 3 and 30 times as many")
+	flag.DurationVar(&b.warmup, "warmup", 20*time.Minute, "the longest time to warm Cassandra up")
+	flag.Usage = func() {
+		fmt.Fprintln(os.Stderr, "usage: peers [options] MERIDIAN_BINARY")
+		flag.PrintDefaults()
+	}
+	flag.Parse()
+	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.duration <= 0 {
+		flag.Usage()
+		os.Exit(2)
+	}
+	b.binary = flag.Arg(0)
+	if err := b.run(strings.Split(*names, ","), *asJSON); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func (b *bench) run(names []string, asJSON bool) error {
+	if _, err := exec.LookPath(b.binary); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if suites[name] == nil {
+			return fmt.Errorf("unknown suite %q; the suites are node, growth, overload and cluster", name)
+		}
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	var all []table
+	for _, name := range names {
+		box, err := newSandbox(ctx)
+		if err != nil {
+			return err
+		}
+		tables, err := suites[name](b, box)
+		box.close()
+		if err != nil {
+			return fmt.Errorf("suite %s: %w", name, err)
+		}
+		if !asJSON {
+			printTables(tables)
+		}
+		all = append(all, tables...)
+	}
+	if asJSON {
+		return printJSON(all)
+	}
+	return nil
+}
