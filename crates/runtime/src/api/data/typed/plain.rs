@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::{
-    CallContext, Get, GetOutcome, KeyElement, KeyOutcome, KeyPart, Mistyped, ReadKey, ReadValue,
-    RequestError,
+    CallContext, Get, GetOutcome, KeyElement, KeyOutcome, KeyPart, ReadKey, ReadValue, RequestError,
 };
 
 use crate::api::data::read::Reads;
@@ -40,7 +39,7 @@ impl Reads {
         read: ReadKey,
         session: MaybeSession<'_>,
     ) -> Result<KeyOutcome, RequestError> {
-        let ReadKey { table, key, field, part, consistency } = read;
+        let ReadKey { table, key, part, consistency, .. } = read;
         let get = Get { table, key, consistency, with_context: false };
         let mut values = Box::pin(self.get(context, get, session)).await?.values;
         if values.len() > 1 {
@@ -49,9 +48,6 @@ impl Reads {
         let Some(ReadValue { value, stamp, expires }) = values.pop() else {
             return Ok(KeyOutcome::default());
         };
-        if field.is_some() {
-            return Err(Mistyped::OtherKind.into());
-        }
         let element = KeyElement { field: None, element: Element::Value(value), stamp };
         let elements = if part == KeyPart::Kind { Vec::new() } else { vec![element] };
         Ok(KeyOutcome { kind: Some(Kind::Value), expires, elements, ..KeyOutcome::default() })
