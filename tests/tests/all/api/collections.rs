@@ -114,7 +114,7 @@ fn refusals(api: &Api) {
     for (code, request, body) in [
         ("MER-1010", "GET /v1/sets/app/typed/ann", ""),
         ("MER-1010", "GET /v1/counters/app/typed/tags", ""),
-        ("MER-1010", "GET /v1/counters/app/plain/k?field=f", ""),
+        ("MER-1001", "GET /v1/counters/app/plain/k", ""),
         ("MER-1010", "GET /v1/kv/app/typed/tags", ""),
         ("MER-1010", "POST /v1/maps/app/typed/tags", r#"{"remove":["b"]}"#),
         ("MER-1011", "GET /v1/counters/app/typed/ann?field=city", ""),

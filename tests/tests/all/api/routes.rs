@@ -42,7 +42,7 @@ const SCRIPT: &str = r#"
 
 #[tokio::test]
 async fn every_described_route_is_served_and_answers_as_described() {
-    let (_cluster, node) = start().await;
+    let (cluster, node) = start().await;
     let api = Api::new(&node);
     for line in SCRIPT.trim().lines() {
         let words: Vec<_> = line.splitn(4, ' ').collect();
@@ -50,8 +50,10 @@ async fn every_described_route_is_served_and_answers_as_described() {
         api.expect(words[0].parse().unwrap(), &words[1..3].join(" "), body);
     }
     api.expect(200, "GET /v1/kv/shop/m/c\r\nAccept: application/json", "");
-    let module = include_str!("../../../../examples/merge/newest.wat");
-    api.expect(200, "PUT /v1/merge-functions/newest?as=lattice", module);
+    let module = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/merge/newest.wat");
+    cluster.meridian(&["merge", "register", "newest", module]).unwrap();
+    let functions = api.expect(200, "GET /v1/merge-functions", "");
+    assert_eq!(functions["functions"][0]["name"], "newest");
 
     // The rest get a read, or a body that changes nothing because it does not parse.
     for (method, template, operation) in api.operations() {

@@ -187,6 +187,10 @@ async fn one_list_through_all_three_doors() {
 
         for json in [false, true] {
             let shown = rest_door::run(rest, request, json).await;
+            if json && *answer == Err(Mistyped::OtherKind.into()) {
+                // A JSON read goes on to read the key as a collection.
+                script.asked.lock().pop_if(|last| matches!(last, Request::ReadKey(_)));
+            }
             assert_eq!(asked(&script), *request, "REST");
             assert_eq!(rest_door::read(request, &shown), seen(answer), "REST: {request:?}");
         }
