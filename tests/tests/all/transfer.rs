@@ -91,3 +91,20 @@ async fn an_export_brings_back_dropped_tables() -> Result<()> {
     assert_eq!(redis::cmd("ZSCORE").arg(&["ranks", "b"]).query::<String>(&mut resp)?, "0.1");
     Ok(())
 }
+
+#[tokio::test]
+async fn elements_that_outlive_their_key_keep_their_lifetimes() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let header = r#"{"meridian_export":1,"table":"t.sets","options":{"policy":"typed"}}"#;
+    let records = r#"
+{"key":"s","type":"set","member":"expires","expires":4102444800000}
+{"key":"s","type":"set","member":"stays","timeline_base64":"gLCP5rJ3AAA="}
+{"end":true}
+"#;
+    fs::write(cluster.folder().join("before"), [header, records].concat())?;
+    run(&cluster, "import @before --table t.sets --batch 1")?;
+    run(&cluster, "export t.sets @after")?;
+    let after = fs::read_to_string(cluster.folder().join("after"))?;
+    assert!(after.ends_with(records), "{after}");
+    Ok(())
+}

@@ -9,9 +9,8 @@ use serde_json::json;
 
 use super::connect::{ConnectArgs, LevelArgs};
 use super::input::{EncodingArgs, unreadable};
-use super::kv::{new_write_id, now};
+use super::kv::{expiry_after, new_write_id};
 use super::output::{Failure, Output};
-use super::schema::millis;
 use super::session::SessionArgs;
 use super::show;
 
@@ -49,14 +48,13 @@ pub(super) async fn batch(args: &BatchArgs, output: Output) -> Result<(), Failur
 fn read(args: &BatchArgs, output: Output) -> Result<Vec<TableWrite>, Failure> {
     let refuse = |error| unreadable(&args.file, &error);
     let writes = read_batch(&args.encoding.open(&args.file, output)?).map_err(refuse)?;
-    let now = now()?;
     let convert = |BatchWrite { line, table, key, value, lifetime, context, .. }| {
         let context = show::parse_context(&context)
             .map_err(|why| refuse(ReadError::Invalid(format!("line {line}: {why}"))))?;
         let expiry = match lifetime {
             Lifetime::TableDefault => Expiry::TableDefault,
             Lifetime::Unlimited => Expiry::Never,
-            Lifetime::Limited(ttl) => Expiry::At(now.plus(millis(ttl))),
+            Lifetime::Limited(ttl) => Expiry::At(expiry_after(ttl)?),
         };
         let item = PutItem { key, value, expiry, context, write_id: Some(new_write_id()) };
         Ok(TableWrite { table, item })

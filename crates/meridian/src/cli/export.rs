@@ -20,8 +20,8 @@ use super::connect::{ConnectArgs, Session};
 use super::meter::{Meter, rate};
 use super::output::{Failure, Output, say};
 use super::retry::{ATTEMPTS, BULK_TIMEOUT, back_off, is_retryable};
-use super::schema;
 use super::spelling::OneOf;
+use super::{schema, show};
 
 /// The ring is read as this many equal ranges, which are the steps of the progress bar.
 const RANGES: u64 = 32;
@@ -69,7 +69,9 @@ pub(super) async fn export(args: &ExportArgs, output: Output) -> Result<(), Fail
         })
         .to_string(),
         false => format!(
-            "exported {table} in {seconds:.1} s: {keys} keys, {records} records ({rate:.0} records/s)"
+            "exported {table} in {seconds:.1} s: {}, {} ({rate:.0} records/s)",
+            show::count(keys, "key"),
+            show::count(records, "record")
         ),
     };
     if is_stdout {

@@ -17,7 +17,7 @@ use super::input::{EncodingArgs, unreadable};
 use super::meter::{Meter, rate};
 use super::output::{Failure, Output, say};
 use super::retry::BULK_TIMEOUT;
-use super::schema;
+use super::{schema, show};
 use load::{Loader, Method, Summary};
 
 /// The number of failed rows that are printed; the rest is counted.
@@ -168,7 +168,7 @@ pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Fail
         }
         (None, None) => Ok(()),
         (None, Some(((line, _), why))) => {
-            let rows = plural(summary.errors, "row");
+            let rows = show::count(summary.errors, "row");
             Err(Failure::Partial(format!("{rows} failed to import, first on line {line}: {why}")))
         }
     }
@@ -192,10 +192,6 @@ async fn create(
         output.note(format_args!("created table {name} (policy {})", table.options.policy_name()));
     }
     Ok(table)
-}
-
-fn plural(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 struct Report<'a> {
@@ -238,11 +234,11 @@ impl Report<'_> {
         }
         let mut text = format!(
             "imported {} into {table} in {seconds:.1} s ({rate:.0} rows/s) at {level}, {}",
-            plural(*rows, "row"),
-            plural(*errors, "error"),
+            show::count(*rows, "row"),
+            show::count(*errors, "error"),
         );
         if duplicates > 0 {
-            text += &format!(", {} (the last line wins)", plural(duplicates, "duplicate"));
+            text += &format!(", {} (the last line wins)", show::count(duplicates, "duplicate"));
         }
         if *expired > 0 {
             text += &format!(", {expired} already expired");
