@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use meridian_store::{HintLog, HintMemory, Identity, Metadata, Opened, Store};
+use meridian_store::{HintLog, HintMemory, Identity, Metadata, Opened, RateLimit, Store};
 use meridian_telemetry::Metrics;
 use meridian_transport::Handshake;
 use meridian_types::Incarnation;
@@ -187,6 +187,10 @@ impl Node {
     /// Starts draining: the node refuses new requests and finishes the running ones.
     pub fn announce_stop(&self) {
         self.subsystems.env.mark_stopping();
+        // Stalled writes would otherwise delay the stop until a throttled compaction ends.
+        if let Err(error) = self.subsystems.store.limit_compaction(RateLimit::None) {
+            tracing::warn!(%error, "cannot lift the compaction limit");
+        }
     }
 
     /// Stops the node: refuses new requests, ends its tasks and closes its links. Requests that
