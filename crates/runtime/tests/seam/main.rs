@@ -82,6 +82,8 @@ struct Cluster {
     workers: usize,
     /// Whether each node that starts collects garbage.
     collects: bool,
+    /// How often it does so, and the clock skew that it assumes.
+    collection: ForgettingSettings,
     nodes: BTreeMap<NodeId, Arc<Node>>,
     hosts: BTreeMap<NodeId, Arc<TestHost>>,
     sync: SyncPolicy,
@@ -127,6 +129,7 @@ impl Cluster {
             faults: BTreeMap::new(),
             workers: 0,
             collects: false,
+            collection: ForgettingSettings::DEFAULT,
             nodes: BTreeMap::new(),
             hosts: BTreeMap::new(),
             sync,
@@ -190,10 +193,7 @@ impl Cluster {
             hint_after: NodeOptions::HINT_AFTER,
             hedge_after: Some(NodeOptions::HEDGE_AFTER),
             anti_entropy_every: NodeOptions::ANTI_ENTROPY_EVERY,
-            forgetting: ForgettingSettings {
-                enabled: self.collects,
-                ..ForgettingSettings::DEFAULT
-            },
+            forgetting: ForgettingSettings { enabled: self.collects, ..self.collection },
             verification: VerificationSettings::DEFAULT,
             gossip_every: NodeOptions::GOSSIP_EVERY,
             keep_alive: NodeOptions::KEEP_ALIVE,

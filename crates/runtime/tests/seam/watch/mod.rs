@@ -14,7 +14,7 @@ use meridian_types::ConsistencyLevel::{All, LocalQuorum};
 use super::*;
 
 /// Long enough for tombstones of every policy to be collected.
-const COLLECTION_MS: u64 = 400_000;
+const COLLECTION_MS: u64 = 20_000;
 
 /// Keys and their sorted values or members.
 type Contents = BTreeMap<String, Vec<String>>;
@@ -58,8 +58,10 @@ impl Watched {
         let options = TableOptions { policy, ..TableOptions::default() };
         let create = CreateTable { name: table(), options, if_not_exists: false };
         cluster.world.run(cluster.call(1, Request::CreateTable(create))).unwrap();
-        cluster.world.pass(10_000);
+        cluster.world.pass(5_000);
         cluster.collects = true;
+        cluster.collection.every = Duration::from_secs(2);
+        cluster.collection.max_skew = Duration::from_secs(1);
         let mut watched = Self { cluster, policy, life: 0 };
         watched.restart_all();
         watched
@@ -72,13 +74,14 @@ impl Watched {
     fn restart(&mut self, node: NodeId) {
         self.life += 1;
         self.cluster.stop(node);
-        self.cluster.start(node, self.life);
+        // Requests that still wait in the stopped node lock its disk, so it starts from a copy.
+        self.cluster.cut(node, self.life);
     }
 
     fn restart_all(&mut self) {
         for node in Vec::from_iter(self.cluster.nodes.keys().copied()) {
             self.restart(node);
-            self.cluster.world.pass(3_000);
+            self.cluster.world.pass(1_000);
         }
     }
 

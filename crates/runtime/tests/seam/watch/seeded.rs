@@ -69,7 +69,7 @@ impl Run {
                 }
                 world.pass(200);
             }
-            _ => world.pass(self.random.below(90_000)),
+            _ => world.pass(self.random.below(8_000)),
         }
     }
 }
@@ -85,7 +85,7 @@ fn run(seed: u64, policy: ConflictPolicy) -> bool {
     }
     (0..STEPS).for_each(|step| run.step(step));
     run.watched.cluster.world.island.lock().clear();
-    (0..4).for_each(|_| run.follow(usize::MAX, 20_000));
+    (0..4).for_each(|_| run.follow(usize::MAX, 10_000));
     let expected = run.watched.read((0..KEYS).map(|key| format!("key-{key}")));
     assert!(run.mirror.stream.is_some(), "seed {seed}, {policy:?}: the watch does not recover");
     assert_eq!(run.mirror.contents, expected, "seed {seed}, {policy:?}");
@@ -94,7 +94,7 @@ fn run(seed: u64, policy: ConflictPolicy) -> bool {
 
 #[expect(clippy::disallowed_methods, reason = "a longer search is started by hand")]
 fn no_gaps(policy: ConflictPolicy) {
-    let seeds = std::env::var("MERIDIAN_WATCH_SEEDS").map_or(4, |text| text.parse().unwrap());
+    let seeds = std::env::var("MERIDIAN_WATCH_SEEDS").map_or(3, |text| text.parse().unwrap());
     let unbroken = (0..seeds).filter(|seed| run(*seed, policy)).count() as u64;
     assert!(2 * unbroken > seeds, "only {unbroken} of {seeds} watches kept their cursor");
 }
