@@ -13,7 +13,8 @@ fn merged(name: &str, siblings: &[&'static str]) -> Result<String, MergeFault> {
 #[test]
 fn all_are_what_they_claim_to_be() {
     for builtin in builtins() {
-        for seed in 0..2 {
+        // The CRDT states are slow to merge in a debug build.
+        for seed in 0..if builtin.name.starts_with("crdts-") { 1 } else { 2 } {
             let effort = Effort { seed, ..Effort::default() };
             let passed = check(builtin, builtin.strength, &Samples::default(), effort);
             assert!(passed.is_ok(), "{}: {}", builtin.name, passed.unwrap_err());

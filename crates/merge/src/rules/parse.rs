@@ -93,7 +93,9 @@ fn named(text: &str) -> Option<Rule> {
         ("latest", rest) => {
             let (by, field) = rest.split_once(char::is_whitespace)?;
             let field = field.trim_start();
-            let is_valid = by.eq_ignore_ascii_case("by") && field != OTHERS;
+            let is_valid = by.eq_ignore_ascii_case("by")
+                && field != OTHERS
+                && !field.contains(char::is_control);
             is_valid.then(|| Rule::LatestBy(field.to_owned()))
         }
         _ => None,

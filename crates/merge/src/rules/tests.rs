@@ -120,6 +120,7 @@ fn an_invalid_file_is_rejected_with_its_cause() {
         ("{\n\"a\": \"max\",\n}", "line 3"),
         (r#"{"a":{"b":"sum"}}"#, r#"`a.b` has the unknown rule "sum""#),
         (r#"{"a":"latest"}"#, "latest by FIELD"),
+        (r#"{"a":"latest by b\u0000"}"#, "unknown rule"),
         (r#"{"a":1}"#, "is a number"),
         (r#"{"a":"max","a":"min"}"#, "appears twice"),
         (r#"{"a":"latest by t","t":"min"}"#, r#"must be "max""#),

@@ -191,6 +191,7 @@ impl FunctionAdmin {
                 _ => Some("the node did not respond".to_owned()),
             };
             if let Some(why) = objection {
+                let why = explained(why);
                 let why = format!("{}: {why}; nothing was changed", self.cluster.name_of(node));
                 return Err(refused("module", why));
             }
@@ -216,7 +217,7 @@ impl FunctionAdmin {
                     missing
                         .entry(id)
                         .or_default()
-                        .insert(self.cluster.name_of(node).to_owned(), why);
+                        .insert(self.cluster.name_of(node).to_owned(), explained(why));
                 }
             }
         }
@@ -254,6 +255,14 @@ impl Spawner for FunctionAdmin {
 
 fn refused(what: &'static str, why: String) -> RequestError {
     RequestError::InvalidArgument { what, why }
+}
+
+/// A node that predates rules takes them for WebAssembly, and reports its parser's error.
+fn explained(why: String) -> String {
+    if why.contains("magic header not detected") {
+        return "the node is too old for merge rules; upgrade it".to_owned();
+    }
+    why
 }
 
 fn stopping(_: Aborted) -> RequestError {
