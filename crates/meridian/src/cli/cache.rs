@@ -45,14 +45,14 @@ struct Target {
 
 #[derive(Debug, Args)]
 struct WarmArgs {
-    #[command(flatten)]
-    target: Target,
     /// Load only the keys with this prefix.
     #[arg(long, conflicts_with = "keys")]
     prefix: Option<String>,
     /// Consistency level of the reads. Default: the node's default level.
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<ConsistencyLevel>,
+    #[command(flatten)]
+    target: Target,
 }
 
 pub(super) async fn cache(args: CacheArgs, output: Output) -> Result<(), Failure> {
