@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::pending::PendingWrites;
+use super::write_behind::{Fate, WriteBehind};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use crate::hints::Hints;
@@ -96,9 +97,11 @@ pub(crate) struct Intents {
     cluster: Arc<ClusterView>,
     hints: Arc<Hints>,
     pending: Arc<PendingWrites>,
+    write_behind: Arc<WriteBehind>,
 }
 
 impl Intents {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
@@ -107,8 +110,9 @@ impl Intents {
         cluster: Arc<ClusterView>,
         hints: Arc<Hints>,
         pending: Arc<PendingWrites>,
+        write_behind: Arc<WriteBehind>,
     ) -> Self {
-        Self { env, store, intent_calls, health, cluster, hints, pending }
+        Self { env, store, intent_calls, health, cluster, hints, pending, write_behind }
     }
 
     /// Logs an intent durably, and returns its timestamp.
@@ -181,6 +185,7 @@ impl Intents {
                 let gone: Vec<HintId> = gone.into_iter().map(|(id, _)| id).collect();
                 self.hints.log().remove_intents(&gone)?;
             }
+            let page = self.drop_superseded(page, &mut held_back).await?;
             let named = self.name_in_order(page, &mut held_back).await;
             // The dots must be durable before the first delta leaves, because a forgotten dot would
             // be released.
@@ -205,6 +210,29 @@ impl Intents {
         }
     }
 
+    /// Removes superseded writes from the log, and returns the rest of the page.
+    async fn drop_superseded(
+        &self,
+        page: Vec<(HintId, Intent)>,
+        held_back: &mut BTreeSet<u64>,
+    ) -> Result<Vec<(HintId, Intent)>, HintError> {
+        let fates = self.write_behind.fates(&page).await;
+        let (mut rest, mut superseded) = (Vec::new(), Vec::new());
+        for ((id, intent), fate) in page.into_iter().zip(fates) {
+            match fate {
+                Fate::Deliver => rest.push((id, intent)),
+                Fate::Superseded => superseded.push(id),
+                Fate::Undecided => {
+                    held_back.insert(row_hash(&intent));
+                }
+            }
+        }
+        if !superseded.is_empty() {
+            self.hints.log().remove_intents(&superseded)?;
+        }
+        Ok(rest)
+    }
+
     /// Gets dots for a page of intents, one after another for each row: a replica may raise their
     /// timestamps to one value, and their dots then decide their order. `held_back` has the hashes of
     /// the rows whose later intents must wait for one that got no dot.
@@ -213,19 +241,20 @@ impl Intents {
         mut page: Vec<(HintId, Intent)>,
         held_back: &mut BTreeSet<u64>,
     ) -> Vec<(HintId, NamedWrite)> {
-        let hash = |intent: &Intent| xxh3_64_with_seed(&intent.row.key, intent.row.table.0.into());
         let mut named = Vec::new();
         while !page.is_empty() {
-            page.retain(|(_, intent)| !held_back.contains(&hash(intent)));
+            page.retain(|(_, intent)| !held_back.contains(&row_hash(intent)));
             let mut rows = BTreeSet::new();
-            let first = page.extract_if(.., |(_, intent)| rows.insert(hash(intent)));
+            let first = page.extract_if(.., |(_, intent)| rows.insert(row_hash(intent)));
             let (rows, first): (Vec<_>, Vec<_>) =
-                first.map(|(id, intent)| (hash(&intent), self.name(id, intent))).unzip();
+                first.map(|(id, intent)| (row_hash(&intent), self.name(id, intent))).unzip();
             let first: Vec<_> = stream::iter(first).buffered(PAGE).collect().await;
             for (row, write) in rows.into_iter().zip(first) {
                 match write {
                     Some(write) => named.push(write),
-                    None => drop(held_back.insert(row)),
+                    None => {
+                        held_back.insert(row);
+                    }
                 }
             }
         }
@@ -262,8 +291,8 @@ impl Intents {
         let named = match self.pending.ask_about_pending(replica, Class::Background, request).await
         {
             Ok(ReplicaReply::Reserved { dot, context, not_below }) => {
+                let stamp = self.write_behind.stamp(&intent, not_below);
                 let context = if intent.over_what_is_here { context } else { intent.context };
-                let stamp = intent.stamp.max(not_below);
                 Intent { dot: Some(dot), context, stamp, ..intent }
             }
             Ok(ReplicaReply::Named(Delta { entry, context })) => {
@@ -289,6 +318,10 @@ impl Intents {
     fn intent_limit(&self) -> usize {
         usize::try_from(self.env.options().hints.intent_bytes).unwrap_or(usize::MAX)
     }
+}
+
+fn row_hash(intent: &Intent) -> u64 {
+    xxh3_64_with_seed(&intent.row.key, intent.row.table.0.into())
 }
 
 impl Spawner for Intents {

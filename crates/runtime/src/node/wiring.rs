@@ -21,7 +21,8 @@ use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, IntentCalls, Intents, Leadership, LedVnodes, Merger,
-    PendingWrites, Prober, ReadCoordinator, SnapshotReads, StagedBatches, Stager, WriteCoordinator,
+    PendingWrites, Prober, ReadCoordinator, SnapshotReads, StagedBatches, Stager, WriteBehind,
+    WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, Hints};
@@ -180,7 +181,9 @@ impl Subsystems {
             layout_chain read_coordinator);
         let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
             replica hints);
-        let intents = build!(Intents: env store intent_calls health cluster hints pending);
+        let write_behind = build!(WriteBehind: env store cluster read_coordinator);
+        let intents =
+            build!(Intents: env store intent_calls health cluster hints pending write_behind);
         let batches = build!(BatchCoordinator: env batchlog health cluster rpc write_coordinator
             pending);
         let stager = build!(Stager: env store health cluster load replica evaluator

@@ -35,6 +35,8 @@ async fn write_behind(cluster: &Cluster, clients: &[Client]) -> Result<()> {
     let at = |node: usize, level| clients[node].table("far.kv").unwrap().at(level);
     at(0, Any).put("gone", "a").await?;
     cli(cluster, "dev partition core edge")?;
+    at(2, Any).put("overtaken", "old").await?;
+    at(0, Any).put("overtaken", "new").await?;
     for round in 0..20 {
         let value = round.to_string();
         at(2 + round % 2, Any).put("k", value.clone()).await?;
@@ -44,7 +46,8 @@ async fn write_behind(cluster: &Cluster, clients: &[Client]) -> Result<()> {
     at(3, Any).delete("gone").await?;
     assert_eq!(read(&clients[2], &at(2, One), "gone").await, (vec![], true));
     let queued = stats(&clients[2]).await.queued_writes + stats(&clients[3]).await.queued_writes;
-    assert_eq!(queued, 22);
+    // Only the last write of each key has to stay.
+    assert!((3..=23).contains(&queued), "{queued}");
     assert!(values(&at(0, All), "k").await.is_empty());
 
     for line in ["kill edge-1", "kill edge-2", "start edge-1", "start edge-2", "heal"] {
@@ -55,6 +58,7 @@ async fn write_behind(cluster: &Cluster, clients: &[Client]) -> Result<()> {
         until(&connect(node).await?, "the queue is empty", |it| it.queued_writes == 0).await?;
     }
     assert_eq!(values(&at(0, All), "k").await, ["19"]);
+    assert_eq!(values(&at(0, All), "overtaken").await, ["new"]);
     assert!(values(&at(0, All), "gone").await.is_empty());
     Ok(())
 }
