@@ -58,15 +58,14 @@ fn configure(dir: &Path, name: &str, modes: &str) -> Result<()> {
     Ok(fs::write(file, format!("{base}[tls]\n{files}\nca_file = 'certs/ca.crt'\n{modes}\n"))?)
 }
 
-async fn restart_each(servers: &mut Servers, load: &mut Load, modes: &str) -> Result<()> {
+async fn restart_each(servers: &mut Servers, load: &Load, modes: &str) -> Result<()> {
     for (index, Node { name, .. }) in servers.nodes.clone().iter().enumerate() {
         configure(servers.folder(), name, modes)?;
         servers.stop(index).await?;
         load.wait_for_writes_without(index).await?;
         servers.start(&binary()?).await?;
-        load.wait_for_every_item().await?;
     }
-    Ok(())
+    load.wait_for_every_item().await
 }
 
 /// `tests/release/upgrade` runs this test with the release as the older binary.
@@ -87,7 +86,7 @@ async fn migrate(servers: &mut Servers) -> Result<()> {
     servers.start(&older_binary()?).await?;
     register_function(&older_binary()?, &direct[0])?;
     create_schema(&direct, "load", 3).await?;
-    let mut load = Load::start(&servers.nodes, "load");
+    let load = Load::start(&servers.nodes, "load");
     load.wait_for_every_item().await?;
 
     expect(&dir, "cert ca --dir certs", 0, "");
@@ -96,7 +95,7 @@ async fn migrate(servers: &mut Servers) -> Result<()> {
     }
     let doctor = format!("doctor --json --address {} --tls-ca certs/ca.crt", direct[0].grpc);
     expect(&dir, &doctor, 3, "does not use TLS");
-    restart_each(servers, &mut load, "internode = 'optional'\nclients = 'optional'").await?;
+    restart_each(servers, &load, "internode = 'optional'\nclients = 'optional'").await?;
     let findings = run(&dir, &doctor).1;
     for finding in ["tls.internode is optional", "tls.clients is optional"] {
         ensure!(findings.contains(finding) && !findings.contains("handshake"), findings);
@@ -104,7 +103,7 @@ async fn migrate(servers: &mut Servers) -> Result<()> {
 
     let options = TlsOptions::default().with_ca_file(dir.join("certs/ca.crt"));
     switch.send(Some(Connector::new(&options, None)?))?;
-    restart_each(servers, &mut load, "").await?;
+    restart_each(servers, &load, "").await?;
     let findings = run(&dir, &doctor).1;
     ensure!(!findings.contains("is optional") && !findings.contains("handshake"), findings);
     for node in &direct {

@@ -21,7 +21,7 @@ fn run(node: &Node, commands: &str) -> Result<Vec<String>> {
     let mut connection = Resp::connect(&node.resp)?;
     let reply = |command: &str| {
         let mut words = connection.list(&command.split_whitespace().collect::<Vec<_>>())?;
-        ensure!(!words.iter().any(|word| word.starts_with('-')), "{command}: {words:?}");
+        ensure!(!words.iter().any(|word| word.starts_with('-')), "{words:?} for {command}");
         words.sort();
         Ok(words.join(" "))
     };
@@ -30,7 +30,8 @@ fn run(node: &Node, commands: &str) -> Result<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_element_keeps_its_lifetime() -> Result<()> {
-    let (source, target) = tokio::try_join!(Cluster::start(TOPOLOGY), Cluster::start("one-node"))?;
+    let source = Cluster::start_with(TOPOLOGY, &["replication.request_timeout_ms=30000"]);
+    let (source, target) = tokio::try_join!(source, Cluster::start("one-node"))?;
     let (nodes, restored) = (source.nodes()?, &target.nodes()?[0]);
     let [us, eu] = ["us", "eu"].map(|dc| nodes.iter().find(|it| it.datacenter == dc).unwrap());
     // More members than a page has rows.

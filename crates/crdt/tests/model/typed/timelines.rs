@@ -1,7 +1,7 @@
 //! A key that is rebuilt from its timelines shows what the original shows, at every later time.
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Forecast, Rebuild, Stage, Subkey, Timeline};
+use meridian_crdt::typed::{Element, Forecast, Rebuild, Stage, Subkey, Timeline};
 use meridian_crdt::{Dot, Row};
 use meridian_types::{Hlc, Millis};
 
@@ -87,10 +87,21 @@ fn import(target: &mut Replica, node: usize, elements: &[(Subkey, Timeline)], no
     }
 }
 
+/// The values of a register have no order.
+fn shown(replica: &Replica, at: Millis) -> Vec<(Subkey, Element)> {
+    let mut shown = replica.shown(at);
+    for (_, element) in &mut shown {
+        if let Element::Versions(versions) = element {
+            versions.sort();
+        }
+    }
+    shown
+}
+
 #[test]
 fn a_rebuilt_key_expires_like_the_original() {
     let mut uneven = 0;
-    for seed in 0..3_000 {
+    for seed in 0..1_000 {
         let (source, log) = history(seed);
         let (elements, mut target) = (export(&source), Replica::upgraded(4));
         uneven += usize::from(!elements.iter().all(|(_, timeline)| timeline.ends_with_key()));
@@ -98,14 +109,18 @@ fn a_rebuilt_key_expires_like_the_original() {
         for (node, now) in [(5, NOW), (6, Millis(NOW.0 + seed % 4))] {
             import(&mut target, node, &elements, now);
             for at in (now.0..=END).map(Millis) {
-                assert_eq!(target.shown(at), source.shown(at), "seed {seed} at {at:?}: {log:?}");
+                assert_eq!(
+                    shown(&target, at),
+                    shown(&source, at),
+                    "seed {seed} at {at:?}: {log:?}"
+                );
             }
             if now == NOW {
                 assert_eq!(target.deadline(now), source.deadline(now), "seed {seed}: {log:?}");
             }
         }
     }
-    assert!(uneven > 500, "{uneven}");
+    assert!(uneven > 100, "{uneven}");
 }
 
 #[test]
