@@ -147,6 +147,14 @@ impl Log {
 
     /// Takes the commit lock, once there is room in the buffer.
     pub(crate) fn queue(&self) -> Result<MutexGuard<'_, CommitQueue>, Error> {
+        self.queue_with(|wait| wait())
+    }
+
+    /// As [`Self::queue`]. A wait for room runs inside `around`.
+    pub(crate) fn queue_with(
+        &self,
+        around: impl Fn(&mut dyn FnMut()),
+    ) -> Result<MutexGuard<'_, CommitQueue>, Error> {
         if self.is_full() {
             if self.keeper() == Keeper::Writers {
                 self.write_pending()?;
@@ -158,7 +166,7 @@ impl Log {
         while queue.bytes() > WAL_BUFFER_BYTES {
             match self.keeper() {
                 Keeper::Writers => break,
-                Keeper::Thread => self.space.wait(&mut queue),
+                Keeper::Thread => around(&mut || self.space.wait(&mut queue)),
                 Keeper::Driver => return Err(Error::WouldWait),
             }
             self.check()?;

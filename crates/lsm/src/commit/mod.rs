@@ -106,7 +106,7 @@ impl Core {
         }
         self.admit(batch.trees(), batch.bytes())?;
         let mut targets = Targets::new();
-        let mut queue = self.log.queue()?;
+        let mut queue = self.log.queue_with(|wait| self.fs.blocking(wait))?;
         if let Some(gone) = batch.trees().iter().find(|tree| tree.is_dropped()) {
             return Err(Error::TreeDropped { tree: gone.name().to_owned() });
         }
