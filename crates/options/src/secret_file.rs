@@ -44,6 +44,7 @@ fn read(layers: &mut Layers, secret: &str) -> Result<(), OptionsError> {
 
 #[cfg(test)]
 mod tests {
+    use std::error::Error;
     use std::fs;
 
     use crate::{Options, Sources};
@@ -58,7 +59,8 @@ mod tests {
         let flags = flags.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
         let file = Some(folder.path().join("node.toml"));
         let loaded = Options::load(&Sources { file, flags, ..Sources::default() });
-        let loaded = loaded.map_err(|error| error.to_string())?;
+        let cause = |error: &dyn Error| error.source().map(ToString::to_string).unwrap_or_default();
+        let loaded = loaded.map_err(|error| format!("{error}: {}", cause(&error)))?;
         assert!(!format!("{loaded:?}").contains(SECRET));
         let password = loaded.options.doors.password.as_ref().map_or("", |it| it.expose());
         Ok([loaded.options.cluster.secret.expose(), password].map(str::to_owned))
