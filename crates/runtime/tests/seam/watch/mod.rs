@@ -279,7 +279,11 @@ fn collected_deletes_are_delivered_until_the_replicas_forget_them() {
             mirror.stream = None;
         }
         watched.delete("a");
-        watched.cluster.world.pass(COLLECTION_MS);
+        for _ in 0..COLLECTION_MS / 1_000 {
+            // LWW collection waits for a sync, which in this world only a write causes.
+            watched.cluster.put(1, "of-another-table", "1", All);
+            watched.cluster.world.pass(1_000);
+        }
         assert_eq!(watched.entries("a"), 0, "{policy:?}");
         mirrors[0].connect(&watched.cluster, 3).unwrap();
         assert_eq!(mirrors[0].keys(&watched.cluster), [""; 0]);
