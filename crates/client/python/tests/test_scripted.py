@@ -8,13 +8,13 @@ import grpc
 import pytest
 from cluster import PATIENCE, eventually
 from google.protobuf.message import Message
-from meridian.v1 import client_pb2 as pb
-from meridian.v1.conditional_pb2 import VersionsResponse
-from meridian.v1.operations_pb2 import GetRoutesResponse, RouteNode, RouteRing
 
 import meridian
 from meridian import Client, Effect
 from meridian._ring import PARTITIONERS
+from meridian.v1 import client_pb2 as pb
+from meridian.v1.conditional_pb2 import VersionsResponse
+from meridian.v1.operations_pb2 import GetRoutesResponse, RouteNode, RouteRing
 
 APPLIED, CONFLICT, LOST = pb.WriteResponse(applied=True), pb.WriteResponse(), None
 
