@@ -179,6 +179,10 @@ fn understand(call: &Call, table: TableName, verb: &str, body: &Body) -> Result<
             let key = key.into_bytes("key")?;
             Ok(Request::Touch(Touch { table, key, expiry, consistency }))
         }
+        "" => {
+            let why = "POST to a table needs :mget, :batch or :touch; to write one key, use PUT";
+            Err(Refusal::Door(codes::UNKNOWN_ROUTE, why.to_owned()))
+        }
         other => {
             let why = format!("unknown action `{other}`; use :mget, :batch or :touch");
             Err(Refusal::Door(codes::UNKNOWN_ROUTE, why))

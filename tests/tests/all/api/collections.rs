@@ -40,6 +40,7 @@ async fn rest_and_redis_share_each_collection_type() {
     reads_of_any_type(&api);
 
     let mut redis = Resp::connect(&node.resp).unwrap();
+    numbers_keep_their_last_digit(&api, &mut redis);
     assert_eq!(redis.tell(&["SADD", "shared", "a"]).unwrap(), ":1");
     let added = api.expect(200, "POST /v1/sets/redis/db0/shared", r#"{"add":["a","b"]}"#);
     assert_eq!(added["added"], 1);
@@ -108,6 +109,24 @@ fn sorted_sets(api: &Api) {
     assert_eq!(api.read("sorted-sets/top?member=c")["scores"][0]["score"], "inf");
 }
 
+/// The Redis protocol returns the digits as text, so no JSON parser rounds them again.
+fn numbers_keep_their_last_digit(api: &Api, redis: &mut Resp) {
+    let number = "123456789.12345679";
+    for (path, body, read) in [
+        ("sorted-sets/redis/db0/z", r#"{"add":{"a": N }}"#, &["ZSCORE", "z", "a"][..]),
+        (
+            "sorted-sets/redis/db0/z",
+            r#"{"increment":[{"name":"b","value":N}]}"#,
+            &["ZSCORE", "z", "b"],
+        ),
+        ("counters/redis/db0/c", r#"{"increment_float":N}"#, &["GET", "c"]),
+    ] {
+        api.expect(200, &format!("POST /v1/{path}"), &body.replace('N', number));
+        let stored = redis.tell(read).unwrap();
+        assert!(stored.ends_with(number), "{body}: {stored}");
+    }
+}
+
 fn refusals(api: &Api) {
     api.expect(201, "POST /v1/tables", r#"{"name":"app.plain"}"#);
     api.expect(204, "PUT /v1/kv/app/plain/k", "1");
@@ -124,6 +143,7 @@ fn refusals(api: &Api) {
             r#"{"remove":["likes"],"increment":{"city":1}}"#,
         ),
         ("MER-0002", "POST /v1/counters/app/typed/hits", r#"{"increment":9223372036854775808}"#),
+        ("MER-0002", "POST /v1/sorted-sets/app/typed/top", r#"{"add":{"a":1e999}}"#),
         ("MER-1001", "POST /v1/sets/app/typed/tags", "{}"),
         ("MER-1001", "POST /v1/sets/app/typed/tags\r\nIf-Match: *", r#"{"add":["x"]}"#),
         ("MER-1001", "POST /v1/maps/app/typed/ann?field=likes", r#"{"remove":["tea"]}"#),

@@ -3,7 +3,8 @@
 use meridian_crdt::typed::{Element, Kind, estimate};
 use meridian_service::{KeyElement, KeyOutcome};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use serde_json::value::RawValue;
 
 use crate::rest::text::JsonBytes;
 
@@ -39,8 +40,8 @@ impl From<Kind> for DataType {
 }
 
 /// A score. JSON numbers cannot be infinite, so the infinities are strings.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "a score must be a number, \"inf\" or \"-inf\"")]
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[serde(untagged)]
 pub(super) enum Score {
     Finite(f64),
     Infinite(Infinity),
@@ -52,6 +53,26 @@ pub(super) enum Infinity {
     Positive,
     #[serde(rename = "-inf")]
     Negative,
+}
+
+/// The double that is nearest to a JSON number. `serde_json`'s default parser can miss it by a bit.
+fn nearest(json: &RawValue) -> Option<f64> {
+    json.get().parse().ok().filter(|number: &f64| number.is_finite())
+}
+
+/// Deserializes a finite number with correct rounding.
+pub(super) fn finite<'de, D: Deserializer<'de>>(input: D) -> Result<f64, D::Error> {
+    let json = Box::<RawValue>::deserialize(input)?;
+    nearest(&json).ok_or_else(|| de::Error::custom("expected a finite number"))
+}
+
+impl<'de> Deserialize<'de> for Score {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let json = Box::<RawValue>::deserialize(input)?;
+        let infinite = || serde_json::from_str(json.get()).ok().map(Self::Infinite);
+        let score = nearest(&json).map(Self::Finite).or_else(infinite);
+        score.ok_or_else(|| de::Error::custom("a score must be a number, \"inf\" or \"-inf\""))
+    }
 }
 
 impl From<f64> for Score {

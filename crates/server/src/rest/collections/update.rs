@@ -1,6 +1,8 @@
 //! Updates of typed keys. Each body becomes the steps of one atomic change.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
 
 use axum::Json;
 use axum::body::Bytes as Body;
@@ -15,10 +17,11 @@ use meridian_service::{
 };
 use meridian_types::Hlc;
 use schemars::JsonSchema;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{DeserializeOwned, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use super::contents::Score;
+use super::contents::{Score, finite};
 use super::read::{Counter, number};
 use super::{IN_FIELD, KeyContents};
 use crate::rest::Desk;
@@ -96,16 +99,37 @@ fn is_increment(step: &Step) -> bool {
 }
 
 /// Values by name: an object, or a list if some names are not UTF-8.
-#[derive(Deserialize, JsonSchema)]
-#[serde(
-    untagged,
-    expecting = "expected an object, or a list of {\"name\", \"value\"}, whose values \
-    are strings in `set` and numbers in `add` and `increment`"
-)]
+#[derive(JsonSchema)]
+#[schemars(untagged)]
 #[schemars(rename = "ByName_{V}")]
 enum ByName<V> {
     Object(BTreeMap<String, V>),
     List(Vec<Named<V>>),
+}
+
+// A derived untagged enum buffers its input, which loses a score's digits and a value's error.
+impl<'de, V: Deserialize<'de>> Deserialize<'de> for ByName<V> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_any(ByNameVisitor(PhantomData))
+    }
+}
+
+struct ByNameVisitor<V>(PhantomData<V>);
+
+impl<'de, V: Deserialize<'de>> Visitor<'de> for ByNameVisitor<V> {
+    type Value = ByName<V>;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("an object, or a list of {\"name\", \"value\"}")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<ByName<V>, A::Error> {
+        BTreeMap::deserialize(MapAccessDeserializer::new(object)).map(ByName::Object)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<ByName<V>, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(list)).map(ByName::List)
+    }
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -137,7 +161,7 @@ pub(super) enum CounterUpdate {
     /// An integer. The counter must hold an integer.
     Increment(i64),
     /// Any number, added in exact decimal arithmetic.
-    IncrementFloat(f64),
+    IncrementFloat(#[serde(deserialize_with = "finite")] f64),
 }
 
 impl Update for CounterUpdate {
