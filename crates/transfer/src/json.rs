@@ -1,9 +1,10 @@
 //! Splits JSON Lines, arrays and sequences of indented objects into documents.
 
-use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{BufRead, Read};
 
-use serde::de::IgnoredAny;
+use serde::de::{IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::error::{Result, at_line, list, quote};
@@ -116,7 +117,7 @@ impl Documents {
                 (None, Some(opened)) => {
                     return Err(at_line(
                         opened,
-                        "the array is never closed; is the file truncated?",
+                        "the array is never closed; the file may be truncated",
                     ));
                 }
                 (Some(b'['), None) => self.array = Some(line),
@@ -158,7 +159,7 @@ impl Documents {
         loop {
             let buffer = self.reader.fill_buf()?;
             if buffer.is_empty() {
-                return Err(at_line(line, "the object is never closed; is the file truncated?"));
+                return Err(at_line(line, "the object is never closed; the file may be truncated"));
             }
             let mut used = 0;
             for &byte in buffer {
@@ -238,19 +239,49 @@ pub(crate) fn key_text(value: &RawValue) -> Option<String> {
     }
 }
 
+/// The fields of an object as they are written, including repeated names.
+struct Fields<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for Fields<'de> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> std::result::Result<Self, D::Error> {
+        input.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Fields<'de> {
+    type Value = Self;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(
+        mut self,
+        mut object: A,
+    ) -> std::result::Result<Self, A::Error> {
+        while let Some(field) = object.next_entry()? {
+            self.0.push(field);
+        }
+        Ok(self)
+    }
+}
+
 /// The key in a field of an object.
 pub(crate) fn key_of(text: &str, field: &str) -> std::result::Result<String, String> {
-    let fields: BTreeMap<String, &RawValue> =
-        serde_json::from_str(text).map_err(|error| match error.is_data() {
-            true => format!("expected a JSON object, but found {}", quote(text)),
-            false => describe(&error, text),
-        })?;
-    if let Some(value) = fields.get(field) {
+    let Fields(fields) = serde_json::from_str(text).map_err(|error| match error.is_data() {
+        true => format!("expected a JSON object, but found {}", quote(text)),
+        false => describe(&error, text),
+    })?;
+    let mut keys = fields.iter().filter(|(name, _)| name == field).map(|(_, value)| *value);
+    if let Some(value) = keys.next() {
+        if keys.any(|other| other.get() != value.get()) {
+            return Err(format!("the object has two different values for `{field}`"));
+        }
         return key_text(value).ok_or_else(|| format!("`{field}` must be a string or a number"));
     }
     let mut why = format!("missing field `{field}`");
     if !fields.is_empty() {
-        why += &format!("; the object has {}", list(fields.keys().map(String::as_str)));
+        why += &format!("; the object has {}", list(fields.iter().map(|(name, _)| name.as_str())));
     }
     let holds_rows = |value: &RawValue| {
         value.get().strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'))

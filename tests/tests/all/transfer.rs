@@ -35,7 +35,7 @@ async fn the_last_line_of_each_key_is_the_only_value() -> Result<()> {
 
     fs::write(cluster.folder().join("cut"), format!("[{},", line(0)))?;
     let error = run(&cluster, "import @cut --key id --table t.cut").unwrap_err().to_string();
-    assert!(error.contains("is the file truncated?"), "{error}");
+    assert!(error.contains("the file may be truncated"), "{error}");
     assert!(run(&cluster, "table describe t.cut").is_err());
     Ok(())
 }

@@ -18,6 +18,8 @@ pub(crate) struct Layout {
     pub(super) separator: u8,
     pub(super) has_quotes: bool,
     pub(super) header_line: u64,
+    /// Whether the user named that line, so that no other row can be a header.
+    pub(super) is_header_given: bool,
     /// Empty for a column without a name.
     pub(super) names: Vec<String>,
     pub(super) key_column: usize,
@@ -31,7 +33,7 @@ struct Sample {
     error: Option<ReadError>,
 }
 
-fn is_named(field: &[u8], key: &str) -> bool {
+pub(super) fn is_named(field: &[u8], key: &str) -> bool {
     String::from_utf8_lossy(field).trim().to_lowercase() == key.trim().to_lowercase()
 }
 
@@ -95,7 +97,7 @@ impl Layout {
         found.retain(|(sample, at)| Some(sample.rows[*at].line) == top);
         match found[..] {
             [] => Err(no_header(samples, key)),
-            [(sample, at)] => Self::new(sample, at, key, has_quotes),
+            [(sample, at)] => Self::new(sample, at, key, syntax),
             [(one, at), (other, _), ..] => {
                 let [a, b] = [one, other].map(|it| quote(&char::from(it.separator).to_string()));
                 let why = format!("the separator could be {a} or {b}; pass --separator");
@@ -104,7 +106,7 @@ impl Layout {
         }
     }
 
-    fn new(sample: &Sample, at: usize, key: &str, has_quotes: bool) -> Result<Self> {
+    fn new(sample: &Sample, at: usize, key: &str, syntax: &TableSyntax) -> Result<Self> {
         let header = &sample.rows[at];
         let line = header.line;
         if let Some(above) = sample.rows[..at].iter().find(|it| it.filled() >= header.filled()) {
@@ -135,7 +137,14 @@ impl Layout {
                 return Err(at_line(line, format!("--key could mean any of {names}")));
             }
         };
-        Ok(Self { separator: sample.separator, has_quotes, header_line: line, names, key_column })
+        Ok(Self {
+            separator: sample.separator,
+            has_quotes: !syntax.no_quotes,
+            header_line: line,
+            is_header_given: syntax.header_line.is_some(),
+            names,
+            key_column,
+        })
     }
 
     /// Tells the user what was detected.
@@ -148,7 +157,7 @@ impl Layout {
     }
 }
 
-fn names_of(row: &Row) -> String {
+pub(super) fn names_of(row: &Row) -> String {
     let names: Vec<_> = row.fields.iter().map(|field| String::from_utf8_lossy(field)).collect();
     list(names.iter().map(AsRef::as_ref))
 }

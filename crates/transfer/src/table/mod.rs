@@ -7,10 +7,11 @@ use std::io::BufRead;
 
 use serde_json::Value;
 
-use crate::error::{NOT_UTF8, Result, quote};
+use crate::error::{NOT_UTF8, Result, at_line, quote};
 use crate::input::Text;
 use crate::source::Parsed;
 use fields::{Row, Rows};
+use layout::{is_named, names_of};
 
 pub(crate) use layout::Layout;
 
@@ -19,6 +20,15 @@ pub(crate) fn is_total(key: &str) -> bool {
     ["total", "totals", "subtotal", "grand total", "sum"]
         .iter()
         .any(|it| key.eq_ignore_ascii_case(it))
+}
+
+fn is_number(field: &[u8]) -> bool {
+    field.iter().all(u8::is_ascii_digit)
+}
+
+/// The fields without the byte order mark that starts each of several concatenated files.
+fn unmarked(row: &Row) -> impl Iterator<Item = &[u8]> {
+    row.fields.iter().map(|it| it.strip_prefix(b"\xef\xbb\xbf").unwrap_or(it))
 }
 
 /// Overrides the detection of a table's syntax.
@@ -49,14 +59,50 @@ impl TableReader {
 
     pub(crate) fn next(&mut self) -> Result<Option<(u64, Parsed)>> {
         while let Some(row) = self.rows.next()? {
-            // Concatenated files repeat the header.
-            let names = self.layout.names.iter().map(String::as_bytes);
-            let fields = row.fields.iter().map(|it| it.strip_prefix(b"\xef\xbb\xbf").unwrap_or(it));
-            if self.layout.names.len() == 1 || !fields.eq(names) {
-                return Ok(Some((row.line, self.parse(row))));
+            if self.is_repeated_header(&row) || self.is_rule(&row) {
+                continue;
             }
+            if self.is_other_header(&row) {
+                let why = format!(
+                    "a second header has other columns: {}; import each table separately, or pass \
+                     --header-line {} if this row is data",
+                    names_of(&row),
+                    self.layout.header_line
+                );
+                return Err(at_line(row.line, why));
+            }
+            return Ok(Some((row.line, self.parse(row))));
         }
         Ok(None)
+    }
+
+    /// Concatenated files repeat the header.
+    fn is_repeated_header(&self, row: &Row) -> bool {
+        let names = &self.layout.names;
+        names.len() > 1 && unmarked(row).eq(names.iter().map(String::as_bytes))
+    }
+
+    /// Markdown and database shells underline the header.
+    fn is_rule(&self, row: &Row) -> bool {
+        let is_line = |field: &Vec<u8>| field.iter().all(|byte| b"-:+".contains(byte));
+        self.layout.separator == b'|'
+            && row.line == self.layout.header_line + 1
+            && row.fields.iter().all(is_line)
+    }
+
+    /// Whether another table starts here, whose values would be stored under the wrong names.
+    fn is_other_header(&self, row: &Row) -> bool {
+        let Layout { names, key_column, is_header_given, .. } = &self.layout;
+        let key = names[*key_column].as_bytes();
+        let is_key = |field: &[u8]| field.eq_ignore_ascii_case(key);
+        if *is_header_given || names.len() == 1 || !unmarked(row).any(is_key) {
+            return false;
+        }
+        // A value can equal the key's name, so that alone is not enough.
+        let has = |name: &&String| !name.is_empty() && unmarked(row).any(|it| is_named(it, name));
+        let has_numbers = row.fields.iter().any(|it| !it.is_empty() && is_number(it));
+        !has_numbers
+            && (self.has_numeric_keys == Some(true) || names.iter().filter(has).nth(1).is_some())
     }
 
     fn parse(&mut self, row: Row) -> Parsed {
@@ -71,8 +117,9 @@ impl TableReader {
         }
         if count < needed || width > names.len() {
             let advice = if count < needed { "" } else { "; quote values that hold the separator" };
+            let plural = if needed == 1 { "" } else { "s" };
             return Err(format!(
-                "the header has {needed} columns, but this row has {count}{advice}"
+                "the header has {needed} column{plural}, but this row has {count}{advice}"
             ));
         }
         let key = &fields[*key_column];
@@ -85,8 +132,8 @@ impl TableReader {
                 quote(key)
             ));
         }
-        let is_number = key.bytes().all(|byte| byte.is_ascii_digit());
-        self.has_numeric_keys = Some(is_number && self.has_numeric_keys.unwrap_or(true));
+        self.has_numeric_keys =
+            Some(is_number(key.as_bytes()) && self.has_numeric_keys.unwrap_or(true));
         let mut members = Vec::new();
         for (at, (name, field)) in names.iter().zip(&fields).enumerate() {
             let value = Value::from(field.as_str());

@@ -70,3 +70,9 @@ fn a_file_without_usable_structure_gets_one_message() {
     assert_refused(r#"{"rows":[{"id":1}]}"#, "if the rows are in `rows`");
     assert_refused("{\"Id\":1}\n{\"Id\":2}", "line 1: missing field `id`; the object has `Id`");
 }
+
+#[test]
+fn an_object_with_two_keys_fails() {
+    let found = rows("{\"id\":6,\"id\":7}\n{\"id\":8,\"id\":8}");
+    assert_eq!(found, ["1: the object has two different values for `id`", r#"8 {"id":8,"id":8}"#]);
+}

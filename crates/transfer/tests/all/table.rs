@@ -16,6 +16,8 @@ fn spreadsheet_habits_do_not_change_the_rows() {
         "id;n;x\n007;a, b;1.10\n8;;2\n",
         "id\tn\tx\n007\ta, b\t1.10\n8\t\t2\n",
         "id|n|x\n007|a, b|1.10\n8||2\n",
+        "| id | n | x |\n|---|:--|--:|\n| 007 | a, b | 1.10 |\n| 8 | | 2 |\n",
+        " id | n | x\n----+---+---\n 007 | a, b | 1.10\n 8 | | 2\n",
         "sep=:\nid:n:x\n007:a, b:1.10\n8::2\n",
         "\"id\",\"n\",\"x\"\r\n\"007\",\"a, b\",\"1.10\"\r\n\"8\",\"\",\"2\"\r\n",
         "id , n, x\n007, \"a, b\" , 1.10\n8, , 2\n",
@@ -76,4 +78,16 @@ fn an_ambiguous_table_gets_one_message_and_an_option_resolves_it() {
     let text = "id\tn\n1\t\"a\n2\tb\n";
     assert_refused(text, "line 2: a quote is not closed");
     assert_eq!(rows_with(text, TableSyntax { no_quotes: true, ..default }).len(), 2);
+}
+
+#[test]
+fn a_second_table_is_not_read_with_the_first_header() {
+    for text in ["id,a\n1,x\nid,b\n2,y\n", "id,a\nk,x\na,ID\ny,l\n", "id,a\n1,x\nb,id,c\ny,2,z\n"] {
+        assert_refused(text, "line 3: a second header has other columns");
+    }
+    let given = TableSyntax { header_line: Some(1), ..TableSyntax::default() };
+    assert_eq!(rows_with("id,a\n1,x\nid,b\n", given)[1], r#"id {"id":"id","a":"b"}"#);
+    for text in ["id,name\nFR,France\nID,Indonesia\n", "id,a,b\n1,x,y\n2,id,a\n"] {
+        assert_eq!(rows(text).len(), 2);
+    }
 }
