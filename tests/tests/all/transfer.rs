@@ -61,6 +61,7 @@ async fn an_export_brings_back_dropped_tables() -> Result<()> {
     for (table, policy) in tables {
         run(&cluster, &format!("table create {table} --policy {policy} --compaction size-tiered"))?;
     }
+    run(&cluster, "table alter new.lww --set block_size=16KiB")?;
     data::write(&client).await?;
     let (key, value, deadline) = (&b"\xff\0"[..], &b"\x80\n"[..], Millis(4_102_444_800_123));
     let (expiry, context, write_id) = (Expiry::At(deadline), None, None);
@@ -84,6 +85,8 @@ async fn an_export_brings_back_dropped_tables() -> Result<()> {
         assert!(before? == after?, "{table} differs");
     }
 
+    let described = run(&cluster, "table describe new.lww")?;
+    assert_eq!(described["settings"]["block_size"], "16KiB", "{described}");
     data::check(&client).await?;
     let found = client.table("rf2.siblings")?.get(key).await?.values.remove(0);
     assert_eq!((&found.value[..], found.expires), (value, Some(deadline)));

@@ -8,7 +8,10 @@ use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
-use meridian_client::operations::{AdminOperation, ExportRowsRequest, PrepareExportRequest};
+use meridian_client::operations::{
+    AdminOperation, ExportRowsRequest, GetTableSettingsRequest, PrepareExportRequest,
+};
+use meridian_service::RequestError;
 use meridian_transfer::{Compression, ExportWriter, Header};
 use meridian_types::TableName;
 use meridian_wire::records::{Records, from_base64};
@@ -50,6 +53,11 @@ struct Counts {
 }
 
 pub(super) async fn export(args: &ExportArgs, output: Output) -> Result<(), Failure> {
+    let extension = args.file.extension().unwrap_or_default();
+    if ["csv", "tsv"].iter().any(|it| extension.eq_ignore_ascii_case(it)) {
+        let why = "an export is JSON Lines, not CSV; use a file name such as table.jsonl";
+        return Err(Failure::Usage(why.to_owned()));
+    }
     let (begun, mut connect) = (Instant::now(), args.connect.clone());
     connect.timeout = connect.timeout.max(BULK_TIMEOUT);
     let export = Export::prepare(connect.open().await?, args, output).await?;
@@ -102,14 +110,25 @@ impl<'a> Export<'a> {
             replicas: args.replicas.clone(),
             ..PrepareExportRequest::default()
         };
+        let prepared = read(&session, &prepare).await.map_err(|failure| match failure {
+            // The node's advice is for `backup create`, which has other options.
+            Failure::Request(RequestError::InvalidArgument { what: "replicas", why })
+                if why.contains("would be incomplete") =>
+            {
+                too_few_replicas(args)
+            }
+            other => other,
+        })?;
         let request = ExportRowsRequest {
             table: table.name.to_string(),
             table_id: table.id.0,
-            datacenter: read(&session, &prepare).await?.datacenter,
+            datacenter: prepared.datacenter,
             replicas: prepare.replicas,
             ..ExportRowsRequest::default()
         };
-        let header = Header::new(table.name, table.options);
+        let settings = GetTableSettingsRequest { table: request.table.clone() };
+        let settings = read(&session, &settings).await?.settings;
+        let header = Header::new(table.name, table.options, settings);
         Ok(Self { session, path: &args.file, header, request, output })
     }
 
@@ -173,6 +192,15 @@ impl<'a> Export<'a> {
         }
         anyhow::Error::from(error).context(format!("cannot write {}", self.path.display())).into()
     }
+}
+
+fn too_few_replicas(args: &ExportArgs) -> Failure {
+    let ExportArgs { table, replicas, .. } = args;
+    let advice = if replicas == "local-quorum" { "" } else { ", or use --replicas local-quorum" };
+    Failure::No(format!(
+        "cannot export {table}: too few replicas are available for --replicas {replicas}; start the \
+         nodes that `meridian status` shows as down{advice}"
+    ))
 }
 
 fn partial_file(path: &Path, permissions: Permissions) -> io::Result<NamedTempFile> {

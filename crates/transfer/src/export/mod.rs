@@ -3,6 +3,8 @@
 mod line;
 mod writer;
 
+use std::collections::BTreeMap;
+
 use meridian_crdt::typed::{Kind, Part};
 use meridian_types::{ConflictPolicy, TableName, TableOptions};
 use meridian_wire::records::Record;
@@ -34,13 +36,20 @@ pub struct Header {
     pub table: TableName,
     /// Its options.
     pub options: TableOptions,
+    /// Its settings that differ from the defaults.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 impl Header {
     /// The header of a new export.
     #[must_use]
-    pub const fn new(table: TableName, options: TableOptions) -> Self {
-        Self { meridian_export: VERSION, table, options }
+    pub const fn new(
+        table: TableName,
+        options: TableOptions,
+        settings: BTreeMap<String, String>,
+    ) -> Self {
+        Self { meridian_export: VERSION, table, options, settings }
     }
 
     /// `None` if the text is not an export.

@@ -17,7 +17,7 @@ use super::input::{EncodingArgs, unreadable};
 use super::meter::{Meter, rate};
 use super::output::{Failure, Output, say};
 use super::retry::BULK_TIMEOUT;
-use super::{schema, show};
+use super::{schema, show, table_settings};
 use load::{Loader, Method, Summary};
 
 /// The number of failed rows that are printed; the rest is counted.
@@ -153,7 +153,10 @@ pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Fail
     };
     let table = match existing {
         Some(table) => table,
-        None => create(&session, &args.table, options, output).await?,
+        None => {
+            let settings = export.into_iter().flat_map(|header| header.settings).collect();
+            create(&session, &args.table, options, settings, output).await?
+        }
     };
     let (level, in_flight) = (args.level.consistency, usize::from(args.concurrency));
     let loader = Loader { session: &session, table: &table, method, level, in_flight };
@@ -178,6 +181,7 @@ async fn create(
     session: &Session,
     name: &TableName,
     options: TableOptions,
+    settings: Vec<(String, String)>,
     output: Output,
 ) -> Result<TableDef, Failure> {
     let policy = options.policy;
@@ -190,6 +194,13 @@ async fn create(
     }
     if is_new {
         output.note(format_args!("created table {name} (policy {})", table.options.policy_name()));
+        // Settings only tune a table, so the rows are loaded even if the cluster refuses them.
+        if let Err(failure) = table_settings::alter(session, name, settings, Vec::new()).await {
+            say(format_args!(
+                "warning: the exported settings were not applied; set them with `meridian table \
+                 alter`: {failure}"
+            ));
+        }
     }
     Ok(table)
 }
