@@ -99,7 +99,11 @@ pub(super) async fn get(args: &GetArgs, output: Output) -> Result<(), Failure> {
     }
     let session = args.connect.open_in(&args.session).await?;
     let exists = match session.ask(get_of(&args.table, &args.key, &args.level), got).await {
-        Err(Failure::Request(RequestError::Mistyped(Mistyped::OtherKind))) if !args.raw => {
+        Err(Failure::Request(RequestError::Mistyped(Mistyped::OtherKind))) if args.raw => {
+            let why = "the key holds a collection, not one value; read it without --raw";
+            return Err(Failure::No(why.to_owned()));
+        }
+        Err(Failure::Request(RequestError::Mistyped(Mistyped::OtherKind))) => {
             let (key, level) = ((&args.table, args.key.as_str()), args.level.consistency);
             collections::print_any(session, key, level, output).await?
         }
