@@ -88,6 +88,7 @@ impl TableReader {
         self.layout.separator == b'|'
             && row.line == self.layout.header_line + 1
             && row.fields.iter().all(is_line)
+            && row.fields.iter().any(|field| field.len() >= 3)
     }
 
     /// Whether another table starts here, whose values would be stored under the wrong names.
