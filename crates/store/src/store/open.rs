@@ -208,8 +208,7 @@ impl Start<'_> {
         let mut opened = opened(&life, last, &found, recovery, &losses);
         opened.tail_lost &= !has_all_acked || broken(Mutation::KillDropsCache);
         let (vnodes, mark, ahead) = self.vnodes(&room, &losses, &mut found, &mut opened)?;
-        let floor = mark.max(ahead);
-        let options = &self.options;
+        let (floor, options) = (mark.max(ahead), &self.options);
         let inner = Inner {
             stamps: Stamps::new(mark.max(found.promised), options.max_clock_ahead_ms, self.now),
             reservations: Reservations::default(),
