@@ -141,6 +141,7 @@ impl Limiter {
         }
     }
 
+    /// Replaces the limit. Compactions that wait under the old one continue within a [`TICK`].
     pub(crate) fn set(&self, limit: RateLimit) {
         *self.limit.lock() = limit;
     }
@@ -169,7 +170,8 @@ impl Limiter {
 
     /// Counts bytes written; `hold`: and waits for them.
     pub(crate) fn wrote(&self, bytes: u64, hold: bool, load: impl Fn() -> Load) {
-        let fixed = match *self.limit.lock() {
+        let limit = *self.limit.lock();
+        let fixed = match limit {
             RateLimit::None => return,
             RateLimit::BytesPerSecond(rate) => Some(rate),
             RateLimit::Auto => None,
@@ -179,7 +181,7 @@ impl Limiter {
         let mut now = clock();
         let rate = bucket.rate_at(now, fixed, &load);
         let due = bucket.take(now, bytes, rate);
-        while hold && !self.stopping.load(Ordering::Acquire) {
+        while hold && !self.stopping.load(Ordering::Acquire) && *self.limit.lock() == limit {
             let rate = bucket.rate_at(now, fixed, &load);
             let left = bucket.left(now, due, rate);
             if left.is_zero() {
@@ -351,6 +353,21 @@ mod tests {
         let mut bucket = Bucket { rate: HIGHEST_RATE, ..Bucket::default() };
         bucket.look(LOOK, Load { reads: busy, backlog: 0 });
         assert_eq!(bucket.rate, BUSY_RATE);
+    }
+
+    #[test]
+    fn lifting_the_limit_releases_a_waiting_compaction() {
+        let limiter = Limiter::new(RateLimit::BytesPerSecond(MIB));
+        // The clock stands still, so the bytes are never paid.
+        limiter.start(|| Duration::ZERO);
+        std::thread::scope(|scope| {
+            let compaction = scope.spawn(|| limiter.wrote(MIB, true, Load::default));
+            while limiter.bucket.lock().taken == 0 {
+                std::thread::yield_now();
+            }
+            assert!(!compaction.is_finished());
+            limiter.set(RateLimit::None);
+        });
     }
 
     #[test]
