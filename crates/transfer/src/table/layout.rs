@@ -117,6 +117,19 @@ impl Layout {
                 names_of(above),
             )));
         }
+        // A narrower table above this one would otherwise be skipped as a title.
+        let starts_table = |pair: &&[Row]| {
+            pair[0].filled() > 1
+                && pair[0].fields.len() == pair[1].fields.len()
+                && pair[0].fields.iter().any(|it| is_named(it, key))
+        };
+        if let Some(pair) = sample.rows[..at].windows(2).find(starts_table) {
+            return Err(ReadError::Invalid(format!(
+                "lines {} and {line} both look like a header with `{key}`; import each table \
+                 separately, or pass --header-line",
+                pair[0].line
+            )));
+        }
         if let Some(fault) = &header.fault {
             return Err(at_line(line, fault));
         }

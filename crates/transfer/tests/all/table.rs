@@ -82,9 +82,10 @@ fn an_ambiguous_table_gets_one_message_and_an_option_resolves_it() {
 
 #[test]
 fn a_second_table_is_not_read_with_the_first_header() {
-    for text in ["id,a\n1,x\nid,b\n2,y\n", "id,a\nk,x\na,ID\ny,l\n", "id,a\n1,x\nb,id,c\ny,2,z\n"] {
+    for text in ["id,a\n1,x\nid,b\n2,y\n", "id,a\nk,x\na,ID\ny,l\n"] {
         assert_refused(text, "line 3: a second header has other columns");
     }
+    assert_refused("id,a\n1,x\nb,id,c\ny,2,z\n", "lines 1 and 3 both look like a header");
     let given = TableSyntax { header_line: Some(1), ..TableSyntax::default() };
     assert_eq!(rows_with("id,a\n1,x\nid,b\n", given)[1], r#"id {"id":"id","a":"b"}"#);
     for text in ["id,name\nFR,France\nID,Indonesia\n", "id,a,b\n1,x,y\n2,id,a\n"] {
