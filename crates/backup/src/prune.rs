@@ -21,7 +21,7 @@ const AT_ONCE: usize = 16;
 /// Which backups to keep. A backup stays if either rule keeps it, or if neither rule is given.
 ///
 /// The rules apply separately to the backups of each cluster and of each keyspace, and always keep
-/// the newest complete one.
+/// the newest complete one, and the newest that read every node.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct PruneOptions {
@@ -120,6 +120,7 @@ async fn mark(
     }
     job.begin("reading manifests", backups.len() as u64);
     let (mut pruned, mut needed, mut newer) = (Pruned::default(), BTreeSet::new(), BTreeMap::new());
+    let mut has_whole = BTreeSet::new();
     for (id, folder) in backups {
         job.advance(1, 0);
         if options.remove.contains(&id) {
@@ -132,8 +133,11 @@ async fn mark(
         };
         let manifest = repository.read_manifest(folder, &id).await.map_err(advise)?;
         let scope = (manifest.source.cluster.clone(), manifest.source.keyspace.clone());
+        let is_whole = folder == Folder::Complete && manifest.unread_nodes.is_empty();
+        let is_newest_whole = is_whole && has_whole.insert(scope.clone());
         let newer: &mut usize = newer.entry(scope).or_default();
-        let stays = *newer == 0 || folder == Folder::Complete && options.keeps(&manifest, *newer);
+        let is_kept = folder == Folder::Complete && options.keeps(&manifest, *newer);
+        let stays = *newer == 0 || is_newest_whole || is_kept;
         *newer += usize::from(folder == Folder::Complete);
         if stays {
             collect_objects(repository, &manifest, &mut needed).await.map_err(advise)?;

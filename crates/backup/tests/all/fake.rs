@@ -25,6 +25,8 @@ pub(crate) struct Fake {
     pub(crate) calls_left: Cell<Option<usize>>,
     /// Whether the last import was marked as a repetition.
     pub(crate) was_repeat: Cell<bool>,
+    /// The nodes that cannot be read.
+    pub(crate) down: Vec<String>,
 }
 
 fn catalog() -> Catalog {
@@ -115,8 +117,8 @@ impl Connection for Fake {
             PrepareExportRequest::NAME => {
                 let table = self.table.borrow();
                 let tables = table.iter().map(|def| (def.name.to_string(), def.id.0)).collect();
-                let datacenter = "dc".to_owned();
-                let prepared = PrepareExportResponse { datacenter, tables, ..<_>::default() };
+                let (datacenter, down) = ("dc".to_owned(), self.down.clone());
+                let prepared = PrepareExportResponse { datacenter, tables, down, ..<_>::default() };
                 PrepareExportRequest::encode_response(&prepared)
             }
             "GetTableSettings" => Bytes::new(),

@@ -106,6 +106,18 @@ async fn scattered_changes_add_little_and_every_backup_stays_restorable() {
 }
 
 #[tokio::test]
+async fn prune_keeps_the_newest_backup_that_read_every_node() {
+    let (folder, mut source) = (Folder::new(), Fake::with_table());
+    let mut ids = Vec::new();
+    for down in [None, None, Some("a"), Some("a")] {
+        source.down = down.into_iter().map(str::to_owned).collect();
+        ids.push(folder.back_up(&source).await.0);
+    }
+    let pruned = folder.prune(|it| it.keep = Some(1)).await.unwrap();
+    assert_eq!(pruned.kept, [ids[3].clone(), ids[1].clone()]);
+}
+
+#[tokio::test]
 async fn damage_to_any_file_is_named_before_the_cluster_changes() {
     let (folder, source, mut random) = (Folder::new(), Fake::with_table(), SplitMix64::new(2));
     (0..20).for_each(|key| source.put(key, 100, &mut random));
