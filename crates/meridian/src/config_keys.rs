@@ -29,7 +29,8 @@ fn settings(context: &str, change: Option<(&str, &str)>) -> Result<String, Strin
     let options = &loaded.options;
     let translated =
         (node_options(options).unwrap(), doors_options(options), pipeline_order(&loaded));
-    let direct = (options.node.worker_threads, start_settings(options));
+    // The L2 options hide their password when they are printed.
+    let direct = (options.node.worker_threads, start_settings(options), &options.l2.redis_password);
     // These sections count only as translated. The others, such as `tls`, are handed over whole.
     let Options {
         node,
@@ -80,7 +81,7 @@ fn other_value(key: &Key, secret_file: &str) -> String {
         ("node.join_as", ..) => "local/a/9".to_owned(),
         ("cluster.topology", ..) => TOPOLOGY.to_owned(),
         ("telemetry.level", ..) => "debug".to_owned(),
-        ("cluster.seeds" | "listen.resp_cluster_announced", ..)
+        ("cluster.seeds" | "listen.resp_cluster_announced" | "l2.redis" | "l2.memcached", ..)
         | (_, Kind::Address | Kind::Switchable, _) => "127.0.0.1:1".to_owned(),
         (_, Kind::Path, _) => secret_file.to_owned(),
         (_, Kind::Number { max, .. }, Default::Number(n)) => {
