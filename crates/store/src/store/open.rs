@@ -184,10 +184,7 @@ impl Start<'_> {
 
     fn store(&self, db: Db, recovery: &Recovery) -> Result<(Store, Opened), StoreError> {
         let found_catalog = FoundCatalog::load(&*self.metadata, &*self.fs, self.dir)?;
-        let clocks = db.tree(CLOCKS_TREE).ok_or_else(|| StoreError::CorruptRecord {
-            record: "list of trees".to_owned(),
-            cause: "the vnode clock tree is missing".to_owned(),
-        })?;
+        let clocks = clocks_tree(&db)?;
         db.set_time(self.now.0);
         let mut found = Found::load(&clocks, &self.record, self.dir)?;
         let last = Life::load(&*self.metadata)?;
@@ -422,4 +419,11 @@ impl Inner {
         identity::save_record(&*self.metadata, record)?;
         self.life.save(&*self.metadata)
     }
+}
+
+fn clocks_tree(db: &Db) -> Result<Tree, StoreError> {
+    db.tree(CLOCKS_TREE).ok_or_else(|| StoreError::CorruptRecord {
+        record: "list of trees".to_owned(),
+        cause: "the vnode clock tree is missing".to_owned(),
+    })
 }
