@@ -105,12 +105,21 @@ impl MergeModule {
     /// # Errors
     /// Those of [`MergeFn::merge`].
     pub fn merge_measured(&self, siblings: &[Bytes]) -> Result<(Bytes, u64), MergeFault> {
+        self.merge_within(siblings, self.limits.fuel)
+    }
+
+    /// As [`Self::merge_measured`], with this much fuel.
+    pub(crate) fn merge_within(
+        &self,
+        siblings: &[Bytes],
+        fuel: u64,
+    ) -> Result<(Bytes, u64), MergeFault> {
         let (bytes, most) = (abi::list_bytes(siblings), self.limits.input_bytes);
         if bytes > most {
             return Err(MergeFault::TooLarge { what: "siblings", bytes, most });
         }
         match &self.code {
-            Code::Wasm(wasm) => wasm.merge(siblings),
+            Code::Wasm(wasm) => wasm.merge(siblings, fuel),
             Code::Rules(rules) => Ok((rules.merge(siblings)?, bytes as u64 * RULES_FUEL_PER_BYTE)),
         }
     }

@@ -43,7 +43,7 @@ impl Wasm {
     }
 
     fn check_exports(&mut self) -> Result<(), ModuleError> {
-        let mut run = self.start().map_err(ModuleError::Unusable)?;
+        let mut run = self.start(self.limits.fuel).map_err(ModuleError::Unusable)?;
         let instance = run.instance;
         let has = |found: bool, what| if found { Ok(()) } else { Err(ModuleError::Missing(what)) };
         has(run.memory.is_some(), "memory `memory`")?;
@@ -65,7 +65,8 @@ impl Wasm {
         Ok(())
     }
 
-    fn start(&self) -> Result<Run, MergeFault> {
+    fn start(&self, fuel: u64) -> Result<Run, MergeFault> {
+        let allowed = Limits { fuel, ..self.limits };
         let limits = StoreLimitsBuilder::new()
             .memory_size(self.limits.memory_bytes)
             // Functions that are called through pointers; a large Rust module has some hundred.
@@ -74,11 +75,11 @@ impl Wasm {
             .build();
         let mut store = Store::new(self.module.engine(), limits);
         store.limiter(|limits| limits);
-        let fault = |why| fault(&why, self.limits);
-        store.set_fuel(self.limits.fuel).map_err(fault)?;
+        let fault = |why| fault(&why, allowed);
+        store.set_fuel(fuel).map_err(fault)?;
         let instance = Instance::new(&mut store, &self.module, &[]).map_err(fault)?;
         let memory = instance.get_memory(&store, "memory");
-        let mut run = Run { store, instance, memory, limits: self.limits };
+        let mut run = Run { store, instance, memory, limits: allowed };
         // A reactor module runs its constructors here.
         if instance.get_func(&run.store, "_initialize").is_some() {
             run.call::<(), ()>("_initialize", ())?;
@@ -87,17 +88,17 @@ impl Wasm {
     }
 
     /// Merges siblings that fit the input limit. Returns the result and the fuel used.
-    pub(crate) fn merge(&self, siblings: &[Bytes]) -> Result<(Bytes, u64), MergeFault> {
+    pub(crate) fn merge(&self, siblings: &[Bytes], fuel: u64) -> Result<(Bytes, u64), MergeFault> {
         let mut input = Vec::with_capacity(abi::list_bytes(siblings));
         abi::write_list(siblings, &mut input);
-        let mut run = self.start()?;
+        let mut run = self.start(fuel)?;
         // Limits keep it far below 2 GiB.
         let length = i32::try_from(input.len()).unwrap_or(i32::MAX);
         let place: i32 = run.call("alloc", length)?;
         run.write(place.cast_unsigned() as usize, &input)?;
         let merged = run.call("merge", (place, length)).and_then(|answer| run.answer(answer));
         let merged = merged.map_err(|fault| run.explain(fault))?;
-        Ok((merged, self.limits.fuel - run.store.get_fuel().unwrap_or_default()))
+        Ok((merged, fuel - run.store.get_fuel().unwrap_or_default()))
     }
 }
 

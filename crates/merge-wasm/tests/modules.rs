@@ -211,9 +211,29 @@ fn a_value_that_hangs_the_module_is_tried_once_and_many_suspend_it() {
     for n in 0..Breaker::TRIPS_AT {
         assert_eq!(guarded.merge(&pair(format!("x{n}")), Millis(0)), hangs);
     }
-    assert_eq!(guarded.merge(&pair("fine".into()), Millis(1)), Err(MergeFault::Suspended));
+    assert_eq!(guarded.merge(&pair("x, new".into()), Millis(1)), Err(MergeFault::Suspended));
     assert_eq!(guarded.merge(&pair("fine".into()), Millis(Breaker::PAUSE_MS)).unwrap(), "fine");
     assert_eq!(guarded.merge(&pair("fine".into()), Millis(Breaker::PAUSE_MS)).unwrap(), "fine");
+}
+
+/// The module spends some hundred units of fuel per input byte.
+#[test]
+fn oversized_keys_do_not_stop_small_keys_from_merging() {
+    let guarded = Guarded::new(merging(&format!(
+        "(global.set $calls (i32.mul (local.get $length) (i32.const 50)))
+        (loop $work
+            (global.set $calls (i32.sub (global.get $calls) (i32.const 1)))
+            (br_if $work (global.get $calls))) {FIRST}"
+    )));
+    let merge = |bytes: u32, now| {
+        guarded.merge(&["a".into(), "b".repeat(bytes as usize).into()], Millis(now))
+    };
+    for n in 0..Breaker::TRIPS_AT {
+        assert_eq!(merge(9_000 + n, 0), Err(MergeFault::OutOfFuel { fuel: LIMITS.fuel }));
+    }
+    assert_eq!(merge(1, 1).unwrap(), "a");
+    assert_eq!(merge(200, 1), Err(MergeFault::Suspended), "the fuel is still reduced");
+    assert_eq!(merge(200, Breaker::PAUSE_MS).unwrap(), "a");
 }
 
 /// Where a module was registered `merge` gave other bytes: readers there and here would disagree.
