@@ -13,6 +13,7 @@ use serde_json::json;
 use super::connect::ConnectArgs;
 use super::nodes::NodeArgs;
 use super::output::{Failure, Output, table};
+use super::show::count;
 
 #[derive(Debug, Args)]
 pub(super) struct CacheArgs {
@@ -68,7 +69,7 @@ async fn invalidate(target: Target, output: Output) -> Result<(), Failure> {
     let (name, all) = (table.to_string(), keys.is_empty());
     let request = InvalidateCacheRequest { table: name, keys, all, keys_base64: Vec::new() };
     let done = connect.open().await?.admin(None, &request).await?;
-    let what = if all { "all keys".to_owned() } else { format!("{} keys", done.keys) };
+    let what = if all { "all keys".to_owned() } else { count(done.keys, "key") };
     output.answer(&json!(done), format_args!("invalidated {what} of {table}"))
 }
 
@@ -97,7 +98,8 @@ async fn warm(args: WarmArgs, output: Output) -> Result<(), Failure> {
     }
     progress.finish_and_clear();
     let answer = json!({ "node": node, "stored": stored, "skipped": skipped });
-    output.answer(&answer, format_args!("loaded {stored} keys of {table}; skipped {skipped}"))
+    let loaded = count(stored, "key");
+    output.answer(&answer, format_args!("loaded {loaded} of {table}; skipped {skipped}"))
 }
 
 fn describe(stats: &CacheStatsResponse) -> String {

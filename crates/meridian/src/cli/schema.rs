@@ -159,12 +159,15 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
                 merge: policy.merge.map(merge),
             };
             let policy = options.policy_name();
+            if !set.is_empty() {
+                table_settings::check_new((&name, &options), &set)?;
+            }
             let new = create(&session, &name, options, if_not_exists, output).await?;
             if new && let Err(failure) = table_settings::alter(&session, &name, set, vec![]).await {
-                output.note(format_args!(
-                    "created table {name}, but its settings failed; use `meridian table alter --set`"
-                ));
-                return Err(failure);
+                return Err(Failure::Partial(format!(
+                    "table {name} was created without its settings, so repeat them with \
+                     `meridian table alter --set`: {failure}"
+                )));
             }
             created(&format!("table {name} ({policy})"), new, output)
         }

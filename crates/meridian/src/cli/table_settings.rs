@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context;
+use meridian_cache::Policy;
 use meridian_client::operations::{AlterTableSettingsRequest, GetTableSettingsRequest};
-use meridian_types::{TableName, TableSettings};
+use meridian_types::catalog::Version;
+use meridian_types::{Catalog, TableName, TableOptions, TableSettings};
 
 use super::connect::Session;
 use super::output::Failure;
@@ -14,6 +17,21 @@ pub(super) fn setting(text: &str) -> Result<(String, String), String> {
         text.split_once('=').ok_or("expected NAME=VALUE, such as block_size=16KiB")?;
     TableSettings::check(name, Some(value)).map_err(|why| why.to_string())?;
     Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Refuses settings that do not fit a table with these options, before the table is created.
+pub(super) fn check_new(
+    (name, options): (&TableName, &TableOptions),
+    set: &[(String, String)],
+) -> Result<(), Failure> {
+    let (mut catalog, version) = (Catalog::default(), Version::default());
+    let options = TableOptions { policy: options.policy, ..TableOptions::default() };
+    let replication = [("any".to_owned(), 1)].into();
+    catalog.create_keyspace(name.keyspace(), replication, version).context("invalid keyspace")?;
+    let table = catalog.create_table(name, options, version).context("invalid table")?;
+    let settings = TableSettings::new(set.iter().cloned().collect(), version);
+    let refused = |why| Failure::Refused(format!("{why}; nothing was created"));
+    Policy::of(table, &settings).map(drop).map_err(refused)
 }
 
 /// Changes the settings of a table, and returns whether they differ from before.

@@ -154,6 +154,7 @@ impl Bench {
         let (_, _, metrics) = http(&self.cluster.nodes()?[0].rest, "GET /metrics", "")?;
         assert!(metrics.contains(&format!("meridian_cache_hits_total{{level=\"l2\"}} {hits}\n")));
         for (line, error) in [
+            ("table create app.typed --policy typed --set l2=redis", "nothing was created"),
             ("table alter redis.db0 --set l2=redis", "needs an lww, siblings or merge table"),
             ("table alter app.read --set l2_strategy=write_behind", "needs an lww table"),
             ("table alter app.read --set l2_ttl=31d", "from 1ms to 30d"),
