@@ -63,6 +63,7 @@ fn sample(messages: &[DescriptorProto], type_name: &str) -> Vec<u8> {
         let number = field.number().cast_unsigned();
         let content = match (field.name(), field.r#type()) {
             ("table" | "name", Type::String) => b"app.t".to_vec(),
+            ("keyspace", Type::String) => b"app".to_vec(),
             ("item" | "put" | "writes" | "truncate" | "expiry", Type::Message) => {
                 sample(messages, field.type_name())
             }
