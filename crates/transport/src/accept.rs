@@ -217,7 +217,9 @@ impl links_server::Links for Door {
         let (answers, stream) = mpsc::channel(ANSWERS);
         let hello = match first {
             Some(LinkUp { item: Some(Item::Hello(hello)) }) => hello,
-            _ => v1::Hello::default(),
+            Some(_) => v1::Hello::default(),
+            // The dialing node has stopped or given up, which says nothing about its protocol.
+            None => return Err(Status::cancelled("the stream ended before the handshake")),
         };
         let peer = self.shared.peer(NodeId(hello.from));
         if let Some(peer) = &peer {

@@ -151,6 +151,16 @@ async fn a_stream_without_a_right_handshake_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_that_ends_before_its_handshake_is_not_recorded_as_a_refusal() {
+    let one = start(options(1)).await;
+    one.links.set_peers(vec![peer(2, any_port())]);
+    let mut client = LinksClient::connect(format!("http://{}", one.addr())).await.unwrap();
+    let ended = client.open(futures::stream::empty::<v1::LinkUp>()).await;
+    assert_eq!(one.links.refusals(), []);
+    assert_eq!(ended.unwrap_err().code(), tonic::Code::Cancelled);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_breaks_the_rules_later_is_ended() {
     let one = start(options(1)).await;
     one.links.set_peers(vec![peer(2, any_port())]);
