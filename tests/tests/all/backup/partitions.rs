@@ -51,6 +51,7 @@ async fn each_element_keeps_its_lifetime() -> Result<()> {
          large a m2 z, SADD far b, SADD late b, SADD retyped a",
     )?;
     // The test also passes if this deadline comes before the backup or the restore.
+    #[expect(clippy::disallowed_methods, reason = "an expiry is a time of the wall clock")]
     let soon = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() + 12_000;
     let keys = ["set", "hash", "scores", "number", "large"];
     let expire: String = keys.map(|key| format!("PEXPIREAT {key} {soon},")).concat();
