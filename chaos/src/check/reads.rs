@@ -87,7 +87,7 @@ fn sight_of_sibling(oracle: &Oracle, read: &Read, write: &Write) -> Sight {
     }
     if let Some(token) = &seen.context
         && !write.dots.iter().any(|dot| token.contains(*dot))
-        && !(ReadClass::of(read.level) == ReadClass::One && may_be_collected(oracle, read, write))
+        && !(is_at_one(read.level) && may_be_collected(oracle, write, *returned))
     {
         return Sight::Missed("the returned context does not cover the write".to_owned());
     }
@@ -117,15 +117,17 @@ fn sight_of_sibling(oracle: &Oracle, read: &Read, write: &Write) -> Sight {
     }
 }
 
-/// Whether a write, or one that replaced it, may have been collected before a read returned. A
-/// context that was read at ONE names only what the stored entries replaced.
-fn may_be_collected(oracle: &Oracle, read: &Read, write: &Write) -> bool {
-    let is_gone = |it: &Write| {
-        it.invoked() <= read.returned
-            && (it.is_delete() || may_have_ended(oracle, it, read.returned))
-    };
+pub(super) fn is_at_one(level: ConsistencyLevel) -> bool {
+    ReadClass::of(level) == ReadClass::One
+}
+
+/// Whether a write, or one that replaced it, may have been collected before a moment. The context
+/// of a read or command at ONE names only what the stored entries replaced.
+pub(super) fn may_be_collected(oracle: &Oracle, write: &Write, at: Micros) -> bool {
+    let is_gone =
+        |it: &Write| it.invoked() <= at && (it.is_delete() || may_have_ended(oracle, it, at));
     let replacing = oracle
-        .covering(read.key)
+        .covering(write.key)
         .filter(|by| write.dots.iter().any(|dot| oracle.covers(by, *dot) > Sure::No));
     is_gone(write) || replacing.filter_map(|by| oracle.write(by.write?)).any(is_gone)
 }

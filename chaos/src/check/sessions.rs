@@ -18,7 +18,9 @@ use std::collections::BTreeMap;
 use meridian_crdt::typed::Kind;
 use meridian_types::{ConflictPolicy, Hlc, Millis};
 
-use super::reads::{Read, Reads, Sight, deadline_passed, may_have_ended, sight};
+use super::reads::{
+    Read, Reads, Sight, deadline_passed, is_at_one, may_be_collected, may_have_ended, sight,
+};
 use super::{Invariant, Report, Violation};
 use crate::history::{
     Answer, Ask, Attempt, Final, Key, KeyRow, Observation, Oracle, SessionId, Sure, What,
@@ -259,7 +261,9 @@ fn comes_after(
                 || later.key.row != KeyRow::Only && later.key.kind() == Kind::HyperLogLog;
             let is_spared =
                 accumulates && deadline_passed(oracle, later.key, Millis(0), later.returned);
-            if !old.dots.is_empty() && left && !is_spared {
+            let is_collected = write.tries.iter().any(|it| is_at_one(it.level))
+                && may_be_collected(oracle, old, later.returned);
+            if !old.dots.is_empty() && left && !is_spared && !is_collected {
                 return wrong("the delete does not cover the earlier write".to_owned());
             }
         }
