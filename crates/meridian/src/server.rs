@@ -11,7 +11,7 @@ use meridian_runtime::{
     ForgettingSettings, Node, NodeOptions, OwnFunctions, StartSettings, VerificationSettings,
 };
 use meridian_server::{
-    DoorLimits, Doors, DoorsOptions, Health, HealthSource, ListenerSettings, Password,
+    DevCluster, DoorLimits, Doors, DoorsOptions, Health, HealthSource, ListenerSettings, Password,
     PipelineOrder, Readiness, RespTransactions,
 };
 use meridian_store::{HintLimits, HintMemory, RateLimit, StoreOptions};
@@ -34,7 +34,11 @@ const RESP_DATABASES: usize = 16;
 ///
 /// # Errors
 /// What keeps the node from starting, or made it stop.
-pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
+pub(crate) async fn run(
+    loaded: Loaded,
+    reloader: Reloader,
+    dev: Option<Arc<dyn DevCluster>>,
+) -> Result<()> {
     let (order, mut options) = (pipeline_order(&loaded), loaded.options);
     // Listening for signals comes first: a node that is told to stop while it opens must hear it.
     let mut terminate = signal(SignalKind::terminate()).context("cannot install signal handler")?;
@@ -62,7 +66,7 @@ pub(crate) async fn run(loaded: Loaded, reloader: Reloader) -> Result<()> {
     let listeners = doors_options(&options);
     let replaceable = Replaceable { password: listeners.password.clone(), tls: tls.clone() };
     let mut settings = ListenerSettings::default();
-    (settings.order, settings.tls) = (order, tls);
+    (settings.order, settings.tls, settings.dev) = (order, tls, dev);
     let doors = Doors::open_with(node.clone(), metrics, health, listeners, settings).await?;
     let addresses = doors.addresses();
     tracing::info!(

@@ -15,7 +15,9 @@ use tokio_util::task::TaskTracker;
 use crate::front::Front;
 use crate::handshake::Handshake;
 use crate::listener::Hall;
-use crate::{DoorAddresses, DoorsOptions, HealthSource, PipelineOrder, grpc, resp, rest};
+use crate::{
+    DevCluster, DoorAddresses, DoorsOptions, HealthSource, PipelineOrder, grpc, resp, rest,
+};
 
 /// A door that could not be opened. None is open then.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +60,8 @@ pub struct ListenerSettings {
     pub order: PipelineOrder,
     /// The node's certificates.
     pub tls: Option<NodeTls>,
+    /// The development cluster that runs this node, if any.
+    pub dev: Option<Arc<dyn DevCluster>>,
 }
 
 /// The open doors of one node.
@@ -180,7 +184,7 @@ impl Doors {
         }
         if let Some((listener, bound)) = rest {
             let hall = hall(Door::Rest);
-            rest::open(&hall, listener, front.clone(), metrics.clone(), health);
+            rest::open(&hall, listener, front.clone(), metrics.clone(), health, settings.dev);
             doors.addresses.rest = Some(bound);
             doors.halls.push(hall);
         }

@@ -24,6 +24,7 @@ mod access;
 mod clock;
 mod codes;
 mod conditional;
+mod dev;
 mod doors;
 mod elements;
 mod front;
@@ -42,6 +43,7 @@ mod rest;
 mod token;
 mod watch;
 
+pub use dev::{DevAction, DevCluster, DevLink, DevNode, DevReply, DevStatus};
 pub use doors::{DoorError, Doors, ListenerSettings};
 pub use health::{Check, CheckStatus, Health, HealthSource, Readiness};
 pub use options::{DoorAddresses, DoorLimits, DoorsOptions, PipelineOrder, RespTransactions};

@@ -164,6 +164,12 @@ impl Snapshot {
         self.buckets.iter().sum()
     }
 
+    /// The upper bound in nanoseconds and the count of each bucket that is not empty.
+    pub fn used_buckets(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let used = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
+        used.map(|(bucket, count)| (upper_bound(bucket), *count))
+    }
+
     /// The sum of all times.
     #[must_use]
     pub fn sum(&self) -> Duration {

@@ -133,6 +133,8 @@ type PerLevel = [OnceLock<Histogram>; Level::NAMES.len()];
 pub struct Requests {
     durations: [PerLevel; Operation::EVERY.len()],
     errors: Family<ErrorLabels, Counter>,
+    /// `errors` summed by operation, because a family cannot be iterated.
+    error_totals: [Counter; Operation::EVERY.len()],
 }
 
 impl fmt::Debug for Requests {
@@ -148,6 +150,7 @@ impl Requests {
         if let RequestResult::Error(error) = result {
             let labels = ErrorLabels { operation: op.name(), consistency: level.name(), error };
             self.errors.get_or_create(&labels).inc();
+            self.error_totals[op as usize].inc();
         }
     }
 
@@ -155,6 +158,17 @@ impl Requests {
     #[must_use]
     pub fn duration(&self, op: Operation, level: Level) -> Option<&Histogram> {
         self.cell(op, level).get()
+    }
+
+    /// The latencies of an operation at each level that was used.
+    pub fn durations_of(&self, op: Operation) -> impl Iterator<Item = &Histogram> {
+        self.durations[op as usize].iter().filter_map(OnceLock::get)
+    }
+
+    /// The number of failed requests of an operation.
+    #[must_use]
+    pub fn error_total(&self, op: Operation) -> u64 {
+        self.error_totals[op as usize].get()
     }
 
     fn cell(&self, op: Operation, level: Level) -> &OnceLock<Histogram> {

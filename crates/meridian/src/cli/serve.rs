@@ -48,6 +48,9 @@ pub(super) struct ServerArgs {
     /// Shut down cleanly when standard input closes.
     #[arg(long, hide = true)]
     stop_with_input: bool,
+    /// Let the web console control the development cluster in this directory.
+    #[arg(long, hide = true, value_name = "DIR")]
+    dev_cluster: Option<PathBuf>,
 }
 
 pub(super) fn run(args: &ServerArgs) -> Result<(), Failure> {
@@ -67,7 +70,8 @@ pub(super) fn run(args: &ServerArgs) -> Result<(), Failure> {
     let runtime = builder.enable_all().thread_name("serve").build()?;
     runtime.block_on(async {
         let reloader = Reloader::new(args.sources.clone(), loaded.clone(), log)?;
-        crate::server::run(loaded, reloader).await
+        let dev = args.dev_cluster.as_deref().map(crate::dev::connect_console).transpose()?;
+        crate::server::run(loaded, reloader, dev).await
     })?;
     Ok(())
 }

@@ -75,6 +75,13 @@ pub(super) struct Contact {
     pub(super) tls: Option<ClientFiles>,
 }
 
+impl Contact {
+    /// Sends a command to the supervisor and waits for its reply.
+    pub(super) async fn send(&self, command: Command) -> Result<Reply, Failure> {
+        exchange(self.address, &Call { token: self.token.clone(), command }).await
+    }
+}
+
 /// The cluster as the supervisor sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Status {
@@ -156,9 +163,7 @@ async fn read_line(stream: &mut TcpStream) -> Result<String> {
 
 /// Asks the cluster that runs in a folder, and prints what it answers.
 pub(super) async fn ask(folder: &Path, command: Command, output: Output) -> Result<(), Failure> {
-    let contact = folder::read_contact(folder)?;
-    let call = Call { token: contact.token, command };
-    match exchange(contact.address, &call).await? {
+    match folder::read_contact(folder)?.send(command).await? {
         Reply::Done(text) => output.answer(&json!({ "done": text }), &text),
         Reply::Status(status) => report::status(&status, output),
         Reply::Refused(why) => Err(Failure::No(why)),

@@ -7,6 +7,7 @@
 //! configuration stay the same over stops and starts.
 
 mod args;
+mod console;
 mod control;
 mod folder;
 mod health;
@@ -19,6 +20,7 @@ mod testbed;
 mod tls;
 
 pub(crate) use args::DevArgs;
+pub(crate) use console::connect_console;
 pub(crate) use folder::{DEFAULT_FOLDER, FOLDER_VARIABLE, client_tls, running_nodes};
 pub(crate) use testbed::{Addresses, Settings, Testbed};
 

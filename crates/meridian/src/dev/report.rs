@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use meridian_chaos::WayStatus;
 
-use super::control::Status;
+use super::control::{NodeStatus, Status};
 use super::tls::ClientFiles;
 use crate::cli::output::{Failure, Output, table};
 
@@ -14,6 +14,7 @@ pub(super) fn up(status: &Status, output: Output) -> Result<(), Failure> {
         return output.line(json(status)?);
     }
     output.line(nodes(status))?;
+    output.line(format_args!("\n{}", console(status)))?;
     output.line(try_next(status))
 }
 
@@ -23,6 +24,7 @@ pub(super) fn status(status: &Status, output: Output) -> Result<(), Failure> {
         return output.line(json(status)?);
     }
     output.line(nodes(status))?;
+    output.line(console(status))?;
     let resident: Vec<u64> = status.nodes.iter().filter_map(|node| node.resident_bytes).collect();
     if let Some(most) = resident.iter().max() {
         let total = resident.iter().sum::<u64>();
@@ -49,6 +51,18 @@ fn json(status: &Status) -> Result<String, Failure> {
 
 fn scheme(status: &Status) -> &'static str {
     if status.tls.is_some() { "https" } else { "http" }
+}
+
+/// The address of a node's web console.
+pub(super) fn console_url(status: &Status, node: &NodeStatus) -> String {
+    format!("{}://{}/console", scheme(status), node.rest)
+}
+
+fn console(status: &Status) -> String {
+    match status.nodes.iter().find(|node| node.state == "running") {
+        Some(node) => format!("Web console: {}", console_url(status, node)),
+        None => "Web console: no node is running".to_owned(),
+    }
 }
 
 fn nodes(status: &Status) -> String {

@@ -9,7 +9,7 @@ use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
     CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance,
-    NodeList, Operations, RepairAdmin, Routes, Schema, SettingsAdmin, Status, UserAdmin,
+    NodeList, Operations, Overview, RepairAdmin, Routes, Schema, SettingsAdmin, Status, UserAdmin,
     UserReplica,
 };
 use crate::api::data::{
@@ -246,10 +246,13 @@ impl Subsystems {
         let node_list = build!(NodeList: cluster discovery);
         let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
         let routes = build!(Routes: env cluster discovery);
+        let overview = build!(Overview: env store cluster rpc hints anti_entropy);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
             .with(&node_list, NodeList::list)
             .with(&routes, Routes::get)
+            .with(&overview, Overview::get)
+            .with(&repair_admin, RepairAdmin::inspect_key)
             .with(&user_admin, UserAdmin::create_user)
             .with(&user_admin, UserAdmin::alter_user)
             .with(&user_admin, UserAdmin::drop_user)

@@ -8,7 +8,7 @@ use meridian_service::{
 use meridian_types::TableName;
 use meridian_types::key::check_keyspace_name;
 use meridian_wire::operations::{
-    AdminOperation, GetRoutesRequest, InvalidateCacheRequest, WarmCacheRequest,
+    AdminOperation, GetRoutesRequest, InspectKeyRequest, InvalidateCacheRequest, WarmCacheRequest,
 };
 
 use super::Principal;
@@ -28,10 +28,12 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("ExportRows", Permission::CLUSTER_ADMIN),
     ("ExportUsers", Permission::CLUSTER_ADMIN),
     ("Flush", Permission::CLUSTER_ADMIN),
+    ("GetOverview", Permission::Monitor),
     ("GetRoutes", Permission::Login),
     ("GetTableSettings", Permission::Monitor),
     ("ImportRows", Permission::CLUSTER_ADMIN),
     ("ImportUsers", Permission::CLUSTER_ADMIN),
+    ("InspectKey", Permission::CLUSTER_ADMIN),
     ("InvalidateCache", Permission::CLUSTER_ADMIN),
     ("ListNodes", Permission::Monitor),
     ("ListUsers", Permission::CLUSTER_ADMIN),
@@ -59,6 +61,10 @@ pub(crate) fn table_of_operation(call: &AdminCall) -> Option<(Level, TableName)>
         }
         WarmCacheRequest::NAME => {
             WarmCacheRequest::decode_request(request).map(|it| (it.table, it.all)).ok()?
+        }
+        InspectKeyRequest::NAME => {
+            let table = InspectKeyRequest::decode_request(request).ok()?.table;
+            return Some((Level::Read, table.parse().ok()?));
         }
         _ => return None,
     };

@@ -6,6 +6,8 @@
 
 mod catalog;
 mod collections;
+mod console;
+mod dev;
 mod diagnosis;
 mod etag;
 mod extract;
@@ -43,7 +45,7 @@ use tokio::net::TcpListener;
 use crate::access::http::{Gate, Refusal};
 use crate::front::Front;
 use crate::listener::Hall;
-use crate::{HealthSource, codes, http};
+use crate::{DevCluster, HealthSource, codes, http};
 pub use collections::KeyContents;
 use parameters::Declared;
 use problem::Problem;
@@ -56,6 +58,7 @@ struct Desk {
     front: Front,
     metrics: Arc<Metrics>,
     health: Arc<dyn HealthSource>,
+    dev: Option<Arc<dyn DevCluster>>,
 }
 
 fn router(desk: Desk) -> Router {
@@ -99,6 +102,8 @@ async fn check(
     request: Request,
     next: Next,
 ) -> Response {
+    // A Basic challenge would make the browser cover the console's login form with its own.
+    let schemes = if request.headers().contains_key("x-requested-with") { 1 } else { 2 };
     let serve = async {
         let request = match access {
             Access::Public => request,
@@ -121,7 +126,8 @@ async fn check(
         }
     };
     if response.status() == StatusCode::UNAUTHORIZED {
-        for scheme in ["Bearer", "Basic realm=\"meridian\", charset=\"UTF-8\""] {
+        let all = ["Bearer", "Basic realm=\"meridian\", charset=\"UTF-8\""];
+        for scheme in all.into_iter().take(schemes) {
             response
                 .headers_mut()
                 .append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
@@ -141,9 +147,10 @@ pub(crate) fn open(
     front: Front,
     metrics: Arc<Metrics>,
     health: Arc<dyn HealthSource>,
+    dev: Option<Arc<dyn DevCluster>>,
 ) {
     let limits = *front.limits();
-    let router = router(Desk { front, metrics, health });
+    let router = router(Desk { front, metrics, health, dev });
     let inside = hall.clone();
     let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);
     hall.open(listener, welcome, http::DOOR_FULL);

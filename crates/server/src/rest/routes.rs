@@ -5,8 +5,8 @@ use meridian_wire::v1;
 
 use super::route::Route;
 use super::{
-    catalog, collections, diagnosis, functions, heat, kv, layout, many, openapi, page, status,
-    verify, watch,
+    catalog, collections, console, dev, diagnosis, functions, heat, kv, layout, many, openapi,
+    page, status, verify, watch,
 };
 
 /// Every route. A module with handlers lists its own.
@@ -25,6 +25,8 @@ pub(super) fn routes() -> Vec<Route> {
         verify::routes,
         operations,
         status::routes,
+        console::routes,
+        dev::routes,
         openapi::routes,
     ];
     modules.into_iter().flat_map(|routes| routes()).collect()
@@ -34,6 +36,9 @@ pub(super) fn routes() -> Vec<Route> {
 fn operations() -> Vec<Route> {
     vec![
         Route::operation::<v1::ListNodesRequest>(Method::GET, "/v1/nodes"),
+        Route::operation::<v1::GetOverviewRequest>(Method::GET, "/v1/overview"),
+        Route::operation::<v1::GetRoutesRequest>(Method::POST, "/v1/routes"),
+        Route::operation::<v1::InspectKeyRequest>(Method::POST, "/v1/inspect-key"),
         Route::operation::<v1::ListUsersRequest>(Method::GET, "/v1/users"),
         Route::operation::<v1::CreateUserRequest>(Method::POST, "/v1/users"),
         Route::operation::<v1::AlterUserRequest>(Method::POST, "/v1/users/alter"),

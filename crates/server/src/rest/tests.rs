@@ -17,10 +17,16 @@ impl HealthSource for Healthy {
 async fn every_route_checks_a_permission() {
     let (front, service) = front(None);
     let bearer = format!("Bearer {}", add_user(&front, &[]));
-    let mut router =
-        router(Desk { front, metrics: Arc::new(Metrics::new()), health: Arc::new(Healthy) });
+    let mut router = router(Desk {
+        front,
+        metrics: Arc::new(Metrics::new()),
+        health: Arc::new(Healthy),
+        dev: None,
+    });
     for route::Route { path: pattern, access, .. } in routes() {
-        assert_eq!(access == Access::Public, pattern.starts_with("/health/"), "{pattern}");
+        let holds_no_data =
+            pattern == "/" || pattern.starts_with("/health/") || pattern.starts_with("/console");
+        assert_eq!(access == Access::Public, holds_no_data, "{pattern}");
         let path = pattern.replace("tables/{table}", "tables/a.b").replace(['{', '}', '*'], "");
         for method in ["GET", "PUT", "POST", "PATCH", "DELETE"] {
             let request = || Request::builder().method(method).uri(&path);
@@ -31,10 +37,11 @@ async fn every_route_checks_a_permission() {
             assert_eq!(anonymous.status(), StatusCode::UNAUTHORIZED, "{method} {path}");
             let request = request().header("authorization", &bearer).body(Body::from("{}"));
             let status = router.call(request.unwrap()).await.unwrap().status();
-            // Every user may list the nodes, and the tables on which it has a role.
+            // Every user may list the nodes, itself, and the tables on which it has a role.
             let mut reached = std::mem::take(&mut *service.0.lock());
-            reached.retain(|request| request != "ListTables" && request != "Cluster");
-            let is_refused = !status.is_success() || path == "/openapi.json";
+            reached.retain(|request| !["ListTables", "Cluster", "GetRoutes"].contains(&&**request));
+            let is_refused =
+                !status.is_success() || ["/openapi.json", "/v1/whoami"].contains(&&*path);
             assert!(reached.is_empty() && is_refused, "{method} {path} needs no role");
         }
     }

@@ -30,6 +30,13 @@ const SCRIPT: &str = r#"
 200 POST /v1/repair/verify {"keyspace":"shop","table":"t","vnodes":[0],"mend":true}
 200 POST /v1/repair/accept-loss {"node":"local-1","keyspace":"shop","vnodes":[0]}
 200 POST /v1/layout {"edits":[{"weigh":{"node":"local-1","thousandths":2000}},"rebalance"],"step":"plan"}
+200 POST /v1/inspect-key {"table":"shop.t","key_base64":"YS9i"}
+200 POST /v1/routes {"keyspace":"shop"}
+200 GET /v1/overview
+200 GET /v1/whoami?table=shop.t
+200 GET /console/app.js
+200 GET /v1/dev
+400 POST /v1/dev {"kill":{"node":"missing"}}
 200 POST /v1/ping
 200 POST /v1/flush {}
 200 POST /v1/compact {"table":"shop.t"}

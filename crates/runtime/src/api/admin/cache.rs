@@ -30,6 +30,20 @@ const PAGE_KEYS: usize = 256;
 
 const KEYS_AT_ONCE: usize = 32;
 
+/// The counters of each cache level.
+pub(super) fn cache_levels(env: &Env) -> Vec<CacheLevel> {
+    let level = |level: &'static str| {
+        let metrics = env.metrics().caches().level(level);
+        CacheLevel {
+            level: level.to_owned(),
+            hits: metrics.hits.get(),
+            misses: metrics.misses.get(),
+            size_bytes: metrics.size_bytes.get().try_into().unwrap_or(0),
+        }
+    };
+    LEVELS.map(level).into()
+}
+
 /// Serves `meridian cache`.
 pub(crate) struct CacheAdmin {
     env: Arc<Env>,
@@ -57,15 +71,6 @@ impl CacheAdmin {
         _context: CallContext,
         _request: CacheStatsRequest,
     ) -> Result<CacheStatsResponse, RequestError> {
-        let level = |level: &'static str| {
-            let metrics = self.env.metrics().caches().level(level);
-            CacheLevel {
-                level: level.to_owned(),
-                hits: metrics.hits.get(),
-                misses: metrics.misses.get(),
-                size_bytes: metrics.size_bytes.get().try_into().unwrap_or(0),
-            }
-        };
         let servers = self.l2.cache().servers().into_iter().map(|server| CacheServer {
             kind: server.backend.name().to_owned(),
             address: server.address,
@@ -78,7 +83,7 @@ impl CacheAdmin {
         let (invalidations_pending, invalidations_dropped) = self.l2.backlog();
         Ok(CacheStatsResponse {
             node: self.node_name(),
-            levels: LEVELS.map(level).into(),
+            levels: cache_levels(&self.env),
             servers: servers.collect(),
             unvalidated_hits: self.l2.unvalidated_hits(),
             stored: counts.stored,

@@ -1,5 +1,6 @@
 //! Operator commands that inspect and repair replicas.
 
+mod inspect;
 mod loss;
 mod replicas;
 mod verify;

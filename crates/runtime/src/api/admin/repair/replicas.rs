@@ -2,17 +2,21 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use meridian_coordinator::message::{ReadKind, ReplicaReply, ReplicaRequest};
 use meridian_crdt::RowVersion;
 use meridian_service::{CallContext, Get, Outcome, ReplicaRow, RequestError};
 use meridian_topology::Reach;
 use meridian_transport::Class;
-use meridian_types::{Epoch, NodeId, ReadClass, RowKey};
+use meridian_types::{Epoch, NodeId, ReadClass, RowKey, TableName, VnodeId};
 use meridian_wire::replica::PeerBody;
 
 use super::RepairAdmin;
 use crate::env::millis;
+
+/// A replica and its row, or the reason why it did not answer.
+pub(super) type ReplicaVersion = (NodeId, Result<RowVersion, String>);
 
 impl RepairAdmin {
     /// Asks every replica of a key for its row, reachable or not.
@@ -21,38 +25,39 @@ impl RepairAdmin {
         context: &CallContext,
         get: Get,
     ) -> Result<Outcome, RequestError> {
-        self.env.options().limits.check_key(&get.key)?;
-        let table = self.cluster.table(&get.table)?;
+        let (_, versions) = self.versions(context, &get.table, get.key).await?;
+        let row = |(node, version): ReplicaVersion| ReplicaRow {
+            node: self.cluster.name_of(node).to_owned(),
+            datacenter: self.cluster.dc_name_of(node).to_owned(),
+            clock_digest: version.as_ref().ok().map(|version| version.clock.digest()),
+            values: version.map(|version| self.resolver.visible_values(&version.row)),
+        };
+        Ok(Outcome::Replicas(versions.into_iter().map(row).collect()))
+    }
+
+    /// A key's vnode, and its row and clock on each replica.
+    pub(super) async fn versions(
+        self: &Arc<Self>,
+        context: &CallContext,
+        table: &TableName,
+        key: Bytes,
+    ) -> Result<(VnodeId, Vec<ReplicaVersion>), RequestError> {
+        self.env.options().limits.check_key(&key)?;
+        let table = self.cluster.table(table)?;
         if table.is_typed() {
             let why = "typed tables are not supported; read the key at ONE from each node instead"
                 .to_owned();
             return Err(RequestError::InvalidArgument { what: "table", why });
         }
-        let row = self.store.row_key(&table.def, get.key);
+        let row = self.store.row_key(&table.def, key);
         let replicas = table.keyspace.placement.replicas(row.vnode);
         let (epochs, nodes) = (replicas.epochs(Reach::Both), replicas.all());
         let asked = nodes.iter().map(|&node| {
             let dc = self.cluster.topology().dc_of(node).unwrap_or(self.env.dc());
-            self.replica_row(context, node, row.clone(), epochs.of(dc))
+            let version = self.version_at(context, node, row.clone(), epochs.of(dc));
+            async move { (node, version.await) }
         });
-        Ok(Outcome::Replicas(join_all(asked).await))
-    }
-
-    async fn replica_row(
-        self: &Arc<Self>,
-        context: &CallContext,
-        node: NodeId,
-        row: RowKey,
-        epoch: Epoch,
-    ) -> ReplicaRow {
-        let version = self.version_at(context, node, row, epoch).await;
-        let clock_digest = version.as_ref().ok().map(|version| version.clock.digest());
-        ReplicaRow {
-            node: self.cluster.name_of(node).to_owned(),
-            datacenter: self.cluster.dc_name_of(node).to_owned(),
-            values: version.map(|version| self.resolver.visible_values(&version.row)),
-            clock_digest,
-        }
+        Ok((row.vnode, join_all(asked).await))
     }
 
     async fn version_at(

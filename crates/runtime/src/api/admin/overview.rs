@@ -1,0 +1,144 @@
+//! The counters and replication lag of all nodes, for the web console.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use meridian_service::{CallContext, RequestError};
+use meridian_store::Store;
+use meridian_telemetry::Operation;
+use meridian_topology::NodeInfo;
+use meridian_types::{NodeId, NodeState};
+use meridian_wire::operations::{
+    AdminOperation, DatacenterLink, GetOverviewRequest, GetOverviewResponse, NodeOverview,
+    NodeStats,
+};
+
+use super::cache::cache_levels;
+use super::describe_failure;
+use crate::cluster::ClusterView;
+use crate::env::Env;
+use crate::hints::Hints;
+use crate::net::Rpc;
+use crate::repair::AntiEntropy;
+
+/// A silent peer must not hold up the figures of the others for long.
+const PEER_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+const READS: [Operation; 3] = [Operation::Get, Operation::MultiGet, Operation::Scan];
+const WRITES: [Operation; 4] =
+    [Operation::Put, Operation::Delete, Operation::Touch, Operation::Batch];
+
+/// Serves `GetOverview`.
+pub(crate) struct Overview {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    hints: Arc<Hints>,
+    anti_entropy: Arc<AntiEntropy>,
+}
+
+impl Overview {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        hints: Arc<Hints>,
+        anti_entropy: Arc<AntiEntropy>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, hints, anti_entropy }
+    }
+
+    pub(crate) async fn get(
+        self: Arc<Self>,
+        mut context: CallContext,
+        request: GetOverviewRequest,
+    ) -> Result<GetOverviewResponse, RequestError> {
+        context.timeout = (context.timeout / 2).min(PEER_TIMEOUT);
+        let nodes = self.cluster.topology().nodes().iter();
+        let nodes = nodes.filter(|node| !request.local || node.id == self.env.id());
+        let nodes: Vec<_> = nodes.map(|node| self.node(&context, node)).collect();
+        Ok(GetOverviewResponse {
+            cluster: self.env.options().cluster.clone(),
+            node: self.cluster.name_of(self.env.id()).to_owned(),
+            nodes: join_all(nodes).await,
+        })
+    }
+
+    async fn node(&self, context: &CallContext, node: &NodeInfo) -> NodeOverview {
+        let stats = match node.id == self.env.id() {
+            true => Ok(self.local_stats()),
+            false => self.peer_stats(context, node.id).await,
+        };
+        let state = self.cluster.peers().get(node.id).map_or(NodeState::Up, |it| it.status().state);
+        NodeOverview {
+            name: node.name.clone(),
+            datacenter: self.cluster.dc_name_of(node.id).to_owned(),
+            rack: node.rack.clone(),
+            state: state.name().to_owned(),
+            error: stats.as_ref().err().cloned().unwrap_or_default(),
+            stats: stats.ok(),
+        }
+    }
+
+    async fn peer_stats(&self, context: &CallContext, node: NodeId) -> Result<NodeStats, String> {
+        if !self.cluster.is_alive(node) {
+            return Err(format!("unreachable from {}", self.cluster.name_of(self.env.id())));
+        }
+        let call = GetOverviewRequest { local: true }.to_call(None);
+        let reply = self.rpc.forward_operation(context, node, &call, true).await;
+        let response = GetOverviewRequest::decode_response(reply.map_err(describe_failure)?);
+        let own = response.map_err(|why| why.to_string())?.nodes.pop();
+        own.and_then(|it| it.stats).ok_or_else(|| "unexpected reply".to_owned())
+    }
+
+    fn local_stats(&self) -> NodeStats {
+        let (storage, requests) = (self.store.stats(), self.env.metrics().requests());
+        let trees = storage.engine.trees.iter();
+        let mut stats = NodeStats {
+            uptime_ms: self.env.now().since(self.env.started()),
+            caches: cache_levels(&self.env),
+            disk_bytes: storage.disk_bytes,
+            compaction_written_bytes: trees.map(|tree| tree.compaction_written_bytes).sum(),
+            compaction_pending_bytes: storage.engine.pending_compaction_bytes,
+            links: self.links(),
+            ..NodeStats::default()
+        };
+        for operation in READS.into_iter().chain(WRITES) {
+            stats.errors += requests.error_total(operation);
+            let total =
+                if READS.contains(&operation) { &mut stats.reads } else { &mut stats.writes };
+            for histogram in requests.durations_of(operation) {
+                for (bound, count) in histogram.snapshot().used_buckets() {
+                    *stats.latency.entry(bound).or_default() += count;
+                    *total += count;
+                }
+            }
+        }
+        stats
+    }
+
+    /// Summing by datacenter keeps the cluster's overview linear in the number of nodes.
+    fn links(&self) -> Vec<DatacenterLink> {
+        let (topology, hints, wall) =
+            (self.cluster.topology(), self.hints.counts(), self.env.wall());
+        let links = topology.dcs().iter().map(|dc| {
+            let mut link = DatacenterLink { datacenter: dc.name.clone(), ..Default::default() };
+            for peer in topology.nodes_in(dc.id).filter_map(|it| self.cluster.peers().get(it.id)) {
+                let lag = self.anti_entropy.lags().of(peer.id, wall);
+                link.peers += 1;
+                link.hints += hints.get(&peer.id).copied().unwrap_or(0);
+                link.behind_writes = link.behind_writes.max(lag.behind);
+                link.behind_ms = link.behind_ms.max(lag.behind_ms);
+                if self.cluster.is_alive(peer.id) {
+                    link.reachable += 1;
+                    link.round_trip_ms = link.round_trip_ms.max(2 * peer.half_round_trip_ms());
+                }
+            }
+            link
+        });
+        links.filter(|link| link.peers > 0).collect()
+    }
+}
