@@ -97,7 +97,8 @@ impl<S: Snapshot> Overlay<'_, S> {
         if state.is_cleared {
             self.snapshot.open_empty_index(&state.located, kind, selection);
             self.scan(key, &Range::of_kind(kind), |row| {
-                changes.extend(row.visible.map(|visible| [None, Some(visible.element)]));
+                let member = row.visible.map(|visible| visible.element.indexed(&row.subkey));
+                changes.extend(member.map(|member| [None, Some(member)]));
                 ControlFlow::<()>::Continue(())
             })?;
         } else if self
@@ -125,7 +126,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         }
     }
 
-    /// Selects members of a key that is a set or sorted set.
+    /// Selects members of a key that is a set, sorted set or list.
     pub(crate) fn select(
         &mut self,
         key: KeyId,

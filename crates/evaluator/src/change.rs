@@ -5,7 +5,7 @@ use meridian_service::{
     ChangeOutcome, Condition, End, Mistyped, Only, Pop, Shows, Step, StepOutcome, WriteCondition,
 };
 
-use crate::overlay::{KeyId, Overlay, encode};
+use crate::overlay::{KeyId, Overlay, encode, single_row};
 use crate::{Snapshot, Stop};
 
 /// The parts of a checked [`meridian_service::Change`] that the evaluator needs.
@@ -50,9 +50,12 @@ impl<S: Snapshot> Overlay<'_, S> {
             return Ok(ChangeOutcome { kind, ..ChangeOutcome::default() });
         }
         let shows = if pop.is_some() { Shows::Before } else { plan.shows };
-        let mut changing =
-            Changing { overlay: self, key, kind, has_changed_ttl: false, next: None, shows };
-        if kind.is_some() && plan.kind.is_some_and(|wanted| kind != Some(wanted)) {
+        let is_other = kind.is_some() && plan.kind.is_some_and(|wanted| kind != Some(wanted))
+            // A list has the kind of a register, but not its row.
+            || [kind, plan.kind] == [Some(Kind::MvRegister); 2]
+                && self.visible(key, &single_row(None, Kind::MvRegister))?.is_none();
+        let mut changing = Changing { shows, ..Changing::new(self, key, kind) };
+        if is_other {
             if !plan.replaces {
                 return Err(Mistyped::OtherKind.into());
             }
@@ -88,7 +91,15 @@ fn likely_row(step: &Step) -> Subkey {
     }
 }
 
-impl<S: Snapshot> Changing<'_, '_, S> {
+impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
+    pub(crate) const fn new(
+        overlay: &'c mut Overlay<'a, S>,
+        key: KeyId,
+        kind: Option<Kind>,
+    ) -> Self {
+        Self { overlay, key, kind, has_changed_ttl: false, next: None, shows: Shows::Nothing }
+    }
+
     fn step(&mut self, step: &Step) -> Result<StepOutcome, Stop> {
         self.overlay.budget.charge(1, 0);
         self.overlay.budget.check()?;

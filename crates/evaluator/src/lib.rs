@@ -6,6 +6,7 @@
 //!
 //! - `program`: requests and programs, each all or nothing.
 //! - `change`, `field`, `expiry`: what the steps of a change write.
+//! - `list`: commands on lists.
 //! - `read`: the parts of a key.
 //! - `lookup`, `cardinality`: a key's type, size and ordered members, without a scan where possible.
 //! - `overlay`: the rows of a key, pending writes included.
@@ -19,6 +20,7 @@ mod change;
 mod check;
 mod expiry;
 mod field;
+mod list;
 mod lookup;
 mod overlay;
 mod program;

@@ -37,14 +37,24 @@ impl<S: Snapshot> Overlay<'_, S> {
         let likely = likely.filter(|likely| likely.part != Part::Head).unwrap_or(&value);
         let kind = match self.visible(key, likely)?.and(likely.kind()) {
             Some(Kind::Value) => Some(Kind::Value),
-            at_most => self.first_kind_before(key, at_most)?.or(at_most),
+            at_most => self.first_kind_in(key, Range::all(None).before(at_most))?.or(at_most),
         };
         self.keys[key].memo.kind = Some(kind);
         Ok(kind)
     }
 
-    fn first_kind_before(&mut self, key: KeyId, end: Option<Kind>) -> Result<Option<Kind>, Stop> {
-        let (mut range, mut tried) = (Range::all(None).before(end), None);
+    /// The lowest type above `kind` that has a visible row. No row of `kind` is read.
+    pub(crate) fn first_kind_after(
+        &mut self,
+        key: KeyId,
+        kind: Kind,
+    ) -> Result<Option<Kind>, Stop> {
+        let start = Bound::Included(Bytes::from(vec![kind as u8 + 1]));
+        self.first_kind_in(key, Range { start, ..Range::all(None) })
+    }
+
+    fn first_kind_in(&mut self, key: KeyId, mut range: Range) -> Result<Option<Kind>, Stop> {
+        let mut tried = None;
         loop {
             let mut tombstones = 0;
             let found = self.scan(key, &range, |row| {

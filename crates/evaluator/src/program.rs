@@ -4,8 +4,8 @@ use bytes::Bytes;
 use meridian_crdt::typed::{Element, Format, Kind, Operation};
 use meridian_service::{
     BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, Interpreter, KeyOutcome, KeyPart,
-    Outcome, Program, PutOutcome, ReadKey, ReadValue, Request, RequestError, Results, Shows, Slot,
-    Step, Touch, TouchOutcome, WriteCondition,
+    ListCommand, ListOutcome, Outcome, Program, PutOutcome, ReadKey, ReadValue, Request,
+    RequestError, Results, Shows, Slot, Step, Touch, TouchOutcome, WriteCondition,
 };
 use meridian_types::{Limits, Millis, TableName};
 
@@ -13,7 +13,7 @@ use crate::budget::MAX_REPLY_BYTES;
 use crate::change::Plan;
 use crate::check::{check_change, check_count, check_read};
 use crate::overlay::{Overlay, Write};
-use crate::{Snapshot, Stop};
+use crate::{Snapshot, Stop, list};
 
 /// The inputs of an evaluation besides its snapshot and program.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +82,7 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
                 let outcomes = requests.iter().map(|request| self.request(request));
                 outcomes.collect::<Result<_, _>>().map(Results::Outcomes)
             }
+            Program::List(command) => self.list_command(command).map(Results::List),
             Program::Commands(commands) => {
                 // A node installs its interpreter while it starts. Another replica can lead.
                 let interpreter = interpreter.ok_or(Stop::Aborted(RequestError::Stopping))?;
@@ -157,6 +158,25 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
             }
             _ => Err(Stop::invalid("transaction", "only key reads and writes are allowed")),
         }
+    }
+
+    fn list_command(&mut self, command: &ListCommand) -> Result<ListOutcome, Stop> {
+        if command.operation.writes() {
+            self.check_write(self.overlay.settings.table)?;
+        }
+        list::check(command, &self.overlay.settings)?;
+        self.overlay.atomically(|overlay| list::run(overlay, command))
+    }
+
+    /// Runs one step of an interpreter, unless the program has been aborted.
+    fn interpreted<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, Stop>,
+    ) -> Result<T, RequestError> {
+        if let Some(stop) = &self.abort {
+            return Err(stop.clone().into_error());
+        }
+        per_key(step(self)).unwrap_or_else(|stop| Err(self.abort.insert(stop).clone().into_error()))
     }
 
     fn check_table(&self, table: &TableName) -> Result<(), Stop> {
@@ -278,11 +298,11 @@ fn per_key<T>(result: Result<T, Stop>) -> Result<Result<T, RequestError>, Stop> 
 
 impl<S: Snapshot> Slot for Evaluation<'_, S> {
     fn run(&mut self, request: Request) -> Result<Outcome, RequestError> {
-        if let Some(stop) = &self.abort {
-            return Err(stop.clone().into_error());
-        }
-        per_key(self.request(&request))
-            .unwrap_or_else(|stop| Err(self.abort.insert(stop).clone().into_error()))
+        self.interpreted(|this| this.request(&request))
+    }
+
+    fn list(&mut self, command: &ListCommand) -> Result<ListOutcome, RequestError> {
+        self.interpreted(|this| this.list_command(command))
     }
 
     fn time(&self) -> Millis {

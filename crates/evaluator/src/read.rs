@@ -120,7 +120,8 @@ impl<S: Snapshot> Overlay<'_, S> {
             return Ok(KeyOutcome { elements: found.list, ..of_kind(Some(kind)) });
         }
         match self.kind_of(key, field)? {
-            Some(other) if other != kind => Err(Mistyped::OtherKind.into()),
+            // A key with the kind of a register, but without its row, is a list.
+            Some(other) if other != kind || kind == Kind::LIST => Err(Mistyped::OtherKind.into()),
             actual => Ok(of_kind(actual)),
         }
     }

@@ -135,6 +135,10 @@ pub fn saved_results(results: &Results) -> (Results, usize) {
     };
     match &mut results {
         Results::Replies(replies) => copy(replies),
+        Results::List(list) => {
+            list.values.iter_mut().for_each(copy);
+            count = 1 + list.values.len();
+        }
         Results::Outcomes(outcomes) => {
             for outcome in outcomes {
                 count += 1 + visit_values(outcome, &mut copy);

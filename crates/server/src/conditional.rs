@@ -168,7 +168,7 @@ impl GuardedPut {
         self.follow(done.session);
         let outcome = match done.results {
             Some(Results::Outcomes(mut outcomes)) => Some(outcomes.pop().ok_or_else(unexpected)?),
-            Some(Results::Replies(_)) => return Err(unexpected()),
+            Some(_) => return Err(unexpected()),
             None => None,
         };
         Ok((outcome, done.versions.pop()))

@@ -496,7 +496,17 @@ fn check_transaction(limits: &DoorLimits, transaction: &Transaction) -> Result<(
         Program::Requests(requests) => requests.iter().try_for_each(|it| check(limits, it)),
         // The interpreter checks each request that the commands make.
         Program::Commands(_) => Ok(()),
+        Program::List(command) => check_list(limits, command),
     }
+}
+
+pub(crate) fn check_list(
+    limits: &DoorLimits,
+    command: &meridian_service::ListCommand,
+) -> Result<(), RequestError> {
+    let values = || command.operation.values();
+    check_count(limits.data.batch_keys, values().count().max(1))?;
+    Ok(limits.data.check_value(values().map(Bytes::len).max().unwrap_or(0))?)
 }
 
 fn check_cursor(cursor: Option<&Bytes>) -> Result<(), RequestError> {

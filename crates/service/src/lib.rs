@@ -14,6 +14,7 @@ mod error;
 mod function;
 mod heat;
 mod layout;
+mod list;
 mod merge_failure;
 mod outcome;
 mod precondition;
@@ -36,6 +37,7 @@ pub use layout::{
     ChangeLayout, LayoutEdit, LayoutFlow, LayoutProgress, LayoutStep, LayoutView, NewNode,
     NodeShare,
 };
+pub use list::{ListCommand, ListOperation, ListOutcome};
 pub use merge_failure::MergeFailure;
 pub use outcome::{
     BatchOutcome, ClusterView, DcView, DifferingRow, GetOutcome, NodeView, Outcome, PutOutcome,

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use meridian_types::{ConsistencyLevel, Hlc, Millis, TableName, WriteId};
 
-use crate::{Outcome, Request, RequestError};
+use crate::{ListCommand, ListOutcome, Outcome, Request, RequestError};
 
 /// A transaction that is being served.
 pub type Transacting<'a, T = TransactionOutcome> =
@@ -68,6 +68,7 @@ impl Transaction {
         let program = match &self.program {
             Program::Requests(requests) => requests.iter().map(Request::bytes).sum(),
             Program::Commands(commands) => commands.len(),
+            Program::List(command) => command.operation.values().map(Bytes::len).sum(),
         };
         let watched = self.watched.iter().map(|(key, _)| key);
         program + self.keys.iter().chain(watched).map(Bytes::len).sum::<usize>()
@@ -81,6 +82,8 @@ pub enum Program {
     Requests(Vec<Request>),
     /// Input for the [`Interpreter`] of the replica that runs the transaction.
     Commands(Bytes),
+    /// One command on a list. Only a move may span two slots.
+    List(ListCommand),
 }
 
 /// The output of a [`Program`]. The variant corresponds to the program's variant.
@@ -90,6 +93,8 @@ pub enum Results {
     Outcomes(Vec<Outcome>),
     /// The interpreter's output.
     Replies(Bytes),
+    /// The outcome of a list command.
+    List(ListOutcome),
 }
 
 /// Identifies a state of a key. Every write, delete and expiry of the key changes it.
@@ -117,6 +122,15 @@ pub trait Slot {
     /// # Errors
     /// The request changed nothing. The transaction's earlier writes remain pending.
     fn run(&mut self, request: Request) -> Result<Outcome, RequestError>;
+
+    /// Runs a list command, as [`Self::run`] does a request. The default refuses it.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    fn list(&mut self, _command: &ListCommand) -> Result<ListOutcome, RequestError> {
+        let why = "this transaction does not support lists".to_owned();
+        Err(RequestError::InvalidArgument { what: "transaction", why })
+    }
 
     /// The time by which values expire. It is constant during a transaction.
     fn time(&self) -> Millis;

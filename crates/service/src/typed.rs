@@ -240,6 +240,14 @@ pub struct KeyOutcome {
     pub next: Option<Bytes>,
 }
 
+impl KeyOutcome {
+    /// Whether the elements are those of a [list](Kind::LIST).
+    #[must_use]
+    pub fn is_list(&self) -> bool {
+        self.kind.is_some_and(|kind| KeyElement::are_list(kind, &self.elements))
+    }
+}
+
 /// One element of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyElement {
@@ -252,6 +260,12 @@ pub struct KeyElement {
 }
 
 impl KeyElement {
+    /// Whether these elements of a key of this kind are those of a [list](Kind::LIST).
+    #[must_use]
+    pub fn are_list(kind: Kind, elements: &[Self]) -> bool {
+        kind == Kind::LIST && matches!(elements, [Self { element: Element::Value(_), .. }, ..])
+    }
+
     /// The element's size in a response, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {

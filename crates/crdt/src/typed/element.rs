@@ -10,7 +10,7 @@ use crate::typed::{Cell, Kind, Part, Registers, Subkey};
 /// One element of a typed key or map field, with its siblings merged.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Element {
-    /// A value's bytes, or a counter's number as text.
+    /// A value's bytes, a counter's number as text, or an element of a list.
     Value(Bytes),
     /// The concurrent values of a multi-value register, sorted by dot.
     Versions(Vec<Bytes>),
@@ -42,6 +42,10 @@ impl Element {
         }
         Ok(match kind {
             Kind::Value | Kind::GCounter => Cell::of(live)?.value().map(Self::Value),
+            Kind::LIST if !member.is_empty() => {
+                let last = live.max_by_key(|entry| (entry.stamp, entry.dot));
+                last.and_then(|entry| entry.value.clone()).map(Self::Value)
+            }
             Kind::MvRegister => {
                 let versions = row.visible(Millis(0)).filter_map(|entry| entry.value.clone());
                 Some(Self::Versions(versions.collect()))
@@ -57,6 +61,12 @@ impl Element {
             }
             Kind::Map => None,
         })
+    }
+
+    /// The element as a member index holds it: a list's element is represented by its position.
+    #[must_use]
+    pub fn indexed(self, subkey: &Subkey) -> Self {
+        subkey.list_position().map_or(self, |position| Self::Value(position.clone()))
     }
 }
 

@@ -21,6 +21,7 @@ mod decimal;
 mod element;
 mod expiry;
 mod head;
+pub mod list;
 mod mask;
 mod number;
 mod operation;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, put_bytes};
 
-use super::sketch;
+use super::{list, sketch};
 
 /// The data type of a key or map field.
 ///
@@ -13,7 +13,7 @@ use super::sketch;
 pub enum Kind {
     /// A last-write-wins value, like a Redis string. A numeric value also works as a counter.
     Value = 1,
-    /// A multi-value register, which keeps all concurrently written values.
+    /// A multi-value register, which keeps all concurrently written values, or a [list](Self::LIST).
     MvRegister = 2,
     /// An enable-wins flag.
     Flag = 3,
@@ -32,6 +32,10 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// The kind of a list, whose rows are registers at [positions](list). A register has
+    /// [`super::Element::Versions`], and a list has one [`super::Element::Value`] per element.
+    pub const LIST: Self = Self::MvRegister;
+
     /// All kinds, in the order of their numbers.
     pub const ALL: [Self; 9] = [
         Self::Value,
@@ -52,7 +56,8 @@ impl Kind {
     /// Whether it can have a row for this member. What has a single row has it for an empty one.
     fn has_row(self, member: &[u8]) -> bool {
         match self {
-            Self::Value | Self::MvRegister | Self::Flag | Self::GCounter => member.is_empty(),
+            Self::Value | Self::Flag | Self::GCounter => member.is_empty(),
+            Self::MvRegister => member.is_empty() || list::is_position(member),
             Self::Set | Self::GSet | Self::SortedSet => true,
             // A map in a map has no place: a field's name can say as much.
             Self::Map => false,
@@ -92,6 +97,21 @@ impl Subkey {
     #[must_use]
     pub const fn head(field: Option<Bytes>) -> Self {
         Self { field, part: Part::Head }
+    }
+
+    /// The row of a list's element.
+    #[must_use]
+    pub const fn of_list(position: Bytes) -> Self {
+        Self { field: None, part: Part::Row(Kind::LIST, position) }
+    }
+
+    /// The position, if this is the row of a list's element.
+    #[must_use]
+    pub fn list_position(&self) -> Option<&Bytes> {
+        match &self.part {
+            Part::Row(Kind::LIST, position) if !position.is_empty() => Some(position),
+            _ => None,
+        }
     }
 
     /// What the key must be for this row to be shown.
@@ -140,6 +160,10 @@ impl Subkey {
         let member = bytes.slice(reader.position()..);
         let part = match kind {
             None => Part::Head,
+            // A map field cannot hold a list.
+            Some(Kind::LIST) if field.is_some() && !member.is_empty() => {
+                return Err(reader.invalid(WHAT));
+            }
             Some(kind) if kind.has_row(&member) => Part::Row(kind, member),
             Some(_) => return Err(reader.invalid(WHAT)),
         };

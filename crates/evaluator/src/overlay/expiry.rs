@@ -57,10 +57,22 @@ impl<S: Snapshot> Overlay<'_, S> {
                     expiry.expire(seen, format, *at, &string)
                 })
             }
-            _ => self.write_with(key, &subkey, &none, |seen, expiry| {
-                expiry.delta((operation, &subkey), seen, format, deadline)
-            }),
+            _ => self.write_row(key, &subkey, operation, deadline),
         }
+    }
+
+    /// As [`Self::write_until`], for a given row other than the key's head.
+    pub(crate) fn write_row(
+        &mut self,
+        key: KeyId,
+        subkey: &Subkey,
+        operation: &Operation,
+        deadline: Option<Millis>,
+    ) -> Result<(), Stop> {
+        let format = self.settings.format;
+        self.write_with(key, subkey, &DotSet::default(), |seen, expiry| {
+            expiry.delta((operation, subkey), seen, format, deadline)
+        })
     }
 
     /// Keeps a new key from inheriting the TTL of an emptied predecessor, and converts a TTL in the

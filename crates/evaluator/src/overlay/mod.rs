@@ -286,7 +286,7 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         Ok(is_retired || !self.field_has_head(key, field)?)
     }
 
-    /// The stored and the current element of each row of one kind that the program has written.
+    /// The stored and the current index entry of each row of one kind that the program has written.
     /// The program must not have changed the masks of these rows.
     pub(crate) fn pending_changes(
         &mut self,
@@ -303,7 +303,7 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
             let mask = state.mask_of(subkey.field.as_ref())?;
             let show = |row| state.show(&mask, &subkey, row);
             let both = [show(&cached.stored)?, show(&pending.row)?];
-            changes.push(both.map(|visible| visible.map(|it| it.element)));
+            changes.push(both.map(|visible| visible.map(|it| it.element.indexed(&subkey))));
         }
         Ok(changes)
     }

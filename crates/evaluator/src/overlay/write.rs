@@ -210,7 +210,8 @@ impl<S: Snapshot> Overlay<'_, S> {
             *count = (*count + u64::from(after.is_some())).saturating_sub(before.is_some().into());
         }
         if state.memo.index == Some(kind) {
-            self.edit_index(key, kind, [before, after]);
+            let change = [before, after].map(|it| it.map(|element| element.indexed(subkey)));
+            self.edit_index(key, kind, change);
         }
         Ok(())
     }

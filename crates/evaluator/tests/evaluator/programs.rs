@@ -124,7 +124,7 @@ fn the_reply_to_a_retry_is_derived_only_if_the_deltas_determine_it() {
         let (_, group) = replica.run(std::slice::from_ref(&request));
         match replay(&Program::Requests(vec![request]), &group)? {
             Results::Outcomes(mut outcomes) => outcomes.pop(),
-            Results::Replies(_) => unreachable!("the program is a list of requests"),
+            _ => unreachable!("the program is a list of requests"),
         }
     };
     replica.run(&[change("n", [Add(40)]), change("s", [Insert("a".into())])]);

@@ -6,8 +6,10 @@
 
 pub(crate) mod admin;
 pub(crate) mod data;
+mod lists;
 mod router;
 mod transact;
 
+pub(crate) use lists::ListApi;
 pub(crate) use router::Router;
 pub(crate) use transact::TransactApi;

@@ -47,6 +47,10 @@ impl Service for Node {
     }
 
     fn transact(&self, context: CallContext, transaction: Transaction) -> Transacting<'_> {
+        if matches!(transaction.program, meridian_service::Program::List(_)) {
+            let lists = &self.subsystems.lists;
+            return Box::pin(async move { lists.serve(self.accept(context)?, transaction).await });
+        }
         Box::pin(
             async move { self.subsystems.transact.serve(self.accept(context)?, transaction).await },
         )

@@ -16,7 +16,7 @@ use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
     SerialOps, SerialUpkeep, SiblingCaps, Transactions, TypedWrites, WatchSource, Watches, Writes,
 };
-use crate::api::{Router, TransactApi};
+use crate::api::{ListApi, Router, TransactApi};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
@@ -100,6 +100,7 @@ pub(super) struct Subsystems {
     pub(super) router: Arc<Router>,
     pub(super) executor: Arc<Executor>,
     pub(super) transact: Arc<TransactApi>,
+    pub(super) lists: Arc<ListApi>,
     pub(super) watches: Arc<Watches>,
     pub(super) peer_handler: Arc<PeerHandler>,
     pub(super) control_plane: Arc<ControlPlane>,
@@ -277,6 +278,7 @@ impl Subsystems {
         let router = build!(Router: env cluster load resolver reads typed_writes writes scans
             multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
         let transact = build!(TransactApi: env cluster load resolver transactions);
+        let lists = build!(ListApi: env store resolver transact router);
         let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
             row_reader);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
@@ -329,6 +331,7 @@ impl Subsystems {
             router,
             executor,
             transact,
+            lists,
             watches,
             peer_handler,
             control_plane,

@@ -90,4 +90,20 @@ impl Replica {
         });
         arranged.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?
     }
+
+    /// Starts [`Self::arrange`] without waiting for it, unless an index is being built already.
+    pub(crate) fn arrange_soon(
+        self: &Arc<Self>,
+        table: &Arc<TableDef>,
+        key: Bytes,
+        (kind, selection): (Kind, Selection),
+    ) {
+        let Ok(turn) = Arc::clone(&self.arranging).try_lock_owned() else { return };
+        let table = Arc::clone(table);
+        self.block(move |this| {
+            // The next request that needs the index reports an unreadable row.
+            drop(this.store.arrange(&table, &key, kind, &selection));
+            drop(turn);
+        });
+    }
 }

@@ -154,7 +154,7 @@ pub(crate) fn check_transaction(
         Program::Requests(requests) => {
             requests.iter().try_for_each(|request| caller.check(of_request(caller, request)))
         }
-        Program::Commands(_) => Ok(()),
+        Program::Commands(_) | Program::List(_) => Ok(()),
     }
 }
 

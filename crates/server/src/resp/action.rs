@@ -209,6 +209,9 @@ impl Work {
             Self::Ask(Request::Put(put), _) => !put.with_context,
             Self::Ask(Request::Touch(_) | Request::Batch(_), _) | Self::Delete { .. } => true,
             Self::Key(KeyWork::Change(change, _)) => change.shows != Shows::Before,
+            Self::Key(KeyWork::List(_, command, _)) => {
+                matches!(command.operation, meridian_service::ListOperation::Push { .. })
+            }
             _ => false,
         }
     }

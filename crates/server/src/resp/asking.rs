@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_service::{
-    CallContext, Get, InSession, Outcome, Program, Request, RequestError, Results, SessionTokens,
-    Transaction, TransactionOutcome,
+    CallContext, Get, InSession, ListCommand, ListOutcome, Outcome, Program, Request, RequestError,
+    Results, SessionTokens, Transaction, TransactionOutcome,
 };
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableName};
 use parking_lot::Mutex;
@@ -256,6 +256,21 @@ impl<'a> Asking<'a> {
             }
         }
         caller.call(request).await
+    }
+
+    /// Runs one list command.
+    pub(super) async fn list(
+        &self,
+        place: &Place,
+        command: ListCommand,
+    ) -> Result<ListOutcome, RequestError> {
+        match self {
+            Self::Service(caller) => {
+                let transaction = command.into_transaction(place.table.clone(), place.level);
+                Box::pin(caller.transact(transaction)).await?.try_into()
+            }
+            Self::Slot(calls) => Box::pin(calls.list(command)).await,
+        }
     }
 
     async fn read_in_transaction(

@@ -99,7 +99,7 @@ impl Asking<'_> {
             Some(Results::Outcomes(mut outcomes)) => {
                 outcomes.pop().map(Some).ok_or(CommandError::OtherOutcome)
             }
-            Some(Results::Replies(_)) => Err(CommandError::OtherOutcome),
+            Some(_) => Err(CommandError::OtherOutcome),
         }
     }
 

@@ -9,7 +9,9 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
 use futures::channel::oneshot;
-use meridian_service::{Interpreter, Outcome, Request, RequestError, Slot};
+use meridian_service::{
+    Interpreter, ListCommand, ListOutcome, Outcome, Request, RequestError, Slot,
+};
 use meridian_types::{Millis, TableName};
 use parking_lot::Mutex;
 
@@ -25,14 +27,49 @@ use super::program::{self, Decoded, Job};
 use super::reply::{Protocol, Reply};
 use super::session::Session;
 use super::slow::SlowLog;
-use crate::front::check;
+use crate::front::{check, check_list};
 use crate::{DoorLimits, DoorsOptions};
 
 /// Polls in a row without a request after which a command counts as stuck. Stream combinators yield
 /// now and then, so a few are normal.
 const MAX_IDLE_POLLS: usize = 1_024;
 
-type Call = (Request, oneshot::Sender<Result<Outcome, RequestError>>);
+type Answer<T> = oneshot::Sender<Result<T, RequestError>>;
+
+enum Call {
+    Request(Request, Answer<Outcome>),
+    List(ListCommand, Answer<ListOutcome>),
+}
+
+impl Call {
+    /// Runs the call, and returns whether it wrote. An error aborts the transaction.
+    fn serve(self, slot: &mut dyn Slot) -> Result<bool, RequestError> {
+        match self {
+            Self::Request(request, sender) => {
+                let writes = is_write(&request);
+                // A pop from an empty key, or a change whose condition failed, ran no steps.
+                answer(slot.run(request), sender, |outcome| {
+                    writes && !matches!(outcome, Outcome::Changed(done) if done.steps.is_empty())
+                })
+            }
+            Self::List(command, sender) => answer(slot.list(&command), sender, |it| it.changed > 0),
+        }
+    }
+}
+
+fn answer<T>(
+    result: Result<T, RequestError>,
+    sender: Answer<T>,
+    wrote: impl FnOnce(&T) -> bool,
+) -> Result<bool, RequestError> {
+    let has_written = match &result {
+        Err(error) if is_fault(error) => return Err(error.clone()),
+        result => result.as_ref().is_ok_and(wrote),
+    };
+    // The command drops a read whose result it no longer needs.
+    let _ = sender.send(result);
+    Ok(has_written)
+}
 
 /// One command's access to the slot.
 pub(super) struct SlotCalls<'a> {
@@ -46,7 +83,14 @@ impl SlotCalls<'_> {
     pub(super) async fn call(&self, request: Request) -> Result<Outcome, RequestError> {
         check(self.limits, &request)?;
         let (sender, receiver) = oneshot::channel();
-        self.queue.lock().push((request, sender));
+        self.queue.lock().push(Call::Request(request, sender));
+        receiver.await.unwrap_or(Err(RequestError::Stopping))
+    }
+
+    pub(super) async fn list(&self, command: ListCommand) -> Result<ListOutcome, RequestError> {
+        check_list(self.limits, &command)?;
+        let (sender, receiver) = oneshot::channel();
+        self.queue.lock().push(Call::List(command, sender));
         receiver.await.unwrap_or(Err(RequestError::Stopping))
     }
 
@@ -66,20 +110,8 @@ impl SlotCalls<'_> {
                 Poll::Pending => idle += 1,
             }
             let calls = std::mem::take(&mut *self.queue.lock());
-            for (request, sender) in calls {
-                let writes = is_write(&request);
-                let result = match slot.run(request) {
-                    Err(error) if is_fault(&error) => return Err(error),
-                    result => result,
-                };
-                // A pop from an empty key, or a change whose condition failed, ran no steps.
-                let had_effect = match &result {
-                    Ok(Outcome::Changed(done)) => !done.steps.is_empty(),
-                    other => other.is_ok(),
-                };
-                (has_written, idle) = (has_written || writes && had_effect, 0);
-                // The command drops a read whose result it no longer needs.
-                let _ = sender.send(result);
+            for call in calls {
+                (has_written, idle) = (call.serve(slot)? || has_written, 0);
             }
         }
         Err(CommandError::OtherOutcome.into_request())

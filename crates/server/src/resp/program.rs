@@ -93,7 +93,7 @@ pub(super) fn output(outcome: TransactionOutcome) -> Result<Option<Vec<Bytes>>, 
         Some(Results::Replies(mut bytes)) => {
             take_words(&mut bytes).map(Some).ok_or(CommandError::OtherOutcome)
         }
-        Some(Results::Outcomes(_)) => Err(CommandError::OtherOutcome),
+        Some(_) => Err(CommandError::OtherOutcome),
     }
 }
 

@@ -18,7 +18,7 @@ use meridian_types::{KeyspaceId, VnodeId};
 use parking_lot::Mutex;
 
 use super::cardinality_cache::TalliedKey;
-use super::member_selection::{Members, by_score, place_of};
+use super::member_selection::{Members, Shape, by_score, place_of};
 use super::ranked_list::{MEMBER_BYTES, Member};
 
 /// All orders of a node together; those that nobody took from for the longest time go.
@@ -26,6 +26,9 @@ pub(crate) const ORDERS_BYTES: usize = 128 << 20;
 
 /// One order: some hundred thousand members. More than [`Selection::MAX_COUNT`] of the longest names.
 pub(crate) const ORDER_BYTES: usize = ORDERS_BYTES / 2;
+
+/// The index of a list is halved instead of evicted while it is larger than this.
+const LIST_END_BYTES: usize = 2 << 20;
 
 /// What an order takes beside its members, about.
 const EMPTY_BYTES: usize = 512;
@@ -75,7 +78,7 @@ impl Order {
     pub(crate) fn add(&mut self, subkey: &Subkey, row: &Row) -> Result<(), DecodeError> {
         self.tally.add(subkey, row)?;
         if let Some(element) = Element::of(subkey, row)? {
-            self.note(element, true);
+            self.note(element.indexed(subkey), true);
         }
         Ok(())
     }
@@ -84,7 +87,7 @@ impl Order {
     pub(crate) fn take(&mut self, subkey: &Subkey, row: &Row) -> Result<(), DecodeError> {
         self.tally.take(subkey, row)?;
         if let Some(element) = Element::of(subkey, row)? {
-            self.note(element, false);
+            self.note(element.indexed(subkey), false);
         }
         Ok(())
     }
@@ -100,13 +103,13 @@ impl Order {
         } else if self.from.as_ref().is_none_or(|from| *from <= place)
             && self.until.as_ref().is_none_or(|until| place < *until)
         {
-            self.members.insert(place, matches!(element, Element::Scored(..)));
-            self.fit();
+            self.members.insert(place, &element);
+            self.fit(ORDER_BYTES);
         }
     }
 
-    fn fit(&mut self) {
-        while self.members.bytes() > ORDER_BYTES {
+    fn fit(&mut self, bytes: usize) {
+        while self.members.bytes() > bytes {
             let ranked = &mut self.members.ranked;
             if self.reversed {
                 ranked.pop_first();
@@ -139,7 +142,9 @@ impl Order {
             Span::Scores(min, max) => self.has_scores(min, max),
             _ => self.has(selection),
         };
-        self.reversed = selection.reversed;
+        if has_range && selection.count > 0 {
+            self.reversed = selection.reversed;
+        }
         has_range.then(|| self.members.select(selection, named))
     }
 
@@ -211,7 +216,14 @@ impl Kept {
         while self.bytes > ORDERS_BYTES {
             let Some((_, oldest)) = self.by_use.first_key_value() else { break };
             let oldest = oldest.clone();
-            self.take(&oldest);
+            let Some(mut order) = self.take(&oldest) else { break };
+            // Long queues that evicted each other would be scanned for every pop.
+            if order.members.shape == Shape::Positions && order.bytes() > LIST_END_BYTES {
+                order.fit(order.bytes() / 2);
+                self.bytes += order.bytes();
+                self.by_use.insert(order.used, oldest.clone());
+                self.orders.insert(oldest, order);
+            }
         }
     }
 

@@ -15,7 +15,17 @@ use super::ranked_list::{Member, Ranked};
 #[derive(Debug, Default)]
 pub struct Members {
     pub(crate) ranked: Ranked,
-    is_scored: bool,
+    pub(super) shape: Shape,
+}
+
+/// What the members of an index stand for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Shape {
+    #[default]
+    Names,
+    Scores,
+    /// The positions of a list's elements.
+    Positions,
 }
 
 /// Where an element lies among others of its kind; `None` for what is no member.
@@ -23,6 +33,10 @@ pub(crate) fn place_of(element: &Element) -> Option<Member> {
     match element {
         Element::Member(name) => Some((xxh3_64(name), name.to_vec().into())),
         Element::Scored(name, score) => Some((by_score(*score), name.to_vec().into())),
+        Element::Value(position) => {
+            let (first, rest) = position.split_first_chunk()?;
+            Some((u64::from_be_bytes(*first), rest.into()))
+        }
         _ => None,
     }
 }
@@ -56,12 +70,16 @@ impl Members {
     /// Adds what is a member.
     pub fn add(&mut self, element: &Element) {
         if let Some(member) = place_of(element) {
-            self.insert(member, matches!(element, Element::Scored(..)));
+            self.insert(member, element);
         }
     }
 
-    pub(crate) fn insert(&mut self, member: Member, is_scored: bool) {
-        self.is_scored = is_scored;
+    pub(crate) fn insert(&mut self, member: Member, element: &Element) {
+        self.shape = match element {
+            Element::Scored(..) => Shape::Scores,
+            Element::Value(_) => Shape::Positions,
+            _ => Shape::Names,
+        };
         self.ranked.insert(member);
     }
 
@@ -72,8 +90,11 @@ impl Members {
     }
 
     fn element(&self, (place, name): &Member) -> Element {
-        let name = Bytes::copy_from_slice(name);
-        if self.is_scored { Element::Scored(name, score_of(*place)) } else { Element::Member(name) }
+        match self.shape {
+            Shape::Names => Element::Member(Bytes::copy_from_slice(name)),
+            Shape::Scores => Element::Scored(Bytes::copy_from_slice(name), score_of(*place)),
+            Shape::Positions => Element::Value([&place.to_be_bytes()[..], name].concat().into()),
+        }
     }
 
     /// How many lie before a score; with those that have it, if asked for.

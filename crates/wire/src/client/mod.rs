@@ -12,6 +12,7 @@ mod error;
 pub(crate) mod function;
 mod heat;
 mod layout;
+mod list;
 mod merge_failure;
 mod outcome;
 mod request;

@@ -44,18 +44,7 @@ impl Defaults {
     }
 
     fn expiry(&self, expiry: Option<v1::Expiry>) -> Result<Expiry, RequestError> {
-        use v1::expiry::Kind;
-        let Some(v1::Expiry { kind, millis }) = expiry else {
-            return Ok(Expiry::TableDefault);
-        };
-        match Kind::try_from(kind) {
-            Ok(Kind::TableDefault) => Ok(Expiry::TableDefault),
-            Ok(Kind::Never) => Ok(Expiry::Never),
-            Ok(Kind::At) => Ok(Expiry::At(Millis(millis))),
-            Ok(Kind::After) => Ok(Expiry::At(self.now.plus(millis))),
-            Ok(Kind::Keep) => Ok(Expiry::Keep),
-            Err(unknown) => Err(invalid("expiry", format!("{unknown}; see enum Expiry.Kind"))),
-        }
+        expiry_at(expiry, self.now)
     }
 
     fn item(&self, item: v1::Write) -> Result<PutItem, RequestError> {
@@ -66,6 +55,22 @@ impl Defaults {
             context: item.context,
             write_id: write_id(item.write_id.as_deref())?,
         })
+    }
+}
+
+/// Decodes an expiry. A relative one counts from `now`.
+pub(super) fn expiry_at(expiry: Option<v1::Expiry>, now: Millis) -> Result<Expiry, RequestError> {
+    use v1::expiry::Kind;
+    let Some(v1::Expiry { kind, millis }) = expiry else {
+        return Ok(Expiry::TableDefault);
+    };
+    match Kind::try_from(kind) {
+        Ok(Kind::TableDefault) => Ok(Expiry::TableDefault),
+        Ok(Kind::Never) => Ok(Expiry::Never),
+        Ok(Kind::At) => Ok(Expiry::At(Millis(millis))),
+        Ok(Kind::After) => Ok(Expiry::At(now.plus(millis))),
+        Ok(Kind::Keep) => Ok(Expiry::Keep),
+        Err(unknown) => Err(invalid("expiry", format!("{unknown}; see enum Expiry.Kind"))),
     }
 }
 

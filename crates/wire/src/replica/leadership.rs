@@ -9,7 +9,7 @@ use meridian_crdt::LiveEntry;
 use meridian_service::{
     KeyVersion, Outcome, Program, Request, RequestError, Results, Transaction, TransactionOutcome,
 };
-use meridian_types::{ConsistencyLevel, Epoch, Hlc, KeyspaceId, TableId, VnodeId};
+use meridian_types::{ConsistencyLevel, Epoch, Hlc, KeyspaceId, Millis, TableId, VnodeId};
 
 use super::WireFault;
 use super::parts::{clock, context, delta, required};
@@ -128,6 +128,7 @@ impl From<&Transaction> for v1::Transaction {
     fn from(transaction: &Transaction) -> Self {
         let program = match &transaction.program {
             Program::Commands(commands) => WireProgram::Commands(commands.clone()),
+            Program::List(command) => WireProgram::List(command.clone().into()),
             Program::Requests(requests) => WireProgram::Requests(v1::transaction::Requests {
                 requests: requests.iter().cloned().map(Into::into).collect(),
             }),
@@ -160,6 +161,12 @@ impl TryFrom<v1::Transaction> for Transaction {
         })?;
         let program = match sent.program.ok_or(WireFault::Missing("program"))? {
             WireProgram::Commands(commands) => Program::Commands(commands),
+            // Nodes send only absolute expiries.
+            WireProgram::List(command) => {
+                Program::List(command.into_command(Millis(0)).map_err(|why| {
+                    WireFault::Invalid { field: "list command", why: why.to_string() }
+                })?)
+            }
             WireProgram::Requests(list) => {
                 let requests = list.requests.into_iter().map(Request::try_from);
                 Program::Requests(requests.collect::<Result<_, _>>()?)
@@ -191,6 +198,7 @@ impl From<Result<TransactionOutcome, RequestError>> for v1::TransactionResult {
         };
         let result = results.map(|results| match results {
             Results::Replies(replies) => WireResult::Replies(replies),
+            Results::List(outcome) => WireResult::List(outcome.into()),
             Results::Outcomes(outcomes) => WireResult::Outcomes(v1::transaction_result::Outcomes {
                 outcomes: outcomes.into_iter().map(|outcome| Ok(outcome).into()).collect(),
             }),
@@ -206,6 +214,7 @@ impl v1::TransactionResult {
             None => None,
             Some(WireResult::Error(error)) => return Ok(Err(error.try_into()?)),
             Some(WireResult::Replies(replies)) => Some(Results::Replies(replies)),
+            Some(WireResult::List(outcome)) => Some(Results::List(outcome.into())),
             Some(WireResult::Outcomes(list)) => {
                 let outcomes = list.outcomes.into_iter().map(successful);
                 Some(Results::Outcomes(outcomes.collect::<Result<_, _>>()?))

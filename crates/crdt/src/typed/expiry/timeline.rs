@@ -148,7 +148,8 @@ impl Forecast {
         }
         let start = |value| Timeline { key_deadline, stages: vec![Stage { value, until: None }] };
         let mut all: Vec<Timeline> = shown.into_iter().map(start).collect();
-        let is_register = matches!(subkey.part, Part::Row(Kind::MvRegister, _));
+        let is_register =
+            matches!(&subkey.part, Part::Row(Kind::MvRegister, position) if position.is_empty());
         for expiry in later {
             let (left, until): (Vec<Bytes>, _) = (values(expiry)?, Some(expiry.now));
             for Timeline { stages, .. } in &mut all {

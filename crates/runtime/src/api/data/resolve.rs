@@ -64,7 +64,7 @@ impl Resolver {
     }
 
     /// The table of a request that only typed tables have an answer to.
-    pub(super) fn typed_table(
+    pub(crate) fn typed_table(
         &self,
         name: &TableName,
         level: ConsistencyLevel,

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use meridian_coordinator::leadership::ProbeReply;
+use meridian_crdt::typed::Kind;
 use meridian_crdt::{LiveEntry, Row};
-use meridian_evaluator::Evaluation;
+use meridian_evaluator::{Evaluation, Preparation, Stop};
 use meridian_service::{Program, Request, Transaction};
 use meridian_store::{SlotKey, SlotTransaction};
 use meridian_types::TableId;
@@ -71,19 +72,25 @@ impl Evaluator {
             let entries = LiveEntry::of(key, &read.row, now).collect();
             return Some(ProbeReply { clock: read.clock, entries });
         }
+        let mut stop = None;
         let tried = self.with_snapshot(table, (key, trial.consistency), None, now, |snapshot| {
             snapshot.read_entries = Some(ReadEntries::default().into());
             let (settings, interpreter) = (
                 self.settings((table, &trial.table), trial.consistency, now),
                 self.interpreter.read(),
             );
-            drop(
-                Evaluation::new(snapshot, settings)
-                    .run_program(&trial.program, interpreter.as_deref()),
-            );
+            stop = Evaluation::new(snapshot, settings)
+                .run_program(&trial.program, interpreter.as_deref())
+                .err();
             let entries = snapshot.read_entries.take().unwrap_or_default().into_inner().entries;
             Ok(Attempt::Done(ProbeReply { clock: snapshot.slot.clock().clone(), entries }))
         });
+        // Without the index, every trial of a push or pop would start another scan of a long list.
+        if let Some(Stop::Needs(needed)) = stop
+            && let Preparation { key, kind: Kind::LIST, selection: Some(selection), .. } = *needed
+        {
+            self.replica.arrange_soon(&table.def, key, (Kind::LIST, selection));
+        }
         if let Ok(Attempt::Done(reply)) = tried { Some(reply) } else { None }
     }
 }

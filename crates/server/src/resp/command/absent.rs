@@ -1,37 +1,9 @@
 //! Commands that are not here for a reason: whoever calls one is told which, and what to do instead.
 
 /// Names, and why they are refused.
-const ABSENT: [(&[&str], &str); 8] = [
+const ABSENT: [(&[&str], &str); 7] = [
     (
-        &[
-            "blmove",
-            "blmpop",
-            "blpop",
-            "brpop",
-            "brpoplpush",
-            "lindex",
-            "linsert",
-            "llen",
-            "lmove",
-            "lmpop",
-            "lpop",
-            "lpos",
-            "lpush",
-            "lpushx",
-            "lrange",
-            "lrem",
-            "lset",
-            "ltrim",
-            "rpop",
-            "rpoplpush",
-            "rpush",
-            "rpushx",
-        ],
-        "lists need one order for concurrent pushes from different datacenters. For a queue, use \
-         a sorted set with timestamps as scores and ZPOPMIN",
-    ),
-    (
-        &["bzmpop", "bzpopmax", "bzpopmin"],
+        &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"],
         "blocking commands are unavailable; poll with ZPOPMIN, ZPOPMAX or ZMPOP",
     ),
     (

@@ -13,6 +13,7 @@ mod counters;
 mod expire;
 mod hashes;
 mod keys;
+mod lists;
 mod permission;
 mod scan;
 mod server;

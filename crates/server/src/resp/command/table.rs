@@ -2,7 +2,7 @@
 
 use super::{
     Desk, Understood, channels, clients, cluster, combined, connection, contexts, counters, expire,
-    hashes, keys, scan, server, sets, sorted, strings, transaction,
+    hashes, keys, lists, scan, server, sets, sorted, strings, transaction,
 };
 use crate::resp::args::Args;
 
@@ -84,7 +84,7 @@ const THIRD: (i8, i8, i8) = (3, 3, 1);
 
 /// All commands, by name.
 #[rustfmt::skip]
-pub(in crate::resp) static COMMANDS: [Command; 155] = [
+pub(in crate::resp) static COMMANDS: [Command; 172] = [
     row("append", 3, WRITE, ONE, "string", "Appends to a value.", counters::append),
     row("asking", 1, CONTROL, NONE, "connection", "For clients of a Redis Cluster; does nothing.", cluster::agreed),
     before_auth(row("auth", -2, NO_AUTH, NONE, "connection", "Authenticates the connection.", connection::auth)),
@@ -135,6 +135,19 @@ pub(in crate::resp) static COMMANDS: [Command; 155] = [
     row("info", -1, CONTROL, NONE, "server", "Describes the node.", server::info),
     row("keys", 2, READ, NONE, "generic", "Returns all keys that match a pattern.", scan::keys),
     row("latency", -2, CONTROL, NONE, "server", "Empty: see the node's metrics.", server::latency),
+    row("lindex", 3, READ, ONE, "list", "Returns the element at an index.", lists::lindex),
+    row("linsert", 5, WRITE, ONE, "list", "Inserts an element beside another.", lists::linsert),
+    row("llen", 2, READ, ONE, "list", "Returns a list's length.", lists::llen),
+    row("lmove", 5, WRITE, TWO, "list", "Moves an element from one list to another.", lists::lmove),
+    row("lmpop", -4, WRITE_COUNTED, NONE, "list", "Pops from the first list that has elements.", lists::lmpop),
+    row("lpop", -2, WRITE, ONE, "list", "Removes and returns the first elements.", lists::lpop),
+    row("lpos", -3, READ, ONE, "list", "Returns the indexes of matching elements.", lists::lpos),
+    row("lpush", -3, WRITE, ONE, "list", "Prepends elements to a list.", lists::lpush),
+    row("lpushx", -3, WRITE, ONE, "list", "Prepends elements to an existing list.", lists::lpushx),
+    row("lrange", 4, READ, ONE, "list", "Returns a range of elements.", lists::lrange),
+    row("lrem", 4, WRITE, ONE, "list", "Removes matching elements.", lists::lrem),
+    row("lset", 4, WRITE, ONE, "list", "Replaces the element at an index.", lists::lset),
+    row("ltrim", 4, WRITE, ONE, "list", "Keeps only a range of elements.", lists::ltrim),
     row("memory", -2, READ, SECOND, "server", "Estimates the bytes of a key.", keys::memory),
     row("meridian.del", -2, WRITE, ONE, "generic", "Deletes the values that were read.", contexts::del),
     row("meridian.field", -4, WRITE, THIRD, "hash", "Runs a command on a hash field.", hashes::field),
@@ -167,6 +180,10 @@ pub(in crate::resp) static COMMANDS: [Command; 155] = [
     row("renamenx", 3, WRITE, TWO, "generic", "Renames a key if the new name is unused.", keys::renamenx),
     before_auth(row("reset", 1, NO_AUTH, NONE, "connection", "Resets the connection.", connection::reset)),
     row("role", 1, CONTROL, NONE, "server", "Returns the replication role.", server::role),
+    row("rpop", -2, WRITE, ONE, "list", "Removes and returns the last elements.", lists::rpop),
+    row("rpoplpush", 3, WRITE, TWO, "list", "Moves the last element to the front of a list.", lists::rpoplpush),
+    row("rpush", -3, WRITE, ONE, "list", "Appends elements to a list.", lists::rpush),
+    row("rpushx", -3, WRITE, ONE, "list", "Appends elements to an existing list.", lists::rpushx),
     row("sadd", -3, WRITE, ONE, "set", "Adds members.", sets::sadd),
     row("scan", -2, READ, NONE, "generic", "Returns a page of keys.", scan::scan),
     row("scard", 2, READ, ONE, "set", "Counts the members.", sets::scard),

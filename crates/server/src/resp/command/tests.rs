@@ -317,7 +317,7 @@ fn unknown_words_are_repeated_but_not_at_length() {
     let text = "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' ";
     assert_eq!(bench.error("NOSUCH a b"), text);
     assert!(bench.error(&format!("NOSUCH {}", "x".repeat(5_000))).len() < 300);
-    assert!(bench.error("LPUSH a b").starts_with("ERR LPUSH is not supported: lists"));
+    assert!(bench.error("XADD a b").starts_with("ERR XADD is not supported: stream"));
     assert!(bench.error("eval a 0").starts_with("ERR EVAL is not supported: scripts"));
     assert_eq!(bench.error("GET"), "ERR wrong number of arguments for 'get' command");
     assert_eq!(bench.error("CLIENT NOPE"), "ERR unknown subcommand 'NOPE'. Try CLIENT HELP.");

@@ -177,6 +177,9 @@ impl Asking<'_> {
         if only_new && self.read_key(place.read(key.clone(), KeyPart::Kind)).await?.kind.is_some() {
             return Ok(false);
         }
+        if contents.is_list() {
+            return self.write_list(place, key, contents).await.map(|()| true);
+        }
         let steps = contents.elements.into_iter().map(|element| step(kind, element));
         let mut steps = steps.collect::<Result<Vec<_>, _>>()?;
         steps.extend(contents.expires.map(|at| Step::new(Operation::Expire(Some(at)))));

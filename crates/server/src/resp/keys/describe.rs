@@ -48,6 +48,9 @@ impl Asking<'_> {
         if aspect == Aspect::References {
             return Ok(Reply::Integer(1));
         }
+        if aspect == Aspect::Encoding && self.type_of(place, &key, Some(kind)).await? == "list" {
+            return Ok(Reply::word("quicklist"));
+        }
         let part = match (kind, aspect) {
             (Kind::Value, _) => KeyPart::Members(kind, Vec::new()),
             (_, Aspect::Bytes(limit)) => KeyPart::Page { after: None, limit },

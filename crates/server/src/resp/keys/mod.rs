@@ -9,6 +9,7 @@ mod contents;
 mod copy;
 mod describe;
 mod edit;
+mod list;
 mod mark;
 mod pages;
 mod pop;
@@ -19,18 +20,19 @@ mod whole;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use meridian_crdt::typed::list::Side;
 use meridian_service::{
-    Change, ChangeOutcome, Delete, End, KeyOutcome, KeyPart, Outcome, Pop, Program, ReadKey,
-    Request, Shows, Step, Transaction,
+    Change, ChangeOutcome, Delete, End, KeyOutcome, KeyPart, ListCommand, Outcome, Pop, Program,
+    ReadKey, Request, Shows, Step, Transaction,
 };
 use meridian_types::{ConsistencyLevel, TableName};
 
-use answer::type_name;
 pub(super) use answer::{Changed, Found, score_text};
 pub(super) use combine::{Aggregate, Combine, Gives, How};
 pub(super) use copy::{Copied, Copying};
 pub(super) use describe::Aspect;
 pub(super) use edit::{Edit, float};
+pub(super) use list::Listed;
 pub(super) use pages::Page;
 pub(super) use range::{Bound, Range, Span};
 pub(super) use whole::{Kept, MAX_COLLECTION_BYTES, Then, Whole};
@@ -75,6 +77,10 @@ pub(super) enum KeyWork {
     Edit(Place, Bytes, Option<Bytes>, Edit),
     /// Moves a member from one set to another.
     Move(Place, [Bytes; 2], Bytes),
+    /// One command on a list.
+    List(Place, ListCommand, Listed),
+    /// Pops up to so many elements from one end of the first list that has any.
+    PopFirstList(Place, Vec<Bytes>, (Side, u64)),
 }
 
 /// Where a command's keys are, and how they are read and written.
@@ -147,7 +153,9 @@ impl KeyWork {
             | Self::PopFirst(..)
             | Self::Merge(..)
             | Self::Copy(_)
+            | Self::PopFirstList(..)
             | Self::Move(..) => true,
+            Self::List(_, command, _) => command.operation.writes(),
             Self::Read(..)
             | Self::Exists(..)
             | Self::Page(_)
@@ -162,9 +170,9 @@ impl KeyWork {
     pub(super) fn has_steps(&self) -> bool {
         match self {
             // `EXISTS` and whole-collection reads start their own transactions where needed.
-            Self::Change(..) | Self::Read(..) | Self::Exists(..) => false,
+            Self::Change(..) | Self::Read(..) | Self::Exists(..) | Self::List(..) => false,
             Self::Whole(whole) => whole.keys.len() > 1 || whole.kept.is_some(),
-            Self::Estimate(_, keys) => keys.len() > 1,
+            Self::Estimate(_, keys) | Self::PopFirstList(_, keys, _) => keys.len() > 1,
             Self::Pop(_, _, count, _) => count.is_some_and(|count| count > Pop::MAX_COUNT),
             Self::Page(_)
             | Self::PopFirst(..)
@@ -208,7 +216,10 @@ impl KeyWork {
             | Self::RemoveRange(_, key, _)
             | Self::Describe(_, key, _)
             | Self::Edit(_, key, ..) => see(key),
-            Self::PopFirst(_, keys, ..) | Self::Estimate(_, keys) => {
+            Self::List(_, command, _) => command.keys().for_each(see),
+            Self::PopFirst(_, keys, ..)
+            | Self::PopFirstList(_, keys, _)
+            | Self::Estimate(_, keys) => {
                 keys.iter().for_each(see);
             }
             Self::Merge(_, key, keys) => keys.iter().chain([key]).for_each(see),
@@ -227,6 +238,13 @@ impl KeyWork {
     pub(super) async fn run(self, by: &Asking<'_>) -> Result<Reply, CommandError> {
         match self {
             Self::Change(change, answer) => answer.reply(by.change(change).await?),
+            Self::List(place, command, answer) => answer.reply(by.list(&place, command).await?),
+            Self::PopFirstList(place, keys, pop) => list::pop_first(by, &place, keys, pop).await,
+            Self::Read(read, Found::Type) if read.field.is_none() => {
+                let (place, key) = (Place::of(&read.table, read.consistency), read.key.clone());
+                let kind = by.read_key(read).await?.kind;
+                by.type_of(&place, &key, kind).await.map(Reply::Simple)
+            }
             Self::Read(read, answer) => answer.reply(by.read_key(read).await?, by.now()),
             Self::Exists(place, keys) => by.exists(&place, &keys).await,
             Self::Whole(whole) => whole.run(by).await,
@@ -273,7 +291,9 @@ impl Asking<'_> {
     ) -> Result<Vec<Bytes>, CommandError> {
         let read = async |key: Bytes| {
             let found = self.read_key(place.read(key.clone(), KeyPart::Kind)).await?;
-            Ok::<_, CommandError>(found.kind.is_some_and(|is| type_name(is) == kind).then_some(key))
+            let is_match =
+                found.kind.is_some() && self.type_of(place, &key, found.kind).await? == kind;
+            Ok::<_, CommandError>(is_match.then_some(key))
         };
         let all = futures::stream::iter(keys.into_iter().map(read)).buffered(KEYS_AT_ONCE);
         all.try_filter_map(async |key| Ok(key)).try_collect().await

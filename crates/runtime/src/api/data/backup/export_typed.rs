@@ -90,10 +90,13 @@ impl KeyExport {
         let is_hidden = |open: OpenKey| {
             open.kind != kind
                 || subkey.field == self.field && open.field_kind.is_some_and(|it| it != part)
+                || subkey.list_position().is_some() && open.field_kind.is_some()
         };
         let has_timelines = self.open.is_some_and(|open| open.has_timelines || is_hidden(open))
             || !timelines.iter().all(Timeline::ends_with_key);
-        let field_kind = subkey.field.is_some().then_some(part);
+        // A register hides a concurrent list, which has the same kind.
+        let is_register = part == Kind::MvRegister && subkey.list_position().is_none();
+        let field_kind = (subkey.field.is_some() || is_register).then_some(part);
         self.open = Some(OpenKey { kind, field_kind, expires, has_timelines });
         self.field = subkey.field;
         for mut timeline in timelines {

@@ -12,7 +12,7 @@ use meridian_wire::operations::{AdminOperation, ImportRowsRequest, ImportRowsRes
 use meridian_wire::records::{MAX_IMPORTED, Record, Records, from_base64, to_base64};
 
 use super::import_local::{has_timeline, timeline_of};
-use super::import_typed::{check_typed, is_version};
+use super::import_typed::{check_typed, is_list_element, is_version};
 use super::{check_converted, invalid, same_table};
 use crate::api::data::transact::Transactions;
 use crate::cluster::{ClusterView, TableRef};
@@ -107,7 +107,14 @@ impl Importer {
                 return Err(invalid("records", format!("at most {MAX_IMPORTED} are allowed")));
             }
             limits.check_key(&record.key)?;
-            let timeline = timeline_of(&record).map(|(_, timeline)| timeline);
+            let (subkey, timeline) = timeline_of(&record).unzip();
+            // The first release cannot parse the rows of a list.
+            if !self.cluster.all_upgraded()
+                && subkey
+                    .map_or_else(|| is_list_element(&record), |it| it.list_position().is_some())
+            {
+                return Err(invalid("records", "lists need all nodes upgraded"));
+            }
             match &timeline {
                 Some(it) => it.stages.iter().try_for_each(|it| limits.check_value(it.value.len())),
                 None => limits.check_value(record.value.len()),

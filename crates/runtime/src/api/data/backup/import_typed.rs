@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey};
 use meridian_service::{
-    Change, Only, Outcome, Program, Request, RequestError, Results, Shows, Step, Transaction,
+    Change, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request, RequestError,
+    Results, Shows, Step, Transaction,
 };
 use meridian_types::{ConsistencyLevel, VnodeId};
 use meridian_wire::records::Record;
@@ -31,6 +32,8 @@ enum Write {
     Step(Step),
     /// One of the concurrent values of a multi-value register.
     Version { field: Option<Bytes> },
+    /// An element of a list, at this position.
+    Listed(Bytes),
     /// A grow-only counter.
     Total { field: Option<Bytes>, total: u64 },
 }
@@ -42,6 +45,7 @@ fn write_of(Record { subkey, value, .. }: &Record) -> Option<Write> {
     };
     let operation = match kind {
         Kind::Value => Operation::Set(value.clone()),
+        Kind::LIST if !member.is_empty() => return Some(Write::Listed(member)),
         Kind::MvRegister => return Some(Write::Version { field }),
         Kind::Flag => Operation::Switch(true),
         Kind::GCounter => return Some(Write::Total { field, total: parse_total(value)? }),
@@ -62,6 +66,10 @@ fn parse_total(text: &[u8]) -> Option<u64> {
 
 pub(super) fn check_typed(record: &Record) -> bool {
     write_of(record).is_some()
+}
+
+pub(super) fn is_list_element(record: &Record) -> bool {
+    matches!(write_of(record), Some(Write::Listed(_)))
 }
 
 pub(super) fn is_version(record: &Record) -> bool {
@@ -87,6 +95,28 @@ impl<'a> Group<'a> {
     }
 }
 
+/// Consecutive elements of one list, which one transaction writes.
+struct ListPiece<'a> {
+    first: &'a Record,
+    elements: Vec<(Bytes, Bytes)>,
+    bytes: usize,
+}
+
+impl<'a> ListPiece<'a> {
+    fn add(pieces: &mut Vec<Self>, record: &'a Record, position: Bytes, most: usize) {
+        let bytes = record.key.len() + position.len() + record.value.len();
+        let element = (position, record.value.clone());
+        let has_room = |it: &&mut Self| it.elements.len() < most && it.bytes < GROUP_BYTES;
+        match pieces.last_mut().filter(|it| it.first.key == record.key).filter(has_room) {
+            Some(piece) => {
+                piece.elements.push(element);
+                piece.bytes += bytes;
+            }
+            None => pieces.push(Self { first: record, elements: vec![element], bytes }),
+        }
+    }
+}
+
 impl Import<'_> {
     /// Returns the register values that must still be added as siblings. Timelines are left out.
     pub(super) async fn write_typed(
@@ -95,8 +125,10 @@ impl Import<'_> {
     ) -> Result<Vec<Record>, RequestError> {
         let mut groups: BTreeMap<VnodeId, Vec<Group<'_>>> = BTreeMap::new();
         let (mut versions, mut totals, most) = (Vec::new(), Vec::new(), self.max_steps());
+        let mut lists: Vec<ListPiece<'_>> = Vec::new();
         for record in records {
             match write_of(record) {
+                Some(Write::Listed(position)) => ListPiece::add(&mut lists, record, position, most),
                 Some(Write::Step(step)) => {
                     let groups =
                         groups.entry(self.importer.store.vnode_of(&record.key)).or_default();
@@ -114,6 +146,8 @@ impl Import<'_> {
         }
         let groups: Vec<_> = groups.into_values().flatten().map(|it| self.commit(it)).collect();
         sent_together(stream::iter(groups).buffer_unordered(AT_ONCE).try_collect::<()>()).await?;
+        let lists: Vec<_> = lists.into_iter().map(|it| self.restore_list(it)).collect();
+        sent_together(stream::iter(lists).buffer_unordered(AT_ONCE).try_collect::<()>()).await?;
         stream::iter(totals).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
         stream::iter(versions).buffer_unordered(AT_ONCE).try_concat().await
     }
@@ -128,6 +162,16 @@ impl Import<'_> {
         let changes = group.keys.into_iter();
         let changes = changes.map(|(record, steps)| self.change(record, steps, Shows::Nothing));
         self.transact(keys, changes.collect(), self.level).await.map(drop)
+    }
+
+    async fn restore_list(&self, piece: ListPiece<'_>) -> Result<(), RequestError> {
+        let ListPiece { first, elements, .. } = piece;
+        let mut command = ListCommand::new(first.key.clone(), ListOperation::Restore { elements });
+        command.expiry = first.expires.map_or(Expiry::Keep, Expiry::At);
+        let (table, left) = (self.table.def.name.clone(), self.left());
+        let transaction = command.into_transaction(table, self.level);
+        let run = self.importer.transactions.run(&left, transaction, Forwarded::No, None);
+        Box::pin(run).await.map(drop)
     }
 
     /// Assigns a register's value if it has none, because an assignment replaces all others.

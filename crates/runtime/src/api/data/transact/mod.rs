@@ -86,7 +86,7 @@ impl Transactions {
     ) -> Result<Option<Outcome>, RequestError> {
         Ok(match self.run(context, transaction, forwarded, session).await?.results {
             Some(Results::Outcomes(mut outcomes)) => outcomes.pop(),
-            Some(Results::Replies(_)) | None => None,
+            _ => None,
         })
     }
 
