@@ -284,6 +284,30 @@ fn a_context_from_the_damaged_replica_alone_does_not_replace_the_lost_value() {
 }
 
 #[test]
+fn a_context_from_a_reverted_row_does_not_replace_the_newer_version() {
+    let rows = Rows::new(ConflictPolicy::Siblings);
+    let context = |consistency| {
+        let get = Get { table: name(), key: "key".into(), consistency, with_context: true };
+        let Outcome::Got(got) = rows.ask(1, Request::Get(get)) else { panic!("not a get") };
+        got.context
+    };
+    let store = rows.0.nodes[&NodeId(1)].store();
+    let row = store.row_key(store.catalog().table(&name()).unwrap(), "key".into());
+    rows.write("{key}other", "other", All, None);
+    rows.put("key", Expiry::Never);
+    rows.write("key", "older", All, context(Quorum));
+    let older = store.read(&row).unwrap().row;
+    rows.write("key", "newer", All, context(Quorum));
+    store.forge(&row, &older).unwrap();
+    rows.write("key", "mine", One, context(One));
+    rows.0.world.pass(5_000);
+    for node in [2, 1, 3] {
+        assert_eq!(rows.values(node, "key"), ["newer", "mine"]);
+        rows.0.world.pass(5_000);
+    }
+}
+
+#[test]
 fn writes_at_one_replace_what_they_read_and_keep_the_row_small() {
     let rows = Rows::new(ConflictPolicy::Siblings);
     let mut sizes = Vec::new();

@@ -22,6 +22,7 @@ mod operations;
 mod owners;
 mod paused_replica;
 mod pops;
+mod queued_writes;
 mod registered;
 mod replicas;
 mod scans;
