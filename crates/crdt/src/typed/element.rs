@@ -40,7 +40,7 @@ impl Element {
         if live.peek().is_none() {
             return Ok(None);
         }
-        Ok(match kind {
+        Ok(match *kind {
             Kind::Value | Kind::GCounter => Cell::of(live)?.value().map(Self::Value),
             Kind::LIST if !member.is_empty() => {
                 let last = live.max_by_key(|entry| (entry.stamp, entry.dot));
