@@ -3,5 +3,6 @@
 //! This crate has no dependencies and no database concepts, so every other crate may use it.
 #![deny(missing_docs)]
 
+pub mod boxed;
 pub mod random;
 pub mod varint;

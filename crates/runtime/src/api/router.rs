@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use meridian_base::boxed::pin_with;
 use meridian_service::{
     CallContext, Effect, InSession, Outcome, Request, RequestError, SessionOutcome, Transaction,
     TransactionOutcome,
@@ -118,11 +119,12 @@ impl Router {
                 Box::pin(self.multi_key.atomic_batch(&context, batch, session)).await
             }
             Request::Change(change) => {
-                let done = Box::pin(self.typed_writes.change(&context, change, forwarded, session));
+                let done =
+                    pin_with(|| self.typed_writes.change(&context, change, forwarded, session));
                 done.await.map(Outcome::Changed)
             }
             Request::ReadKey(read) => {
-                Box::pin(self.reads.read_key(&context, read, session)).await.map(Outcome::Key)
+                pin_with(|| self.reads.read_key(&context, read, session)).await.map(Outcome::Key)
             }
             Request::Scan(scan) => Box::pin(self.scans.scan(&context, scan, session)).await,
             Request::InSession(inside) => self.in_session(context, inside, forwarded).await,

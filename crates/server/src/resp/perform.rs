@@ -1,6 +1,7 @@
 //! Runs the work of a command on keys, and decides whether that needs a transaction.
 
 use bytes::Bytes;
+use meridian_base::boxed::pin_with;
 use meridian_service::{Expiry, Get, KeyPart, Outcome, Put, Request, Touch};
 
 use super::action::{Shape, TouchRule, Work};
@@ -66,7 +67,7 @@ impl Asking<'_> {
                 shape.reply(Box::pin(self.put_many(batch)).await?)
             }
             Work::Ask(request, shape) => shape.reply(self.call(request).await?),
-            Work::Key(work) => Box::pin(work.run(self)).await,
+            Work::Key(work) => pin_with(|| work.run(self)).await,
             Work::Swap(put) => Box::pin(self.swap(put)).await,
             Work::Delete { table, keys, consistency } => {
                 Box::pin(self.delete(&Place::of(&table, consistency), keys)).await

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_base::boxed::pin_with;
 use meridian_coordinator::GetDone;
 use meridian_service::{CallContext, Get, GetOutcome, RequestError};
 use meridian_store::Store;
@@ -103,7 +104,7 @@ impl Reads {
         }
         let table = self.cluster.table(&get.table)?;
         if table.is_typed() {
-            return Box::pin(self.get_value(context, &table, get, session)).await;
+            return pin_with(|| self.get_value(context, &table, get, session)).await;
         }
         let Get { table: _, key, consistency, with_context } = get;
         let done = match (&table.l2, shown, session) {

@@ -5,6 +5,7 @@ mod executor;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_base::boxed::pin_with;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::typed::Operation;
 use meridian_service::{
@@ -157,7 +158,7 @@ impl Transactions {
                     let id = || WriteId(self.env.fresh_uuid());
                     request.transaction.write_id.get_or_insert_with(id);
                 }
-                Box::pin(self.forward(&call, node, request.clone(), session)).await
+                pin_with(|| self.forward(&call, node, request.clone(), session)).await
             };
             match result {
                 Err(RequestError::Stopping) if last_error.is_some() => {}

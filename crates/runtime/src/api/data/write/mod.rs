@@ -10,6 +10,7 @@ mod touch;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_base::boxed::pin_with;
 use meridian_coordinator::{Route, route};
 use meridian_service::{
     CallContext, Expiry, Get, GetOutcome, Outcome, Put, PutItem, PutOutcome, Request, RequestError,
@@ -118,7 +119,7 @@ impl Writes {
     ) -> Result<Outcome, RequestError> {
         if table.is_typed() {
             let written =
-                Box::pin(self.typed_writes.put_value(context, table, put, forwarded, session));
+                pin_with(|| self.typed_writes.put_value(context, table, put, forwarded, session));
             return written.await.map(Outcome::Put);
         }
         if put.condition.is_some() {
