@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -91,7 +92,7 @@ pub enum KeyError {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TableName {
-    full: String,
+    full: Arc<str>,
     dot: usize,
 }
 
@@ -106,7 +107,7 @@ impl TableName {
     pub fn new(keyspace: &str, table: &str) -> Result<Self, TableNameError> {
         check_part("keyspace", keyspace)?;
         check_part("table", table)?;
-        Ok(Self { full: format!("{keyspace}.{table}"), dot: keyspace.len() })
+        Ok(Self { full: format!("{keyspace}.{table}").into(), dot: keyspace.len() })
     }
 
     /// The keyspace's name.
@@ -191,7 +192,7 @@ impl TryFrom<String> for TableName {
 
 impl From<TableName> for String {
     fn from(name: TableName) -> Self {
-        name.full
+        name.as_str().to_owned()
     }
 }
 

@@ -68,6 +68,20 @@ impl Cell {
         Ok(Self::merge(entries, |_| false)?.0)
     }
 
+    /// The [`Self::value`] of siblings. Most rows hold one plain text, which needs no decoding.
+    pub(super) fn value_of<'a>(
+        entries: impl IntoIterator<Item = &'a Entry>,
+    ) -> Result<Option<Bytes>, DecodeError> {
+        let mut entries = entries.into_iter().peekable();
+        let Some(first) = entries.next() else { return Ok(None) };
+        match &first.value {
+            Some(cell) if cell.first() == Some(&(VERSION | TEXT)) && entries.peek().is_none() => {
+                Ok(Some(cell.slice(1..)))
+            }
+            _ => Ok(Self::of(std::iter::once(first).chain(entries))?.value()),
+        }
+    }
+
     /// Joins siblings without the writes that `is_cleared` names, also where a surviving sibling
     /// repeats them. Returns the assignments that lost, too.
     fn merge<'a>(
@@ -379,6 +393,8 @@ const DELETED: u8 = 0x20;
 const OTHER: u8 = 0x40;
 const SLOTS: u8 = 0x80;
 const WHAT: &str = "cell";
+/// Room for one actor's run of small increments.
+const USUAL_COUNTS_BYTES: usize = 95;
 
 /// Whether an entry of a cell's row has the current format.
 pub(super) fn is_current(entry: &Entry) -> bool {
@@ -399,7 +415,10 @@ impl Cell {
     #[must_use]
     pub(crate) fn to_bytes(&self, own: Writer) -> Bytes {
         let version = self.version();
-        let (mut header, mut out) = (version, vec![0]);
+        let rest = if version == VERSION { 0 } else { USUAL_COUNTS_BYTES };
+        let mut out = Vec::with_capacity(1 + rest + self.text().map_or(0, Bytes::len));
+        let mut header = version;
+        out.push(header);
         if let Some(text) = &self.text {
             header |= if text.bytes.is_some() { TEXT } else { DELETED };
             if text.by != own {

@@ -30,10 +30,11 @@ pub(super) struct Decimal {
 impl From<i128> for Decimal {
     fn from(mut rest: i128) -> Self {
         let mut limbs = SmallVec::new();
-        while rest != 0 {
+        while rest.unsigned_abs() >= BASE.unsigned_abs().into() {
             limbs.push(i64::try_from(rest % i128::from(BASE)).unwrap_or_default());
             rest /= i128::from(BASE);
         }
+        limbs.push(i64::try_from(rest).unwrap_or_default());
         Self::trimmed(0, limbs)
     }
 }
@@ -141,14 +142,20 @@ impl Decimal {
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let header = reader.u64(WHAT)?;
-        let limbs = (0..header % MAX_LIMBS).map(|_| reader.u64(WHAT).map(unzigzag));
-        let read =
-            Self { low: unzigzag(header / MAX_LIMBS), limbs: limbs.collect::<Result<_, _>>()? };
+        let mut read = Self { low: unzigzag(header / MAX_LIMBS), limbs: SmallVec::new() };
+        for _ in 0..header % MAX_LIMBS {
+            read.limbs.push(unzigzag(reader.u64(WHAT)?));
+        }
+        let is_trimmed = match read.limbs[..] {
+            [] => read.low == 0,
+            [0, ..] | [.., 0] => false,
+            _ => true,
+        };
         let magnitudes = if read.limbs.last() < Some(&0) { 1 - BASE..1 } else { 0..BASE };
         let is_sound = read.low >= -MAX_POSITION
             && read.end() <= MAX_POSITION
             && read.limbs.iter().all(|limb| magnitudes.contains(limb))
-            && read == Self::trimmed(read.low, read.limbs.clone());
+            && is_trimmed;
         if is_sound { Ok(read) } else { Err(reader.invalid(WHAT)) }
     }
 }

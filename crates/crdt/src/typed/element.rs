@@ -41,7 +41,7 @@ impl Element {
             return Ok(None);
         }
         Ok(match *kind {
-            Kind::Value | Kind::GCounter => Cell::of(live)?.value().map(Self::Value),
+            Kind::Value | Kind::GCounter => Cell::value_of(live)?.map(Self::Value),
             Kind::LIST if !member.is_empty() => {
                 let last = live.max_by_key(|entry| (entry.stamp, entry.dot));
                 last.and_then(|entry| entry.value.clone()).map(Self::Value)

@@ -1,7 +1,7 @@
 //! Where the rows of a typed key lie.
 
 use bytes::Bytes;
-use meridian_types::varint::{DecodeError, Reader, put_bytes};
+use meridian_types::varint::{DecodeError, Reader, len_u64, put_bytes};
 
 use super::{list, sketch};
 
@@ -133,7 +133,12 @@ impl Subkey {
     /// The bytes behind the key. None of them: the key's head row.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut out = Vec::new();
+        let field_bytes = |field: &Bytes| 1 + len_u64(field.len() as u64) + field.len();
+        let part_bytes = match &self.part {
+            Part::Head => 0,
+            Part::Row(_, member) => 1 + member.len(),
+        };
+        let mut out = Vec::with_capacity(self.field.as_ref().map_or(0, field_bytes) + part_bytes);
         if let Some(field) = &self.field {
             out.push(Kind::Map as u8);
             put_bytes(&mut out, field);

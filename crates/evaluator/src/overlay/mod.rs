@@ -22,7 +22,7 @@ use crate::budget::Budget;
 use crate::{Settings, Snapshot, Stop};
 
 /// A key that the program has used, as an index into [`Overlay::keys`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyId(usize);
 
 /// What a client sees of a row.
@@ -40,6 +40,9 @@ pub(crate) struct Overlay<'a, S: Snapshot> {
     pub(crate) budget: Budget,
     pub(crate) keys: Keys<S::Key>,
     group: Group,
+    /// The last result of [`Self::visible`], until the next write. A command asks for the same row
+    /// when it looks up the type and again when it runs.
+    last_visible: Option<(KeyId, Subkey, Option<Visible>)>,
 }
 
 /// The keys that the program has used.
@@ -199,7 +202,8 @@ impl<K> KeyState<K> {
 impl<'a, S: Snapshot> Overlay<'a, S> {
     pub(crate) fn new(snapshot: &'a mut S, settings: Settings<'a>) -> Self {
         let keys = Keys { states: Vec::with_capacity(1), ids: BTreeMap::new() };
-        Self { snapshot, settings, budget: Budget::default(), keys, group: Group::default() }
+        let (budget, group) = (Budget::default(), Group::default());
+        Self { snapshot, settings, budget, keys, group, last_visible: None }
     }
 
     /// Locates a key and reads its head row, once per program.
@@ -256,10 +260,17 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
 
     /// What a client sees of one row.
     pub(crate) fn visible(&mut self, key: KeyId, subkey: &Subkey) -> Result<Option<Visible>, Stop> {
+        if let Some((of, row, visible)) = &self.last_visible
+            && (*of, row) == (key, subkey)
+        {
+            return Ok(visible.clone());
+        }
         let encoded = self.load_with_head(key, subkey)?;
         let state = &self.keys[key];
         let mask = state.mask_of(subkey.field.as_ref())?;
-        state.show(&mask, subkey, state.cached(&encoded).current())
+        let visible = state.show(&mask, subkey, state.cached(&encoded).current())?;
+        self.last_visible = Some((key, subkey.clone(), visible.clone()));
+        Ok(visible)
     }
 
     pub(crate) fn element(&mut self, key: KeyId, subkey: &Subkey) -> Result<Option<Element>, Stop> {

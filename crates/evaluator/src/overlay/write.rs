@@ -153,6 +153,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         (delta, row): (Delta, Row),
         reused: Option<usize>,
     ) -> Result<(), Stop> {
+        self.last_visible = None;
         let (state, group) = (&mut self.keys[key], &mut self.group);
         let name = RowName::join(&state.name, &subkey);
         let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
@@ -232,6 +233,7 @@ impl<S: Snapshot> Overlay<'_, S> {
     }
 
     fn roll_back(&mut self) -> Result<(), Stop> {
+        self.last_visible = None;
         let group = &mut self.group;
         while let Some(Undo { position, overwritten, row, bytes }) = group.undo.pop() {
             let pending = &mut group.deltas[position];

@@ -82,10 +82,10 @@ impl Clients {
     }
 
     /// A client's address and name.
-    pub(super) fn who(&self, id: u64) -> (String, String) {
+    pub(super) fn who(&self, id: u64) -> (Option<SocketAddr>, String) {
         let connected = self.connected.lock();
         let client = connected.get(&id);
-        client.map_or_else(Default::default, |it| (it.peer.to_string(), it.name.clone()))
+        client.map_or_else(Default::default, |it| (Some(it.peer), it.name.clone()))
     }
 
     /// Sends clients away, once what they have asked for is answered. How many there were.

@@ -39,15 +39,18 @@ impl<'a> Series<'a> {
         if !next.work.fits_series() || self.commands.len() == MAX_COMMANDS || bytes > MAX_BYTES {
             return false;
         }
-        let keys = next.work.keys();
-        let mut fits = |key: &Bytes| {
+        let (before, mut fits) = (self.keys.len(), true);
+        next.work.each_key(|key| {
             let slot = SlotId::of(self.front, key);
-            limits.check_key(key).is_ok() && *self.slot.get_or_insert(slot.clone()) == slot
-        };
-        if self.keys.len() + keys.len() > limits.batch_keys || !keys.iter().all(&mut fits) {
+            fits &= limits.check_key(key).is_ok() && *self.slot.get_or_insert(slot.clone()) == slot;
+            if fits {
+                self.keys.push(key.clone());
+            }
+        });
+        if !fits || self.keys.len() > limits.batch_keys {
+            self.keys.truncate(before);
             return false;
         }
-        self.keys.extend(keys);
         self.commands.push(said.clone());
         self.bytes = bytes;
         true

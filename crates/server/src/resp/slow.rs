@@ -1,6 +1,7 @@
 //! `SLOWLOG`: the latest commands that took long, as this door saw them.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -71,7 +72,7 @@ struct Slow {
     at: u64,
     took: Duration,
     words: Vec<Bytes>,
-    peer: String,
+    peer: Option<SocketAddr>,
     name: String,
 }
 
@@ -88,7 +89,12 @@ struct Kept {
 }
 
 impl SlowLog {
-    pub(super) fn note(&self, said: &Said, took: Duration, (peer, name): (String, String)) {
+    pub(super) fn note(
+        &self,
+        said: &Said,
+        took: Duration,
+        (peer, name): (Option<SocketAddr>, String),
+    ) {
         let words = said.words();
         let mut kept: Vec<Bytes> =
             words.iter().take(MAX_ARGS).map(|word| shortened(word)).collect();
@@ -128,7 +134,7 @@ impl Slow {
             integer(self.at.into()),
             integer(self.took.as_micros()),
             Reply::Array(self.words.iter().cloned().map(Reply::Bulk).collect()),
-            Reply::Text(self.peer.clone()),
+            Reply::Text(self.peer.map(|peer| peer.to_string()).unwrap_or_default()),
             Reply::Text(self.name.clone()),
         ])
     }
@@ -150,7 +156,7 @@ mod tests {
     use super::*;
 
     fn noted(log: &SlowLog, said: &Said) {
-        log.note(said, Duration::from_millis(12), ("1.2.3.4:5".to_owned(), String::new()));
+        log.note(said, Duration::from_millis(12), ("1.2.3.4:5".parse().ok(), String::new()));
     }
 
     #[test]

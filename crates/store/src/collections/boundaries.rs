@@ -73,12 +73,9 @@ impl Inner {
 
     /// Whether a table's counters have a history. Within one datacenter, commands have one order.
     fn has_counter_history(&self, place: &Place) -> bool {
-        let spans_datacenters = || {
-            let view = self.view();
-            let keyspace = view.catalog.keyspaces().find(|it| it.id == place.table.def.keyspace);
-            keyspace.is_some_and(|it| it.replicas().values().filter(|n| **n > 0).count() > 1)
-        };
-        place.table.is_typed() && self.counter_history.is_enabled() && spans_datacenters()
+        place.table.is_typed()
+            && self.counter_history.is_enabled()
+            && self.view().multi_dc.contains(&place.table.def.keyspace)
     }
 
     /// Adds the checkpoints of a row's new entries to `batch`. A string needs none, because its
@@ -89,7 +86,7 @@ impl Inner {
         (place, row): (&Place, &Row),
         new: &DotSet,
     ) -> Result<(), StoreError> {
-        if !place.table.is_typed() || !self.counter_history.is_enabled() {
+        if !self.has_counter_history(place) {
             return Ok(());
         }
         let entries = row.entries().iter().filter(|entry| new.contains(entry.dot));
@@ -97,7 +94,6 @@ impl Inner {
         let is_in_collection =
             |it: Subkey| it.is_cell() && (it.field.is_some() || it.kind() != Some(Kind::Value));
         if checkpoints.peek().is_none()
-            || !self.has_counter_history(place)
             || !place.table.subkey(&place.key)?.is_some_and(is_in_collection)
         {
             return Ok(());

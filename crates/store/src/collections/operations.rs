@@ -9,7 +9,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Head, Mask, Operation, Part, Refused, Seen, Subkey};
+use meridian_crdt::typed::{Head, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use meridian_crdt::{DecodeError, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::Snapshot;
 use meridian_types::{Epoch, Limits, Millis, RowName, TableDef, WriteId};
@@ -214,14 +214,17 @@ impl Table {
             return Ok(None);
         }
         let corrupt = |cause: DecodeError| self.corrupt(stored, None, cause.to_string());
-        let position = key::decode_name(&Bytes::copy_from_slice(stored)).map_err(corrupt)?;
-        let (_, subkey) = RowName::split(&position.key).unwrap_or_default();
+        let subkey = key::subkey_of(&Bytes::copy_from_slice(stored)).map_err(corrupt)?;
         Subkey::from_bytes(&subkey).map(Some).map_err(corrupt)
     }
 
     /// Whether rows behind this one may have something to forget, once it is written.
     pub(crate) fn may_clear(&self, stored: &[u8]) -> Result<bool, StoreError> {
-        Ok(self.subkey(stored)?.is_some_and(|subkey| subkey.part == Part::Head))
+        let subkey = key::head_len(stored).filter(|_| self.is_typed()).map(|len| &stored[len..]);
+        match subkey {
+            Some([kind]) if *kind == Kind::Value as u8 => Ok(false),
+            _ => Ok(self.subkey(stored)?.is_some_and(|subkey| subkey.part == Part::Head)),
+        }
     }
 }
 

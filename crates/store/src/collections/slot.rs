@@ -29,16 +29,22 @@ use crate::tables::view::{Place, Table};
 use crate::vnode::locks::Vnode;
 
 /// A key in the vnode of a [`SlotTransaction`].
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct SlotKey {
     token: Token,
     /// The stored key of the head row, which is a prefix of the key's other rows.
     pub(super) head: StoredKey,
 }
 
+impl Clone for SlotKey {
+    fn clone(&self) -> Self {
+        Self { token: self.token, head: key::copy(&self.head) }
+    }
+}
+
 impl SlotKey {
     pub(super) fn stored(&self, subkey: &[u8]) -> StoredKey {
-        let mut stored = self.head.clone();
+        let mut stored = key::copy(&self.head);
         stored.extend_from_slice(subkey);
         stored
     }
@@ -274,9 +280,11 @@ impl SlotTransaction<'_> {
     }
 
     /// Counts a transaction that wrote nothing as a read of `key` in the load statistics.
-    pub fn count_read(&mut self, key: &SlotKey) {
-        if self.vnode.load.read() {
-            self.store.note_key(&self.place(key, key.head.clone()));
+    pub fn count_read(&mut self, key: &[u8]) {
+        if self.vnode.load.read()
+            && let Ok(key) = self.locate(key)
+        {
+            self.store.note_key(&self.place(&key, key.head.clone()));
         }
     }
 

@@ -12,7 +12,7 @@ use meridian_types::{Hlc, Millis, RowKey, TableId, WriteId};
 use super::observer::ChangeSource;
 use super::write::{Applied, refuse_behind_pull};
 use crate::error::StoreError;
-use crate::format::key::StoredKey;
+use crate::format::key::{self, StoredKey};
 use crate::recovery::orphans::put_stored;
 use crate::store::{Inner, Store};
 use crate::tables::hlc::Carried;
@@ -70,7 +70,7 @@ impl StagedGroup {
     ) -> Result<(), StoreError> {
         let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
         self.bytes += ROW_OVERHEAD + place.key.len() + value_bytes;
-        let row = match self.rows.entry((place.table.def.id, place.key.clone())) {
+        let row = match self.rows.entry((place.table.def.id, key::copy(&place.key))) {
             Entry::Occupied(row) => row.into_mut(),
             Entry::Vacant(free) => {
                 let after = stored.map_or_else(|| place.table.row_now(&place.key), Ok)?;

@@ -223,6 +223,7 @@ impl Start<'_> {
                 catalog: Arc::default(),
                 tables: BTreeMap::new(),
                 dropped: BTreeSet::new(),
+                multi_dc: BTreeSet::new(),
                 keyspaces: vnodes.into_keyspaces(self.count, floor, life.incarnation, &self.fs),
             }),
             floor,

@@ -143,7 +143,11 @@ impl Inner {
             tables.insert(def.id, table);
         }
         let dropped = catalog.dropped_tables().filter(|id| !tables.contains_key(id)).collect();
-        let view = View { catalog: catalog.clone(), tables, dropped, keyspaces };
+        let multi_dc = (catalog.keyspaces())
+            .filter(|it| it.replicas().values().filter(|n| **n > 0).count() > 1)
+            .map(|it| it.id)
+            .collect();
+        let view = View { catalog: catalog.clone(), tables, dropped, keyspaces, multi_dc };
         self.view.store(Arc::new(view));
         // Nobody finds them any more.
         dropped::remove(&self.db, &catalog)

@@ -28,6 +28,8 @@ pub(crate) struct View {
     /// Tables that are gone.
     pub(crate) dropped: BTreeSet<TableId>,
     pub(crate) keyspaces: BTreeMap<KeyspaceId, Arc<Vnodes>>,
+    /// The keyspaces that have replicas in several datacenters.
+    pub(crate) multi_dc: BTreeSet<KeyspaceId>,
 }
 
 /// A table and its tree.

@@ -20,7 +20,7 @@ use meridian_service::{
     Effect, Interpreter, KeyOutcome, KeyVersion, ReadKey, RequestError, Results, Transaction,
     TransactionOutcome,
 };
-use meridian_store::{Commit, SlotKey, SlotWrite, Store, StoreError};
+use meridian_store::{Commit, SlotWrite, Store, StoreError};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName};
 use parking_lot::RwLock;
 
@@ -127,14 +127,13 @@ impl Evaluator {
             {
                 return Ok(Attempt::Held(release));
             }
-            let first = snapshot.locate(first).map_err(Stop::Failed)?;
-            if let Some(retried) = retry::earlier_attempt(snapshot, transaction, &first)? {
+            if let Some(retried) = retry::earlier_attempt(snapshot, transaction)? {
                 return Ok(Attempt::Done(retried));
             }
             let mut settings = self.settings((table, &transaction.table), level, now);
             settings.read_only = transaction.read_only;
             let uncommitted = self.run(snapshot, settings, transaction)?;
-            commit(snapshot, transaction, &first, uncommitted)
+            commit(snapshot, transaction, first, uncommitted)
                 .map(Attempt::Done)
                 .map_err(Stop::Aborted)
         })
@@ -156,10 +155,9 @@ impl Evaluator {
                 Err(Stop::Failed(error)) => Err(error),
                 Err(stop) => return Err(stop),
             };
-            let key = snapshot.locate(&read.key).map_err(Stop::Failed)?;
             let observed = snapshot.observed.take().unwrap_or_default().into_inner();
             let slot = &mut *snapshot.slot;
-            slot.count_read(&key);
+            slot.count_read(&read.key);
             Ok(Attempt::Done(LocalRead {
                 outcome,
                 commit: slot.last_commit(false),
@@ -287,7 +285,7 @@ impl Evaluator {
 fn commit(
     snapshot: &mut SlotSnapshot<'_, '_>,
     transaction: &Transaction,
-    first: &SlotKey,
+    first: &[u8],
     Uncommitted { results, writes, exist }: Uncommitted,
 ) -> Result<Evaluated, RequestError> {
     let group = snapshot.slot.commit(writes).map_err(|error| snapshot.error(&error))?;
@@ -297,12 +295,15 @@ fn commit(
     let versions: Vec<KeyVersion> = versions.collect::<Result<_, _>>()?;
     let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max().unwrap_or_default();
     let outcome = TransactionOutcome { results, versions, stamp, session: None };
-    let slot = &mut *snapshot.slot;
     match transaction.write_id {
-        _ if group.is_empty() => slot.count_read(first),
-        Some(id) => slot.remember((id, first), &group, retry::saved_reply(&outcome)),
+        _ if group.is_empty() => snapshot.slot.count_read(first),
+        Some(id) => {
+            let (first, reply) = (snapshot.locate(first)?, retry::saved_reply(&outcome));
+            snapshot.slot.remember((id, &first), &group, reply);
+        }
         None => {}
     }
+    let slot = &*snapshot.slot;
     let (commit, clock) = (slot.last_commit(!group.is_empty()), slot.clock().clone());
     Ok(Evaluated { outcome: Ok(outcome), group, commit, clock, retried: false })
 }

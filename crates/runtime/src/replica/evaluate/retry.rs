@@ -2,7 +2,7 @@
 
 use meridian_evaluator::{Snapshot, Stop, may_run_twice, replay, saved_results};
 use meridian_service::{RequestError, Transaction, TransactionOutcome};
-use meridian_store::{KnownWrite, SavedReply, SlotKey};
+use meridian_store::{KnownWrite, SavedReply};
 
 use super::Evaluated;
 use super::snapshot::SlotSnapshot;
@@ -19,13 +19,12 @@ pub(super) fn saved_reply(outcome: &TransactionOutcome) -> SavedReply {
 pub(super) fn earlier_attempt(
     snapshot: &SlotSnapshot<'_, '_>,
     transaction: &Transaction,
-    first: &SlotKey,
 ) -> Result<Option<Evaluated>, Stop> {
     let Some(id) = transaction.write_id.filter(|_| !transaction.read_only) else { return Ok(None) };
     let slot = &*snapshot.slot;
     // A replica that only received the group knows it by the first key that was written.
-    let mut known = slot.known_write(id, first);
-    for key in &transaction.keys[1..] {
+    let mut known = None;
+    for key in &transaction.keys {
         let key = snapshot.locate(key).map_err(Stop::Failed)?;
         known = known.or_else(|| slot.known_write(id, &key));
     }

@@ -1,7 +1,7 @@
 //! Evaluates a part of a transaction across slots without storing its deltas.
 
 use meridian_crdt::typed::Format;
-use meridian_evaluator::{Snapshot, Stop};
+use meridian_evaluator::Stop;
 use meridian_service::{RequestError, Transaction, TransactionOutcome};
 use meridian_store::StagedFor;
 use meridian_types::Epoch;
@@ -26,8 +26,7 @@ impl Evaluator {
         };
         let (level, now) = (transaction.consistency, self.env.wall());
         self.with_snapshot(table, (first, level), Some(epoch), now, |snapshot| {
-            let first = snapshot.locate(first).map_err(Stop::Failed)?;
-            if let Some(retried) = retry::earlier_attempt(snapshot, transaction, &first)? {
+            if let Some(retried) = retry::earlier_attempt(snapshot, transaction)? {
                 return Ok(Attempt::Done(retried));
             }
             let mut settings = self.settings((table, &transaction.table), level, now);

@@ -266,6 +266,8 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
     let lower = lower.get_mut(..name.len())?;
     lower.copy_from_slice(name);
     lower.make_ascii_lowercase();
-    let at = COMMANDS.binary_search_by(|command| command.name.as_bytes().cmp(lower)).ok()?;
+    let at = COMMANDS
+        .binary_search_by(|command| command.name.bytes().cmp(lower.iter().copied()))
+        .ok()?;
     Some(&COMMANDS[at])
 }
