@@ -115,6 +115,12 @@ pub trait Host: Send + Sync + 'static {
     /// a second.
     fn clients_ask(&self, _ask: bool) {}
 
+    /// Ends after the other tasks that are ready have run. It only improves batching, so the default
+    /// ends at once.
+    fn yield_now(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Ends when [`Self::now`] is at least `until`.
     fn sleep(&self, until: Millis) -> BoxFuture<'static, ()>;
 }

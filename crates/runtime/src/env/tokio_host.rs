@@ -217,6 +217,10 @@ impl Host for TokioHost {
         self.clients_ask.send_if_modified(|asked| std::mem::replace(asked, ask) != ask);
     }
 
+    fn yield_now(&self) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::task::yield_now())
+    }
+
     fn sleep(&self, until: Millis) -> BoxFuture<'static, ()> {
         let until = self.started + Duration::from_millis(until.0);
         // The timer is created on the first poll, because that needs a runtime.

@@ -31,7 +31,7 @@ impl Replica {
 
     /// Returns the task that writes the WAL buffer for waiting commits.
     pub(crate) fn flush_wal(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.wal_flusher.run(self.store.clone())
+        Arc::clone(&self.wal_flusher).run(self.store.clone(), Arc::clone(self.env.host()))
     }
 
     /// Waits until a commit is as durable as the sync policy says.

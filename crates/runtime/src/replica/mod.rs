@@ -40,7 +40,7 @@ pub(crate) struct Replica {
     store: Store,
     health: Arc<Health>,
     cluster: Arc<ClusterView>,
-    wal_flusher: WalFlusher,
+    wal_flusher: Arc<WalFlusher>,
     /// Counts store operations, so that only a sample of them is timed.
     operations: AtomicU64,
     /// Held while the members of a collection are indexed.
@@ -55,7 +55,7 @@ impl Replica {
         cluster: Arc<ClusterView>,
     ) -> Self {
         Self {
-            wal_flusher: WalFlusher::default(),
+            wal_flusher: Arc::default(),
             operations: AtomicU64::new(0),
             arranging: Arc::default(),
             env,

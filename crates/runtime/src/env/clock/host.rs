@@ -44,6 +44,10 @@ impl Host for Clock {
         self.host.clients_ask(ask);
     }
 
+    fn yield_now(&self) -> BoxFuture<'static, ()> {
+        self.host.yield_now()
+    }
+
     fn sleep(&self, until: Millis) -> BoxFuture<'static, ()> {
         self.host.sleep(until)
     }
