@@ -98,6 +98,11 @@ impl Front {
         self.service.shards(table)
     }
 
+    /// See [`Service::start_write`].
+    pub(crate) fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
+        self.service.start_write(poll)
+    }
+
     /// See [`Service::slot_of`].
     pub(crate) fn slot_of(&self, key: &[u8]) -> Option<u16> {
         self.service.slot_of(key)

@@ -94,6 +94,14 @@ pub trait Service: Send + Sync + 'static {
         self.call(context, request)
     }
 
+    /// Calls `poll`, which polls one request for the first time. Returns whether it is a write that is
+    /// *sequenced*: later writes cannot become visible or durable without it, so they need not wait
+    /// for its reply. The default sequences nothing.
+    fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
+        poll();
+        false
+    }
+
     /// Serves one admin operation. The default refuses it.
     fn admin(&self, _context: CallContext, call: AdminCall) -> AdminServing<'_> {
         Box::pin(std::future::ready(Err(call.unsupported("this node"))))

@@ -133,6 +133,7 @@ impl WriteCoordinator {
             let minted = self.replica.timed(row, |store| store.mint(row, write, self.env.wall()));
             let Minted { delta, commit, .. } =
                 minted.map_err(|error| self.replica.refusal(&error))?;
+            self.load.note_stored(table);
             Ok((delta, Some(commit)))
         })
     }

@@ -12,6 +12,7 @@ mod hint_credit;
 mod peer_limits;
 mod rate_limit;
 mod repair_budget;
+mod sequenced;
 mod shares;
 
 use std::sync::Arc;
@@ -34,6 +35,7 @@ use shares::Shares;
 
 pub(crate) use budget::{Budget, Forwarded};
 pub(crate) use rate_limit::{FAR_BYTES_A_SECOND, NEAR_BYTES_A_SECOND};
+pub(crate) use sequenced::sequences_write;
 
 /// A sample of the storage engine's load, taken with the gauges.
 #[derive(Debug, Default)]

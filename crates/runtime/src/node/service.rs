@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use meridian_base::boxed::pin_with;
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, MergeFailure, Publication,
     Request, RequestError, Service, Serving, Shard, Transacting, Transaction, TransactionOutcome,
     UserObserver, Watch, WatchStream, Watching,
 };
-use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName};
+use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
 
 use super::Node;
 use crate::api::data::with_merge_report;
-use crate::load::Forwarded;
+use crate::load::{Forwarded, sequences_write};
 
 impl Node {
     /// Refuses client requests while the node is stopping, and caps their timeout.
@@ -26,7 +27,7 @@ impl Node {
 
 impl Service for Node {
     fn call(&self, context: CallContext, request: Request) -> Serving<'_> {
-        Box::pin(async move {
+        pin_with(|| async move {
             let context = self.accept(context)?;
             self.subsystems.router.admit_and_serve(context, request, Forwarded::No).await
         })
@@ -46,14 +47,18 @@ impl Service for Node {
         })
     }
 
+    fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
+        sequences_write(poll)
+    }
+
     fn transact(&self, context: CallContext, transaction: Transaction) -> Transacting<'_> {
         if matches!(transaction.program, meridian_service::Program::List(_)) {
             let lists = &self.subsystems.lists;
             return Box::pin(async move { lists.serve(self.accept(context)?, transaction).await });
         }
-        Box::pin(
-            async move { self.subsystems.transact.serve(self.accept(context)?, transaction).await },
-        )
+        pin_with(|| async move {
+            self.subsystems.transact.serve(self.accept(context)?, transaction).await
+        })
     }
 
     fn transact_all(
@@ -80,7 +85,7 @@ impl Service for Node {
 
     fn slot_of(&self, key: &[u8]) -> Option<u16> {
         let partitioner = self.subsystems.cluster.topology().partitioner();
-        (partitioner == Partitioner::SlotMurmur3).then(|| partitioner.token(key).slot())
+        (partitioner == Partitioner::SlotMurmur3).then(|| crc16::slot(key))
     }
 
     fn policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {

@@ -216,6 +216,14 @@ impl Work {
         }
     }
 
+    /// Whether it sends exactly one request, which writes. Only such work can be sequenced.
+    pub(super) fn is_one_write(&self) -> bool {
+        matches!(
+            self,
+            Self::Ask(Request::Put(_), _) | Self::Key(KeyWork::Change(..)) | Self::Series(..)
+        )
+    }
+
     pub(super) fn keys(&self) -> Vec<Bytes> {
         let mut keys = Vec::new();
         self.each_key(|key| keys.push(key.clone()));

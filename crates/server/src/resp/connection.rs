@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use meridian_base::boxed::pin_with;
 use meridian_types::RequestId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
@@ -568,9 +569,14 @@ impl<'a> Connection<'a> {
                 self.keys.push(xxh3_64(key));
             }
         });
-        let claim = Claim { keys: &self.keys, writes: asked.work.is_exclusive() };
+        let (writes, is_one_write) = (asked.work.is_exclusive(), asked.work.is_one_write());
         let executor = self.executor;
-        let run = executor.run(asked);
-        self.pipeline.start(cx, envelope, claim, run, &mut self.output);
+        let (mut run, mut polled) = (pin_with(|| executor.run(asked)), Poll::Pending);
+        let is_sequenced = executor.front.start_write(&mut || polled = run.as_mut().poll(cx));
+        let claim = Claim { keys: &self.keys, writes, is_sequenced: is_sequenced && is_one_write };
+        match polled {
+            Poll::Ready(reply) => self.pipeline.answer(envelope, reply, &mut self.output),
+            Poll::Pending => self.pipeline.add(envelope, claim, run),
+        }
     }
 }

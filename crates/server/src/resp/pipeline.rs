@@ -1,9 +1,10 @@
 //! The commands of one connection that are under way, and their answers in order.
 //!
-//! A command is polled once where it was read: on one node most are done then, and cost no task,
-//! no allocation and no wake-up. What has to wait moves into a set that is woken one by one.
-//! By default a write runs alone, so that other clients see a connection's writes in their order;
-//! consecutive reads overlap. In the unordered mode only commands that share a key wait.
+//! The connection polls a command once where it was read: on one node most reads are done then,
+//! and cost no task and no wake-up. What has to wait moves into a set that is woken one by one.
+//! By default a write runs alone, so that other clients see a connection's writes in their order,
+//! unless it is [sequenced](meridian_service::Service::start_write); consecutive reads overlap. In
+//! the unordered mode only commands that share a key wait.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -12,8 +13,8 @@ use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use tokio_util::sync::ReusableBoxFuture;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::Work;
@@ -23,8 +24,8 @@ use crate::PipelineOrder;
 /// Keys up to which a command runs beside others. One with more waits until it is alone, so that
 /// what is compared for each command stays short.
 pub(super) const KEYS_BESIDE_OTHERS: usize = 16;
-/// Boxes that are kept for reuse.
-const SPARE_BOXES: usize = 32;
+/// The most sequenced writes that wait for their replies at a time.
+const MAX_SEQUENCED: usize = 64;
 
 /// How an answer is written, fixed when its command was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +48,8 @@ pub(super) struct Claim<'k> {
     /// Hashes of its keys; more than [`KEYS_BESIDE_OTHERS`] claim all.
     pub(super) keys: &'k [u64],
     pub(super) writes: bool,
+    /// Whether it is a write that later writes cannot overtake.
+    pub(super) is_sequenced: bool,
 }
 
 /// The place of one answer.
@@ -66,18 +69,15 @@ struct Held {
 /// A command that waits for something.
 struct Running<'a> {
     number: u64,
-    work: Option<ReusableBoxFuture<'a, Reply>>,
+    is_sequenced: bool,
+    work: BoxFuture<'a, Reply>,
 }
 
-impl<'a> Future for Running<'a> {
-    type Output = (u64, Reply, Option<ReusableBoxFuture<'a, Reply>>);
+impl Future for Running<'_> {
+    type Output = (u64, bool, Reply);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match &mut self.work {
-            Some(work) => work.poll(cx).map(|reply| (self.number, reply, self.work.take())),
-            // Polled after its end, which the set never does.
-            None => Poll::Pending,
-        }
+        self.work.as_mut().poll(cx).map(|reply| (self.number, self.is_sequenced, reply))
     }
 }
 
@@ -91,7 +91,8 @@ pub(super) struct Pipeline<'a> {
     held: Vec<Held>,
     /// The command that runs alone.
     alone: Option<u64>,
-    spare: Vec<ReusableBoxFuture<'a, Reply>>,
+    /// How many of the running commands are sequenced.
+    sequenced: usize,
 }
 
 impl<'a> Pipeline<'a> {
@@ -103,7 +104,7 @@ impl<'a> Pipeline<'a> {
             running: FuturesUnordered::new(),
             held: Vec::new(),
             alone: None,
-            spare: Vec::new(),
+            sequenced: 0,
         }
     }
 
@@ -122,6 +123,10 @@ impl<'a> Pipeline<'a> {
             return !self.running.is_empty();
         }
         let (writes, mut keys, mut in_use) = (work.is_exclusive(), 0, self.alone.is_some());
+        if self.is_ordered && self.sequenced > 0 {
+            let may_follow = self.sequenced == self.running.len() && work.fits_series();
+            return !may_follow || self.sequenced == MAX_SEQUENCED;
+        }
         if self.is_ordered {
             return in_use || writes;
         }
@@ -145,55 +150,29 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Starts work that need not wait.
-    pub(super) fn start<F>(
-        &mut self,
-        cx: &mut Context<'_>,
-        envelope: Envelope,
-        claim: Claim<'_>,
-        work: F,
-        out: &mut BytesMut,
-    ) where
-        F: Future<Output = Reply> + Send + 'a,
-    {
-        let mut boxed = match self.spare.pop() {
-            Some(mut boxed) => {
-                boxed.set(work);
-                boxed
-            }
-            None => ReusableBoxFuture::new(work),
-        };
-        if let Poll::Ready(reply) = boxed.poll(cx) {
-            self.put_back(boxed);
-            self.answer(envelope, reply, out);
-            return;
-        }
+    /// Takes work that has started and is pending.
+    pub(super) fn add(&mut self, envelope: Envelope, claim: Claim<'_>, work: BoxFuture<'a, Reply>) {
         let number = self.first + self.slots.len() as u64;
-        let Claim { keys, writes } = claim;
+        let Claim { keys, writes, is_sequenced } = claim;
         if self.is_ordered && writes || keys.len() > KEYS_BESIDE_OTHERS {
             self.alone = Some(number);
         }
         if !self.is_ordered {
             self.held.extend(keys.iter().map(|&key| Held { by: number, key, writes }));
         }
+        self.sequenced += usize::from(is_sequenced);
         self.slots.push_back(Slot { envelope, reply: None });
-        self.running.push(Running { number, work: Some(boxed) });
-    }
-
-    fn put_back(&mut self, boxed: ReusableBoxFuture<'a, Reply>) {
-        if self.spare.len() < SPARE_BOXES {
-            self.spare.push(boxed);
-        }
+        self.running.push(Running { number, is_sequenced, work });
     }
 
     /// Is ready once a command has ended.
     pub(super) fn poll_ended(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut ended = false;
-        while let Poll::Ready(Some((number, reply, boxed))) = self.running.poll_next_unpin(cx) {
+        while let Poll::Ready(Some((number, is_sequenced, reply))) =
+            self.running.poll_next_unpin(cx)
+        {
             ended = true;
-            if let Some(boxed) = boxed {
-                self.put_back(boxed);
-            }
+            self.sequenced -= usize::from(is_sequenced);
             self.held.retain(|held| held.by != number);
             if self.alone == Some(number) {
                 self.alone = None;

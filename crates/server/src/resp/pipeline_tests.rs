@@ -91,6 +91,21 @@ fn gated(gate: Arc<Mutex<Gate>>, n: usize, work: &Work) -> impl Future<Output = 
     })
 }
 
+/// Starts work as a connection does.
+fn start(
+    pipeline: &mut Pipeline<'_>,
+    cx: &mut Context<'_>,
+    claim: Claim<'_>,
+    work: impl Future<Output = Reply> + Send + 'static,
+    out: &mut BytesMut,
+) {
+    let mut work = Box::pin(work);
+    match work.as_mut().poll(cx) {
+        Poll::Ready(reply) => pipeline.answer(ENVELOPE, reply, out),
+        Poll::Pending => pipeline.add(ENVELOPE, claim, work),
+    }
+}
+
 fn answers(out: &BytesMut) -> Vec<usize> {
     let text = std::str::from_utf8(out).unwrap();
     text.split_terminator("\r\n").map(|line| line[1..].parse().unwrap()).collect()
@@ -131,9 +146,9 @@ proptest! {
                     break;
                 }
                 let writes = claim(&work, &mut keys);
-                let claim = Claim { keys: &keys, writes };
+                let claim = Claim { keys: &keys, writes, is_sequenced: false };
                 let run = gated(gate.clone(), n, &work);
-                pipeline.start(&mut cx, ENVELOPE, claim, run, &mut out);
+                start(&mut pipeline, &mut cx, claim, run, &mut out);
             }
         };
         let mut count = 0;
@@ -170,7 +185,13 @@ fn reads_of_one_key_run_at_the_same_time_and_a_write_waits() {
     let first = get(1);
     let writes = claim(&first, &mut keys);
     let run = gated(gate.clone(), 0, &first);
-    pipeline.start(&mut cx, ENVELOPE, Claim { keys: &keys, writes }, run, &mut out);
+    start(
+        &mut pipeline,
+        &mut cx,
+        Claim { keys: &keys, writes, is_sequenced: false },
+        run,
+        &mut out,
+    );
     assert!(!pipeline.must_wait(&get(1)));
     assert!(pipeline.must_wait(&put(1)));
     assert!(!pipeline.must_wait(&put(2)));
@@ -200,7 +221,13 @@ fn a_command_with_many_keys_runs_alone() {
     assert!(!pipeline.must_wait(&many()));
     let writes = claim(&many(), &mut keys);
     let run = gated(gate.clone(), 0, &many());
-    pipeline.start(&mut cx, ENVELOPE, Claim { keys: &keys, writes }, run, &mut out);
+    start(
+        &mut pipeline,
+        &mut cx,
+        Claim { keys: &keys, writes, is_sequenced: false },
+        run,
+        &mut out,
+    );
     assert!(pipeline.must_wait(&get(200)) && pipeline.must_wait(&many()));
     gate.lock().open(0);
     assert!(pipeline.poll_ended(&mut cx).is_ready());
@@ -214,12 +241,37 @@ fn by_default_only_reads_overlap() {
     let mut cx = Context::from_waker(&waker);
     let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
     for (n, first) in [get(1), put(1)].into_iter().enumerate() {
-        let claim = Claim { keys: &[], writes: first.is_exclusive() };
-        pipeline.start(&mut cx, ENVELOPE, claim, gated(gate.clone(), n, &first), &mut out);
+        let claim = Claim { keys: &[], writes: first.is_exclusive(), is_sequenced: false };
+        start(&mut pipeline, &mut cx, claim, gated(gate.clone(), n, &first), &mut out);
         assert!(pipeline.must_wait(&put(2)));
         assert_eq!(pipeline.must_wait(&get(2)), first.writes());
         gate.lock().open(n);
         assert!(pipeline.poll_ended(&mut cx).is_ready());
         assert!(!pipeline.must_wait(&put(2)));
     }
+}
+
+#[test]
+fn only_writes_follow_a_sequenced_write() {
+    let gate = Gate::shut(3);
+    let waker = noop_waker();
+    let mut cx = Context::from_waker(&waker);
+    let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
+    for (key, is_sequenced) in [(0, true), (1, true), (2, false)] {
+        let claim = Claim { keys: &[], writes: true, is_sequenced };
+        start(&mut pipeline, &mut cx, claim, gated(gate.clone(), key.into(), &put(key)), &mut out);
+        assert_eq!(pipeline.must_wait(&put(9)), !is_sequenced);
+        assert!(pipeline.must_wait(&get(9)));
+    }
+    for (n, must_wait) in [(1, true), (2, false)] {
+        gate.lock().open(n);
+        assert!(pipeline.poll_ended(&mut cx).is_ready());
+        assert_eq!(pipeline.must_wait(&put(9)), must_wait);
+        assert!(pipeline.must_wait(&get(9)));
+    }
+    gate.lock().open(0);
+    assert!(pipeline.poll_ended(&mut cx).is_ready());
+    pipeline.write_answers(&mut out);
+    assert_eq!(answers(&out), [0, 1, 2]);
+    assert!(!pipeline.must_wait(&get(9)));
 }

@@ -123,6 +123,11 @@ impl Admission {
         queued.saturating_add(STEPS * self.lag_ms(now))
     }
 
+    /// Whether so little waits that an idle node would clear it in a fraction of a second.
+    pub(crate) fn has_short_queue(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) < FREE_BYTES
+    }
+
     /// Records that an admitted request was answered or abandoned.
     pub(crate) fn ended(&self, bytes: u64) {
         self.waiting.fetch_sub(bytes, Ordering::Relaxed);

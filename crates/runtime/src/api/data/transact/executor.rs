@@ -119,6 +119,7 @@ impl Executor {
             true => permit.basis_of_retry().filter(|_| depends_on_state(transaction)),
         };
         let group = Group { writes: group, write_id: transaction.write_id, basis };
+        self.load.note_stored(table);
         self.leadership.replicate(&budget, permit, &group, commit).await?;
         if let Some(session) = session {
             for (_, delta) in &group.writes {
