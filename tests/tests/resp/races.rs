@@ -311,3 +311,28 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
     assert!(failed.is_empty(), "{failed:?}");
     Ok(())
 }
+
+/// A single node starts the next write of a pipeline before the previous one is durable.
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_writes_of_a_single_node_keep_their_order() -> Result<()> {
+    let cluster = Cluster::start_with("one-node", &["storage.sync=always"]).await?;
+    cluster.meridian(&["table", "create", "redis.plain", "--policy", "lww"])?;
+    let address = cluster.nodes()?.remove(0).resp;
+    let mut clients = [(); 3].map(|()| Client::connect(&address));
+    let replies = clients[0].pipeline("INCR a;SET b 5;INCR a;INCR b;GET a;DEL a;INCR a");
+    let numbers = [0, 2, 3, 4, 5, 6].map(|at| replies[at].number());
+    assert_eq!(numbers, [1, 2, 6, 2, 1, 1]);
+    a_later_write_implies_the_earlier_ones(&mut clients);
+    for table in ["0", "redis.plain"] {
+        clients.iter_mut().for_each(|it| assert!(it.tell(&format!("SELECT {table}")).is_ok()));
+        let write =
+            |n| format!("SET first {n};MSET second {n} third {n};SET fourth {n};SET last {n}");
+        while_writing(&mut clients, (40, write), |client| {
+            let last = client.tell("GET last").number();
+            for earlier in client.tell("MGET first second third fourth").items() {
+                assert!(earlier.number() >= last, "write {last} overtook {earlier:?}");
+            }
+        });
+    }
+    Ok(())
+}
