@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
+use meridian_health::Assessment;
 use meridian_options::{Loaded, Options, SyncPolicy};
 use meridian_runtime::{
     ForgettingSettings, Node, NodeOptions, OwnFunctions, StartSettings, VerificationSettings,
@@ -165,6 +166,10 @@ impl HealthSource for NodeHealth {
         Health::of(&self.0.findings())
     }
 
+    fn assessment(&self) -> Option<Assessment> {
+        Some(self.0.assess())
+    }
+
     fn readiness(&self) -> Readiness<'_> {
         Box::pin(self.1.check(&*self.0))
     }
@@ -220,6 +225,7 @@ pub(crate) fn node_options(options: &Options) -> Result<NodeOptions> {
 pub(crate) fn start_settings(options: &Options) -> StartSettings {
     let (mut settings, storage) = (StartSettings::default(), &options.storage);
     settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
+    settings.health = options.health;
     settings.row_cache_bytes = Some(storage.row_cache_bytes);
     settings.merge_cache_bytes = Some(storage.merge_cache_bytes);
     settings.compaction_limit =

@@ -1,5 +1,7 @@
 //! The one table of keys.
 
+use crate::health;
+
 /// What a key's value looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -89,7 +91,7 @@ const fn key(path: &'static str, kind: Kind, default: Default, about: &'static s
     Key { path, kind, default, about }
 }
 
-const fn number(
+pub(crate) const fn number(
     path: &'static str,
     [min, default, max]: [u64; 3],
     unit: &'static str,
@@ -510,6 +512,14 @@ pub const KEYS: &[Key] = &[
         "Interval between full comparisons. Verification reads 4 MiB/s; if a pass takes longer \
          than the interval, the next one starts immediately.",
     ),
+    health::WINDOW,
+    health::LATENCY,
+    health::ERRORS,
+    health::THROUGHPUT,
+    health::CPU,
+    health::MEMORY,
+    health::DISK,
+    health::NETWORK,
     key(
         "telemetry.level",
         Kind::Text,

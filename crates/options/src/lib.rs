@@ -18,6 +18,7 @@ mod alias;
 mod check;
 mod discovery;
 mod error;
+mod health;
 mod keys;
 mod l2;
 mod log_level;

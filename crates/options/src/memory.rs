@@ -61,36 +61,8 @@ impl Validation<'_> {
 
 /// The default budget in MiB, for the system whose files are under `root`.
 fn default_budget(root: &Path) -> u64 {
-    let available = [physical_memory(root), cgroup_limit(root)].into_iter().flatten().min();
+    let available = meridian_telemetry::memory_limit(root);
     available.map_or(UNKNOWN_BUDGET, |bytes| ((bytes >> 20) / DEFAULT_SHARE).max(MIN_BUDGET))
-}
-
-fn physical_memory(root: &Path) -> Option<u64> {
-    let text = std::fs::read_to_string(root.join("proc/meminfo")).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1 << 10)
-}
-
-/// The lowest memory limit of this process's cgroup and its ancestors, in version 1 or 2. A container
-/// may see its own cgroup at the root of the mount, which is an ancestor of every path.
-fn cgroup_limit(root: &Path) -> Option<u64> {
-    let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
-    let limit_of = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, files) = match controllers {
-            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"][..]),
-            _ if controllers.split(',').any(|it| it == "memory") => {
-                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..])
-            }
-            _ => return None,
-        };
-        let folders = Path::new(group.trim_start_matches('/')).ancestors();
-        let paths = folders.flat_map(|it| files.iter().map(move |file| it.join(file)));
-        // A missing file and the word `max` both mean that there is no limit.
-        let texts = paths.filter_map(|it| std::fs::read_to_string(root.join(mount).join(it)).ok());
-        texts.filter_map(|text| text.trim().parse::<u64>().ok()).min()
-    };
-    groups.lines().filter_map(limit_of).min()
 }
 
 #[cfg(test)]

@@ -57,6 +57,8 @@ pub struct Options {
     pub storage: StorageOptions,
     /// The L2 cache servers.
     pub l2: meridian_cache::CacheOptions,
+    /// The thresholds of the health checks.
+    pub health: meridian_health::Thresholds,
     /// Requests and what keeps replicas equal.
     pub replication: ReplicationOptions,
     /// What becomes of deletes.

@@ -21,6 +21,7 @@ pub(crate) struct Raw {
     pub(crate) replication: Replication,
     pub(crate) gc: Forgetting,
     pub(crate) verification: Verification,
+    pub(crate) health: Health,
     pub(crate) telemetry: Telemetry,
     pub(crate) limits: Limits,
 }
@@ -112,6 +113,16 @@ section!(Replication {
     anti_entropy_interval_ms: u64,
 });
 section!(Forgetting { enabled: bool, interval_s: u64, max_skew_s: u64 });
+section!(Health {
+    window_s: u64,
+    latency_p99_ms: u64,
+    error_percent: u64,
+    min_requests_per_s: u64,
+    cpu_percent: u64,
+    memory_percent: u64,
+    disk_mb_per_s: u64,
+    network_mb_per_s: u64,
+});
 section!(Verification { enabled: bool, interval_s: u64 });
 section!(Telemetry { level: String, format: String });
 section!(Limits {

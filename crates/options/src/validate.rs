@@ -40,6 +40,7 @@ impl<'a> Validation<'a> {
         let doors = self.doors(std::mem::take(&mut raw.listen), open_clients)?;
         let storage = self.storage(&raw.storage)?;
         let l2 = self.l2(&raw.l2)?;
+        let health = self.health(&raw.health)?;
         let replication = self.replication(&raw.replication)?;
         let forgetting = self.forgetting(&raw.gc)?;
         let verification = self.verification(&raw.verification)?;
@@ -84,6 +85,7 @@ impl<'a> Validation<'a> {
             tls,
             storage,
             l2,
+            health,
             replication,
             forgetting,
             verification,

@@ -159,6 +159,7 @@ impl Doors {
         let stopping = front.stopping().clone();
         let tls = settings.tls.filter(|tls| tls.options().clients != Mode::Off);
         let hall = |door| {
+            metrics.set_connection_limit(door, options.limits.connections);
             let handshake =
                 Handshake { tls: tls.clone(), door, limit: options.limits.head_timeout };
             Hall::new(

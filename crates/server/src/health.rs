@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use meridian_health::Assessment;
 use meridian_service::{Aspect, Finding, Severity};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -119,7 +120,12 @@ pub trait HealthSource: Send + Sync + 'static {
     /// How the node is now.
     fn health(&self) -> Health;
 
-    /// Whether the node can serve requests, given that no check of [`Self::health`] has failed.
+    /// The findings behind [`Self::health`] and the measurements behind them, if there are any.
+    fn assessment(&self) -> Option<Assessment> {
+        None
+    }
+
+    /// Whether the node can serve requests, provided that no check of [`Self::health`] has failed.
     /// Anyone may ask, so this must be cheap, and its reason must reveal no data or names.
     fn readiness(&self) -> Readiness<'_> {
         Box::pin(std::future::ready(Ok(())))

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use meridian_telemetry::DoorMetrics;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
@@ -26,6 +27,13 @@ const KEEPALIVE: TcpKeepalive =
 /// does not spin until one is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The connections over the limit that are served at once, and the time that each gets.
+const OVERFLOW_CONNECTIONS: usize = 64;
+const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves a connection that is over the limit.
+pub(crate) type Overflow = Arc<dyn Fn(Stream) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// One door's connections.
 #[derive(Clone)]
 pub(crate) struct Hall {
@@ -37,6 +45,7 @@ pub(crate) struct Hall {
     pub(crate) evicted: CancellationToken,
     tasks: TaskTracker,
     handshake: Handshake,
+    overflow: Option<(Arc<Semaphore>, Overflow)>,
 }
 
 /// A connection's place; given back when dropped.
@@ -65,7 +74,14 @@ impl Hall {
             evicted: CancellationToken::new(),
             tasks: TaskTracker::new(),
             handshake,
+            overflow: None,
         }
+    }
+
+    /// The same listener, but a few connections over the limit are briefly served by `handler`.
+    pub(crate) fn with_overflow(&self, handler: Overflow) -> Self {
+        let overflow = Some((Arc::new(Semaphore::new(OVERFLOW_CONNECTIONS)), handler));
+        Self { overflow, ..self.clone() }
     }
 
     fn place(&self) -> Option<Place> {
@@ -111,6 +127,19 @@ impl Hall {
     {
         let Some(place) = self.place() else {
             self.metrics.refused.inc();
+            if let Some((slots, handler)) = self.overflow.clone()
+                && let Ok(slot) = slots.try_acquire_owned()
+            {
+                let hall = self.clone();
+                self.tasks.spawn(tokio::time::timeout(OVERFLOW_TIMEOUT, async move {
+                    let _slot = slot;
+                    let handshake = hall.handshake.perform(stream, peer);
+                    if let Some(Some(stream)) = hall.stopping.run_until_cancelled(handshake).await {
+                        handler(stream).await;
+                    }
+                }));
+                return;
+            }
             // A TLS client could not read the refusal. The socket's buffer is empty, so it fits.
             if !self.handshake.requires_tls()
                 && let Err(error) = stream.try_write(refuse)

@@ -6,7 +6,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::names::{DOOR_ACCEPTED, DOOR_CONNECTIONS, DOOR_MALFORMED, DOOR_REFUSED, DOOR_SLOW};
+use crate::names::{
+    DOOR_ACCEPTED, DOOR_CONNECTIONS, DOOR_LIMIT, DOOR_MALFORMED, DOOR_REFUSED, DOOR_SLOW,
+};
 
 /// A front end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,6 +58,7 @@ pub struct DoorMetrics {
 
 #[derive(Debug, Default)]
 pub(crate) struct Doors {
+    limits: Family<DoorLabels, Gauge>,
     connections: Family<DoorLabels, Gauge>,
     accepted: Family<DoorLabels, Counter>,
     refused: Family<DoorLabels, Counter>,
@@ -75,7 +78,23 @@ impl Doors {
         }
     }
 
+    pub(crate) fn set_limit(&self, door: Door, connections: usize) {
+        let limit = i64::try_from(connections).unwrap_or(i64::MAX);
+        self.limits.get_or_create(&DoorLabels { door: door.name() }).set(limit);
+    }
+
+    pub(crate) fn usage(&self) -> Vec<(Door, u64, u64)> {
+        let usage = |door: Door| {
+            let labels = DoorLabels { door: door.name() };
+            let read = |of: &Family<DoorLabels, Gauge>| u64::try_from(of.get(&labels)?.get()).ok();
+            Some((door, read(&self.connections)?, read(&self.limits)?))
+        };
+        let doors = [Door::Resp, Door::RespCluster, Door::Rest, Door::Grpc];
+        doors.into_iter().filter_map(usage).collect()
+    }
+
     pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register(DOOR_LIMIT.0, DOOR_LIMIT.1, self.limits.clone());
         registry.register(DOOR_CONNECTIONS.0, DOOR_CONNECTIONS.1, self.connections.clone());
         registry.register(DOOR_ACCEPTED.0, DOOR_ACCEPTED.1, self.accepted.clone());
         registry.register(DOOR_REFUSED.0, DOOR_REFUSED.1, self.refused.clone());

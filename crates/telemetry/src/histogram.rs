@@ -104,7 +104,7 @@ impl Histogram {
     /// What was counted so far. Observations made meanwhile may be in it or not.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        let mut all = Snapshot { nanos: 0, buckets: vec![0; BUCKETS] };
+        let mut all = Snapshot::empty();
         for stripe in &self.stripes {
             all.nanos = all.nanos.wrapping_add(stripe.nanos.load(Ordering::Relaxed));
             for (sum, bucket) in all.buckets.iter_mut().zip(&stripe.buckets) {
@@ -203,6 +203,15 @@ impl Snapshot {
             nanos: self.nanos.wrapping_sub(earlier.nanos),
             buckets: pairs.map(|(now, then)| now.saturating_sub(*then)).collect(),
         }
+    }
+
+    pub(crate) fn empty() -> Self {
+        Self { nanos: 0, buckets: vec![0; BUCKETS] }
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.nanos = self.nanos.wrapping_add(other.nanos);
+        self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, count)| *sum += count);
     }
 
     fn scraped(&self) -> Vec<(f64, u64)> {

@@ -14,6 +14,7 @@
 mod admission;
 mod caches;
 mod doors;
+mod health;
 mod hints;
 mod histogram;
 mod merges;
@@ -21,13 +22,16 @@ mod metrics;
 mod names;
 mod peers;
 mod requests;
+mod sampled;
 pub mod span;
 mod storage;
+mod system;
 mod verification;
 
 pub use admission::AdmissionMetrics;
 pub use caches::{CacheMetrics, Caches};
 pub use doors::{Door, DoorMetrics};
+pub use health::HealthMetrics;
 pub use hints::{HintFate, HintMetrics};
 pub use histogram::{Histogram, Snapshot};
 pub use merges::{MergeMetrics, Merges};
@@ -35,6 +39,10 @@ pub use metrics::Metrics;
 pub use peers::{PeerMetrics, Peers};
 pub use prometheus_client::metrics::counter::Counter;
 pub use prometheus_client::metrics::gauge::Gauge;
-pub use requests::{Level, Operation, RequestResult, Requests};
+pub use requests::{Level, Operation, RequestResult, RequestTotals, Requests};
+pub use sampled::{
+    Amount, EngineMetrics, Fraction, ProcessMetrics, ResourceMetrics, Seconds, Total,
+};
 pub use storage::{RepairMetrics, StorageGauge, StorageMetrics};
+pub use system::{SystemSample, memory_limit};
 pub use verification::VerificationMetrics;

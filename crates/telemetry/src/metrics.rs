@@ -1,5 +1,6 @@
 //! One node's metrics.
 
+use std::fmt::Write;
 use std::sync::Arc;
 
 use prometheus_client::metrics::gauge::Gauge;
@@ -8,14 +9,18 @@ use prometheus_client::registry::Registry;
 use crate::doors::Doors;
 use crate::names::{COMPACTION_LIMIT, PREFIX};
 use crate::{
-    AdmissionMetrics, Caches, Door, DoorMetrics, HintMetrics, Merges, Peers, RepairMetrics,
-    Requests, StorageMetrics, VerificationMetrics,
+    AdmissionMetrics, Caches, Door, DoorMetrics, HealthMetrics, HintMetrics, Merges, Peers,
+    ProcessMetrics, RepairMetrics, Requests, ResourceMetrics, StorageMetrics, SystemSample,
+    VerificationMetrics,
 };
 
 /// All metrics of one node, behind one registry.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
+    process: ProcessMetrics,
+    resources: ResourceMetrics,
+    health: HealthMetrics,
     requests: Arc<Requests>,
     admission: AdmissionMetrics,
     caches: Caches,
@@ -39,30 +44,40 @@ impl Metrics {
     /// Metrics that have counted nothing yet.
     #[must_use]
     pub fn new() -> Self {
-        let mut registry = Registry::with_prefix(PREFIX);
+        let mut root = Registry::default();
+        let process = ProcessMetrics::default();
+        process.register(root.sub_registry_with_prefix("process"));
+        let registry = root.sub_registry_with_prefix(PREFIX);
+        let resources = ResourceMetrics::default();
+        resources.register(registry);
+        let health = HealthMetrics::default();
+        health.register(registry);
         let requests = Arc::new(Requests::default());
-        requests.register(&mut registry);
+        requests.register(registry);
         registry.register_collector(Box::new(requests.clone()));
         let admission = AdmissionMetrics::default();
-        admission.register(&mut registry);
+        admission.register(registry);
         let caches = Caches::default();
-        caches.register(&mut registry);
+        caches.register(registry);
         let compaction_limit = Gauge::default();
         registry.register(COMPACTION_LIMIT.0, COMPACTION_LIMIT.1, compaction_limit.clone());
         let doors = Doors::default();
-        doors.register(&mut registry);
+        doors.register(registry);
         let peers = Peers::default();
-        peers.register(&mut registry);
+        peers.register(registry);
         let storage = StorageMetrics::default();
-        storage.register(&mut registry);
-        let repairs = RepairMetrics::registered(&mut registry);
+        storage.register(registry);
+        let repairs = RepairMetrics::registered(registry);
         let hints = HintMetrics::default();
-        hints.register(&mut registry);
-        let verification = VerificationMetrics::registered(&mut registry);
+        hints.register(registry);
+        let verification = VerificationMetrics::registered(registry);
         let merges = Merges::default();
-        merges.register(&mut registry);
+        merges.register(registry);
         Self {
-            registry,
+            registry: root,
+            process,
+            resources,
+            health,
             requests,
             admission,
             caches,
@@ -105,6 +120,40 @@ impl Metrics {
     #[must_use]
     pub fn door(&self, door: Door) -> DoorMetrics {
         self.doors.door(door)
+    }
+
+    /// Records a listener's limit on connections.
+    pub fn set_connection_limit(&self, door: Door, connections: usize) {
+        self.doors.set_limit(door, connections);
+    }
+
+    /// Each listener that has a limit, with its open connections and that limit.
+    #[must_use]
+    pub fn listeners(&self) -> Vec<(Door, u64, u64)> {
+        self.doors.usage()
+    }
+
+    /// The standard process metrics.
+    #[must_use]
+    pub fn process(&self) -> &ProcessMetrics {
+        &self.process
+    }
+
+    /// CPU, memory and disk.
+    #[must_use]
+    pub fn resources(&self) -> &ResourceMetrics {
+        &self.resources
+    }
+
+    /// Copies a reading of the system into the process and resource metrics.
+    pub fn record_system(&self, sample: &SystemSample) {
+        crate::sampled::record(sample, &self.process, &self.resources);
+    }
+
+    /// The results of the health checks.
+    #[must_use]
+    pub fn health(&self) -> &HealthMetrics {
+        &self.health
     }
 
     /// The counters about other nodes.
@@ -156,6 +205,32 @@ impl Metrics {
         prometheus_client::encoding::text::encode(&mut out, &self.registry)?;
         Ok(out)
     }
+
+    /// The media type of [`Self::encode_classic`]'s text.
+    pub const CLASSIC_CONTENT_TYPE: &'static str = "text/plain; version=0.0.4; charset=utf-8";
+
+    /// The same series in the older Prometheus text format, which has no units and names a counter
+    /// by its series.
+    ///
+    /// # Errors
+    /// As [`Self::encode`].
+    pub fn encode_classic(&self) -> Result<String, std::fmt::Error> {
+        let text = self.encode()?;
+        let mut out = String::with_capacity(text.len());
+        let mut lines = text.lines();
+        while let Some(line) = lines.next() {
+            if let Some((name, help)) =
+                line.strip_prefix("# HELP ").and_then(|it| it.split_once(' '))
+            {
+                let kind = lines.next().and_then(|it| it.rsplit(' ').next()).unwrap_or("untyped");
+                let suffix = if kind == "counter" { "_total" } else { "" };
+                writeln!(out, "# HELP {name}{suffix} {help}\n# TYPE {name}{suffix} {kind}")?;
+            } else if !line.starts_with('#') {
+                writeln!(out, "{line}")?;
+            }
+        }
+        Ok(out)
+    }
 }
 
 #[cfg(test)]
@@ -195,6 +270,8 @@ mod tests {
             "meridian_door_accepted_total{door=\"resp\"} 1",
             "meridian_read_repairs_total{when=\"blocking\"} 1",
             "meridian_storage{figure=\"table_bytes\"} 42",
+            "meridian_data_size_bytes 42",
+            "meridian_request_failures_total 1",
             "meridian_hints{fate=\"superseded\"} 7",
             "meridian_requests_refused_total 1",
             "meridian_contradictions_total{outcome=\"left\"} 1",

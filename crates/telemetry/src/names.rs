@@ -10,7 +10,20 @@ pub(crate) const REQUEST_DURATION: Named =
     ("request_duration", "Client request latency, from arrival at the listener to the response");
 pub(crate) const REQUEST_ERRORS: Named =
     ("request_errors", "Client requests that failed, by error code");
+pub(crate) const REQUEST_FAILURES: Named = (
+    "request_failures",
+    "Data requests that failed with a server error, such as a timeout or a missing quorum",
+);
 
+pub(crate) const HEALTH_STATUS: Named =
+    ("health_status", "Status of a health check: 0 ok, 1 degraded, 2 failed");
+pub(crate) const NODES: Named = ("nodes", "Nodes of the cluster by state, as this node sees them");
+pub(crate) const REPLICATION_FACTOR: Named =
+    ("replication_factor", "Replicas that each key of a keyspace has in a datacenter");
+pub(crate) const LIVE_REPLICAS: Named =
+    ("live_replicas", "Replicas that this node can reach, for the vnode with the fewest");
+
+pub(crate) const DOOR_LIMIT: Named = ("door_connection_limit", "Limit on open client connections");
 pub(crate) const DOOR_CONNECTIONS: Named = ("door_connections", "Open client connections");
 pub(crate) const DOOR_ACCEPTED: Named = ("door_accepted", "Client connections accepted");
 pub(crate) const DOOR_REFUSED: Named =
@@ -46,8 +59,10 @@ pub(crate) const CLOCK_BEHIND: Named = (
     "clock_behind_dots",
     "Writes that the peer had and this node lacked at the last clock exchange",
 );
-pub(crate) const CLOCK_BEHIND_TIME: Named = (
-    "clock_behind_milliseconds",
+pub(crate) const CLOCK_BEHIND_TIME: Named =
+    ("clock_behind_milliseconds", "Alias of `meridian_replication_lag_seconds`, in milliseconds");
+pub(crate) const REPLICATION_LAG: Named = (
+    "replication_lag_seconds",
     "Age of the oldest write that the peer had and this node lacked at the last clock exchange",
 );
 pub(crate) const DIFFERING_VNODES: Named =
@@ -101,7 +116,7 @@ pub(crate) const HINTS: Named = (
     "Hints since startup, by outcome; found plus stored equals the sum of the other outcomes",
 );
 pub(crate) const STORAGE: Named =
-    ("storage", "Storage engine statistics; the label gives the statistic and its unit");
+    ("storage", "Aliases of the storage metrics; the label gives the statistic");
 
 pub(crate) const COMPACTION_LIMIT: Named = (
     "compaction_limit_bytes_per_second",
@@ -119,4 +134,5 @@ pub(crate) const LATE: Named =
     ("late_work_left_out", "Request steps skipped because their deadline had passed");
 pub(crate) const WAITING_BYTES: Named =
     ("waiting_bytes", "Size of the keys and values in pending client requests");
-pub(crate) const LAG: Named = ("lag_ms", "Scheduling delay, measured by how late timers fire");
+pub(crate) const LAG: Named =
+    ("lag_ms", "Alias of `meridian_scheduling_delay_seconds`, in milliseconds");

@@ -10,8 +10,19 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::Histogram;
-use crate::names::{REQUEST_DURATION, REQUEST_ERRORS};
+use crate::names::{REQUEST_DURATION, REQUEST_ERRORS, REQUEST_FAILURES};
+use crate::{Histogram, Snapshot};
+
+/// The errors that a valid request gets when the node or the cluster cannot serve it.
+const SERVER_ERRORS: [&str; 7] = [
+    "unavailable",
+    "timeout",
+    "failed",
+    "overloaded",
+    "session_behind",
+    "owners_changed",
+    "storage",
+];
 
 /// What a request asks, for its label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -64,6 +75,10 @@ impl Operation {
             Self::Replicas => "replicas",
             Self::Admin => "admin",
         }
+    }
+
+    fn is_data(self) -> bool {
+        !matches!(self, Self::Replicas | Self::Admin)
     }
 }
 
@@ -126,6 +141,17 @@ struct ErrorLabels {
     error: &'static str,
 }
 
+/// The data requests since the start.
+#[derive(Clone, Debug)]
+pub struct RequestTotals {
+    /// Their number.
+    pub requests: u64,
+    /// Those that failed with a server error.
+    pub failures: u64,
+    /// The latencies of those for a single key.
+    pub single_key: Snapshot,
+}
+
 type PerLevel = [OnceLock<Histogram>; Level::NAMES.len()];
 
 /// Latencies and errors of requests. Observed by the doors.
@@ -135,6 +161,7 @@ pub struct Requests {
     errors: Family<ErrorLabels, Counter>,
     /// `errors` summed by operation, because a family cannot be iterated.
     error_totals: [Counter; Operation::EVERY.len()],
+    failures: Counter,
 }
 
 impl fmt::Debug for Requests {
@@ -151,7 +178,27 @@ impl Requests {
             let labels = ErrorLabels { operation: op.name(), consistency: level.name(), error };
             self.errors.get_or_create(&labels).inc();
             self.error_totals[op as usize].inc();
+            if op.is_data() && SERVER_ERRORS.contains(&error) {
+                self.failures.inc();
+            }
         }
+    }
+
+    /// Sums the data requests over all operations and levels.
+    #[must_use]
+    pub fn totals(&self) -> RequestTotals {
+        use Operation::{Delete, Get, Put, Touch};
+        let (mut requests, mut single_key) = (0, Snapshot::empty());
+        for op in Operation::EVERY.into_iter().filter(|op| op.is_data()) {
+            for histogram in self.durations_of(op) {
+                let snapshot = histogram.snapshot();
+                requests += snapshot.count();
+                if matches!(op, Get | Put | Delete | Touch) {
+                    single_key.add(&snapshot);
+                }
+            }
+        }
+        RequestTotals { requests, failures: self.failures.get(), single_key }
     }
 
     /// The latencies of an operation at a level; `None` before the first.
@@ -177,6 +224,7 @@ impl Requests {
 
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(REQUEST_ERRORS.0, REQUEST_ERRORS.1, self.errors.clone());
+        registry.register(REQUEST_FAILURES.0, REQUEST_FAILURES.1, self.failures.clone());
     }
 }
 

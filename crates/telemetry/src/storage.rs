@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::names as n;
+use crate::{EngineMetrics, names as n};
 
 /// A figure of the storage engine, set from its statistics every few seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -107,17 +107,46 @@ struct StorageLabels {
 #[derive(Debug, Default)]
 pub struct StorageMetrics {
     gauges: Family<StorageLabels, Gauge>,
+    engine: EngineMetrics,
 }
 
 impl StorageMetrics {
-    /// Sets a figure. Takes a lock: for jobs that run every few seconds.
+    /// The metrics of the engine, for those that have no [`StorageGauge`].
+    #[must_use]
+    pub fn engine(&self) -> &EngineMetrics {
+        &self.engine
+    }
+
+    /// Sets a metric and its alias. Takes a lock: for jobs that run every few seconds.
     pub fn set(&self, gauge: StorageGauge, value: u64) {
+        use StorageGauge as G;
+        let engine = &self.engine;
+        match gauge {
+            G::MemtableBytes => engine.memtable_size_bytes.set(value),
+            G::SealedMemtables => engine.flushes_pending.set(value),
+            G::WalBytes => engine.wal_size_bytes.set(value),
+            G::TableFiles => engine.sstables.set(value),
+            G::TableBytes => engine.data_size_bytes.set(value),
+            G::LevelZeroFiles => engine.level0_sstables.set(value),
+            G::CompactionDebtBytes => engine.compaction_pending_bytes.set(value),
+            G::Stops => engine.write_stops.set(value),
+            G::EstimatedRows => engine.estimated_rows.set(value),
+            G::VnodesWithMarkers => engine.tombstone_vnodes.set(value),
+            G::ForgottenEntries => engine.gc_entries.set(value),
+            G::ForgottenRows => engine.gc_rows.set(value),
+            G::RebuildingVnodes => engine.rebuilding_vnodes.set(value),
+            G::StuckVnodes => engine.stuck_vnodes.set(value),
+            G::StallNanos => engine.write_stall_seconds.set(value as f64 / 1e9),
+            // The cache metrics have these under the level `block`.
+            G::BlockCacheBytes | G::BlockCacheHits | G::BlockCacheMisses => {}
+        }
         let value = i64::try_from(value).unwrap_or(i64::MAX);
         self.gauges.get_or_create(&StorageLabels { figure: gauge.name() }).set(value);
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(n::STORAGE.0, n::STORAGE.1, self.gauges.clone());
+        self.engine.register(registry);
     }
 }
 

@@ -84,6 +84,7 @@ pub(super) async fn status(args: &StatusArgs, output: Output) -> Result<(), Fail
 fn state(node: &NodeView) -> String {
     let seconds = node.state_ms / 1_000;
     match node.state {
+        NodeState::Up if !node.alive => format!("UNREACHABLE for {seconds} s"),
         NodeState::Up => format!("up for {seconds} s"),
         state => format!("{} for {seconds} s, phi {:.1}", state.name().to_uppercase(), node.phi),
     }

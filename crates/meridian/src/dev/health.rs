@@ -13,7 +13,7 @@ use crate::cli::credentials::Credentials;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Most bytes of an answer that are read.
-const MAX_ANSWER: u64 = 64 << 10;
+const MAX_ANSWER: u64 = 4 << 20;
 
 /// What a health page said.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,12 +43,14 @@ impl Health {
         Some(reasons.collect::<Vec<_>>().join("; "))
     }
 
-    /// Whether some of what is wrong may pass by itself. A full disk does not.
+    /// Whether some of what is wrong may pass by itself. A full disk or a dead cache server
+    /// does not.
     pub(super) fn may_pass(&self) -> bool {
         let page: Value = serde_json::from_str(&self.body).unwrap_or_default();
         let mut checks = page.as_object().into_iter().flatten();
         checks.any(|(check, said)| {
-            check != "capacity" && said.get("status").is_some_and(|status| status != "ok")
+            !["capacity", "performance"].contains(&check.as_str())
+                && said.get("status").is_some_and(|status| status != "ok")
         })
     }
 }

@@ -74,6 +74,8 @@ impl Gossiper {
             let by_link = if known.linked { NodeState::Up } else { NodeState::Down };
             let (state, since) =
                 known.judged.map_or((by_link, known.since), |judged| (judged.state, judged.since));
+            // Gossip takes seconds to suspect a peer, but its uptime here ends with its link.
+            let since = if state == NodeState::Up && !known.linked { known.since } else { since };
             peer.set_status(PeerStatus { linked: known.linked, state, since, phi: 0.0 });
         }
         let known = node.gossip().members(self.env.now()).map(|member| member.node);

@@ -299,7 +299,11 @@ impl ControlLoop {
         let lacking = self.node.rebuild().lacking();
         if lacking <= FEW_VNODES || now.since(self.shown) >= REBUILD_STATUS_EVERY_MS {
             (self.shown, self.rebuild_changed) = (now, false);
-            self.plane.rebuild_state.set_status(self.node.rebuild().outlook());
+            let outlook = self.node.rebuild().outlook();
+            if outlook.vnodes == 0 && self.plane.rebuild_state.status().vnodes > 0 {
+                self.plane.anti_entropy.announce_intact();
+            }
+            self.plane.rebuild_state.set_status(outlook);
         }
     }
 

@@ -82,6 +82,7 @@ impl Node {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let reserve = DiskReserve::new(&options.data_dir);
         let StartSettings { row_cache_bytes, merge_cache_bytes, compaction_limit, .. } = settings;
+        let thresholds = settings.health;
         let start = async {
             let parts = Parts::of_process(&options, &settings)?;
             Self::begin_boxed(parts, options, settings, metrics).await
@@ -97,6 +98,7 @@ impl Node {
         store.limit_compaction(compaction_limit)?;
         let host = node.subsystems.env.host();
         node.tasks.lock().spawn(&**host, reserve.keep_filled(Arc::clone(host)));
+        node.tasks.lock().spawn(&**host, Arc::clone(&node.subsystems.monitor).run(thresholds));
         Ok(node)
     }
 

@@ -40,6 +40,8 @@ pub struct StartSettings {
     /// Enables seeds and advertised addresses. Without it, the node dials only the addresses in its
     /// options and in the layouts.
     pub bootstrap: Option<Bootstrap>,
+    /// The thresholds of the health checks. By default none is set.
+    pub health: meridian_health::Thresholds,
     /// The L2 cache servers of the node's datacenter.
     pub l2: meridian_cache::CacheOptions,
 }

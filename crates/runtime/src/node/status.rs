@@ -1,5 +1,6 @@
 //! The node's public status checks.
 
+use meridian_health::Assessment;
 use meridian_service::Finding;
 
 use super::Node;
@@ -94,6 +95,12 @@ impl Node {
     /// Everything that the health page and `doctor` report about this node.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        self.subsystems.status.findings()
+        self.assess().findings
+    }
+
+    /// The findings, with the measurements that the health checks looked at.
+    #[must_use]
+    pub fn assess(&self) -> Assessment {
+        self.subsystems.monitor.assess()
     }
 }

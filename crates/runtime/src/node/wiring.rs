@@ -8,9 +8,9 @@ use meridian_store::{Batches, HintLog, Opened, Registers, Store};
 use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
-    CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HotSpots, LayoutAdmin, Maintenance,
-    NodeList, Operations, Overview, RepairAdmin, Routes, Schema, SettingsAdmin, Status, UserAdmin,
-    UserReplica,
+    CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor, HotSpots, LayoutAdmin,
+    Maintenance, NodeList, Operations, Overview, RepairAdmin, ReplicaSurvey, Routes, Schema,
+    SettingsAdmin, Status, UserAdmin, UserReplica,
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
@@ -92,6 +92,7 @@ pub(super) struct Subsystems {
     pub(super) replication: Arc<ReplicationFactors>,
     pub(super) applier: Arc<ChangeApplier>,
     pub(super) status: Arc<Status>,
+    pub(super) monitor: Arc<HealthMonitor>,
     pub(super) gauges: Arc<Gauges>,
     pub(super) schema: Arc<Schema>,
     pub(super) users: Arc<UserReplica>,
@@ -228,6 +229,8 @@ impl Subsystems {
             writes staged transactions);
         let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
             verifier);
+        let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
+        let monitor = build!(HealthMonitor: env cluster l2 status survey);
         let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state anti_entropy
             verifier);
         let schema = build!(Schema: env store cluster rpc load catalog_sync acceptor proposer
@@ -241,7 +244,7 @@ impl Subsystems {
             replication migration schema hot_spots);
         let repair_admin = build!(RepairAdmin: env store cluster rpc replica rebuild_state verifier
             migration resolver);
-        let diagnostics = build!(Diagnostics: env cluster rpc status layout_admin);
+        let diagnostics = build!(Diagnostics: env cluster rpc monitor layout_admin);
         let maintenance = build!(Maintenance: env store health cluster);
         let settings_admin = build!(SettingsAdmin: env store cluster schema);
         let node_list = build!(NodeList: cluster discovery);
@@ -323,6 +326,7 @@ impl Subsystems {
             replication,
             applier,
             status,
+            monitor,
             gauges,
             schema,
             users,

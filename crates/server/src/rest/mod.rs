@@ -19,6 +19,7 @@ mod many;
 mod multipart;
 mod openapi;
 mod operations;
+mod overflow;
 mod page;
 mod parameters;
 mod problem;
@@ -152,6 +153,7 @@ pub(crate) fn open(
     let limits = *front.limits();
     let router = router(Desk { front, metrics, health, dev });
     let inside = hall.clone();
+    let hall = hall.with_overflow(overflow::handler(router.clone(), hall.clone(), limits));
     let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);
     hall.open(listener, welcome, http::DOOR_FULL);
 }

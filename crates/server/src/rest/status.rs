@@ -2,8 +2,10 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{Method, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use meridian_health::{CHECKS, Measurements};
+use meridian_service::Finding;
 use meridian_telemetry::Metrics;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -63,9 +65,14 @@ struct Readiness {
     reason: Option<String>,
 }
 
-async fn metrics(State(desk): State<Desk>) -> Response {
-    match desk.metrics.encode() {
-        Ok(text) => ([(header::CONTENT_TYPE, Metrics::CONTENT_TYPE)], text).into_response(),
+async fn metrics(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+    let accept = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let (format, text) = match accept.contains("text/plain") && !accept.contains("openmetrics") {
+        true => (Metrics::CLASSIC_CONTENT_TYPE, desk.metrics.encode_classic()),
+        false => (Metrics::CONTENT_TYPE, desk.metrics.encode()),
+    };
+    match text {
+        Ok(text) => ([(header::CONTENT_TYPE, format)], text).into_response(),
         Err(why) => Problem::door(codes::BUG, why.to_string()).into_response(),
     }
 }
@@ -76,24 +83,52 @@ struct Report {
     status: CheckStatus,
     #[serde(flatten)]
     checks: Health,
+    /// Every finding, the worst first. A check's `reason` shows only the worst of its own.
+    findings: Vec<ReportedFinding>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    measurements: Option<Measurements>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "HealthFinding")]
+struct ReportedFinding {
+    /// `node`, `cluster`, `data`, `performance` or `capacity`.
+    check: &'static str,
+    /// `notice`, `warning` or `failure`.
+    severity: &'static str,
+    what: String,
+    help: String,
+}
+
+impl From<Finding> for ReportedFinding {
+    fn from(Finding { severity, aspect, what, help }: Finding) -> Self {
+        let check = CHECKS.iter().find(|(_, of)| *of == aspect).map_or("", |(name, _)| name);
+        Self { check, severity: severity.name(), what, help }
+    }
 }
 
 async fn health(State(desk): State<Desk>) -> Response {
-    let checks = desk.health.health();
+    let (checks, mut findings, measurements) = match desk.health.assessment() {
+        Some(it) => (Health::of(&it.findings), it.findings, Some(it.measurements)),
+        None => (desk.health.health(), Vec::new(), None),
+    };
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    let findings = findings.into_iter().map(ReportedFinding::from).collect();
     let status = checks.worst();
     let code = match status {
         CheckStatus::Ok | CheckStatus::Degraded => StatusCode::OK,
         CheckStatus::Failed => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (code, Json(Report { status, checks })).into_response()
+    (code, Json(Report { status, checks, findings, measurements })).into_response()
 }
 
 /// Whether a load balancer should send requests to this node.
 async fn ready(State(desk): State<Desk>) -> Response {
-    let readiness = match desk.health.health().worst() {
-        CheckStatus::Failed => Err("a health check has failed; see /health".to_owned()),
-        CheckStatus::Ok | CheckStatus::Degraded => desk.health.readiness().await,
-    };
+    let readiness =
+        desk.health.readiness().await.and_then(|()| match desk.health.health().worst() {
+            CheckStatus::Failed => Err("a health check has failed; see /health".to_owned()),
+            CheckStatus::Ok | CheckStatus::Degraded => Ok(()),
+        });
     match readiness {
         Ok(()) => Json(Readiness { ready: true, reason: None }).into_response(),
         Err(reason) => {

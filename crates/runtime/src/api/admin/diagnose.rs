@@ -11,8 +11,8 @@ use meridian_service::{
 use meridian_types::{ConsistencyLevel, Millis, NodeId};
 
 use super::describe_failure;
+use super::health::HealthMonitor;
 use super::layout::LayoutAdmin;
-use super::status::Status;
 use crate::cluster::ClusterView;
 use crate::env::Env;
 use crate::net::{Rpc, handshake_findings, tls_findings};
@@ -26,7 +26,7 @@ pub(crate) struct Diagnostics {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
-    status: Arc<Status>,
+    monitor: Arc<HealthMonitor>,
     layout_admin: Arc<LayoutAdmin>,
 }
 
@@ -35,10 +35,10 @@ impl Diagnostics {
         env: Arc<Env>,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
-        status: Arc<Status>,
+        monitor: Arc<HealthMonitor>,
         layout_admin: Arc<LayoutAdmin>,
     ) -> Self {
-        Self { env, cluster, rpc, status, layout_admin }
+        Self { env, cluster, rpc, monitor, layout_admin }
     }
 
     /// Collects every node's findings, and compares the nodes' clocks and versions.
@@ -106,7 +106,7 @@ impl Diagnostics {
             NodeFacts { version: env!("CARGO_PKG_VERSION").to_owned(), wall: self.env.wall() };
         let nodes = BTreeMap::from([(me.to_owned(), facts)]);
         let mut diagnosis = Diagnosis { nodes, ..Diagnosis::default() };
-        self.status.findings().into_iter().for_each(|finding| diagnosis.find(me, finding));
+        self.monitor.assess().findings.into_iter().for_each(|finding| diagnosis.find(me, finding));
         // Not part of `/health`: refusing another process does not make this node unhealthy.
         let refused = self.rpc.links().map(|it| handshake_findings(&**it, self.cluster.topology()));
         refused.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));

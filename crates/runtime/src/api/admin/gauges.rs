@@ -81,6 +81,11 @@ impl Gauges {
             peer.metrics.state_time.set(gauge(self.env.now().since(since) / 1_000));
             peer.metrics.phi.set(phi);
         }
+        for peer in self.cluster.others() {
+            let (name, dc) = (self.cluster.name_of(peer.id), self.cluster.dc_name_of(peer.id));
+            let lag_ms = self.anti_entropy.lags().of(peer.id, self.env.wall()).behind_ms;
+            self.env.metrics().health().set_replication_lag(name, dc, lag_ms as f64 / 1e3);
+        }
         self.sample_round_trips();
         self.sample_hints();
         let storage = self.store.stats();
@@ -94,10 +99,16 @@ impl Gauges {
         let now = self.env.now();
         let admission = self.env.metrics().admission();
         admission.waiting_bytes.set(gauge(self.load.admission().waiting()));
-        admission.lag_ms.set(gauge(self.load.admission().measured_lag_ms(now)));
+        let (resources, disk) = (self.env.metrics().resources(), self.store.room());
+        let lag_ms = self.load.admission().measured_lag_ms(now);
+        admission.lag_ms.set(gauge(lag_ms));
+        resources.scheduling_delay_seconds.set(lag_ms as f64 / 1e3);
+        if let Some(disk) = disk {
+            resources.disk_free_bytes.set(disk.free);
+            resources.disk_size_bytes.set(disk.all);
+        }
         let stall_permille = storage.engine.stall_permille;
-        let storage =
-            StorageLoad { stall_permille, disk: self.store.room(), tables: storage.tables };
+        let storage = StorageLoad { stall_permille, disk, tables: storage.tables };
         self.load.observe(self.rpc.in_flight().fill_permille(), storage, now);
     }
 
@@ -167,6 +178,13 @@ impl Gauges {
         ] {
             storage.set(figure, value);
         }
+        let jobs = storage.engine();
+        jobs.flushed_bytes.set(trees(|tree| tree.flushed_bytes));
+        jobs.compactions_running.set(engine.running_compactions);
+        jobs.compactions.set(trees(|tree| tree.compactions));
+        jobs.compaction_read_bytes.set(trees(|tree| tree.compaction_read_bytes));
+        jobs.compaction_written_bytes.set(trees(|tree| tree.compaction_written_bytes));
+        jobs.storage_job_failures.set(engine.job_failures);
     }
 
     pub(crate) async fn run(self: Arc<Self>) {

@@ -83,6 +83,26 @@ impl AntiEntropy {
         shares
     }
 
+    /// Tells the peers that a rebuild has ended, by way of a comparison, which carries the sender's
+    /// replica states. Otherwise a peer would avoid this node for reads, and show it as rebuilding,
+    /// until their next turn in the anti-entropy schedule.
+    pub(crate) fn announce_intact(self: &Arc<Self>) {
+        for peer in self.cluster.others().map(|peer| peer.id) {
+            let catalog = self.cluster.catalog();
+            let shared = catalog.keyspaces().filter(|it| it.shared.peers().any(|it| it == peer));
+            let keyspaces: Vec<_> = shared.map(|keyspace| keyspace.def.id).collect();
+            if keyspaces.is_empty() || !self.cluster.is_alive(peer) {
+                continue;
+            }
+            self.spawn(move |this| async move {
+                for keyspace in keyspaces {
+                    // Scheduled comparisons act on differences, and make up for a lost request.
+                    drop(this.compare(peer, keyspace, (false, false), COMPARE_TIMEOUT_MS).await);
+                }
+            });
+        }
+    }
+
     /// Performs an action of the anti-entropy machine in a new task.
     pub(crate) fn perform(self: &Arc<Self>, action: AntiEntropyAction) {
         match action {

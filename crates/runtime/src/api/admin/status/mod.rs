@@ -6,7 +6,6 @@ mod findings;
 use std::sync::Arc;
 
 use meridian_node::Outlook;
-use meridian_service::Finding;
 use meridian_vfs::DiskRoom;
 
 use crate::cluster::ClusterView;
@@ -82,12 +81,6 @@ impl Status {
         verifier: Arc<Verifier>,
     ) -> Self {
         Self { env, health, cluster, rpc, load, hints, rebuild_state, anti_entropy, verifier }
-    }
-
-    pub(crate) fn findings(&self) -> Vec<Finding> {
-        let mut findings = self.condition().findings();
-        findings.extend(self.env.clock().finding(self.cluster.name_of(self.env.id())));
-        findings
     }
 
     pub(crate) fn condition(&self) -> Condition {

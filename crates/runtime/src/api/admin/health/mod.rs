@@ -1,0 +1,185 @@
+//! Takes the measurements for the health checks, whose rules are in `meridian-health`.
+
+mod replicas;
+mod window;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use meridian_health::{
+    Assessment, Capacity, ListenerUse, Measurements, Members, Thresholds, judge,
+};
+use meridian_service::{Aspect, Finding, Severity};
+use meridian_telemetry::SystemSample;
+use meridian_types::NodeState;
+use meridian_vfs::DiskRoom;
+use parking_lot::Mutex;
+
+use super::Status;
+use crate::cache::L2;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Host, Spawner};
+pub(crate) use replicas::ReplicaSurvey;
+use window::{Recent, Sample, Window};
+
+const SAMPLE_EVERY_MS: u64 = 1_000;
+
+/// Assesses the node for `/health`, `doctor` and the metrics.
+pub(crate) struct HealthMonitor {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    l2: Arc<L2>,
+    status: Arc<Status>,
+    survey: Arc<ReplicaSurvey>,
+    /// Both stay at their defaults in a simulated node, which has no process of its own to sample.
+    sampled: Mutex<(Thresholds, Recent)>,
+}
+
+impl HealthMonitor {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        l2: Arc<L2>,
+        status: Arc<Status>,
+        survey: Arc<ReplicaSurvey>,
+    ) -> Self {
+        Self { env, cluster, l2, status, survey, sampled: Mutex::default() }
+    }
+
+    /// Membership, replicas and connections are current. Rates are as of the last sample.
+    pub(crate) fn assess(&self) -> Assessment {
+        let (thresholds, recent) = self.sampled.lock().clone();
+        let mut condition = self.status.condition();
+        condition.hints_dropped =
+            condition.hints_dropped.saturating_sub(recent.earlier_hints_dropped);
+        let measurements = Measurements {
+            window_seconds: recent.seconds,
+            capacity: self.capacity(&recent.latest, condition.disk),
+            node: recent.node,
+            cluster: self.members(),
+            data: self.survey.summary(),
+            performance: recent.performance,
+        };
+        let (me, level) = (self.env.id(), self.env.options().default_consistency);
+        let mut findings = condition.findings();
+        findings.extend(self.env.clock().finding(self.cluster.name_of(me)));
+        findings.extend(judge(&measurements, &thresholds, self.cluster.dc_name_of(me), level));
+        findings.extend(self.cache_findings());
+        Assessment { findings, measurements }
+    }
+
+    fn members(&self) -> Members {
+        let mut members = Members::default();
+        for node in self.cluster.topology().nodes() {
+            let state = self.cluster.peers().get(node.id).map(|peer| peer.status().state);
+            let list = match (self.cluster.is_alive(node.id), state) {
+                (true, _) if !self.cluster.is_suspect(node.id) => &mut members.up,
+                (false, Some(NodeState::Down)) => &mut members.down,
+                _ => &mut members.suspected,
+            };
+            list.push(node.name.clone());
+        }
+        members
+    }
+
+    fn capacity(&self, system: &SystemSample, disk: Option<DiskRoom>) -> Capacity {
+        let listeners =
+            self.env.metrics().listeners().into_iter().map(|(door, connections, limit)| {
+                ListenerUse { name: door.name(), connections, limit }
+            });
+        Capacity {
+            disk_free_bytes: disk.map(|disk| disk.free),
+            disk_size_bytes: disk.map(|disk| disk.all),
+            memory_used_bytes: system.memory_used_bytes,
+            memory_limit_bytes: system.memory_limit_bytes,
+            open_files: system.open_files,
+            open_files_limit: system.open_files_limit,
+            listeners: listeners.collect(),
+        }
+    }
+
+    /// A server without errors is still being connected to for the first time.
+    fn cache_findings(&self) -> Vec<Finding> {
+        let down = self.l2.cache().servers().into_iter().filter(|it| !it.is_up && it.errors > 0);
+        down.map(|server| Finding {
+            severity: Severity::Warning,
+            aspect: Aspect::Performance,
+            what: format!(
+                "L2 cache server {} ({}) is down, so its keys are cache misses: {}",
+                server.address,
+                server.backend.name(),
+                server.last_error
+            ),
+            help: format!("start the server, or remove it from `l2.{}`", server.backend.name()),
+        })
+        .collect()
+    }
+
+    /// Samples the process and updates the health metrics, for the node's lifetime.
+    pub(crate) async fn run(self: Arc<Self>, thresholds: Thresholds) {
+        let metrics = self.env.metrics();
+        let uptime_ms = self.env.now().since(self.env.started());
+        metrics
+            .process()
+            .start_time_seconds
+            .set(self.env.wall().0.saturating_sub(uptime_ms) / 1_000);
+        let (mut window, mut exported) = (Window::default(), BTreeSet::new());
+        // Counting the file descriptors of many connections takes milliseconds.
+        while let Ok(system) = self.off_thread(|this| this.read_system()).await {
+            metrics.record_system(&system);
+            let sample = Sample {
+                at: self.env.now(),
+                system,
+                requests: metrics.requests().totals(),
+                hints_dropped: self.status.condition().hints_dropped,
+            };
+            let recent = window.push(sample, thresholds.window_s.saturating_mul(1_000));
+            *self.sampled.lock() = (thresholds, recent);
+            exported = self.export(&exported);
+            self.env.pause(SAMPLE_EVERY_MS).await;
+        }
+    }
+
+    fn read_system(&self) -> SystemSample {
+        let previous = self.sampled.lock().1.latest;
+        SystemSample::read(Path::new("/"), &previous)
+    }
+
+    /// Sets the gauges. Returns the keyspaces and datacenters that now have series.
+    fn export(&self, before: &BTreeSet<(String, String)>) -> BTreeSet<(String, String)> {
+        let Assessment { findings, measurements } = self.assess();
+        let metrics = self.env.metrics().health();
+        for (check, aspect) in meridian_health::CHECKS {
+            let worst =
+                findings.iter().filter(|it| it.aspect == aspect).map(|it| it.severity).max();
+            let status = match worst {
+                None | Some(Severity::Notice) => 0,
+                Some(Severity::Warning) => 1,
+                Some(Severity::Failure) => 2,
+            };
+            metrics.set_status(check, status);
+        }
+        let Members { up, suspected, down } = &measurements.cluster;
+        for (state, nodes) in [("up", up), ("suspected", suspected), ("down", down)] {
+            metrics.set_nodes(state, nodes.len());
+        }
+        self.env.metrics().resources().cache_servers_down.set(self.cache_findings().len() as u64);
+        let mut exported = BTreeSet::new();
+        for it in measurements.data.into_iter().filter(|it| it.replication_factor > 0) {
+            let (live, factor) = (it.live_replicas, it.replication_factor);
+            metrics.set_replicas(&it.keyspace, &it.datacenter, live, factor);
+            exported.insert((it.keyspace, it.datacenter));
+        }
+        for (keyspace, dc) in before.difference(&exported) {
+            metrics.remove_replicas(keyspace, dc);
+        }
+        exported
+    }
+}
+
+impl Spawner for HealthMonitor {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

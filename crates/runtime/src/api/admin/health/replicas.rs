@@ -1,0 +1,102 @@
+//! Looks up the state of every replica of every vnode.
+
+use std::sync::Arc;
+
+use meridian_health::{Replica, Replication, replication};
+use meridian_store::Store;
+use meridian_types::{DcId, Goods, KeyspaceId, Millis, NodeId, ReadClass, VnodeId};
+use parking_lot::Mutex;
+
+use crate::cluster::{ClusterView, KeyspaceView};
+use crate::env::Env;
+use crate::repair::RebuildState;
+
+/// How long a summary is reused during a rebuild, whose progress is not among the [`Inputs`].
+const REBUILD_REFRESH_MS: u64 = 1_000;
+
+/// What a summary depends on.
+#[derive(PartialEq)]
+struct Inputs {
+    /// The layout number and the vnode count of each keyspace.
+    keyspaces: Vec<(KeyspaceId, u64, u32)>,
+    datacenters: Vec<DcId>,
+    unreachable: Vec<NodeId>,
+    is_rebuilding: bool,
+}
+
+/// Summarises replica availability. Readiness probes need no login, so the pass over all vnodes is
+/// repeated only when its inputs change.
+pub(crate) struct ReplicaSurvey {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rebuild_state: Arc<RebuildState>,
+    last: Mutex<Option<(Inputs, Millis, Vec<Replication>)>>,
+}
+
+impl ReplicaSurvey {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rebuild_state: Arc<RebuildState>,
+    ) -> Self {
+        Self { env, store, cluster, rebuild_state, last: Mutex::default() }
+    }
+
+    pub(super) fn summary(&self) -> Vec<Replication> {
+        let mut last = self.last.lock();
+        let (catalog, now) = (self.cluster.catalog_snapshot(), self.env.now());
+        let is_rebuilding_here = self.rebuild_state.status().vnodes > 0;
+        let version =
+            |it: &Arc<KeyspaceView>| (it.def.id, it.layout(), it.placement.vnode_count().get());
+        let inputs = Inputs {
+            keyspaces: catalog.keyspaces().map(version).collect(),
+            datacenters: self.cluster.topology().dcs().iter().map(|dc| dc.id).collect(),
+            unreachable: self.cluster.down().into_iter().collect(),
+            is_rebuilding: is_rebuilding_here || self.cluster.others().any(|it| it.unsound() > 0),
+        };
+        if let Some((known, at, summary)) = &*last
+            && *known == inputs
+            && (!inputs.is_rebuilding || now.since(*at) < REBUILD_REFRESH_MS)
+        {
+            return summary.clone();
+        }
+        let of_keyspace = |it: &Arc<KeyspaceView>| self.survey(it, &inputs, is_rebuilding_here);
+        let summary: Vec<_> = catalog.keyspaces().flat_map(of_keyspace).collect();
+        *last = Some((inputs, now, summary.clone()));
+        summary
+    }
+
+    fn survey(
+        &self,
+        keyspace: &KeyspaceView,
+        inputs: &Inputs,
+        is_rebuilding_here: bool,
+    ) -> Vec<Replication> {
+        let (id, topology) = (keyspace.def.id, self.cluster.topology());
+        let reads = |node: NodeId, vnode: VnodeId| {
+            if node == self.env.id() && is_rebuilding_here {
+                return self.store.peer_standing(id, vnode).goods;
+            }
+            if !inputs.is_rebuilding {
+                return Goods::EVERY;
+            }
+            let serves = |class: &_| !self.cluster.peers().is_doubtful(node, id, vnode, *class);
+            ReadClass::EVERY.into_iter().filter(serves).collect()
+        };
+        let replicas = |vnode: VnodeId| {
+            let mut all = Vec::new();
+            for (dc, datacenter) in inputs.datacenters.iter().enumerate() {
+                for node in keyspace.placement.replicas(vnode).in_dc(*datacenter) {
+                    let live = !inputs.unreachable.contains(node);
+                    all.push(Replica { dc, live, reads: reads(*node, vnode) });
+                }
+            }
+            all
+        };
+        let names = inputs.datacenters.iter().map(|dc| topology.dc_name(*dc).unwrap_or_default());
+        let vnodes = keyspace.placement.vnode_count().vnodes().map(replicas);
+        replication(&keyspace.def.name, &names.collect::<Vec<_>>(), vnodes)
+    }
+}

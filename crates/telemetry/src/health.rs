@@ -1,0 +1,71 @@
+//! The results of the health checks, for alerts.
+
+use std::sync::atomic::AtomicU64;
+
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::names as n;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct KeyspaceLabels {
+    keyspace: String,
+    dc: String,
+}
+
+type ByName = Family<[(&'static str, &'static str); 1], Gauge>;
+
+/// The health gauges. Setting one takes a lock.
+#[derive(Debug, Default)]
+pub struct HealthMetrics {
+    status: ByName,
+    nodes: ByName,
+    factor: Family<KeyspaceLabels, Gauge>,
+    live: Family<KeyspaceLabels, Gauge>,
+    lag: Family<[(&'static str, String); 2], Gauge<f64, AtomicU64>>,
+}
+
+impl HealthMetrics {
+    /// Sets the status of a check: 0 is ok, 1 degraded and 2 failed.
+    pub fn set_status(&self, check: &'static str, status: u8) {
+        self.status.get_or_create(&[("check", check)]).set(status.into());
+    }
+
+    /// Sets the number of nodes in a state.
+    pub fn set_nodes(&self, state: &'static str, nodes: usize) {
+        self.nodes.get_or_create(&[("state", state)]).set(gauge(nodes));
+    }
+
+    /// Sets the live replicas and the replication factor of a keyspace in a datacenter.
+    pub fn set_replicas(&self, keyspace: &str, dc: &str, live: usize, factor: usize) {
+        let labels = KeyspaceLabels { keyspace: keyspace.to_owned(), dc: dc.to_owned() };
+        self.live.get_or_create(&labels).set(gauge(live));
+        self.factor.get_or_create(&labels).set(gauge(factor));
+    }
+
+    /// Removes the series of a keyspace or datacenter that no longer exists.
+    pub fn remove_replicas(&self, keyspace: &str, dc: &str) {
+        let labels = KeyspaceLabels { keyspace: keyspace.to_owned(), dc: dc.to_owned() };
+        self.live.remove(&labels);
+        self.factor.remove(&labels);
+    }
+
+    /// Sets the age of the oldest write that a peer has and this node lacks.
+    pub fn set_replication_lag(&self, peer: &str, dc: &str, seconds: f64) {
+        self.lag.get_or_create(&[("peer", peer.to_owned()), ("dc", dc.to_owned())]).set(seconds);
+    }
+
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register(n::REPLICATION_LAG.0, n::REPLICATION_LAG.1, self.lag.clone());
+        registry.register(n::HEALTH_STATUS.0, n::HEALTH_STATUS.1, self.status.clone());
+        registry.register(n::NODES.0, n::NODES.1, self.nodes.clone());
+        registry.register(n::REPLICATION_FACTOR.0, n::REPLICATION_FACTOR.1, self.factor.clone());
+        registry.register(n::LIVE_REPLICAS.0, n::LIVE_REPLICAS.1, self.live.clone());
+    }
+}
+
+fn gauge(count: usize) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,228 @@
+//! Reads the resource use and limits of this process from Linux's `/proc` and cgroup files.
+//! Whatever is missing or unreadable, as on other systems, is `None`.
+
+use std::path::{Path, PathBuf};
+
+/// The unit of CPU times in `/proc`, which is fixed on the supported architectures.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// The error number of "too many open files".
+const EMFILE: i32 = 24;
+
+/// One reading. Counters are totals.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct SystemSample {
+    /// User and system CPU time of the process.
+    pub cpu_seconds: Option<f64>,
+    /// The cores that it may use, given its affinity and cgroup quota.
+    pub cpu_cores: Option<f64>,
+    /// Its resident memory.
+    pub resident_bytes: Option<u64>,
+    /// Its virtual memory.
+    pub virtual_bytes: Option<u64>,
+    /// Its threads.
+    pub threads: Option<u64>,
+    /// Its open file descriptors.
+    pub open_files: Option<u64>,
+    /// Its soft limit on file descriptors.
+    pub open_files_limit: Option<u64>,
+    /// Bytes that it read from storage devices.
+    pub disk_read_bytes: Option<u64>,
+    /// Bytes that it wrote to storage devices.
+    pub disk_written_bytes: Option<u64>,
+    /// IP bytes that its network namespace received.
+    pub network_received_bytes: Option<u64>,
+    /// IP bytes that its network namespace sent.
+    pub network_sent_bytes: Option<u64>,
+    /// Memory in use, without the page cache, where the limit applies.
+    pub memory_used_bytes: Option<u64>,
+    /// See [`memory_limit`].
+    pub memory_limit_bytes: Option<u64>,
+}
+
+impl SystemSample {
+    /// Reads the files under `root`, which is `/` outside tests. A process that has no file
+    /// descriptor left cannot read them, and repeats the `previous` reading otherwise.
+    #[must_use]
+    pub fn read(root: &Path, previous: &Self) -> Self {
+        let open_files = match root.join("proc/self/fd").read_dir() {
+            Err(error) if error.raw_os_error() == Some(EMFILE) => {
+                return Self { open_files: previous.open_files_limit, ..*previous };
+            }
+            listed => listed.ok().map(|descriptors| descriptors.count() as u64),
+        };
+        let own = |name| text(root.join("proc/self").join(name));
+        let (status, io) = (own("status"), own("io"));
+        let (netstat, snmp6) = (own("net/netstat"), own("net/snmp6"));
+        let traffic = |v4, v6| Some(ip_counter(&netstat, v4)? + field(&snmp6, v6).unwrap_or(0));
+        let cores = std::thread::available_parallelism().ok().map(|cores| cores.get() as f64);
+        let memory = memory(root);
+        Self {
+            cpu_seconds: cpu_seconds(&own("stat")),
+            cpu_cores: cpu_quotas(root).chain(cores).reduce(f64::min),
+            resident_bytes: kib(&status, "VmRSS:"),
+            virtual_bytes: kib(&status, "VmSize:"),
+            threads: field(&status, "Threads:"),
+            open_files,
+            open_files_limit: field(&own("limits"), "Max open files"),
+            disk_read_bytes: field(&io, "read_bytes:"),
+            disk_written_bytes: field(&io, "write_bytes:"),
+            network_received_bytes: traffic("InOctets", "Ip6InOctets"),
+            network_sent_bytes: traffic("OutOctets", "Ip6OutOctets"),
+            memory_used_bytes: memory.and_then(|(_, used)| used),
+            memory_limit_bytes: memory.map(|(limit, _)| limit),
+        }
+    }
+}
+
+/// The machine's memory or the lowest limit of the process's cgroups, whichever is less.
+#[must_use]
+pub fn memory_limit(root: &Path) -> Option<u64> {
+    memory(root).map(|(limit, _)| limit)
+}
+
+/// The lowest memory limit, and the use that counts towards it.
+fn memory(root: &Path) -> Option<(u64, Option<u64>)> {
+    let info = text(root.join("proc/meminfo"));
+    let machine = kib(&info, "MemTotal:")
+        .map(|all| (all, kib(&info, "MemAvailable:").map(|free| all.saturating_sub(free))));
+    let limited = cgroups(root, "memory").into_iter().filter_map(|group| {
+        // The word `max` means that there is no limit.
+        let limits = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+        Some((limits.into_iter().filter_map(|file| number(&group, file)).min()?, group))
+    });
+    let lowest = limited.min().filter(|(limit, _)| machine.is_none_or(|(all, _)| *limit < all));
+    lowest.map(|(limit, group)| (limit, cgroup_memory_use(&group))).or(machine)
+}
+
+/// The page cache is left out: it fills any limit, and the kernel reclaims it when needed.
+fn cgroup_memory_use(group: &Path) -> Option<u64> {
+    let (all, cache) = match number(group, "memory.current") {
+        Some(all) => (all, ["active_file", "inactive_file"]),
+        None => {
+            (number(group, "memory.usage_in_bytes")?, ["total_active_file", "total_inactive_file"])
+        }
+    };
+    let stat = text(group.join("memory.stat"));
+    Some(all.saturating_sub(cache.into_iter().filter_map(|name| field(&stat, name)).sum()))
+}
+
+/// The quotas in cores. The standard library rounds them to whole cores, which would hide that a
+/// container with half a core is saturated.
+fn cpu_quotas(root: &Path) -> impl Iterator<Item = f64> {
+    cgroups(root, "cpu").into_iter().filter_map(|group| {
+        let files = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"];
+        let words = files.map(|file| text(group.join(file))).join(" ");
+        // No quota is `max` in version 2 and -1 in version 1.
+        let mut numbers = words.split_whitespace().map(|word| word.parse::<u64>().ok());
+        let (quota, period) = (numbers.next()??, numbers.next()??);
+        (quota > 0 && period > 0).then(|| quota as f64 / period as f64)
+    })
+}
+
+/// The directories of the process's cgroup and its ancestors, in version 1 or 2. A container may
+/// see its own cgroup at the root of the mount, which is an ancestor of every path.
+fn cgroups(root: &Path, controller: &str) -> Vec<PathBuf> {
+    let directories = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let mount = match controllers {
+            "" => root.join("sys/fs/cgroup"),
+            _ if controllers.split(',').any(|it| it == controller) => {
+                root.join("sys/fs/cgroup").join(controller)
+            }
+            _ => return None,
+        };
+        let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        Some(groups.map(|group| mount.join(group)).collect::<Vec<_>>())
+    };
+    text(root.join("proc/self/cgroup")).lines().filter_map(directories).flatten().collect()
+}
+
+fn cpu_seconds(stat: &str) -> Option<f64> {
+    // The program's name can contain spaces and parentheses. `utime` and `stime` are the 12th and
+    // 13th fields after it.
+    let mut times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(str::parse::<u64>);
+    Some((times.next()?.ok()? + times.next()?.ok()?) as f64 / TICKS_PER_SECOND)
+}
+
+/// A value of `netstat`, which has a line of names above each line of values.
+fn ip_counter(netstat: &str, name: &str) -> Option<u64> {
+    let mut lines =
+        netstat.lines().filter(|it| it.starts_with("IpExt:")).map(str::split_whitespace);
+    lines.next()?.zip(lines.next()?).find(|(it, _)| *it == name)?.1.parse().ok()
+}
+
+fn text(path: PathBuf) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+fn number(directory: &Path, file: &str) -> Option<u64> {
+    text(directory.join(file)).trim().parse().ok()
+}
+
+/// The number that follows `name` at the start of a line.
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
+}
+
+fn kib(text: &str, name: &str) -> Option<u64> {
+    field(text, name)?.checked_mul(1 << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(files: &[(&str, &str)]) -> SystemSample {
+        let root = tempfile::tempdir().unwrap();
+        let machine = ("proc/meminfo", "MemTotal:  1000 kB\nMemAvailable:  400 kB\n");
+        for (path, text) in files.iter().chain([&machine]) {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        SystemSample::read(root.path(), &SystemSample::default())
+    }
+
+    fn memory_of(sample: &SystemSample) -> Option<(u64, u64)> {
+        sample.memory_used_bytes.zip(sample.memory_limit_bytes)
+    }
+
+    #[test]
+    fn the_tightest_cgroup_counts_without_its_page_cache() {
+        assert_eq!(memory_of(&read(&[])), Some((600 << 10, 1_000 << 10)));
+        let v2 = read(&[
+            ("proc/self/cgroup", "0::/pod/app\n"),
+            ("sys/fs/cgroup/pod/app/memory.max", "max\n"),
+            ("sys/fs/cgroup/pod/app/cpu.max", "max 100000\n"),
+            ("sys/fs/cgroup/pod/cpu.max", "50000 100000\n"),
+            ("sys/fs/cgroup/pod/memory.max", "9000\n"),
+            ("sys/fs/cgroup/pod/memory.current", "8900\n"),
+            ("sys/fs/cgroup/pod/memory.stat", "inactive_file 5000\nactive_file 900\n"),
+        ]);
+        assert_eq!((memory_of(&v2), v2.cpu_cores), (Some((3_000, 9_000)), Some(0.5)));
+        let v1 = read(&[
+            ("proc/self/cgroup", "4:memory:/docker/1f\n3:cpu,cpuacct:/docker/1f\n"),
+            ("sys/fs/cgroup/cpu/cpu.cfs_quota_us", "25000\n"),
+            ("sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "7000\n"),
+            ("sys/fs/cgroup/memory/memory.usage_in_bytes", "6000\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "active_file 1\ntotal_active_file 2000\n"),
+        ]);
+        assert_eq!((memory_of(&v1), v1.cpu_cores), (Some((4_000, 7_000)), Some(0.25)));
+    }
+
+    #[test]
+    fn counters_are_parsed_and_damaged_files_give_nothing() {
+        let sample = read(&[
+            ("proc/self/stat", "7 (a) b) S 1 7 7 0 -1 0 9 0 0 0 120 30 5 5 20 0"),
+            ("proc/self/net/netstat", "IpExt: InOctets OutOctets\nIpExt: 10 20\n"),
+            ("proc/self/net/snmp6", "Ip6InOctets \t 1\n"),
+            ("proc/self/limits", "Max open files   1024   4096   files\n"),
+            ("proc/self/io", "read_bytes: many\nwrite_bytes:"),
+        ]);
+        assert_eq!((sample.cpu_seconds, sample.open_files_limit), (Some(1.5), Some(1_024)));
+        assert_eq!(sample.network_received_bytes.zip(sample.network_sent_bytes), Some((11, 20)));
+        assert_eq!(sample.disk_read_bytes.or(sample.disk_written_bytes), None);
+    }
+}
