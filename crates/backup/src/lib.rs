@@ -24,6 +24,6 @@ pub use error::BackupError;
 pub use job::{Job, Progress};
 pub use manifest::{Listed, Summary, list};
 pub use prune::{PruneOptions, Pruned, prune};
-pub use repository::Repository;
+pub use repository::{Repository, install_tls_provider};
 pub use restore::{RestoreOptions, Restored, Selection, restore};
 pub use verify::{Verified, verify};

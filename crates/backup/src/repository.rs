@@ -126,9 +126,9 @@ fn open_directory(path: &str) -> Opened {
     Ok(Arc::new(directory.with_fsync(true)))
 }
 
-/// reqwest is built without a provider.
+/// Prepares the process for HTTP clients: reqwest is built without a TLS provider.
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, as in the rest of Meridian")]
-fn install_tls_provider() {
+pub fn install_tls_provider() {
     // This fails only if the program has installed another one.
     drop(rustls::crypto::ring::default_provider().install_default());
 }

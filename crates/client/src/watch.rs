@@ -28,7 +28,13 @@ pub struct Watcher {
     /// Holds the cursor of the last checkpoint that was returned.
     watch: Watch,
     connection: Option<Connection>,
+    observer: Option<Box<InterruptionObserver>>,
+    /// Whether the stream has broken and has delivered nothing since.
+    is_interrupted: bool,
 }
+
+/// See [`Watcher::on_interruption`].
+type InterruptionObserver = dyn Fn(Option<&ClientError>) + Send + Sync;
 
 struct Connection {
     /// The first checkpoint, until it is returned.
@@ -57,11 +63,34 @@ impl Client {
     /// See [`ClientError`] and [`Watcher::next`].
     pub async fn watch(&self, watch: Watch) -> Result<Watcher, ClientError> {
         let connection = Some(self.send(&Open(&watch)).await?);
-        Ok(Watcher { client: self.clone(), watch, connection })
+        Ok(Watcher {
+            client: self.clone(),
+            watch,
+            connection,
+            observer: None,
+            is_interrupted: false,
+        })
     }
 }
 
 impl Watcher {
+    /// Calls `observer` with the error when the stream breaks and [`Self::next`] starts to
+    /// reconnect, and with `None` when the watch has resumed.
+    pub fn on_interruption(
+        &mut self,
+        observer: impl Fn(Option<&ClientError>) + Send + Sync + 'static,
+    ) {
+        self.observer = Some(Box::new(observer));
+    }
+
+    fn set_interrupted(&mut self, error: Option<&ClientError>) {
+        if std::mem::replace(&mut self.is_interrupted, error.is_some()) != error.is_some()
+            && let Some(observer) = &self.observer
+        {
+            observer(error);
+        }
+    }
+
     /// Waits for the next change or checkpoint; the first event is a checkpoint. If the stream
     /// breaks, it resumes on any node from the last checkpoint, which can repeat changes. Dropping
     /// the future loses no event.
@@ -74,7 +103,11 @@ impl Watcher {
     pub async fn next(&mut self) -> Result<WatchEvent, ClientError> {
         let (mut pause, mut failing_since) = (PAUSES.0, None);
         loop {
-            let error = match self.receive().await {
+            let received = self.receive().await;
+            if received.is_ok() {
+                self.set_interrupted(None);
+            }
+            let error = match received {
                 Ok(WatchEvent::Heartbeat) => {
                     (pause, failing_since) = (PAUSES.0, None);
                     continue;
@@ -92,6 +125,7 @@ impl Watcher {
             if after(true, &error) == Next::GiveUp || since.elapsed() >= PATIENCE {
                 return Err(error);
             }
+            self.set_interrupted(Some(&error));
             sleep(pause).await;
             pause = PAUSES.1.min(pause * 2);
         }

@@ -14,6 +14,7 @@ mod cli;
 mod config_keys;
 mod dev;
 mod logging;
+mod otlp;
 mod permissions;
 mod readiness;
 mod reload;

@@ -56,6 +56,7 @@ pub(crate) async fn run(
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     }
+    let traces = crate::otlp::TraceExport::start(&options, &metrics)?;
     let node = Node::start_with(node_options(&options)?, settings, Arc::clone(&metrics)).await?;
     log_opened(&node, &options);
     if let Err(why) = check_against_peers(&node).await {
@@ -89,6 +90,9 @@ pub(crate) async fn run(
     doors.close().await;
     // The doors have let go of the node; a client that still waits holds it a moment longer.
     node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
+    if let Some(traces) = traces {
+        traces.stop().await;
+    }
     match failed {
         Some(why) => Err(why.context("the node shut down after a fatal error")),
         None => Ok(()),

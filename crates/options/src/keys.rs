@@ -534,6 +534,18 @@ pub const KEYS: &[Key] = &[
         Default::Text("text"),
         "Format of the log, which is written to standard error.",
     ),
+    key(
+        "telemetry.otlp_endpoint",
+        Kind::Text,
+        Default::Unset,
+        "URL of an OTLP/HTTP collector, such as `http://127.0.0.1:4318`. Turns tracing on.",
+    ),
+    number(
+        "telemetry.trace_one_in",
+        [0, 100, 1_000_000_000],
+        "requests",
+        "Trace one in this many requests that have no `traceparent` header; 0 traces none of them.",
+    ),
     number(
         "limits.key_bytes",
         [1, 4_096, 60_000],

@@ -29,6 +29,7 @@ mod reference;
 mod secret_file;
 mod source;
 mod tls;
+mod traces;
 mod validate;
 mod value;
 
@@ -47,3 +48,4 @@ pub use options::{
 };
 pub use reference::reference;
 pub use source::{Origin, Sources};
+pub use traces::TraceOptions;

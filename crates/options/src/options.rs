@@ -67,6 +67,8 @@ pub struct Options {
     pub verification: VerificationOptions,
     /// Logs.
     pub telemetry: TelemetryOptions,
+    /// Trace export.
+    pub traces: crate::TraceOptions,
     /// Bounds.
     pub limits: LimitsOptions,
 }

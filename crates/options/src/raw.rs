@@ -124,7 +124,7 @@ section!(Health {
     network_mb_per_s: u64,
 });
 section!(Verification { enabled: bool, interval_s: u64 });
-section!(Telemetry { level: String, format: String });
+section!(Telemetry { level: String, format: String, otlp_endpoint: String, trace_one_in: u64 });
 section!(Limits {
     key_bytes: u64,
     value_bytes: u64,

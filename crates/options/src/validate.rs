@@ -44,6 +44,7 @@ impl<'a> Validation<'a> {
         let replication = self.replication(&raw.replication)?;
         let forgetting = self.forgetting(&raw.gc)?;
         let verification = self.verification(&raw.verification)?;
+        let traces = self.traces(&raw.telemetry)?;
         let telemetry = self.telemetry(std::mem::take(&mut raw.telemetry))?;
         let limits = self.limits(&raw.limits)?;
         let threads = self.size("node.worker_threads", raw.node.worker_threads)?;
@@ -90,6 +91,7 @@ impl<'a> Validation<'a> {
             forgetting,
             verification,
             telemetry,
+            traces,
             limits,
         })
     }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use meridian_service::{
     AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, MergeFailure,
-    Outcome, Program, Publication, PutItem, Request, RequestError, Service, SessionOutcome, Shard,
-    Step, Transaction, TransactionOutcome, UserObserver, Watch,
+    Outcome, Program, Publication, PutItem, Reporting, Request, RequestError, Service,
+    SessionOutcome, Shard, Step, Transaction, TransactionOutcome, UserObserver, Watch,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, KeyError, Millis, RequestId, TableName};
@@ -18,6 +18,7 @@ use tracing::Instrument;
 use uuid::Uuid;
 
 use crate::access::{Audit, Authenticator, Principal, permissions};
+use crate::trace::{RequestSpan, TRACEPARENT};
 use crate::watch::ClientWatch;
 use crate::{DoorLimits, DoorsOptions};
 
@@ -76,6 +77,23 @@ impl Front {
             id: id.unwrap_or_else(|| RequestId(Uuid::now_v7())),
             timeout: timeout.unwrap_or(limits.default_timeout).min(limits.max_timeout),
         }
+    }
+
+    /// Makes a request part of the trace that its client names. `header` looks up an HTTP header.
+    pub(crate) fn continue_trace<'a>(
+        &self,
+        context: &CallContext,
+        header: impl FnOnce(&'static str) -> Option<&'a [u8]>,
+    ) {
+        let tracer = self.requests.tracer();
+        if let Some(traceparent) = tracer.is_enabled().then(|| header(TRACEPARENT)).flatten() {
+            tracer.continue_trace(context.id.0.as_u128(), traceparent);
+        }
+    }
+
+    /// See [`Service::report_merges`].
+    pub(crate) fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {
+        self.service.report_merges(calls)
     }
 
     /// See [`Service::publish`].
@@ -196,6 +214,7 @@ impl Front {
     ) -> Result<Outcome, RequestError> {
         let started = Instant::now();
         let (operation, level) = labels(&request);
+        let traced = RequestSpan::start(self.requests.tracer(), &context, operation, level);
         let permission = permissions::of_request(caller, &request);
         let audit = permissions::is_admin(permission)
             .then(|| Audit::of_request(caller, context.id, &request));
@@ -217,6 +236,7 @@ impl Front {
         if let Ok(outcome) = &mut result {
             permissions::hide_tables(caller, outcome);
         }
+        traced.end(self.requests.tracer(), result.as_ref().err());
         let ended = result_label(&context, result.as_ref().err());
         self.requests.observe(operation, level, started.elapsed(), ended);
         result
@@ -270,7 +290,9 @@ impl Front {
             operation = operation.name(),
             consistency = level.name(),
         );
+        let traced = RequestSpan::start(self.requests.tracer(), context, operation, level);
         let result = run.instrument(span).await;
+        traced.end(self.requests.tracer(), result.as_ref().err());
         let ended = result_label(context, result.as_ref().err());
         self.requests.observe(operation, level, started.elapsed(), ended);
         result

@@ -41,6 +41,7 @@ mod password;
 mod resp;
 mod rest;
 mod token;
+mod trace;
 mod watch;
 
 pub use dev::{DevAction, DevCluster, DevLink, DevNode, DevReply, DevStatus};

@@ -38,7 +38,7 @@ pub use layout::{
     NodeShare,
 };
 pub use list::{ListCommand, ListOperation, ListOutcome};
-pub use merge_failure::MergeFailure;
+pub use merge_failure::{MergeFailure, Reporting};
 pub use outcome::{
     BatchOutcome, ClusterView, DcView, DifferingRow, GetOutcome, NodeView, Outcome, PutOutcome,
     ReadValue, ReplicaRow, ScanOutcome, ScanRow, SessionOutcome, TableView, TouchOutcome, Verified,
@@ -100,6 +100,15 @@ pub trait Service: Send + Sync + 'static {
     fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
         poll();
         false
+    }
+
+    /// Runs `calls`, which calls this service, and returns the report of the merges that failed in
+    /// its requests and transactions. The default reports nothing.
+    fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {
+        Box::pin(async move {
+            calls.await;
+            None
+        })
     }
 
     /// Serves one admin operation. The default refuses it.

@@ -1,6 +1,12 @@
 //! The report that accompanies a read on which a merge function failed.
 
+use std::future::Future;
+use std::pin::Pin;
+
 use bytes::Bytes;
+
+/// The argument and the result of [`Service::report_merges`](crate::Service::report_merges).
+pub type Reporting<'a, T = Option<MergeFailure>> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A merge function failed during a successful read, so the response has the table's fallback for
 /// some keys: their siblings, or the last written one.

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use meridian_types::TableName;
 
-use crate::{KeyOutcome, ReadValue, RequestError};
+use crate::{KeyOutcome, MergeFailure, ReadValue, RequestError};
 
 /// Follows the changes of a table's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +66,8 @@ pub struct KeyChange {
     pub key: Bytes,
     /// Its state when the change was read.
     pub state: WatchedState,
+    /// Set if the table's merge function failed on the key, so that `state` is the fallback.
+    pub merge_fault: Option<MergeFailure>,
 }
 
 /// What a watched key holds.

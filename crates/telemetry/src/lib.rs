@@ -26,6 +26,7 @@ mod sampled;
 pub mod span;
 mod storage;
 mod system;
+mod traces;
 mod verification;
 
 pub use admission::AdmissionMetrics;
@@ -45,4 +46,5 @@ pub use sampled::{
 };
 pub use storage::{RepairMetrics, StorageGauge, StorageMetrics};
 pub use system::{SystemSample, memory_limit};
+pub use traces::{SpanContext, TraceSpan, Tracer};
 pub use verification::VerificationMetrics;

@@ -162,6 +162,7 @@ pub struct Requests {
     /// `errors` summed by operation, because a family cannot be iterated.
     error_totals: [Counter; Operation::EVERY.len()],
     failures: Counter,
+    tracer: crate::Tracer,
 }
 
 impl fmt::Debug for Requests {
@@ -171,6 +172,12 @@ impl fmt::Debug for Requests {
 }
 
 impl Requests {
+    /// The spans of sampled requests.
+    #[must_use]
+    pub fn tracer(&self) -> &crate::Tracer {
+        &self.tracer
+    }
+
     /// Counts one request that was answered after `time`.
     pub fn observe(&self, op: Operation, level: Level, time: Duration, result: RequestResult) {
         self.cell(op, level).get_or_init(Histogram::default).observe(time);

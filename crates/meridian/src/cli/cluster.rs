@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use clap::Args;
+use meridian_client::operations::GetHintsRequest;
 use meridian_service::{ClusterView, Get, NodeView, Outcome, ReplicaRow, Request};
 use meridian_types::{NodeState, TableName};
 use serde_json::{Value, json};
 
-use super::connect::{ConnectArgs, LevelArgs};
+use super::connect::{ConnectArgs, LevelArgs, Session};
 use super::output::{Failure, Output, table};
 use super::show;
 
@@ -28,15 +29,30 @@ pub(super) struct ReplicasArgs {
     connect: ConnectArgs,
 }
 
-pub(super) async fn status(args: &StatusArgs, output: Output) -> Result<(), Failure> {
-    let session = args.connect.open().await?;
+/// The cluster as the contacted node sees it.
+pub(super) async fn view(session: &Session) -> Result<ClusterView, Failure> {
     let view = session.ask(Request::Cluster, |outcome| match outcome {
         Outcome::Cluster(view) => Some(view),
         _ => None,
     });
-    let view = view.await?;
+    view.await
+}
+
+/// Whether the answering node's hinted handoff is paused. An older node cannot tell, and a user
+/// without the `monitor` role may not ask.
+async fn hints_paused(session: &Session, view: &ClusterView) -> Option<bool> {
+    let node = view.nodes.iter().find(|node| node.id == view.answered_by)?;
+    Some(session.admin(Some(&node.name), &GetHintsRequest {}).await.ok()?.paused)
+}
+
+pub(super) async fn status(args: &StatusArgs, output: Output) -> Result<(), Failure> {
+    let session = args.connect.open().await?;
+    let view = view(&session).await?;
+    let hints_paused = hints_paused(&session, &view).await;
     if output.json {
-        return output.line(view_json(&view));
+        let mut json = view_json(&view);
+        json["hints_paused"] = hints_paused.into();
+        return output.line(json);
     }
     let mut rows = table([
         "node",
@@ -71,6 +87,9 @@ pub(super) async fn status(args: &StatusArgs, output: Output) -> Result<(), Fail
         view.nodes.len(),
         view.default_consistency
     ))?;
+    if hints_paused == Some(true) {
+        output.line("hinted handoff is PAUSED on this node: see `meridian hints`")?;
+    }
     let when = view.verified.map_or_else(|| "none since this node started".to_owned(), show::time);
     output.line(match view.differing_rows {
         0 => format!("last replica verification: {when}"),

@@ -33,7 +33,9 @@ pub(super) struct LayoutArgs {
 
 #[derive(Debug, Subcommand)]
 enum LayoutCommand {
-    /// Show vnode ownership in a datacenter and the progress of topology changes.
+    /// Show vnode ownership and the progress of topology changes.
+    ///
+    /// Shows all datacenters, unless --datacenter names one.
     Status(StatusArgs),
     /// Move all data off a node so that it can be shut down.
     #[command(name = "decommission", visible_alias = "leave")]
@@ -190,6 +192,9 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
     let is_new_datacenter =
         matches!(args.command, LayoutCommand::Join { new_datacenter: true, .. });
     let (edit, how) = match args.command {
+        LayoutCommand::Status(StatusArgs { datacenter: None, connect }) => {
+            return status_of_all(&connect.open().await?, output).await;
+        }
         LayoutCommand::Status(args) => return stands(args, LayoutStep::Plan, output).await,
         LayoutCommand::Stop(args) => return stands(args, LayoutStep::Stop, output).await,
         LayoutCommand::Leave { node, how } => (LayoutEdit::Leave(node), how),
@@ -250,6 +255,37 @@ async fn stands(args: StatusArgs, step: LayoutStep, output: Output) -> Result<()
     let change = ChangeLayout { datacenter: args.datacenter, step, ..ChangeLayout::default() };
     let view = ask(&session, change).await?;
     if output.json { output.line(view_json(&view)) } else { show_nodes(&view, output) }
+}
+
+/// Shows every datacenter. In JSON, the top-level fields are those of the contacted node's one.
+async fn status_of_all(session: &Session, output: Output) -> Result<(), Failure> {
+    let local = &ask(session, ChangeLayout::default()).await?;
+    let datacenters = super::cluster::view(session).await?.datacenters;
+    let names = Vec::from_iter(datacenters.into_iter().map(|dc| dc.name));
+    let views = futures::future::join_all(names.iter().map(|name| async move {
+        if *name == local.datacenter {
+            return Ok(local.clone());
+        }
+        let datacenter = Some(name.clone());
+        ask(session, ChangeLayout { datacenter, ..ChangeLayout::default() }).await
+    }));
+    let mut all = Vec::new();
+    for (name, view) in names.iter().zip(views.await) {
+        match view {
+            Ok(view) if output.json => all.push(view_json(&view)),
+            Err(failure) if output.json => {
+                all.push(json!({ "datacenter": name, "error": failure.json() }));
+            }
+            Ok(view) => {
+                output.line(format_args!("datacenter {name}"))?;
+                show_nodes(&view, output)?;
+            }
+            Err(failure) => output.line(format_args!("datacenter {name}: unknown; {failure}"))?,
+        }
+    }
+    let mut json = view_json(local);
+    json["datacenters"] = all.into();
+    if output.json { output.line(json) } else { Ok(()) }
 }
 
 async fn ask(session: &Session, change: ChangeLayout) -> Result<LayoutView, Failure> {

@@ -18,10 +18,12 @@ mod doctor;
 mod documented;
 mod export;
 mod figures;
+mod hints;
 mod hot;
 mod import;
 mod init;
 mod input;
+mod keyspace;
 mod kv;
 mod layout;
 mod lsm;
@@ -135,7 +137,7 @@ enum Command {
     /// Manage tables.
     Table(schema::TableArgs),
     /// Manage keyspaces.
-    Keyspace(schema::KeyspaceArgs),
+    Keyspace(keyspace::KeyspaceArgs),
     /// Manage users and their roles.
     User(users::UserArgs),
     /// Manage the tokens with which programs log in.
@@ -156,6 +158,8 @@ enum Command {
     Layout(layout::LayoutArgs),
     /// Show the busiest vnodes and keys of the last ten seconds.
     Hot(hot::HotArgs),
+    /// Show the hints that each node holds, or pause and resume their delivery.
+    Hints(hints::HintsArgs),
     /// Verify and repair replicas, or accept data loss.
     Repair(repair::RepairArgs),
     /// Write a node's memtables to SSTables.
@@ -231,7 +235,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Backup(args) => backup::backup(args, output),
         Command::Restore(args) => backup::restore(args, output),
         Command::Table(args) => wait(schema::tables(args, output)),
-        Command::Keyspace(args) => wait(schema::keyspace(args, output)),
+        Command::Keyspace(args) => wait(keyspace::keyspace(args, output)),
         Command::User(args) => wait(users::user(args, output)),
         Command::Token(args) => wait(users::token(args, output)),
         Command::Status(args) => wait(cluster::status(&args, output)),
@@ -240,6 +244,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Doctor(args) => wait(doctor::doctor(&args, output)),
         Command::Layout(args) => wait(layout::layout(args, output)),
         Command::Hot(args) => wait(hot::hot(&args, output)),
+        Command::Hints(args) => wait(hints::hints(args, output)),
         Command::Repair(args) => wait(repair::repair(args, output)),
         Command::Flush(args) => wait(maintenance::flush(&args, output)),
         Command::Compact(args) => wait(maintenance::compact(&args, output)),

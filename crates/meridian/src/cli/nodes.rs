@@ -2,7 +2,6 @@
 
 use clap::Args;
 use meridian_client::operations::AdminOperation;
-use meridian_service::{Outcome, Request};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, Session};
@@ -57,11 +56,7 @@ impl NodeArgs {
         if !self.node.is_empty() {
             return Ok(self.node.clone());
         }
-        let view = session.ask(Request::Cluster, |outcome| match outcome {
-            Outcome::Cluster(view) => Some(view),
-            _ => None,
-        });
-        let view = view.await?;
+        let view = super::cluster::view(session).await?;
         let selected = view.nodes.iter().filter(|node| self.all || node.id == view.answered_by);
         let names: Vec<_> = selected.map(|node| node.name.clone()).collect();
         if names.is_empty() {

@@ -1,10 +1,10 @@
-//! `table` and `keyspace`: what there is, and what is created.
+//! `table`: creates, lists and describes tables.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use meridian_service::{CreateKeyspace, CreateTable, Outcome, Request, TableView};
+use meridian_service::{CreateTable, Outcome, Request, TableView};
 use meridian_types::{
     CatalogError, Compaction, Compression, ConflictPolicy, KeyspaceDef, OnMergeFault, TableDef,
     TableMerge, TableName, TableOptions,
@@ -100,40 +100,9 @@ impl std::str::FromStr for Policy {
     }
 }
 
-#[derive(Debug, Args)]
-pub(super) struct KeyspaceArgs {
-    #[command(subcommand)]
-    command: KeyspaceCommand,
-}
-
-#[derive(Debug, Subcommand)]
-enum KeyspaceCommand {
-    /// Create a keyspace.
-    Create {
-        /// Keyspace name.
-        name: String,
-        /// Replication factor per datacenter, such as us=3,eu=3. Default: as in the topology.
-        #[arg(long, value_delimiter = ',', value_parser = replicas)]
-        replication: Vec<(String, u8)>,
-        /// Succeed if the keyspace already exists.
-        #[arg(long)]
-        if_not_exists: bool,
-        #[command(flatten)]
-        connect: ConnectArgs,
-    },
-}
-
 pub(super) fn replicas(text: &str) -> Result<(String, u8), String> {
     let parts = text.split_once('=').and_then(|(dc, n)| Some((dc.to_owned(), n.parse().ok()?)));
     parts.ok_or_else(|| format!("expected DATACENTER=FACTOR, such as us=3, but got `{text}`"))
-}
-
-pub(super) async fn keyspace(args: KeyspaceArgs, output: Output) -> Result<(), Failure> {
-    let KeyspaceCommand::Create { name, replication, if_not_exists, connect } = args.command;
-    let session = connect.open().await?;
-    let replication = replication.into_iter().collect();
-    let new = create_keyspace(&session, &name, replication, if_not_exists).await?;
-    created(&format!("keyspace {name}"), new, output)
 }
 
 pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failure> {
@@ -175,13 +144,7 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
         TableCommand::Truncate(args) => truncate(args, output).await,
         TableCommand::Drop(args) => drop_table(args, output).await,
         TableCommand::List(connect) => {
-            let session = connect.open().await?;
-            let (keyspaces, tables) = session
-                .ask(Request::ListTables, |outcome| match outcome {
-                    Outcome::Tables { keyspaces, tables } => Some((keyspaces, tables)),
-                    _ => None,
-                })
-                .await?;
+            let (keyspaces, tables) = definitions(&connect.open().await?).await?;
             list(&keyspaces, &tables, output)
         }
         TableCommand::Describe { name, connect } => {
@@ -200,7 +163,7 @@ pub(crate) async fn create(
     if_not_exists: bool,
     output: Output,
 ) -> Result<bool, Failure> {
-    if create_keyspace(session, name.keyspace(), BTreeMap::new(), true).await? {
+    if super::keyspace::create(session, name.keyspace(), BTreeMap::new(), true, output).await? {
         output.note(format_args!(
             "created keyspace {} with the cluster's default replication",
             name.keyspace()
@@ -209,6 +172,17 @@ pub(crate) async fn create(
     let name = name.clone();
     let request = Request::CreateTable(CreateTable { name, options, if_not_exists });
     session.ask(request, is_new).await
+}
+
+/// The keyspaces and tables that the user may see.
+pub(super) async fn definitions(
+    session: &Session,
+) -> Result<(Vec<KeyspaceDef>, Vec<TableDef>), Failure> {
+    let listed = session.ask(Request::ListTables, |outcome| match outcome {
+        Outcome::Tables { keyspaces, tables } => Some((keyspaces, tables)),
+        _ => None,
+    });
+    listed.await
 }
 
 /// A table's description.
@@ -221,17 +195,6 @@ pub(super) async fn describe(session: &Session, name: &TableName) -> Result<Tabl
     view.await
 }
 
-async fn create_keyspace(
-    session: &Session,
-    name: &str,
-    replication: BTreeMap<String, u8>,
-    if_not_exists: bool,
-) -> Result<bool, Failure> {
-    let name = name.to_owned();
-    let request = Request::CreateKeyspace(CreateKeyspace { name, replication, if_not_exists });
-    session.ask(request, is_new).await
-}
-
 pub(super) fn is_new(outcome: Outcome) -> Option<bool> {
     match outcome {
         Outcome::Created { new } => Some(new),
@@ -239,12 +202,12 @@ pub(super) fn is_new(outcome: Outcome) -> Option<bool> {
     }
 }
 
-fn created(what: &str, new: bool, output: Output) -> Result<(), Failure> {
+pub(super) fn created(what: &str, new: bool, output: Output) -> Result<(), Failure> {
     let said = if new { "created" } else { "already exists:" };
     output.answer(&json!({ "new": new }), format_args!("{said} {what}"))
 }
 
-fn replication_text(replication: &BTreeMap<String, u8>) -> String {
+pub(super) fn replication_text(replication: &BTreeMap<String, u8>) -> String {
     let parts: Vec<String> = replication.iter().map(|(dc, n)| format!("{dc}={n}")).collect();
     parts.join(",")
 }

@@ -8,13 +8,15 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use clap::Args;
+use meridian_client::ClientError;
 use meridian_service::{KeyChange, Watch, WatchEvent, WatchedKeys, WatchedState};
 use meridian_types::TableName;
-use serde_json::Map;
+use serde_json::{Map, json};
 
 use super::collections::describe;
 use super::connect::ConnectArgs;
-use super::output::{Failure, Output};
+use super::merge::warn_of_failure;
+use super::output::{Failure, Output, say};
 use super::show;
 
 #[derive(Debug, Args)]
@@ -49,6 +51,7 @@ pub(super) async fn watch(args: &WatchArgs, output: Output) -> Result<(), Failur
     watch.cursor = args.cursor_file.as_deref().map(load).transpose()?.flatten();
     let session = args.connect.open().await?;
     let mut watcher = session.watch(watch).await?;
+    watcher.on_interruption(move |error| note_interruption(error, output));
     output.note(format_args!("watching {}; press Ctrl-C to stop", args.table));
     let mut changes = 0;
     loop {
@@ -70,10 +73,24 @@ pub(super) async fn watch(args: &WatchArgs, output: Output) -> Result<(), Failur
     }
 }
 
+fn note_interruption(error: Option<&ClientError>, output: Output) {
+    match (error, output.json) {
+        (Some(error), true) => say(json!({ "watch": "reconnecting", "reason": error.to_string() })),
+        (Some(error), false) => {
+            say(format_args!("the watch was interrupted; reconnecting: {error}"))
+        }
+        (None, true) => say(json!({ "watch": "resumed" })),
+        (None, false) => say("reconnected; resuming from the last checkpoint"),
+    }
+}
+
 fn print(change: &KeyChange, output: Output) -> Result<(), Failure> {
     let mut object = Map::new();
     show::put_bytes(&mut object, "key", &change.key);
     object.insert("deleted".to_owned(), (change.state == WatchedState::Deleted).into());
+    if let Some(failure) = change.merge_fault.clone() {
+        object.insert("merge_fault".to_owned(), warn_of_failure(failure, output));
+    }
     let text = match &change.state {
         WatchedState::Deleted => "(deleted)".to_owned(),
         WatchedState::Plain(values) => {

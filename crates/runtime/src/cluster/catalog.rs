@@ -248,6 +248,12 @@ impl ClusterView {
         self.catalog.load_full()
     }
 
+    /// Whether the keyspace was dropped. One that this node has never heard of was not.
+    pub(crate) fn is_dropped(&self, keyspace: KeyspaceId) -> bool {
+        self.catalog().keyspace(keyspace).is_none()
+            && self.store.catalog().is_dropped_keyspace(keyspace)
+    }
+
     /// Whether no running request still uses an earlier placement of the keyspace.
     pub(crate) fn is_only_placement(&self, keyspace: &Arc<KeyspaceView>) -> bool {
         self.planned.is_only(keyspace)

@@ -11,6 +11,7 @@ use meridian_transport::Class;
 use meridian_types::NodeId;
 use meridian_wire::replica::PeerBody;
 
+use super::HandoffPause;
 use super::queue::Hints;
 use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
@@ -39,6 +40,7 @@ pub(crate) struct Handoff {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     hints: Arc<Hints>,
+    pause: Arc<HandoffPause>,
 }
 
 impl Handoff {
@@ -48,12 +50,28 @@ impl Handoff {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         hints: Arc<Hints>,
+        pause: Arc<HandoffPause>,
     ) -> Self {
-        Self { env, health, cluster, rpc, hints }
+        Self { env, health, cluster, rpc, hints, pause }
+    }
+
+    /// Ends the backoff that the machine has built up during a pause.
+    pub(crate) fn retry_now(&self) {
+        for node in self.hints.counts().into_keys().filter(|node| self.cluster.is_alive(*node)) {
+            self.tell(HandoffEvent::PeerUp { node });
+        }
+    }
+
+    fn tell(&self, event: HandoffEvent) {
+        self.env.control().tell(ControlEvent::Node(NodeEvent::Handoff(event)));
     }
 
     /// Loads the hints after `after`, and finds out which of them the replica has.
     pub(crate) fn load(self: &Arc<Self>, target: NodeId, after: Option<HintId>, limit: usize) {
+        // To the machine a pause is a failure: it keeps the hints and retries with backoff.
+        if self.pause.is_paused() {
+            return self.tell(HandoffEvent::LoadFailed { target });
+        }
         self.spawn(move |this| async move {
             let read = move |this: &Arc<Self>| {
                 let page = this.hints.log().page_of_groups(target, after, limit, HINT_PAGE_BYTES);
@@ -117,14 +135,18 @@ impl Handoff {
         id: meridian_node::HintId,
         hint: GroupHint,
     ) {
+        if self.pause.is_paused() {
+            return self.tell(HandoffEvent::Refused { target, id });
+        }
         let GroupHint { last: hint, earlier } = hint;
         self.spawn(move |this| async move {
-            let Some(epoch) = this.cluster.epoch_for_owner(&hint.row, target) else {
-                // The vnode has migrated with all acknowledged writes. Anti-entropy covers the
-                // rest.
+            let epoch = this.cluster.epoch_for_owner(&hint.row, target);
+            let Some(epoch) = epoch.filter(|_| !this.cluster.is_dropped(hint.row.keyspace)) else {
+                // The keyspace was dropped, or the vnode has migrated with all acknowledged writes
+                // and anti-entropy covers the rest.
                 let (known, credit) = (true, None);
                 let event = HandoffEvent::Delivered { target, id, known, credit };
-                return this.env.control().tell(ControlEvent::Node(NodeEvent::Handoff(event)));
+                return this.tell(event);
             };
             let write = WriteDelta {
                 row: hint.row,
@@ -149,7 +171,7 @@ impl Handoff {
                 }
                 _ => HandoffEvent::Refused { target, id },
             };
-            this.env.control().tell(ControlEvent::Node(NodeEvent::Handoff(event)));
+            this.tell(event);
         });
     }
 

@@ -10,10 +10,11 @@ use meridian_coordinator::message::WriteDelta;
 use meridian_crdt::Delta;
 use meridian_node::{AntiEntropyEvent, NodeEvent};
 use meridian_store::{GroupHint, Hint, HintError, HintLog, Undelivered};
-use meridian_types::NodeId;
+use meridian_types::{Millis, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::HandoffPause;
 use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
 use crate::net::{Call, Rpc};
@@ -61,6 +62,7 @@ pub(crate) struct Hints {
     health: Arc<Health>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
+    pause: Arc<HandoffPause>,
     log: Arc<dyn HintLog>,
     queue: Mutex<Queue>,
     /// Notified when the append job ends.
@@ -77,6 +79,7 @@ impl Hints {
         health: Arc<Health>,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
+        pause: Arc<HandoffPause>,
         log: Arc<dyn HintLog>,
     ) -> Self {
         Self {
@@ -89,6 +92,7 @@ impl Hints {
             health,
             cluster,
             rpc,
+            pause,
         }
     }
 
@@ -282,7 +286,9 @@ impl Hints {
             let expired = self.off_thread(|this| {
                 // A node that owns no vnode needs none of the earlier writes.
                 let is_gone = |node| this.cluster.holds_nothing(node);
-                this.log().expire(this.env.wall(), &is_gone)
+                let (now, window_ms) = (this.env.wall(), this.env.options().hints.window_ms);
+                let now = if this.pause.allows_expiry(now, window_ms) { now } else { Millis(0) };
+                this.log().expire(now, &is_gone)
             });
             match expired.await {
                 Ok(Ok(by_target)) => {

@@ -72,6 +72,11 @@ impl ChangeObserver for ChangeApplier {
             self.rebuild_state.judge_some(keyspace, &vnodes)?;
             self.rebuild_state.report_missing(keyspace, &vnodes);
         }
+        // The rebuild of a dropped keyspace ends.
+        for dropped in before.keyspaces().filter(|it| self.cluster.is_dropped(it.def.id)) {
+            let vnodes: Vec<_> = dropped.placement.vnode_count().vnodes().collect();
+            self.rebuild_state.report_missing(dropped.def.id, &vnodes);
+        }
         // Rebuilds must stop waiting for nodes that are no longer replicas.
         let is_other = |now: &&Arc<KeyspaceView>| {
             let old = before.keyspace(now.def.id);

@@ -11,7 +11,7 @@ use meridian_service::{CallContext, Request, TransactionOutcome};
 use meridian_store::Store;
 use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
 use meridian_types::{Millis, NodeId, TableId};
-use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMessage};
+use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMessage, annex};
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
 use crate::api::admin::Operations;
@@ -19,7 +19,7 @@ use crate::api::data::WatchSource;
 use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads, Stager};
-use crate::env::{ControlEvent, Env, Host, Spawner};
+use crate::env::{ControlEvent, Env, Host, Spawner, with_merge_report};
 use crate::load::{Forwarded, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
 use crate::net::{Caller, Discovery, PubSub, Rpc, handshake_profile};
@@ -42,7 +42,15 @@ impl Inbound for WeakPeerHandler {
         match PeerMessage::decode(message.clone()) {
             Ok(PeerMessage { call, trace, deadline_ms, body }) => {
                 let deadline = deadline_ms.map(|left| handler.deadline_of(from, left));
-                handler.dispatch(Caller { node: from, class, call, trace, deadline }, body);
+                let caller = Caller { node: from, class, call, trace, deadline };
+                handler.rpc.start_span(caller, &body, &message);
+                if let PeerBody::Reply(ReplicaReply::Coordinated(_) | ReplicaReply::Transacted(_)) =
+                    body
+                    && let Some(failure) = annex::merge_failure_of(&message)
+                {
+                    return handler.rpc.forward_answered(call, body, failure);
+                }
+                handler.dispatch(caller, body);
             }
             Err(error) => {
                 if let Some(operation) = OperationMessage::decode(message) {
@@ -256,8 +264,10 @@ impl PeerHandler {
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
             ReplicaRequest::Transact(forwarded) => {
                 self.serve_forwarded(caller, move |this, context| async move {
-                    let result = this.transact.serve_forwarded(context, *forwarded).await;
-                    this.rpc.answer(caller, ReplicaReply::Transacted(Box::new(result)));
+                    let serving = this.transact.serve_forwarded(context, *forwarded);
+                    let (result, report) = with_merge_report(Box::pin(serving)).await;
+                    let reply = PeerBody::Reply(ReplicaReply::Transacted(Box::new(result)));
+                    this.rpc.send_reporting(caller, reply, report);
                 });
             }
             ReplicaRequest::Read { row, kind, class, epoch, seen: None } => {
@@ -318,8 +328,10 @@ impl PeerHandler {
     /// Coordinates a request that a non-replica has forwarded.
     fn coordinate(self: &Arc<Self>, caller: Caller, request: Request) {
         self.serve_forwarded(caller, move |this, context| async move {
-            let result = this.router.admit_and_serve(context, request, Forwarded::Yes).await;
-            this.rpc.answer(caller, ReplicaReply::Coordinated(Box::new(result)));
+            let serving = this.router.admit_and_serve(context, request, Forwarded::Yes);
+            let (result, report) = with_merge_report(Box::pin(serving)).await;
+            let reply = PeerBody::Reply(ReplicaReply::Coordinated(Box::new(result)));
+            this.rpc.send_reporting(caller, reply, report);
         });
     }
 

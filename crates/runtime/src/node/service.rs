@@ -5,13 +5,13 @@ use std::sync::Arc;
 use meridian_base::boxed::pin_with;
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, MergeFailure, Publication,
-    Request, RequestError, Service, Serving, Shard, Transacting, Transaction, TransactionOutcome,
-    UserObserver, Watch, WatchStream, Watching,
+    Reporting, Request, RequestError, Service, Serving, Shard, Transacting, Transaction,
+    TransactionOutcome, UserObserver, Watch, WatchStream, Watching,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
 
 use super::Node;
-use crate::api::data::with_merge_report;
+use crate::env::with_merge_report;
 use crate::load::{Forwarded, sequences_write};
 
 impl Node {
@@ -49,6 +49,10 @@ impl Service for Node {
 
     fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
         sequences_write(poll)
+    }
+
+    fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {
+        Box::pin(async move { with_merge_report(calls).await.1 })
     }
 
     fn transact(&self, context: CallContext, transaction: Transaction) -> Transacting<'_> {

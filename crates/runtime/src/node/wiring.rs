@@ -8,9 +8,9 @@ use meridian_store::{Batches, HintLog, Opened, Registers, Store};
 use super::control::ControlPlane;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
-    CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor, HotSpots, LayoutAdmin,
-    Maintenance, NodeList, Operations, Overview, RepairAdmin, ReplicaSurvey, Routes, Schema,
-    SettingsAdmin, Status, UserAdmin, UserReplica,
+    CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor, HintAdmin, HotSpots,
+    KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations, Overview, RepairAdmin,
+    ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, UserAdmin, UserReplica,
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
@@ -25,7 +25,7 @@ use crate::coordinate::{
     WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
-use crate::hints::{Handoff, Hints};
+use crate::hints::{Handoff, HandoffPause, Hints};
 use crate::load::Load;
 use crate::migration::{
     CatalogServer, ChangeApplier, ReplicationFactors, TopologyChanges, VnodeMigration,
@@ -144,8 +144,9 @@ impl Subsystems {
         let evaluator = build!(Evaluator: env store replica);
         let replica_server = build!(ReplicaServer: env store cluster rpc load replica);
 
-        let hints = build!(Hints: env health cluster rpc; hints);
-        let handoff = build!(Handoff: env health cluster rpc hints);
+        let pause = build!(HandoffPause: store);
+        let hints = build!(Hints: env health cluster rpc pause; hints);
+        let handoff = build!(Handoff: env health cluster rpc hints pause);
 
         let rebuild_state = build!(RebuildState: env store health cluster replica);
         let gaps = Arc::new(Gaps::default());
@@ -247,6 +248,8 @@ impl Subsystems {
         let diagnostics = build!(Diagnostics: env cluster rpc monitor layout_admin);
         let maintenance = build!(Maintenance: env store health cluster);
         let settings_admin = build!(SettingsAdmin: env store cluster schema);
+        let keyspace_admin = build!(KeyspaceAdmin: env store cluster schema);
+        let hint_admin = build!(HintAdmin: env cluster hints handoff pause);
         let node_list = build!(NodeList: cluster discovery);
         let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
         let routes = build!(Routes: env cluster discovery);
@@ -267,6 +270,10 @@ impl Subsystems {
             .with(&user_admin, UserAdmin::import_users)
             .with(&settings_admin, SettingsAdmin::get)
             .with(&settings_admin, SettingsAdmin::alter)
+            .with(&keyspace_admin, KeyspaceAdmin::drop_keyspace)
+            .with(&hint_admin, HintAdmin::get)
+            .with(&hint_admin, HintAdmin::pause)
+            .with(&hint_admin, HintAdmin::resume)
             .with(&maintenance, Maintenance::flush)
             .with(&maintenance, Maintenance::compact)
             .with(&cache_admin, CacheAdmin::stats)

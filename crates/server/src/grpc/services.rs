@@ -27,6 +27,7 @@ impl Desk {
         let (id, timeout) = (request_id(request.metadata())?, timeout(request.metadata())?);
         let session = session(request.metadata())?;
         let context = self.front.context(id, timeout);
+        self.front.continue_trace(&context, |name| Some(request.metadata().get(name)?.as_bytes()));
         let caller = caller(&self.front, &request)?;
         let understood = understand(request.into_inner());
         let (result, report) = match understood {
@@ -145,6 +146,7 @@ impl Conditional for Desk {
     async fn put_if(&self, request: Request<v1::PutIfRequest>) -> Answer<v1::WriteResponse> {
         let (id, timeout) = (request_id(request.metadata())?, timeout(request.metadata())?);
         let (context, session) = (self.front.context(id, timeout), session(request.metadata())?);
+        self.front.continue_trace(&context, |name| Some(request.metadata().get(name)?.as_bytes()));
         let caller = caller(&self.front, &request)?;
         let parts = request.into_inner().into_parts(&self.defaults());
         let result = match parts {

@@ -19,6 +19,7 @@ impl Watcher for Desk {
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let context = self.front.context(request_id(request.metadata())?, None);
+        self.front.continue_trace(&context, |name| Some(request.metadata().get(name)?.as_bytes()));
         let caller = caller(&self.front, &request)?;
         let status = move |error| with_id(status_of(&error), context.id);
         let watch = request.into_inner().try_into().map_err(status)?;

@@ -483,6 +483,7 @@ impl<'a> Connection<'a> {
             place: Place::of(&self.session.table, self.session.level),
             protocol: envelope.protocol,
             work,
+            faults: self.session.faults,
             said: (self.session.id, said),
         };
         Some(Order { envelope, asked })

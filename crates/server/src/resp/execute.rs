@@ -21,6 +21,7 @@ use super::error::CommandError;
 use super::glob;
 use super::info::Tally;
 use super::keys::{MAX_COLLECTION_BYTES, Place};
+use super::merge_faults::{Carrier, FaultMode};
 use super::reply::{Protocol, Reply};
 use super::slow::{SLOWER_THAN, Said, SlowLog};
 use crate::PipelineOrder;
@@ -62,6 +63,7 @@ pub(super) struct Asked {
     pub(super) place: Place,
     pub(super) protocol: Protocol,
     pub(super) work: Work,
+    pub(super) faults: FaultMode,
     /// The client's number, and its words.
     pub(super) said: (u64, Said),
 }
@@ -86,6 +88,21 @@ type Replied = Result<Reply, CommandError>;
 impl Executor {
     /// Carries out one command's work.
     pub(super) async fn run(&self, asked: Asked) -> Reply {
+        // Only tables with siblings have merge functions.
+        if self.front.policy_of(&asked.place.table) != Some(ConflictPolicy::Siblings) {
+            return self.run_work(asked).await;
+        }
+        let (carrier, mut reply) =
+            (Carrier::of(asked.faults, asked.protocol, &asked.work), Reply::Null);
+        let running = Box::pin(async { reply = self.run_work(asked).await });
+        let report = self.front.report_merges(running).await;
+        match report {
+            Some(failure) => carrier.add(failure, reply),
+            None => reply,
+        }
+    }
+
+    async fn run_work(&self, asked: Asked) -> Reply {
         let Asked {
             principal,
             context,
@@ -96,6 +113,7 @@ impl Executor {
             protocol,
             work,
             said,
+            faults: _,
         } = asked;
         let (front, session, (client, said)) = (&self.front, session.as_deref(), said);
         let by = &Asking::Service(Caller {

@@ -26,6 +26,7 @@ mod linger;
 mod listener;
 mod login;
 mod many;
+mod merge_faults;
 mod perform;
 mod pipeline;
 mod program;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use meridian_types::{ConsistencyLevel, TableName, TableNameError};
 
 use super::asking::KeptSession;
+use super::merge_faults::FaultMode;
 use super::reply::Protocol;
 use super::watch::Watches;
 use super::written::Written;
@@ -48,6 +49,8 @@ pub(super) struct Session {
     pub(super) principal: Option<Principal>,
     /// Which answers are sent.
     pub(super) answers: Answers,
+    /// How replies report a failed merge.
+    pub(super) faults: FaultMode,
     /// The session that its reads and writes are part of.
     pub(super) kept: Option<Arc<KeptSession>>,
     /// The keys that the next transaction must find unchanged.
@@ -72,6 +75,7 @@ impl Session {
             id: 0,
             in_cluster: false,
             name: String::new(),
+            faults: FaultMode::Default,
             table,
             database: None,
             level: options.default_consistency,

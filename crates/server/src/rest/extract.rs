@@ -92,9 +92,11 @@ impl Call {
         let id = header_text(&parts.headers, &REQUEST_ID, "request id")?
             .map(|text| text.parse().map_err(|why| invalid("request id", format!("{why}"))))
             .transpose()?;
+        let context = desk.front.context(id, timeout);
+        desk.front.continue_trace(&context, |name| Some(parts.headers.get(name)?.as_bytes()));
         Ok(Self {
             caller: access::http::caller(&desk.front, &parts.extensions)?,
-            context: desk.front.context(id, timeout),
+            context,
             session: session(&parts.headers)?,
             consistency,
             query,

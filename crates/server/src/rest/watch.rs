@@ -52,16 +52,21 @@ struct Change {
     values: Option<Vec<JsonValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     contents: Option<KeyPage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    merge_fault: Option<serde_json::Value>,
 }
 
 impl From<KeyChange> for Change {
-    fn from(KeyChange { key, state }: KeyChange) -> Self {
+    fn from(KeyChange { key, state, merge_fault }: KeyChange) -> Self {
         let (values, contents) = match &state {
             WatchedState::Deleted => (None, None),
             WatchedState::Plain(values) => (Some(values.iter().map(Into::into).collect()), None),
             WatchedState::Typed(page) => (None, page.kind.map(|it| KeyPage::new(it, page, true))),
         };
-        Self { key: key.as_ref().into(), deleted: state == WatchedState::Deleted, values, contents }
+        let merge_fault =
+            merge_fault.map(|it| json!({ "function": it.function, "reason": it.reason }));
+        let (key, deleted) = (key.as_ref().into(), state == WatchedState::Deleted);
+        Self { key, deleted, values, contents, merge_fault }
     }
 }
 

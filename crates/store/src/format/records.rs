@@ -113,6 +113,12 @@ pub(crate) fn closing_key(keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) ->
     key_of_node(CLOSING, keyspace, vnode, node)
 }
 
+/// The key prefixes of all records about the vnodes of a keyspace.
+pub(crate) fn keyspace_prefixes(keyspace: KeyspaceId) -> [Vec<u8>; 9] {
+    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, CHECKPOINT, COPIED]
+        .map(|kind| key_of(kind, keyspace, VnodeId(0))[..5].to_vec())
+}
+
 fn key_of_node(kind: u8, keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) -> [u8; 13] {
     let mut key = [kind; 13];
     key[..9].copy_from_slice(&key_of(kind, keyspace, vnode));

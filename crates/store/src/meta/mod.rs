@@ -8,6 +8,7 @@
 
 pub(crate) mod ack_mark;
 mod cluster_protocol;
+mod handoff;
 pub(crate) mod identity;
 mod merge_modules;
 pub(crate) mod metadata;

@@ -89,7 +89,11 @@ impl Store {
 impl Inner {
     pub(crate) fn vnodes(&self, keyspace: KeyspaceId) -> Result<Arc<Vnodes>, StoreError> {
         let view = self.view();
-        let known = view.keyspaces.get(&keyspace).cloned();
+        let known = view
+            .keyspaces
+            .get(&keyspace)
+            .or_else(|| view.dropped_keyspaces.get(&keyspace))
+            .cloned();
         known.ok_or(StoreError::UnknownKeyspace(keyspace))
     }
 

@@ -135,6 +135,7 @@ impl Store {
         // Whoever looked before the swap holds the lock of a vnode, or that of catalog changes.
         drop(inner.catalog_change.lock());
         inner.view().keyspaces.values().for_each(|vnodes| vnodes.drain());
+        inner.view().dropped_keyspaces.values().for_each(|vnodes| vnodes.drain());
         let mut batch = WriteBatch::new();
         let mark = inner.stamps.last();
         batch.put(&inner.clocks, MARK_KEY, records::stamp_to_bytes(mark));
@@ -224,6 +225,7 @@ impl Start<'_> {
                 tables: BTreeMap::new(),
                 dropped: BTreeSet::new(),
                 multi_dc: BTreeSet::new(),
+                dropped_keyspaces: BTreeMap::new(),
                 keyspaces: vnodes.into_keyspaces(self.count, floor, life.incarnation, &self.fs),
             }),
             floor,
@@ -265,6 +267,7 @@ impl Start<'_> {
         let catalog = catalog.save(&*self.metadata, &*self.fs, self.dir)?;
         inner.db.set_row_cache_bytes(self.options.block_cache_bytes);
         inner.install(Arc::new(catalog))?;
+        inner.remove_dropped_keyspaces()?;
         if let Some(last) = last.filter(|_| opened.clean && !opened.data_lost) {
             inner.take_up_counts(last)?;
             inner.take_up_contexts(last)?;

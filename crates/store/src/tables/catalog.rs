@@ -127,6 +127,9 @@ impl Inner {
     pub(crate) fn install(&self, catalog: Arc<Catalog>) -> Result<(), StoreError> {
         let before = self.view.load_full();
         let mut keyspaces = before.keyspaces.clone();
+        let mut dropped_keyspaces = before.dropped_keyspaces.clone();
+        dropped_keyspaces
+            .extend(keyspaces.extract_if(.., |id, _| catalog.is_dropped_keyspace(*id)));
         for def in catalog.keyspaces_in_use().into_values() {
             let new = || Arc::new(Vnodes::new(def.id, self.count, self.floor, self.fs.clone()));
             keyspaces.entry(def.id).or_insert_with(new);
@@ -147,7 +150,14 @@ impl Inner {
             .filter(|it| it.replicas().values().filter(|n| **n > 0).count() > 1)
             .map(|it| it.id)
             .collect();
-        let view = View { catalog: catalog.clone(), tables, dropped, keyspaces, multi_dc };
+        let view = View {
+            catalog: catalog.clone(),
+            tables,
+            dropped,
+            keyspaces,
+            multi_dc,
+            dropped_keyspaces,
+        };
         self.view.store(Arc::new(view));
         // Nobody finds them any more.
         dropped::remove(&self.db, &catalog)

@@ -1,6 +1,9 @@
 //! Tables that are gone. Nothing of theirs is stored any more; what still comes for them (hints, pages of a pull, writes
 //! of a batch) is taken for known, so that clocks go on as if it had been stored before.
 
+use std::ops::Bound;
+
+use bytes::Bytes;
 use meridian_crdt::{Dot, VnodeClock};
 use meridian_lsm::{Db, WriteBatch};
 use meridian_types::{Catalog, RowKey, TableId};
@@ -20,6 +23,27 @@ impl Store {
 }
 
 impl Inner {
+    /// Deletes the vnode records of dropped keyspaces. This runs at startup, when no background
+    /// work can be updating them.
+    pub(crate) fn remove_dropped_keyspaces(&self) -> Result<(), StoreError> {
+        let view = self.view.load_full();
+        for prefix in view.dropped_keyspaces.keys().flat_map(|id| records::keyspace_prefixes(*id)) {
+            let range = (Bound::Included(Bytes::from(prefix.clone())), Bound::Unbounded);
+            let (snapshot, mut batch) = (self.db.snapshot(), WriteBatch::new());
+            for record in self.clocks.scan(range, &snapshot) {
+                let (key, _) = record?;
+                if !key.starts_with(&prefix) {
+                    break;
+                }
+                batch.delete(&self.clocks, key);
+            }
+            if !batch.is_empty() {
+                self.db.write(batch)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Where a row is; `None` where its table is gone.
     pub(crate) fn locate_left(&self, row: &RowKey) -> Result<Option<Place>, StoreError> {
         match self.locate(row) {

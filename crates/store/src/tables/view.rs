@@ -30,6 +30,8 @@ pub(crate) struct View {
     pub(crate) keyspaces: BTreeMap<KeyspaceId, Arc<Vnodes>>,
     /// The keyspaces that have replicas in several datacenters.
     pub(crate) multi_dc: BTreeSet<KeyspaceId>,
+    /// Keyspaces that were dropped since the start. Background work may still be finishing on them.
+    pub(crate) dropped_keyspaces: BTreeMap<KeyspaceId, Arc<Vnodes>>,
 }
 
 /// A table and its tree.

@@ -12,6 +12,7 @@
 
 mod datacenter;
 mod function;
+mod keyspace;
 mod merge;
 mod options;
 mod replication;
@@ -37,7 +38,7 @@ pub use table::TableEdit;
 /// A keyspace: which datacenters hold how many replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyspaceDef {
-    /// Its id, from its name.
+    /// Its id, from its name and the number of dropped keyspaces that had the name.
     pub id: KeyspaceId,
     /// Its name.
     pub name: String,
@@ -95,6 +96,9 @@ pub struct Catalog {
     datacenters: BTreeMap<String, DatacenterDef>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     settings: BTreeMap<TableName, TableSettings>,
+    /// The number of dropped keyspaces of each name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    dropped_keyspaces: BTreeMap<String, u32>,
 }
 
 impl Catalog {
@@ -186,10 +190,16 @@ impl Catalog {
         replication: BTreeMap<String, u8>,
         version: Version,
     ) -> Result<&KeyspaceDef, CatalogError> {
-        if self.keyspaces.len() >= Self::MAX_TABLES && !self.keyspaces.contains_key(name) {
+        let known = self.keyspaces.len() + self.dropped_keyspaces.len();
+        if (self.keyspaces.len() >= Self::MAX_TABLES || known >= Self::MAX_JOINED)
+            && !self.keyspaces.contains_key(name)
+        {
             return Err(CatalogError::NoRoom(name.to_owned()));
         }
-        let id = KeyspaceId(id_of(name));
+        let id = self.keyspace_id(name);
+        if self.is_dropped_keyspace(id) {
+            return Err(CatalogError::same_id(name, "a dropped keyspace"));
+        }
         if let Some(holder) = self.keyspaces.values().find(|k| k.id == id && k.name != name) {
             return Err(CatalogError::same_id(name, &holder.name));
         }
@@ -214,7 +224,7 @@ impl Catalog {
         if replication.is_empty() || replication.values().any(|&n| n == 0) {
             return Err(CatalogError::NoReplicas(name.to_owned()));
         }
-        let id = KeyspaceId(id_of(name));
+        let id = self.keyspace_id(name);
         if self.keyspaces.len() >= Self::MAX_JOINED {
             return Err(CatalogError::NoRoom(name.to_owned()));
         }
@@ -275,6 +285,7 @@ impl Catalog {
     /// The first definition that does not, by its name, and why.
     pub fn check(&self) -> Result<(), (String, CatalogError)> {
         let mut made = Self::default();
+        made.dropped_keyspaces.clone_from(&self.dropped_keyspaces);
         for (name, def) in &self.keyspaces {
             let KeyspaceDef { replication, version, wanted, .. } = def.clone();
             let restored = made.restore_keyspace(name, replication, version).map(|_| ());
@@ -306,7 +317,11 @@ impl Catalog {
     /// whether anything changed.
     pub fn join(&mut self, other: &Self) -> bool {
         let before = self.clone();
+        self.join_dropped_keyspaces(other);
         for (name, def) in &other.keyspaces {
+            if def.id != self.keyspace_id(name) {
+                continue;
+            }
             let mine = self.keyspaces.entry(name.clone()).or_insert_with(|| def.clone());
             let mut wanted = mine.wanted.take();
             replication::later(&mut wanted, def.wanted.as_ref());
@@ -316,6 +331,7 @@ impl Catalog {
             mine.wanted = wanted;
         }
         self.join_tables(other);
+        self.drop_orphaned_tables();
         for (name, settings) in &other.settings {
             self.restore_table_settings(name.clone(), settings.clone());
         }

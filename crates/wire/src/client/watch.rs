@@ -1,7 +1,8 @@
 //! The messages of `watch.proto`.
 
 use meridian_service::{
-    Checkpoint, GetOutcome, KeyChange, RequestError, Watch, WatchEvent, WatchedKeys, WatchedState,
+    Checkpoint, GetOutcome, KeyChange, MergeFailure, RequestError, Watch, WatchEvent, WatchedKeys,
+    WatchedState,
 };
 use meridian_types::TableNameError;
 
@@ -40,7 +41,7 @@ impl TryFrom<v1::WatchRequest> for Watch {
 }
 
 impl From<KeyChange> for v1::KeyChange {
-    fn from(KeyChange { key, state }: KeyChange) -> Self {
+    fn from(KeyChange { key, state, merge_fault }: KeyChange) -> Self {
         let state = Some(match state {
             WatchedState::Deleted => State::Deleted(true),
             WatchedState::Plain(values) => {
@@ -48,20 +49,24 @@ impl From<KeyChange> for v1::KeyChange {
             }
             WatchedState::Typed(outcome) => State::Typed(outcome.into()),
         });
-        Self { key, state }
+        let merge_fault =
+            merge_fault.map(|it| v1::FailedMerge { function: it.function, reason: it.reason });
+        Self { key, state, merge_fault }
     }
 }
 
 impl TryFrom<v1::KeyChange> for KeyChange {
     type Error = Malformed;
 
-    fn try_from(v1::KeyChange { key, state }: v1::KeyChange) -> Result<Self, Malformed> {
+    fn try_from(change: v1::KeyChange) -> Result<Self, Malformed> {
+        let v1::KeyChange { key, state, merge_fault } = change;
         let state = match state.ok_or(Malformed { what: "state of a key" })? {
             State::Deleted(_) => WatchedState::Deleted,
             State::Plain(got) => WatchedState::Plain(GetOutcome::from(got).values),
             State::Typed(read) => WatchedState::Typed(read.try_into()?),
         };
-        Ok(Self { key, state })
+        let merge_fault = merge_fault.map(|it| MergeFailure::new(&it.function, &key, &it.reason));
+        Ok(Self { key, state, merge_fault })
     }
 }
 

@@ -47,6 +47,10 @@ impl From<&Catalog> for v1::Catalog {
             datacenters: catalog.datacenters().cloned().map(Into::into).collect(),
             dropped: catalog.dropped().map(dropped).collect(),
             settings: catalog.all_table_settings().map(settings).collect(),
+            dropped_keyspaces: catalog
+                .dropped_keyspaces()
+                .map(|(name, times)| v1::DroppedTables { name: name.to_owned(), times })
+                .collect(),
         }
     }
 }
@@ -92,6 +96,9 @@ impl TryFrom<v1::Catalog> for Catalog {
     /// Defines everything anew, so that a catalog from outside keeps every rule of one from here.
     fn try_from(catalog: v1::Catalog) -> Result<Self, WireFault> {
         let mut ours = Self::default();
+        for v1::DroppedTables { name, times } in catalog.dropped_keyspaces {
+            ours.restore_dropped_keyspace(name, times);
+        }
         for def in catalog.keyspaces {
             let def = KeyspaceDef::try_from(def).map_err(malformed)?;
             let made = ours.restore_keyspace(&def.name, def.replication, def.version);

@@ -19,7 +19,7 @@ const SMALL_BYTES: usize = 64 << 10;
 struct Shape(&'static [(u32, Self)]);
 
 const LEAF: Shape = Shape(&[]);
-const CATALOG: Shape = Shape(&[(1, Shape(&[(3, LEAF)])), (2, LEAF), (11, LEAF)]);
+const CATALOG: Shape = Shape(&[(1, Shape(&[(3, LEAF)])), (2, LEAF), (11, LEAF), (16, LEAF)]);
 const VALUES: Shape = Shape(&[(1, LEAF)]);
 /// The causes of an `ErrorDetail` that list datacenters.
 const ERROR: Shape =

@@ -4,6 +4,7 @@
 //! Rows, deltas, contexts and clocks travel as their canonical bytes; values and keys of a decoded
 //! message are views into the received buffer. Whoever keeps one for long keeps that buffer.
 
+pub mod annex;
 mod catalog;
 mod client;
 mod evidence;

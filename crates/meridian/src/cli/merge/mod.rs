@@ -24,7 +24,7 @@ use super::output::{Failure, Output, table};
 use super::wait;
 pub(super) use function::Function;
 pub(super) use samples::read as read_samples;
-pub(super) use warning::MergeWarning;
+pub(super) use warning::{MergeWarning, warn_of_failure};
 
 #[derive(Debug, Args)]
 pub(super) struct MergeArgs {

@@ -22,25 +22,31 @@ impl MergeWarning {
 
     /// Prints a pending report on standard error, and returns its JSON form.
     pub(crate) fn print(&self, output: Output) -> Option<Value> {
-        let MergeFailure { function, keys, key, reason, .. } = self.0.lock().take()?;
-        let others = match keys {
-            0 | 1 => String::new(),
-            keys => format!(" and {} more", keys - 1),
-        };
-        output.note(format_args!(
-            "warning: merge function `{function}` failed on key `{}`{others}: {}; the siblings stay \
-             stored",
-            show::text(&key),
-            show::text(reason.as_bytes()),
-        ));
-        let mut report = Map::new();
-        show::put_bytes(&mut report, "key", &key);
-        let mut report = Value::from(report);
-        (report["function"], report["keys"]) = (function.into(), keys.into());
-        report["reason"] = reason.into();
-        if output.json {
-            say(json!({ "merge_fault": report }));
-        }
-        Some(report)
+        let failure = self.0.lock().take()?;
+        Some(warn_of_failure(failure, output))
     }
+}
+
+/// Prints a report on standard error, and returns its JSON form.
+pub(crate) fn warn_of_failure(failure: MergeFailure, output: Output) -> Value {
+    let MergeFailure { function, keys, key, reason, .. } = failure;
+    let others = match keys {
+        0 | 1 => String::new(),
+        keys => format!(" and {} more", keys - 1),
+    };
+    output.note(format_args!(
+        "warning: merge function `{function}` failed on key `{}`{others}: {}; the siblings stay \
+         stored",
+        show::text(&key),
+        show::text(reason.as_bytes()),
+    ));
+    let mut report = Map::new();
+    show::put_bytes(&mut report, "key", &key);
+    let mut report = Value::from(report);
+    (report["function"], report["keys"]) = (function.into(), keys.into());
+    report["reason"] = reason.into();
+    if output.json {
+        say(json!({ "merge_fault": report }));
+    }
+    report
 }

@@ -90,7 +90,27 @@ impl Schema {
             let created = catalog.create_keyspace(&name, replication.clone(), version)?;
             Ok(Some(created.id))
         };
-        self.define(context, if_not_exists, None, define).await
+        let outcome = self.define(context, if_not_exists, None, define).await?;
+        if matches!(outcome, Outcome::Created { new: true }) {
+            self.warn_of_single_replicas(&name, &replication);
+        }
+        Ok(outcome)
+    }
+
+    fn warn_of_single_replicas(&self, keyspace: &str, replication: &BTreeMap<String, u8>) {
+        let topology = self.cluster.topology();
+        for (datacenter, _) in replication.iter().filter(|(_, replicas)| **replicas == 1) {
+            let nodes = topology.dc_id(datacenter).map_or(0, |dc| topology.nodes_in(dc).count());
+            if nodes > 1 {
+                tracing::warn!(
+                    keyspace,
+                    datacenter,
+                    nodes,
+                    "the new keyspace has only one replica in this datacenter, so it tolerates no \
+                     node failure there"
+                );
+            }
+        }
     }
 
     pub(crate) async fn create_table(
@@ -232,7 +252,9 @@ impl Schema {
 
     fn unknown_keyspace<'a>(&self, catalog: &'a Catalog) -> Option<&'a KeyspaceDef> {
         let known = self.store.catalog();
-        catalog.keyspaces().find(|def| known.keyspace(&def.name).is_none())
+        let is_known =
+            |def: &KeyspaceDef| known.keyspace(&def.name).is_some_and(|it| it.id == def.id);
+        catalog.keyspaces().find(|def| !is_known(def) && !known.is_dropped_keyspace(def.id))
     }
 
     /// Refuses a keyspace that has no valid layout, because a decided one cannot be withdrawn.

@@ -1,9 +1,5 @@
 //! Reports merges that failed at read time, to the client and to the log.
-//!
-//! The released outcome types have no field for the report, so it travels beside them, in a
-//! task-local slot of the request.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use meridian_merge::MergeFault;
@@ -11,19 +7,10 @@ use meridian_service::MergeFailure;
 use meridian_types::{Millis, TableName};
 use parking_lot::Mutex;
 
+use crate::env::report_merge_failure;
+
 /// The minimum time between two log lines about one function, in milliseconds.
 const LOG_EVERY_MS: u64 = 10_000;
-
-tokio::task_local! {
-    static REPORT: RefCell<Option<MergeFailure>>;
-}
-
-/// Serves a request, and returns the merges that failed in its task.
-pub(crate) async fn with_merge_report<T>(
-    request: impl Future<Output = T>,
-) -> (T, Option<MergeFailure>) {
-    REPORT.scope(RefCell::new(None), async { (request.await, REPORT.with(RefCell::take)) }).await
-}
 
 /// Throttles the log lines about failed merges.
 #[derive(Default)]
@@ -53,11 +40,7 @@ impl MergeFailures {
                 "the merge function failed on a read; the siblings stay stored"
             );
         }
-        // Redis clients and peers cannot receive a report, so their requests have no slot.
-        let _no_slot = REPORT.try_with(|report| match &mut *report.borrow_mut() {
-            Some(first) => first.keys += 1,
-            none => *none = Some(failure),
-        });
+        report_merge_failure(failure);
     }
 
     /// If a line is due, the number of failures since the previous line.

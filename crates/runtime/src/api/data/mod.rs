@@ -24,7 +24,6 @@ use meridian_service::RequestError;
 
 pub(crate) use backup::{Exporter, Importer};
 pub(crate) use batch::MultiKey;
-pub(crate) use merge_failures::with_merge_report;
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;
 pub(crate) use rows::RowReader;

@@ -221,7 +221,9 @@ impl BatchCoordinator {
         }
         let view = self.cluster.catalog();
         let mut whole = writes.iter().zip(&delivery).map(|(write, Delivery { holders, .. })| {
-            let Some(keyspace) = view.keyspace(write.row.keyspace) else { return false };
+            let Some(keyspace) = view.keyspace(write.row.keyspace) else {
+                return self.cluster.is_dropped(write.row.keyspace);
+            };
             is_whole(write, keyspace.placement.replicas(write.row.vnode), holders)
         });
         batches.into_iter().partition(|batch| {

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
-use meridian_service::{CallContext, Effect, Outcome, Request, RequestError, TransactionOutcome};
+use meridian_service::{
+    CallContext, Effect, MergeFailure, Outcome, Request, RequestError, TransactionOutcome,
+};
 use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, NodeId};
 use meridian_wire::replica::PeerBody;
 
-use super::Rpc;
 use super::exchange::RpcError;
-use crate::env::millis;
+use super::{Call, Rpc, encode_by};
+use crate::env::{millis, report_merge_failure};
 
 /// The maximum number of forwarded requests that this node serves at once.
 pub(crate) const MAX_FORWARDED: usize = 4_096;
@@ -19,7 +21,21 @@ pub(crate) const MAX_FORWARDED: usize = 4_096;
 /// A peer is not taken for stalled because a request with a very short timeout was late.
 const MIN_SILENCE_MS: u64 = 200;
 
+/// The reply to a forwarded request, with the merges that failed on the other node.
+struct Reported(PeerBody, Option<MergeFailure>);
+
+impl From<PeerBody> for Reported {
+    fn from(body: PeerBody) -> Self {
+        Self(body, None)
+    }
+}
+
 impl Rpc {
+    /// Passes a reply that reports a failed merge to the forwarded request that waits for it.
+    pub(crate) fn forward_answered(&self, call: Call, reply: PeerBody, failure: MergeFailure) {
+        self.ask_answered(call, Reported(reply, Some(failure)));
+    }
+
     /// The client error for a reply of the wrong kind.
     pub(crate) fn unexpected_reply(&self, node: NodeId) -> RequestError {
         let why = format!("{} sent an unexpected reply", self.cluster.name_of(node));
@@ -75,7 +91,12 @@ impl Rpc {
         self.check_room()?;
         let body = PeerBody::Request(request);
         let timeout = millis(context.timeout);
-        let answer = self.ask(node, Class::Foreground, Some(context.id), body, timeout).await;
+        let encode = |call| encode_by(call, Some(context.id), timeout, body);
+        let answer = self.start_ask(node, Class::Foreground, timeout, encode).await;
+        let answer = answer.unwrap_or(Err(RpcError::Down)).map(|Reported(reply, failure)| {
+            failure.into_iter().for_each(report_merge_failure);
+            reply
+        });
         match answer {
             Ok(PeerBody::Reply(
                 reply @ (ReplicaReply::Coordinated(_) | ReplicaReply::Transacted(_)),

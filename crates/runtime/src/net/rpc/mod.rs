@@ -5,6 +5,7 @@ mod forward;
 mod in_flight;
 mod operation;
 mod reply;
+mod trace;
 
 use std::sync::{Arc, OnceLock};
 
@@ -68,6 +69,10 @@ impl Rpc {
     }
 
     pub(crate) fn send(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {
+        self.send_untraced(to, class, self.with_span(message))
+    }
+
+    fn send_untraced(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {
         match self.links() {
             Some(links) => links.send(to, class, message),
             None => Err(SendRefused::Down),

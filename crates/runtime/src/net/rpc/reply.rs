@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use meridian_coordinator::message::{Refusal, ReplicaReply};
 use meridian_repair::message::RepairReply;
+use meridian_service::MergeFailure;
 use meridian_transport::{Class, SendRefused};
 use meridian_types::{Millis, Mutation, NodeId, RequestId, broken};
-use meridian_wire::replica::{PeerBody, PeerMessage};
+use meridian_wire::replica::{PeerBody, PeerMessage, annex};
 
 use super::Rpc;
 use super::in_flight::Call;
@@ -55,6 +56,17 @@ impl Rpc {
     }
 
     pub(crate) fn send_back(&self, caller: Caller, body: PeerBody) {
+        self.send_reporting(caller, body, None);
+    }
+
+    /// Sends a reply with the report of the merges that failed while this node served the request.
+    pub(crate) fn send_reporting(
+        &self,
+        caller: Caller,
+        body: PeerBody,
+        report: Option<MergeFailure>,
+    ) {
+        self.end_span(caller, &body);
         let Caller { node, class, call, trace, deadline: _ } = caller;
         let message = PeerMessage { call, trace, deadline_ms: None, body };
         let is_page = matches!(
@@ -65,7 +77,8 @@ impl Rpc {
             true => message.encode_squeezed(),
             false => message.encode(),
         };
-        let Err(why) = self.send(node, class, bytes) else { return };
+        let bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
+        let Err(why) = self.send_untraced(node, class, bytes) else { return };
         tracing::debug!(
             peer = %self.cluster.name_of(node),
             ?why,
@@ -94,6 +107,6 @@ impl Rpc {
             _ => return,
         };
         // The refusal is small: if even that does not fit, the link is stuck.
-        let _ = self.send(node, class, encode(call, trace, refused));
+        let _ = self.send_untraced(node, class, encode(call, trace, refused));
     }
 }

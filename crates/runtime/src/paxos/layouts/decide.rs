@@ -90,7 +90,7 @@ impl LayoutChain {
             if base.lineage.find(id).is_some() {
                 return Ok(now);
             }
-            let next = match change(&now.layouts) {
+            let next = match change(&self.without_dropped(&now.layouts)) {
                 Ok(next) => next,
                 Err(refused) => match self.later_than(&base).await? {
                     Some(later) => {
@@ -121,6 +121,15 @@ impl LayoutChain {
             self.learner.learn_off_thread(self.env.dc(), base.clone()).await?;
         }
         Err(DecideError::Unavailable)
+    }
+
+    /// The layout of a dropped keyspace would keep its owners from ever being removed.
+    fn without_dropped(&self, layouts: &DcLayouts) -> DcLayouts {
+        let mut live = layouts.clone();
+        for keyspace in layouts.keyspaces().keys().filter(|id| self.cluster.is_dropped(**id)) {
+            live.forget_keyspace(*keyspace);
+        }
+        live
     }
 
     /// A later decree, if the next acceptors know one. A change that does not fit `base` may fit

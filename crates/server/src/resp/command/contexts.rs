@@ -9,11 +9,27 @@ use super::{Desk, Understood};
 use crate::resp::action::{Action, Shape, Work};
 use crate::resp::args::Args;
 use crate::resp::error::CommandError;
+use crate::resp::merge_faults::FaultMode;
+use crate::resp::reply::{Protocol, Reply};
 use crate::token::parse_token;
 
 pub(super) fn get(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let get = Get { with_context: true, ..read(desk, args.bytes(1)) };
     Ok(Action::Run(Work::Ask(Request::Get(get), Shape::Siblings)))
+}
+
+/// `MERIDIAN.FAULTS [DEFAULT | ERROR | ATTRIBUTE]`.
+pub(super) fn faults(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
+    if args.len() == 1 {
+        return Ok(Action::Reply(Reply::word(desk.session.faults.name())));
+    }
+    let mode = FaultMode::EVERY.into_iter().find(|mode| args.len() == 2 && args.is(1, mode.name()));
+    let mode = mode.ok_or(CommandError::Syntax)?;
+    if mode == FaultMode::Attribute && desk.session.protocol != Protocol::Resp3 {
+        return Err(CommandError::Refused("attributes need RESP3; send HELLO 3 first".to_owned()));
+    }
+    desk.session.faults = mode;
+    Ok(Action::Reply(Reply::OK))
 }
 
 /// The context at the `n`th argument, if one is there, and where the next option is.

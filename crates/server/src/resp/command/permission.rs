@@ -44,6 +44,7 @@ pub(super) fn declared<'a>(
         "client" if OWN_CONNECTION.iter().any(|it| args.is(1, it)) => Permission::Login,
         "client" if args.is(1, "LIST") => Permission::Monitor,
         "latency" => Permission::Monitor,
+        "meridian.faults" => Permission::Login,
         // The slow log holds keys and values of all tables.
         "client" | "flushall" | "slowlog" => Permission::CLUSTER_ADMIN,
         // Client libraries send these when they connect. `CONFIG` shows only a few limits.

@@ -150,6 +150,7 @@ pub(in crate::resp) static COMMANDS: [Command; 172] = [
     row("ltrim", 4, WRITE, ONE, "list", "Keeps only a range of elements.", lists::ltrim),
     row("memory", -2, READ, SECOND, "server", "Estimates the bytes of a key.", keys::memory),
     row("meridian.del", -2, WRITE, ONE, "generic", "Deletes the values that were read.", contexts::del),
+    row("meridian.faults", -1, CONTROL, NONE, "connection", "Sets how failed merges are reported.", contexts::faults),
     row("meridian.field", -4, WRITE, THIRD, "hash", "Runs a command on a hash field.", hashes::field),
     row("meridian.get", 2, READ, ONE, "string", "Returns all values and their context.", contexts::get),
     row("meridian.set", -3, WRITE, ONE, "string", "Replaces the values that were read.", contexts::set),

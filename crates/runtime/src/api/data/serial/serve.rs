@@ -183,12 +183,6 @@ impl SerialOps {
                 Ok(Some(Outcome::Put(done))) if done.applied && done.stamp != <_>::default() => {
                     return Ok(Some(Outcome::Put(done)));
                 }
-                // Siblings mean that the proposer's merge failed. Repeating it reports the fault.
-                Ok(Some(Outcome::Got(mut got))) if proposer != self.env.id() => {
-                    let (table, key) = (&target.table, &target.key.row.key);
-                    got.values = self.row_reader.merge_values(table, key, got.values).await?;
-                    return Ok(Some(Outcome::Got(got)));
-                }
                 other => return unknown.map_or(other, Err),
             }
         }

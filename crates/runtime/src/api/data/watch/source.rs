@@ -177,10 +177,14 @@ impl WatchSource {
             for mut change in changes {
                 if let WatchedState::Plain(values) = &mut change.state
                     && values.len() > 1
-                    // A faulty merge function must not block the other keys, so siblings stay.
-                    && let Ok(merged) = self.row_reader.merge_values(&table, &change.key, values.clone()).await
                 {
-                    *values = merged;
+                    let merging = self.row_reader.merge_values(&table, &change.key, values.clone());
+                    let (merged, report) = crate::env::with_merge_report(merging).await;
+                    change.merge_fault = report;
+                    // A faulty merge function must not block the other keys, so siblings stay.
+                    if let Ok(merged) = merged {
+                        *values = merged;
+                    }
                 }
                 answer.changes.push(change.into());
             }
@@ -247,7 +251,7 @@ impl WatchSource {
         for (key, after) in keys {
             let state = self.state_of(table, &key)?;
             *bytes += CHANGE_BYTES + key.len() + size_of_state(&state);
-            changes.push(KeyChange { key, state });
+            changes.push(KeyChange { key, state, merge_fault: None });
             if *bytes >= RESPONSE_BYTES && changes.len() < count {
                 next = Some(after);
                 break;

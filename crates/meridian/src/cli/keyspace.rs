@@ -1,0 +1,125 @@
+//! `keyspace`: creates, lists and drops keyspaces.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use meridian_client::operations::DropKeyspaceRequest;
+use meridian_service::{CreateKeyspace, Request};
+use serde_json::json;
+
+use super::cluster::view;
+use super::confirm::confirm;
+use super::connect::{ConnectArgs, Session};
+use super::output::{Failure, Output, say, table};
+use super::schema::{created, definitions, is_new, replicas, replication_text};
+
+#[derive(Debug, Args)]
+pub(super) struct KeyspaceArgs {
+    #[command(subcommand)]
+    command: KeyspaceCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum KeyspaceCommand {
+    /// Create a keyspace.
+    Create {
+        /// Keyspace name.
+        name: String,
+        /// Replication factor per datacenter, such as us=3,eu=3. Default: as in the topology.
+        #[arg(long, value_delimiter = ',', value_parser = replicas)]
+        replication: Vec<(String, u8)>,
+        /// Succeed if the keyspace already exists.
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// List keyspaces with their replication factors.
+    List(ConnectArgs),
+    /// Delete a keyspace with all its tables and rows.
+    Drop {
+        /// Keyspace name.
+        name: String,
+        /// Succeed if the keyspace does not exist.
+        #[arg(long)]
+        if_exists: bool,
+        /// Skip the confirmation prompt.
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+}
+
+pub(super) async fn keyspace(args: KeyspaceArgs, output: Output) -> Result<(), Failure> {
+    match args.command {
+        KeyspaceCommand::Create { name, replication, if_not_exists, connect } => {
+            let (session, replication) = (connect.open().await?, replication.into_iter().collect());
+            let new = create(&session, &name, replication, if_not_exists, output).await?;
+            created(&format!("keyspace {name}"), new, output)
+        }
+        KeyspaceCommand::List(connect) => list(&connect.open().await?, output).await,
+        KeyspaceCommand::Drop { name, if_exists, yes, connect } => {
+            if !yes {
+                let effect =
+                    "This deletes the keyspace with all its tables and rows in every datacenter.";
+                confirm(effect, "keyspace", &name)?;
+            }
+            let request = DropKeyspaceRequest { name: name.clone(), if_exists };
+            let dropped = connect.open().await?.admin(None, &request).await?.dropped;
+            let said = if dropped { "dropped" } else { "does not exist:" };
+            output.answer(&json!({ "dropped": dropped }), format_args!("{said} keyspace {name}"))
+        }
+    }
+}
+
+/// Creates a keyspace, and returns whether it is new.
+pub(super) async fn create(
+    session: &Session,
+    name: &str,
+    replication: BTreeMap<String, u8>,
+    if_not_exists: bool,
+    output: Output,
+) -> Result<bool, Failure> {
+    let create = CreateKeyspace { name: name.to_owned(), replication, if_not_exists };
+    let new = session.ask(Request::CreateKeyspace(create), is_new).await?;
+    if new {
+        // The keyspace exists now, so a failure to inspect it must not fail the command.
+        for warning in single_replicas(session, name).await.unwrap_or_default() {
+            output.note(format_args!("warning: {warning}"));
+            if output.json {
+                say(json!({ "warning": warning }));
+            }
+        }
+    }
+    Ok(new)
+}
+
+/// A warning for each datacenter that has several nodes but only one replica of the keyspace.
+async fn single_replicas(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
+    let (nodes, (keyspaces, _)) = (view(session).await?.nodes, definitions(session).await?);
+    let factors = keyspaces.iter().filter(|it| it.name == name).flat_map(|it| &it.replication);
+    let warnings = factors.filter_map(|(dc, factor)| {
+        let size = nodes.iter().filter(|node| node.datacenter == *dc).count();
+        (*factor == 1 && size > 1).then(|| {
+            format!(
+                "keyspace {name} has one replica in datacenter {dc}, which has {size} nodes, so it \
+                 tolerates no node failure there; raise the factor with `meridian layout \
+                 set-replication {name} {} --datacenter {dc}`",
+                size.min(3)
+            )
+        })
+    });
+    Ok(warnings.collect())
+}
+
+async fn list(session: &Session, output: Output) -> Result<(), Failure> {
+    let (keyspaces, tables) = definitions(session).await?;
+    let (mut rows, mut listed) = (table(["keyspace", "replication", "tables"]), Vec::new());
+    for it in &keyspaces {
+        let count = tables.iter().filter(|table| table.keyspace == it.id).count();
+        rows.add_row([&it.name, &replication_text(&it.replication), &count.to_string()]);
+        listed.push(json!({ "name": it.name, "replication": it.replication, "tables": count }));
+    }
+    output.answer(&json!({ "keyspaces": listed }), rows)
+}

@@ -1,0 +1,80 @@
+//! Shows, pauses and resumes this node's hinted handoff.
+
+use std::sync::Arc;
+
+use meridian_service::{CallContext, Effect, RequestError};
+use meridian_wire::operations::{
+    GetHintsRequest, HintsResponse, PauseHintsRequest, ResumeHintsRequest,
+};
+
+use crate::cluster::ClusterView;
+use crate::env::{Env, Host, Spawner};
+use crate::hints::{Handoff, HandoffPause, Hints};
+
+/// Serves the operations on hinted handoff.
+pub(crate) struct HintAdmin {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    hints: Arc<Hints>,
+    handoff: Arc<Handoff>,
+    pause: Arc<HandoffPause>,
+}
+
+impl HintAdmin {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        hints: Arc<Hints>,
+        handoff: Arc<Handoff>,
+        pause: Arc<HandoffPause>,
+    ) -> Self {
+        Self { env, cluster, hints, handoff, pause }
+    }
+
+    pub(crate) async fn get(
+        self: Arc<Self>,
+        _context: CallContext,
+        _request: GetHintsRequest,
+    ) -> Result<HintsResponse, RequestError> {
+        Ok(self.response())
+    }
+
+    pub(crate) async fn pause(
+        self: Arc<Self>,
+        _context: CallContext,
+        _request: PauseHintsRequest,
+    ) -> Result<HintsResponse, RequestError> {
+        self.set_paused(true).await?;
+        Ok(self.response())
+    }
+
+    pub(crate) async fn resume(
+        self: Arc<Self>,
+        _context: CallContext,
+        _request: ResumeHintsRequest,
+    ) -> Result<HintsResponse, RequestError> {
+        self.set_paused(false).await?;
+        self.handoff.retry_now();
+        Ok(self.response())
+    }
+
+    async fn set_paused(self: &Arc<Self>, paused: bool) -> Result<(), RequestError> {
+        let failed = |why| RequestError::Storage { why, effect: Effect::Unknown };
+        let set = self.off_thread(move |this| this.pause.set(paused, this.env.wall())).await;
+        set.map_err(|aborted| failed(aborted.to_string()))?
+            .map_err(|error| failed(error.to_string()))
+    }
+
+    fn response(&self) -> HintsResponse {
+        let name = |node| self.cluster.name_of(node).to_owned();
+        let pending = self.hints.counts().into_iter().map(|(node, hints)| (name(node), hints));
+        let (node, paused) = (name(self.env.id()), self.pause.is_paused());
+        HintsResponse { node, paused, pending: pending.collect() }
+    }
+}
+
+impl Spawner for HintAdmin {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

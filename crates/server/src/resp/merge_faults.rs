@@ -1,0 +1,85 @@
+//! Tells Redis clients that a merge function failed on a read.
+//!
+//! Stock clients fail on RESP3 attributes, so by default only errors and `MERIDIAN.GET` carry the
+//! report. A connection asks for more with `MERIDIAN.FAULTS`.
+
+use bytes::{BufMut, BytesMut};
+use meridian_service::{MergeFailure, RequestError};
+use meridian_wire::client::encode_merge_failure;
+
+use super::action::{Shape, Work};
+use super::error::CommandError;
+use super::reply::{Protocol, Reply};
+
+/// How a connection's replies report a failed merge.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum FaultMode {
+    /// Only where no client can mistake the report for a value.
+    #[default]
+    Default,
+    /// Also with an error, if the command writes nothing.
+    Error,
+    /// Also with an attribute, in RESP3.
+    Attribute,
+}
+
+impl FaultMode {
+    pub(super) const EVERY: [Self; 3] = [Self::Default, Self::Error, Self::Attribute];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Default => "DEFAULT",
+            Self::Error => "ERROR",
+            Self::Attribute => "ATTRIBUTE",
+        }
+    }
+}
+
+/// Where the reply to one command has room for a report.
+#[derive(Clone, Copy)]
+pub(super) enum Carrier {
+    /// A third element of `MERIDIAN.GET`.
+    Element,
+    /// An error in place of the reply.
+    Error,
+    Attribute,
+    /// Only an error that the command returns anyway.
+    None,
+}
+
+impl Carrier {
+    pub(super) fn of(mode: FaultMode, protocol: Protocol, work: &Work) -> Self {
+        match mode {
+            _ if matches!(work, Work::Ask(_, Shape::Siblings)) => Self::Element,
+            // An error would hide that the write was applied.
+            FaultMode::Error if !work.writes() => Self::Error,
+            FaultMode::Attribute if protocol == Protocol::Resp3 => Self::Attribute,
+            _ => Self::None,
+        }
+    }
+
+    /// Adds the report to a reply.
+    pub(super) fn add(self, failure: MergeFailure, reply: Reply) -> Reply {
+        let report = encode_merge_failure(&failure);
+        match (self, reply) {
+            (_, Reply::Error(text)) => Reply::Error(format!("{text}; merge fault: {report}")),
+            (Self::Element, Reply::Array(mut items)) => {
+                items.push(Reply::Text(report));
+                Reply::Array(items)
+            }
+            (Self::Error, _) => {
+                let MergeFailure { function, reason: why, .. } = failure;
+                CommandError::from(RequestError::NotMerged { function, why }).into()
+            }
+            (Self::Attribute, reply) => {
+                let mut bytes = BytesMut::new();
+                bytes.put_slice(b"|1\r\n");
+                for part in [Reply::word("merge-fault"), Reply::Text(report), reply] {
+                    part.encode(Protocol::Resp3, &mut bytes);
+                }
+                Reply::Encoded(bytes.freeze())
+            }
+            (_, reply) => reply,
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Optional fields at the end of an encoded peer message. Concatenated protobuf messages decode as
+//! one, and a node that does not know these fields skips them.
+
+use bytes::Bytes;
+use meridian_service::MergeFailure;
+use meridian_types::RequestId;
+use prost::Message;
+
+use crate::client::{decode_merge_failure, encode_merge_failure};
+use crate::v1;
+
+/// The field of a `PeerMessage` that names the client's request.
+#[derive(Message)]
+struct Head {
+    #[prost(message, optional, tag = "2")]
+    trace: Option<v1::U128>,
+}
+
+/// The client request that an encoded message serves. The message's body is not decoded.
+#[must_use]
+pub fn request_of(message: &[u8]) -> Option<RequestId> {
+    Head::decode(message).ok()?.trace.map(Into::into)
+}
+
+/// Adds the ids of a trace and of the parent span to a request.
+#[must_use]
+pub fn with_span(message: &[u8], (trace, span): (u128, u64)) -> Bytes {
+    let span = [&trace.to_be_bytes()[..], &span.to_be_bytes()[..]].concat().into();
+    append(message, &v1::PeerAnnex { span, ..Default::default() })
+}
+
+/// Reverses [`with_span`].
+#[must_use]
+pub fn span_of(message: &[u8]) -> Option<(u128, u64)> {
+    let ids = v1::PeerAnnex::decode(message).ok()?.span;
+    let (trace, span) = ids.split_first_chunk()?;
+    Some((u128::from_be_bytes(*trace), u64::from_be_bytes(span.try_into().ok()?)))
+}
+
+/// Adds the report of a failed merge to the reply to a forwarded request.
+#[must_use]
+pub fn with_merge_failure(message: &[u8], failure: &MergeFailure) -> Bytes {
+    let merge_fault = encode_merge_failure(failure);
+    append(message, &v1::PeerAnnex { merge_fault, ..Default::default() })
+}
+
+/// Reverses [`with_merge_failure`].
+#[must_use]
+pub fn merge_failure_of(message: &[u8]) -> Option<MergeFailure> {
+    decode_merge_failure(&v1::PeerAnnex::decode(message).ok()?.merge_fault)
+}
+
+fn append(message: &[u8], annex: &v1::PeerAnnex) -> Bytes {
+    [message, &annex.encode_to_vec()[..]].concat().into()
+}
