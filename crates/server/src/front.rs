@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_service::{
-    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, MergeFailure,
-    Outcome, Program, Publication, PutItem, Reporting, Request, RequestError, Service,
-    SessionOutcome, Shard, Step, Transaction, TransactionOutcome, UserObserver, Watch,
+    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, KeyWait,
+    MergeFailure, Outcome, Program, Publication, PutItem, Reporting, Request, RequestError,
+    Service, SessionOutcome, Shard, Step, Transaction, TransactionOutcome, UserObserver, Waiter,
+    Watch,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, KeyError, Millis, RequestId, TableName};
@@ -119,6 +120,11 @@ impl Front {
     /// See [`Service::start_write`].
     pub(crate) fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
         self.service.start_write(poll)
+    }
+
+    /// See [`Service::waiter`]. A waiter returns no data; each pop is checked as a request.
+    pub(crate) fn waiter(&self, context: CallContext, wait: KeyWait) -> Option<Box<dyn Waiter>> {
+        self.service.waiter(context, wait)
     }
 
     /// See [`Service::slot_of`].

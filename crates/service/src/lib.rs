@@ -23,6 +23,7 @@ mod shard;
 mod transaction;
 mod typed;
 mod users;
+mod wait_line;
 mod watch;
 
 pub use admin::{AdminCall, AdminServing};
@@ -58,6 +59,7 @@ pub use typed::{
     Shows, Step, StepOutcome,
 };
 pub use users::UserObserver;
+pub use wait_line::{KeyWait, Waiter, Waiting};
 pub use watch::{
     Checkpoint, KeyChange, Watch, WatchEvent, WatchStream, WatchedKeys, WatchedState, Watching,
 };
@@ -139,6 +141,11 @@ pub trait Service: Send + Sync + 'static {
     fn watch(&self, _context: CallContext, _watch: Watch) -> Watching<'_, Box<dyn WatchStream>> {
         let why = "this node does not support watches".to_owned();
         Box::pin(std::future::ready(Err(RequestError::InvalidArgument { what: "watch", why })))
+    }
+
+    /// Creates a waiter for a key's elements. `None`, the default, means that clients cannot wait.
+    fn waiter(&self, _context: CallContext, _wait: KeyWait) -> Option<Box<dyn Waiter>> {
+        None
     }
 
     /// The hash slot of a key. `None` means that the cluster's partitioner has no slots, so that a

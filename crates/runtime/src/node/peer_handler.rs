@@ -15,7 +15,7 @@ use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMess
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
 use crate::api::admin::Operations;
-use crate::api::data::WatchSource;
+use crate::api::data::{WaitLineHost, WatchSource};
 use crate::api::{Router, TransactApi};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads, Stager};
@@ -128,6 +128,7 @@ pub(crate) struct PeerHandler {
     router: Arc<Router>,
     transact: Arc<TransactApi>,
     watch_source: Arc<WatchSource>,
+    wait_line_host: Arc<WaitLineHost>,
 }
 
 impl PeerHandler {
@@ -155,6 +156,7 @@ impl PeerHandler {
         router: Arc<Router>,
         transact: Arc<TransactApi>,
         watch_source: Arc<WatchSource>,
+        wait_line_host: Arc<WaitLineHost>,
     ) -> Self {
         Self {
             env,
@@ -179,6 +181,7 @@ impl PeerHandler {
             router,
             transact,
             watch_source,
+            wait_line_host,
         }
     }
 
@@ -222,6 +225,9 @@ impl PeerHandler {
         let caller = Caller { node, class, call, trace, deadline };
         if self.rpc.is_late(caller) {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));
+        }
+        if operation.operation == WaitLineHost::OPERATION {
+            return self.wait_line_host.serve_peer(caller, operation.request);
         }
         if operation.operation == WatchSource::OPERATION {
             return self.watch_source.serve_peer(caller, operation.request);

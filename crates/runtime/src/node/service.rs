@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use meridian_base::boxed::pin_with;
 use meridian_service::{
-    AdminCall, AdminServing, Audience, CallContext, Interpreter, MergeFailure, Publication,
-    Reporting, Request, RequestError, Service, Serving, Shard, Transacting, Transaction,
-    TransactionOutcome, UserObserver, Watch, WatchStream, Watching,
+    AdminCall, AdminServing, Audience, CallContext, Interpreter, KeyWait, MergeFailure,
+    Publication, Reporting, Request, RequestError, Service, Serving, Shard, Transacting,
+    Transaction, TransactionOutcome, UserObserver, Waiter, Watch, WatchStream, Watching,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
 
@@ -81,6 +81,10 @@ impl Service for Node {
 
     fn watch(&self, context: CallContext, watch: Watch) -> Watching<'_, Box<dyn WatchStream>> {
         Box::pin(async move { self.subsystems.watches.open(self.accept(context)?, watch).await })
+    }
+
+    fn waiter(&self, context: CallContext, wait: KeyWait) -> Option<Box<dyn Waiter>> {
+        Some(self.subsystems.wait_lines.waiter(context, wait))
     }
 
     fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {

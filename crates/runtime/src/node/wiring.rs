@@ -14,7 +14,8 @@ use crate::api::admin::{
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
-    SerialOps, SerialUpkeep, SiblingCaps, Transactions, TypedWrites, WatchSource, Watches, Writes,
+    SerialOps, SerialUpkeep, SiblingCaps, Transactions, TypedWrites, WaitLineHost, WaitLines,
+    WatchSource, Watches, Writes,
 };
 use crate::api::{ListApi, Router, TransactApi};
 use crate::cache::L2;
@@ -103,6 +104,7 @@ pub(super) struct Subsystems {
     pub(super) transact: Arc<TransactApi>,
     pub(super) lists: Arc<ListApi>,
     pub(super) watches: Arc<Watches>,
+    pub(super) wait_lines: Arc<WaitLines>,
     pub(super) peer_handler: Arc<PeerHandler>,
     pub(super) control_plane: Arc<ControlPlane>,
 }
@@ -292,10 +294,13 @@ impl Subsystems {
         let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
             row_reader);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
+        let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
+        let wait_lines = build!(WaitLines: env store cluster rpc leadership wait_line_host);
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub discovery load
             replica_server repair_server catalog_sync acceptor snapshots stager pending batches
-            follower migration catalog_server operations router transact watch_source);
+            follower migration catalog_server operations router transact watch_source
+            wait_line_host);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
             handoff rebuild_state anti_entropy rebuilder modes reconfiguration led_vnodes migration);
 
@@ -344,6 +349,7 @@ impl Subsystems {
             transact,
             lists,
             watches,
+            wait_lines,
             peer_handler,
             control_plane,
         })

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_service::{Get, Publication, Put, Request, Scan, Shows, Touch};
+use meridian_service::{Get, Publication, Put, Request, Shows, Touch};
 use meridian_types::{ConsistencyLevel, TableName};
 
 use super::info::Info;
-use super::keys::KeyWork;
+use super::key_scan::KeyScan;
+use super::keys::{BlockingPop, KeyWork};
 use super::listener::Listen;
 use super::login::Login;
 use super::reply::Reply;
@@ -51,7 +52,7 @@ pub(super) enum Work {
     /// What is asked of keys of typed tables, and what every table answers of its keys.
     Key(KeyWork),
     /// Some key, whichever.
-    RandomKey(Scan),
+    RandomKey(KeyScan),
     /// Notes the versions of keys for the next `EXEC`.
     Watch(Vec<Arc<Watched>>),
     /// The commands between `MULTI` and `EXEC`.
@@ -62,11 +63,13 @@ pub(super) enum Work {
     /// Changes an expiry if the present one allows it.
     TouchIf(Touch, TouchRule),
     /// A page of keys.
-    Scan(Scan, Filter),
+    Scan(KeyScan, Filter),
     /// All keys that fit a pattern.
-    Keys(Scan, Bytes),
+    Keys(KeyScan, Bytes),
     /// The number of keys in a table.
-    CountKeys(Scan),
+    CountKeys(KeyScan),
+    /// Truncates the tables of the numbered databases.
+    FlushAll(Vec<TableName>),
     /// The connection's session, as everything before has left it.
     ShowSession,
     /// How many replicas have what the connection has written.
@@ -171,6 +174,7 @@ impl Work {
             Self::Scan(..)
             | Self::Keys(..)
             | Self::CountKeys(_)
+            | Self::FlushAll(_)
             | Self::RandomKey(_)
             | Self::Watch(_)
             | Self::ShowSession
@@ -185,7 +189,12 @@ impl Work {
     pub(super) fn is_exclusive(&self) -> bool {
         let is_ordered =
             matches!(self, Self::Watch(_) | Self::Exec(_) | Self::Ask(Request::ChangeTable(_), _));
-        is_ordered || self.writes()
+        is_ordered || matches!(self, Self::FlushAll(_)) || self.writes()
+    }
+
+    /// The pop, if the command blocks its connection.
+    pub(super) fn blocking(&self) -> Option<&BlockingPop> {
+        if let Self::Key(KeyWork::Blocking(pop)) = self { Some(pop) } else { None }
     }
 
     /// Whether it takes several requests that must be one atomic step.
@@ -232,7 +241,7 @@ impl Work {
 
     /// Whether it shows what the commands before it have done, whatever their keys. It is about no table.
     pub(super) fn follows_all(&self) -> bool {
-        matches!(self, Self::ShowSession | Self::Wait(_) | Self::Publish(_))
+        matches!(self, Self::ShowSession | Self::Wait(_) | Self::Publish(_) | Self::FlushAll(_))
     }
 
     /// Visits every key that the command reads or writes. A scan has none.
@@ -256,6 +265,7 @@ impl Work {
             Self::Scan(..)
             | Self::Keys(..)
             | Self::CountKeys(_)
+            | Self::FlushAll(_)
             | Self::RandomKey(_)
             | Self::ShowSession
             | Self::Wait(_)

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::blocking::{Ending, Interrupt};
 use super::session::Session;
 use crate::access::Principal;
 
@@ -29,6 +31,8 @@ pub(super) struct Client {
     pub(super) since: Instant,
     /// Whether it listens to channels.
     pub(super) listens: bool,
+    /// Set while a blocking command waits.
+    pub(super) blocked: Option<Arc<Interrupt>>,
     /// Cancelled when it is to leave.
     pub(super) leaves: CancellationToken,
     pub(super) principal: Option<Principal>,
@@ -76,6 +80,16 @@ impl Clients {
         self.connected.lock().len()
     }
 
+    pub(super) fn count_blocked(&self) -> usize {
+        self.connected.lock().values().filter(|client| client.blocked.is_some()).count()
+    }
+
+    /// Ends a client's blocking command, and returns whether it had one.
+    pub(super) fn unblock(&self, id: u64, ending: Ending) -> bool {
+        let blocked = self.connected.lock().get_mut(&id).and_then(|client| client.blocked.take());
+        blocked.inspect(|interrupt| interrupt.end(ending)).is_some()
+    }
+
     /// How many have ever come.
     pub(super) fn ever(&self) -> u64 {
         self.last_id.load(Ordering::Relaxed)
@@ -114,6 +128,7 @@ impl Clients {
             let (age, user) = (client.since.elapsed().as_secs(), client.user());
             // Redis' word for those of which it does not know the last command.
             let (flags, command) = if client.listens { ("P", "subscribe") } else { ("N", "NULL") };
+            let flags = if client.blocked.is_some() { "b" } else { flags };
             // Writing to a string does not fail.
             let _ = writeln!(
                 out,

@@ -4,16 +4,14 @@
 //! a pipeline that is the difference between one system call and sixteen. A batch that waits for
 //! other nodes does not hold back finished answers for longer than [`FLUSH_AFTER`].
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use meridian_base::boxed::pin_with;
 use meridian_types::RequestId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -23,7 +21,8 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::{Action, Work};
-use super::args::Args;
+use super::batch::Batch;
+use super::blocking::{Ending, Interrupt};
 use super::clients::Client;
 use super::command::{Desk, understand, writes_keys};
 use super::execute::{Asked, Executor};
@@ -54,8 +53,6 @@ const FLUSH_AFTER: Duration = Duration::from_millis(1);
 /// The limits of a command before the login: enough for `HELLO`.
 const BEFORE_LOGIN: FrameLimits =
     FrameLimits { args: 16, arg_bytes: 16 << 10, inline_bytes: 32 << 10, command_bytes: 64 << 10 };
-/// The input after which a batch takes no more commands. Parsed commands are larger than their input.
-const BATCH_BYTES: usize = 256 << 10;
 
 /// Serves one client until it leaves, breaks the protocol, or the node stops.
 pub(super) async fn serve(
@@ -71,6 +68,7 @@ pub(super) async fn serve(
         here: stream.socket().local_addr().ok(),
         since: Instant::now(),
         listens: false,
+        blocked: None,
         leaves: leaves.clone(),
         principal: None,
         name: String::new(),
@@ -112,16 +110,6 @@ async fn messages(listener: Option<&Listener>) {
     }
 }
 
-/// Whole commands that were cut off the buffer together.
-#[derive(Default)]
-struct Batch {
-    block: Bytes,
-    spans: Vec<Range<usize>>,
-    frames: VecDeque<Frame>,
-    /// The spans of the next frame start here.
-    at: usize,
-}
-
 /// Work that is understood, with all that it took from the session.
 struct Order {
     envelope: Envelope,
@@ -158,6 +146,8 @@ struct Connection<'a> {
     batch: Batch,
     /// Waits for a command before it.
     waiting: Option<Next>,
+    /// The running command is a blocking one, and nothing else starts.
+    blocked: Option<Arc<Interrupt>>,
     keys: Vec<u64>,
     /// Ids of this connection's requests count up from a random one.
     next_id: u128,
@@ -193,6 +183,7 @@ impl<'a> Connection<'a> {
             output: BytesMut::new(),
             batch: Batch::default(),
             waiting: None,
+            blocked: None,
             keys: Vec::new(),
             next_id: Uuid::now_v7().as_u128(),
             fault: None,
@@ -218,6 +209,7 @@ impl<'a> Connection<'a> {
             })
             .await;
             self.make_room();
+            self.interrupt_blocked(leaves);
             if self.listener.as_ref().is_some_and(Listener::is_too_slow) {
                 hall.metrics.slow.inc();
                 return Err(io::Error::other("the subscriber reads messages too slowly"));
@@ -282,7 +274,12 @@ impl<'a> Connection<'a> {
         }
         let (full, flush_at) = (self.output.len() >= FLUSH_BYTES, self.flush_at);
         let due = full || flush_at.is_some_and(|at| at <= Instant::now());
-        let may_read = self.reading && self.waiting.is_none() && !self.is_full() && !full;
+        // A blocked connection keeps reading, so that it notices a disconnect.
+        let wants_input = match self.blocked {
+            Some(_) => self.input.len() < self.limits.command_bytes,
+            None => self.waiting.is_none() && !self.is_full(),
+        };
+        let may_read = self.reading && wants_input && !full;
         let Self { pipeline, input, output, reading, listener, .. } = self;
         tokio::select! {
             biased;
@@ -295,6 +292,19 @@ impl<'a> Connection<'a> {
             () = leaves.cancelled(), if *reading => *reading = false,
         }
         Ok(())
+    }
+
+    fn interrupt_blocked(&self, leaves: &CancellationToken) {
+        let Some(blocked) = &self.blocked else { return };
+        if !self.reading {
+            blocked.end(if leaves.is_cancelled() {
+                Ending::Dismissed
+            } else {
+                Ending::Disconnected
+            });
+        } else if self.input.len() >= self.limits.command_bytes {
+            blocked.end(Ending::InputFull);
+        }
     }
 
     async fn log_in(&mut self, envelope: Envelope, login: Login) {
@@ -324,6 +334,7 @@ impl<'a> Connection<'a> {
     /// goes on to all its replicas. Takes as long as the requests' timeouts at most.
     async fn finish(&mut self) {
         self.listener = None;
+        self.blocked.iter().for_each(|blocked| blocked.end(Ending::Disconnected));
         while !self.pipeline.is_idle() {
             poll_fn(|cx| self.pipeline.poll_ended(cx)).await;
         }
@@ -354,7 +365,10 @@ impl<'a> Connection<'a> {
         if let Some(listener) = self.listener.as_ref().filter(|_| self.reading) {
             listener.write(self.session.protocol, PUSH_BYTES, &mut self.output);
         }
-        while self.output.len() < FLUSH_BYTES && !self.is_full() {
+        if self.pipeline.is_idle() && self.blocked.take().is_some_and(|it| it.is_unanswered()) {
+            self.hang_up();
+        }
+        while self.blocked.is_none() && self.output.len() < FLUSH_BYTES && !self.is_full() {
             if let Some(next) = self.waiting.take() {
                 if !self.begin(cx, next) {
                     return;
@@ -396,37 +410,13 @@ impl<'a> Connection<'a> {
             // What follows `AUTH` in the same packet is read with the limits of those inside.
             (BEFORE_LOGIN, 1)
         };
-        while self.batch.frames.len() < most
-            && (self.batch.frames.is_empty() || self.parser.whole() < BATCH_BYTES)
-        {
-            match self.parser.next(&self.input, &limits) {
-                Ok(Some(Frame::Empty)) => {}
-                Ok(Some(frame)) => self.batch.frames.push_back(frame),
-                Ok(None) => break,
-                Err(fault) => {
-                    self.fault = Some(fault);
-                    break;
-                }
-            }
-        }
+        self.fault = self.batch.fill(&mut self.parser, &mut self.input, &limits, most);
         self.executor.tally.add(self.batch.frames.len());
-        self.batch.at = 0;
-        self.batch.block = self.input.split_to(self.parser.whole()).freeze();
-        self.parser.cut(&mut self.batch.spans);
         !self.batch.frames.is_empty() || self.fault.is_some()
     }
 
     fn understand(&mut self, frame: &Frame) -> Option<Next> {
-        let args = match frame {
-            Frame::Array(count) => {
-                let from = self.batch.at;
-                self.batch.at += count;
-                let spans = self.batch.spans.get(from..self.batch.at).unwrap_or_default();
-                Args::Spans { block: &self.batch.block, spans }
-            }
-            Frame::Inline(words) => Args::Words(words),
-            Frame::Empty => return None,
-        };
+        let args = self.batch.take_args(frame)?;
         let before = self.session.answers;
         let action = understand(
             &mut Desk {
@@ -543,9 +533,7 @@ impl<'a> Connection<'a> {
     }
 
     fn is_write_next(&self) -> bool {
-        let Batch { block, spans, frames, at } = &self.batch;
-        let name = spans.get(*at).and_then(|span| block.get(span.clone()));
-        matches!(frames.front(), Some(Frame::Array(_))) && name.is_some_and(writes_keys)
+        self.batch.next_name().is_some_and(writes_keys)
     }
 
     fn listen(&mut self, envelope: Envelope, listen: Listen) {
@@ -571,13 +559,17 @@ impl<'a> Connection<'a> {
             }
         });
         let (writes, is_one_write) = (asked.work.is_exclusive(), asked.work.is_one_write());
+        let interrupt = asked.work.blocking().map(|pop| Arc::clone(&pop.interrupt));
         let executor = self.executor;
         let (mut run, mut polled) = (pin_with(|| executor.run(asked)), Poll::Pending);
         let is_sequenced = executor.front.start_write(&mut || polled = run.as_mut().poll(cx));
         let claim = Claim { keys: &self.keys, writes, is_sequenced: is_sequenced && is_one_write };
         match polled {
             Poll::Ready(reply) => self.pipeline.answer(envelope, reply, &mut self.output),
-            Poll::Pending => self.pipeline.add(envelope, claim, run),
+            Poll::Pending => {
+                self.pipeline.add(envelope, claim, run);
+                self.blocked = interrupt;
+            }
         }
     }
 }

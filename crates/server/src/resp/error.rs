@@ -121,6 +121,12 @@ pub(super) enum CommandError {
          give them the same hash tag, as in {{user1}}:a and {{user1}}:b"
     )]
     CrossSlot(String),
+    /// A command can run only as one transaction.
+    #[error(
+        "CROSSSLOT The keys of {0} must be in one hash slot; give them the same hash tag, as in \
+         {{user1}}:a and {{user1}}:b"
+    )]
+    NotOneSlot(&'static str),
     /// The service gave another kind of answer.
     #[error("ERR {} unknown: internal error: unexpected response type", codes::BUG.id)]
     OtherOutcome,

@@ -9,17 +9,20 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_service::{
-    CallContext, CreateKeyspace, CreateTable, Outcome, Request, RequestError, Scan, ScanOutcome,
+    CallContext, ChangeTable, CreateKeyspace, CreateTable, Request, RequestError, Scan,
+    ScanOutcome, TableChange,
 };
-use meridian_types::{ConflictPolicy, TableOptions};
+use meridian_types::{ConflictPolicy, TableName, TableOptions};
 
 use super::action::{Filter, Work};
 use super::asking::{Asking, Caller, KeptSession};
+use super::blocking::Blocked;
 use super::channels::Channels;
 use super::clients::Clients;
 use super::error::CommandError;
 use super::glob;
 use super::info::Tally;
+use super::key_scan::{KeyScan, Scope};
 use super::keys::{MAX_COLLECTION_BYTES, Place};
 use super::merge_faults::{Carrier, FaultMode};
 use super::reply::{Protocol, Reply};
@@ -128,9 +131,13 @@ impl Executor {
             Work::Series(commands, ..) => commands.len(),
             _ => 1,
         };
+        let blocks = work.blocking().is_some();
         let mut work = pin!(async {
             if let Some(number) = self.missing(database) {
                 Box::pin(self.create(by, number)).await?;
+            }
+            if let Some(pop) = work.blocking() {
+                return Box::pin(Blocked::run(setting, (&self.clients, client), pop)).await;
             }
             self.carry_out(setting, work, &said).await
         });
@@ -141,7 +148,7 @@ impl Executor {
         let began = Instant::now();
         let reply = self.reply(database, commands, work.await);
         let took = began.elapsed();
-        if took >= SLOWER_THAN {
+        if took >= SLOWER_THAN && !blocks {
             self.slow.note(&said, took, self.clients.who(client));
         }
         reply
@@ -186,6 +193,7 @@ impl Executor {
             Work::RandomKey(scan) => Box::pin(self.random_key(by, scan)).await,
             Work::Scan(scan, filter) => Box::pin(self.scan(by, scan, filter)).await,
             Work::CountKeys(scan) => Box::pin(by.count_keys(scan)).await.map(Reply::Integer),
+            Work::FlushAll(tables) => Box::pin(by.truncate(tables)).await,
             Work::Keys(scan, pattern) => Box::pin(self.keys(by, scan, &pattern)).await,
             Work::Info(info) => Ok(Box::pin(self.info(by, &info)).await),
             work => by.perform(work).await,
@@ -205,19 +213,19 @@ impl Executor {
     }
 
     /// The first key behind some position on the ring: more likely one with much room before it.
-    async fn random_key(&self, by: &Asking<'_>, mut scan: Scan) -> Replied {
-        let position = by.seed();
+    async fn random_key(&self, by: &Asking<'_>, scan: KeyScan) -> Replied {
+        let (position, scope, mut scan) = (by.seed(), Scope::of(by, &scan), scan.request);
         for from in [Some(Bytes::copy_from_slice(&position.to_be_bytes())), None] {
             scan.cursor = from;
             loop {
-                let Outcome::Page(page) = by.call(Request::Scan(scan.clone())).await? else {
-                    return Err(CommandError::OtherOutcome);
-                };
+                let page = scope.page(by, &scan).await?;
                 match page.rows.into_iter().next() {
                     Some(row) => return Ok(Reply::Bulk(row.key)),
                     None if page.next.is_none() => break,
                     None => scan.cursor = page.next,
                 }
+                // The keys so far belong to other nodes.
+                scan.limit = (scan.limit * 2).min(self.front.limits().data.page_rows);
             }
         }
         Ok(Reply::Null)
@@ -256,15 +264,13 @@ impl Executor {
 
     /// A page whose end is one position on the ring, as far as a cursor says it. Where several keys lie
     /// on one position, the page is made larger until it ends behind all of them.
-    async fn scan(&self, by: &Asking<'_>, mut scan: Scan, filter: Filter) -> Replied {
+    async fn scan(&self, by: &Asking<'_>, scan: KeyScan, filter: Filter) -> Replied {
+        let (scope, mut scan) = (Scope::of(by, &scan), scan.request);
         let largest = self.front.limits().data.page_rows;
         let before = scan.cursor.as_deref().and_then(|cursor| cursor.try_into().ok());
         let before = before.map_or(0, |cursor| u64::from_be_bytes(cursor) >> LEFT_OUT);
         for _ in 0..SCAN_ATTEMPTS {
-            let request = Request::Scan(scan.clone());
-            let Outcome::Page(page) = by.call(request).await? else {
-                return Err(CommandError::OtherOutcome);
-            };
+            let page = scope.page(by, &scan).await?;
             let next = match &page.next {
                 None => Some(0),
                 Some(next) => <[u8; 8]>::try_from(next.as_ref()).ok().map(u64::from_be_bytes),
@@ -288,12 +294,11 @@ impl Executor {
     }
 
     /// A scan from page to page, as far as one answer goes.
-    async fn keys(&self, by: &Asking<'_>, mut scan: Scan, pattern: &[u8]) -> Replied {
+    async fn keys(&self, by: &Asking<'_>, scan: KeyScan, pattern: &[u8]) -> Replied {
+        let (scope, mut scan) = (Scope::of(by, &scan), scan.request);
         let (mut keys, mut bytes) = (Vec::new(), 0);
         loop {
-            let Outcome::Page(page) = by.call(Request::Scan(scan.clone())).await? else {
-                return Err(CommandError::OtherOutcome);
-            };
+            let page = scope.page(by, &scan).await?;
             let found = page.rows.into_iter().map(|row| row.key);
             for key in found.filter(|key| glob::matches(pattern, key)) {
                 bytes += key.len();
@@ -311,6 +316,24 @@ impl Executor {
 }
 
 impl Asking<'_> {
+    /// Truncates those of the tables that exist, one after the other.
+    async fn truncate(&self, mut tables: Vec<TableName>) -> Replied {
+        let Self::Service(caller) = self else { return Err(CommandError::OtherOutcome) };
+        tables.retain(|table| caller.front.policy_of(table).is_some());
+        for (done, name) in tables.into_iter().enumerate() {
+            let truncate = ChangeTable { name, change: TableChange::Truncate, if_exists: true };
+            match self.call(Request::ChangeTable(truncate)).await {
+                Err(error) if done > 0 => {
+                    let why =
+                        format!("FLUSHALL stopped after {done} databases; repeat it: {error}");
+                    return Err(CommandError::Refused(why));
+                }
+                result => drop(result?),
+            }
+        }
+        Ok(Reply::OK)
+    }
+
     /// The keys of a page that the filter lets through.
     async fn keys_of(&self, next: u64, page: ScanOutcome, filter: &Filter, scan: &Scan) -> Replied {
         let fits =

@@ -178,7 +178,7 @@ impl Executor {
             Part::Clients => {
                 lines.add("connected_clients", self.clients.count());
                 lines.add("maxclients", self.front.limits().connections);
-                lines.zeros(&["blocked_clients"]);
+                lines.add("blocked_clients", self.clients.count_blocked());
             }
             Part::Memory => {
                 if let Some((now, most)) = memory() {

@@ -1,10 +1,11 @@
 //! `DBSIZE`: counts the keys of a small table and extrapolates from a sample of a large one.
 
 use bytes::Bytes;
-use meridian_service::{Outcome, Request, Scan};
+use meridian_service::{Outcome, Request};
 
 use super::asking::Asking;
 use super::error::CommandError;
+use super::key_scan::{KeyScan, Scope};
 
 /// A table with at most this many keys is counted exactly.
 const EXACT_KEYS: u128 = 5_000;
@@ -52,18 +53,24 @@ impl Sample {
 
 impl Asking<'_> {
     /// Counts the keys that `scan` would return.
-    pub(super) async fn count_keys(&self, mut scan: Scan) -> Result<i64, CommandError> {
-        let mut sample = Sample::default();
+    pub(super) async fn count_keys(&self, scan: KeyScan) -> Result<i64, CommandError> {
+        let (scope, mut scan) = (Scope::of(self, &scan), scan.request);
+        // The sample covers the whole ring. `shown` is the scope's part of its keys.
+        let (mut sample, mut shown) = (Sample::default(), 0);
         for _ in 0..SAMPLE_PAGES {
             let Outcome::Page(page) = self.call(Request::Scan(scan.clone())).await? else {
                 return Err(CommandError::OtherOutcome);
             };
-            let keys = page.rows.len() as u128;
+            let (keys, before) = (page.rows.len() as u128, sample.keys);
+            let in_scope = page.rows.iter().filter(|row| scope.contains(&row.key)).count() as u128;
             let Some(next) = page.next.as_ref().and_then(|cursor| cursor.first_chunk()) else {
                 (sample.keys, sample.position) = (sample.keys + keys, RING);
+                shown += in_scope;
                 break;
             };
-            scan.cursor = match sample.add(keys, u64::from_be_bytes(*next).into()) {
+            let skipped_to = sample.add(keys, u64::from_be_bytes(*next).into());
+            shown += (sample.keys - before) * in_scope / keys.max(1);
+            scan.cursor = match skipped_to {
                 None => page.next,
                 Some(RING) => break,
                 Some(position) => Some(Bytes::copy_from_slice(&position.to_be_bytes()[8..])),
@@ -72,7 +79,8 @@ impl Asking<'_> {
                 break;
             }
         }
-        Ok(i64::try_from(sample.estimate()).unwrap_or(i64::MAX))
+        let unseen = scope.share_of(sample.estimate().saturating_sub(sample.keys));
+        Ok(i64::try_from(shown + unseen).unwrap_or(i64::MAX))
     }
 }
 

@@ -7,6 +7,9 @@
 mod action;
 mod args;
 mod asking;
+mod batch;
+mod bitmap;
+mod blocking;
 mod channels;
 mod clients;
 mod command;
@@ -21,6 +24,7 @@ mod guard;
 mod info;
 mod interpreter;
 mod key_count;
+mod key_scan;
 mod keys;
 mod linger;
 mod listener;

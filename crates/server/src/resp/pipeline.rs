@@ -119,7 +119,7 @@ impl<'a> Pipeline<'a> {
 
     /// Whether work has to wait for a command before it.
     pub(super) fn must_wait(&self, work: &Work) -> bool {
-        if self.running.is_empty() || work.follows_all() {
+        if self.running.is_empty() || work.follows_all() || work.blocking().is_some() {
             return !self.running.is_empty();
         }
         let (writes, mut keys, mut in_use) = (work.is_exclusive(), 0, self.alone.is_some());

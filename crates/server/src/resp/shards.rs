@@ -78,7 +78,8 @@ fn shard(shard: &Shard) -> Reply {
 /// A line of Redis's own format: there is no other node to follow, no ping and no epoch.
 fn line(shard: &Shard) -> String {
     let flags = if shard.is_own { "myself,master" } else { "master" };
-    let mut line = format!("{} {}@0 {flags} - 0 0 0 connected", id(shard.node), shard.address);
+    let (host, port) = endpoint(shard);
+    let mut line = format!("{} {host}:{port}@0 {flags} - 0 0 0 connected", id(shard.node));
     for run in &shard.slots {
         // Writing to a string does not fail.
         let _ = match run.start() == run.end() {
@@ -96,4 +97,16 @@ fn info(nodes: usize) -> String {
          cluster_slots_ok:16384\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:0\r\n\
          cluster_known_nodes:{nodes}\r\ncluster_size:{nodes}\r\n"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_address_has_no_brackets() {
+        let (address, slots) = ("[::1]:7000".to_owned(), vec![0..=5, 9..=9]);
+        let line = line(&Shard { node: NodeId(1), is_own: true, address, slots });
+        assert_eq!(&line[40..], " ::1:7000@0 myself,master - 0 0 0 connected 0-5 9\n");
+    }
 }

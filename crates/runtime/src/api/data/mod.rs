@@ -17,6 +17,7 @@ mod serial;
 mod sibling_caps;
 mod transact;
 mod typed;
+mod wait_line;
 mod watch;
 mod write;
 
@@ -32,6 +33,7 @@ pub(crate) use serial::{SerialOps, SerialUpkeep, scope_of};
 pub(crate) use sibling_caps::SiblingCaps;
 pub(crate) use transact::{Executor, Transactions};
 pub(crate) use typed::TypedWrites;
+pub(crate) use wait_line::{WaitLineHost, WaitLines};
 pub(crate) use watch::{WatchSource, Watches};
 pub(crate) use write::{PlainEvaluator, Writes};
 

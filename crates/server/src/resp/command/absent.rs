@@ -1,15 +1,7 @@
 //! Commands that are not here for a reason: whoever calls one is told which, and what to do instead.
 
 /// Names, and why they are refused.
-const ABSENT: [(&[&str], &str); 7] = [
-    (
-        &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"],
-        "blocking commands are unavailable; poll with ZPOPMIN, ZPOPMAX or ZMPOP",
-    ),
-    (
-        &["msetnx"],
-        "keys on different replicas cannot be checked atomically; use SETNX for each key",
-    ),
+const ABSENT: [(&[&str], &str); 5] = [
     (
         &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function", "script"],
         "scripts cannot see concurrent writes in other datacenters; use a merge function on the \

@@ -4,6 +4,7 @@ use super::connection::{name, ok};
 use super::{Desk, Understood, integer, unknown_part};
 use crate::resp::action::Action;
 use crate::resp::args::Args;
+use crate::resp::blocking::Ending;
 use crate::resp::clients::Client;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
@@ -46,9 +47,7 @@ pub(super) fn client(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         Ok(Action::Reply(Reply::Integer(-1)))
     } else if args.is(1, "UNBLOCK") {
         arity(args.len() == 3 || args.len() == 4)?;
-        integer(args, 2)?;
-        // No command waits for others.
-        Ok(Action::Reply(Reply::Integer(0)))
+        unblock(desk, args)
     } else if args.is(1, "NO-EVICT") || args.is(1, "NO-TOUCH") {
         arity(args.len() == 3)?;
         if args.is(2, "ON") || args.is(2, "OFF") { ok() } else { Err(CommandError::Syntax) }
@@ -58,6 +57,17 @@ pub(super) fn client(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     } else {
         Err(unknown_part("CLIENT", args))
     }
+}
+
+/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
+fn unblock(desk: &Desk<'_>, args: Args<'_>) -> Understood {
+    let ending = match () {
+        () if args.len() == 3 || args.is(3, "TIMEOUT") => Ending::Timeout,
+        () if args.is(3, "ERROR") => Ending::Unblocked,
+        () => return Err(CommandError::Syntax),
+    };
+    let was_blocked = desk.clients.unblock(integer(args, 2)?.cast_unsigned(), ending);
+    Ok(Action::Reply(Reply::Integer(was_blocked.into())))
 }
 
 fn set_info(desk: &Desk<'_>, args: Args<'_>) -> Understood {

@@ -89,14 +89,14 @@ pub(super) fn move_to(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
 
 /// The first key behind a place on the ring that nobody chose.
 pub(super) fn randomkey(desk: &mut Desk<'_>, _: Args<'_>) -> Understood {
-    Ok(Action::Run(Work::RandomKey(Scan {
+    Ok(Action::Run(Work::RandomKey(desk.key_scan(Scan {
         table: desk.session.table.clone(),
         cursor: None,
         limit: 1,
         prefix: Bytes::new(),
         with_values: false,
         consistency: desk.session.level,
-    })))
+    }))))
 }
 
 fn process_memory(args: Args<'_>) -> Option<Reply> {

@@ -23,7 +23,7 @@ fn side(args: Args<'_>, n: usize, [left, right]: [&str; 2]) -> Result<Side, Comm
     }
 }
 
-fn end(args: Args<'_>, n: usize) -> Result<Side, CommandError> {
+pub(super) fn end(args: Args<'_>, n: usize) -> Result<Side, CommandError> {
     side(args, n, ["LEFT", "RIGHT"])
 }
 

@@ -3,6 +3,8 @@
 //! A function here parses and stops: it asks nobody and writes to no socket.
 
 mod absent;
+mod bits;
+mod blocking;
 mod channels;
 mod clients;
 mod cluster;
@@ -33,6 +35,7 @@ use super::channels::Channels;
 use super::clients::Clients;
 use super::error::CommandError;
 use super::frame::number;
+use super::key_scan::KeyScan;
 use super::keys::Place;
 use super::listener::Listener;
 use super::session::Session;
@@ -59,6 +62,10 @@ impl Desk<'_> {
     /// Where the keys of a command are.
     fn place(&self) -> Place {
         Place { table: self.session.table.clone(), field: None, level: self.session.level }
+    }
+
+    fn key_scan(&self, request: meridian_service::Scan) -> KeyScan {
+        KeyScan { request, in_cluster: self.session.in_cluster }
     }
 }
 

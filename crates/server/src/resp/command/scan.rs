@@ -53,7 +53,7 @@ pub(super) fn scan(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         with_values: false,
         consistency: desk.session.level,
     };
-    Ok(Action::Run(Work::Scan(scan, filter)))
+    Ok(Action::Run(Work::Scan(desk.key_scan(scan), filter)))
 }
 
 /// `KEYS pattern`: a scan to its end.
@@ -67,5 +67,5 @@ pub(super) fn keys(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         with_values: false,
         consistency: desk.session.level,
     };
-    Ok(Action::Run(Work::Keys(scan, pattern)))
+    Ok(Action::Run(Work::Keys(desk.key_scan(scan), pattern)))
 }

@@ -12,7 +12,7 @@ use crate::resp::glob;
 use crate::resp::info::{Info, Part};
 use crate::resp::key_count::PAGE_KEYS;
 use crate::resp::reply::Reply;
-use crate::resp::session::DATABASES;
+use crate::resp::session::{DATABASES, database};
 use crate::resp::slow::{MAX_KEPT, SLOWER_THAN};
 
 /// Slow commands that `SLOWLOG GET` shows if it is not told how many.
@@ -26,29 +26,35 @@ pub(super) fn dbsize(desk: &mut Desk<'_>, _: Args<'_>) -> Understood {
         ConsistencyLevel::Serial => ConsistencyLevel::Quorum,
         level => level,
     };
-    Ok(Action::Run(Work::CountKeys(Scan {
+    Ok(Action::Run(Work::CountKeys(desk.key_scan(Scan {
         table: desk.session.table.clone(),
         cursor: None,
         limit: PAGE_KEYS.min(desk.options.limits.data.page_rows),
         prefix: Bytes::new(),
         with_values: false,
         consistency,
-    })))
+    }))))
 }
 
-pub(super) fn flush_database(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
+/// `[ASYNC | SYNC]`, which make no difference.
+fn check_flush_mode(args: Args<'_>) -> Result<(), CommandError> {
     if args.len() > 2 || args.len() == 2 && !(args.is(1, "ASYNC") || args.is(1, "SYNC")) {
         return Err(CommandError::Syntax);
     }
+    Ok(())
+}
+
+pub(super) fn flush_database(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
+    check_flush_mode(args)?;
     let (name, change) = (desk.session.table.clone(), TableChange::Truncate);
     let truncate = ChangeTable { name, change, if_exists: true };
     Ok(Action::Run(Work::Ask(Request::ChangeTable(truncate), Shape::Done)))
 }
 
-pub(super) fn flush_all(_: &mut Desk<'_>, _: Args<'_>) -> Understood {
-    Err(CommandError::Refused(
-        "FLUSHALL is not supported; use `FLUSHDB` to truncate the selected database".to_owned(),
-    ))
+pub(super) fn flush_all(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
+    check_flush_mode(args)?;
+    let tables = (0..DATABASES).filter_map(|number| database(desk.options, number).ok());
+    Ok(Action::Run(Work::FlushAll(tables.collect())))
 }
 
 pub(super) fn wait(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
@@ -225,7 +231,9 @@ fn places_of_keys(command: &Command) -> Vec<Reply> {
     }
     if command.counts_keys() {
         let counted = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
-        places.push(place(first + 1, "keynum", counted));
+        // A blocking command has its timeout before the count.
+        let index = first + 1 + i8::from(command.flags.contains(&"blocking"));
+        places.push(place(index, "keynum", counted));
     }
     places
 }

@@ -10,6 +10,7 @@ use super::{Desk, Understood, integer};
 use crate::resp::action::{Action, Shape, Work};
 use crate::resp::args::Args;
 use crate::resp::error::CommandError;
+use crate::resp::keys::{KeyWork, StringWork};
 
 pub(super) fn read(desk: &Desk<'_>, key: Bytes) -> Get {
     Get {
@@ -171,8 +172,18 @@ fn read_many(desk: &Desk<'_>, args: Args<'_>) -> Request {
 }
 
 pub(super) fn mset(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
+    Ok(Action::Run(Work::Ask(Request::Batch(pairs(desk, args)?), Shape::AllDone)))
+}
+
+pub(super) fn msetnx(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
+    let work = StringWork::SetAllNew(pairs(desk, args)?);
+    Ok(Action::Run(Work::Key(KeyWork::String(desk.place(), work))))
+}
+
+/// `key value [key value ...]`.
+fn pairs(desk: &Desk<'_>, args: Args<'_>) -> Result<Batch, CommandError> {
     if args.len().is_multiple_of(2) {
-        return Err(CommandError::Arity("mset".to_owned()));
+        return Err(CommandError::Arity(args.text(0).to_lowercase()));
     }
     let pair = |n| item(args.bytes(n), args.bytes(n + 1), Expiry::TableDefault);
     // The writes of a batch have no order, so only the last value of a key is sent.
@@ -180,6 +191,5 @@ pub(super) fn mset(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let lasts = (0..args.len() / 2).rev().map(|n| 2 * n + 1).filter(|n| seen.insert(args.get(*n)));
     let mut items: Vec<_> = lasts.map(pair).collect();
     items.reverse();
-    let batch = Batch { table: desk.session.table.clone(), items, consistency: desk.session.level };
-    Ok(Action::Run(Work::Ask(Request::Batch(batch), Shape::AllDone)))
+    Ok(Batch { table: desk.session.table.clone(), items, consistency: desk.session.level })
 }

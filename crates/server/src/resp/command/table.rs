@@ -1,8 +1,8 @@
 //! How each command is called. `COMMAND` shows this table, so it is also the documentation.
 
 use super::{
-    Desk, Understood, channels, clients, cluster, combined, connection, contexts, counters, expire,
-    hashes, keys, lists, scan, server, sets, sorted, strings, transaction,
+    Desk, Understood, bits, blocking, channels, clients, cluster, combined, connection, contexts,
+    counters, expire, hashes, keys, lists, scan, server, sets, sorted, strings, transaction,
 };
 use crate::resp::args::Args;
 
@@ -53,6 +53,8 @@ const WRITE: &[&str] = &["write", "denyoom", "fast"];
 const MOVABLE: &str = "movablekeys";
 const READ_COUNTED: &[&str] = &["readonly", "fast", MOVABLE];
 const WRITE_COUNTED: &[&str] = &["write", "denyoom", "fast", MOVABLE];
+const BLOCKING: &[&str] = &["write", "blocking"];
+const BLOCKING_COUNTED: &[&str] = &["write", "blocking", MOVABLE];
 const NO_AUTH: &[&str] = &["noscript", "loading", "stale", "fast", "no_auth"];
 const CHANNEL: &[&str] = &["pubsub", "noscript", "loading", "stale", "fast"];
 const CONTROL: &[&str] = &["noscript", "loading", "stale", "fast"];
@@ -77,6 +79,8 @@ const fn before_auth(command: Command) -> Command {
 const NONE: (i8, i8, i8) = (0, 0, 0);
 const ONE: (i8, i8, i8) = (1, 1, 1);
 const ALL: (i8, i8, i8) = (1, -1, 1);
+const BUT_FIRST: (i8, i8, i8) = (2, -1, 1);
+const BUT_LAST: (i8, i8, i8) = (1, -2, 1);
 const PAIRS: (i8, i8, i8) = (1, -1, 2);
 const TWO: (i8, i8, i8) = (1, 2, 1);
 const SECOND: (i8, i8, i8) = (2, 2, 1);
@@ -84,10 +88,23 @@ const THIRD: (i8, i8, i8) = (3, 3, 1);
 
 /// All commands, by name.
 #[rustfmt::skip]
-pub(in crate::resp) static COMMANDS: [Command; 172] = [
+pub(in crate::resp) static COMMANDS: [Command; 188] = [
     row("append", 3, WRITE, ONE, "string", "Appends to a value.", counters::append),
     row("asking", 1, CONTROL, NONE, "connection", "For clients of a Redis Cluster; does nothing.", cluster::agreed),
     before_auth(row("auth", -2, NO_AUTH, NONE, "connection", "Authenticates the connection.", connection::auth)),
+    row("bitcount", -2, READ, ONE, "bitmap", "Counts the set bits.", bits::bitcount),
+    row("bitfield", -2, WRITE, ONE, "bitmap", "Reads and changes integers inside a value.", bits::bitfield),
+    row("bitfield_ro", -2, READ, ONE, "bitmap", "Reads integers inside a value.", bits::bitfield_ro),
+    row("bitop", -4, WRITE, BUT_FIRST, "bitmap", "Stores a bitwise combination of values.", bits::bitop),
+    row("bitpos", -3, READ, ONE, "bitmap", "Finds the first set or clear bit.", bits::bitpos),
+    row("blmove", 6, BLOCKING, TWO, "list", "Waits for an element and moves it.", blocking::blmove),
+    row("blmpop", -5, BLOCKING_COUNTED, NONE, "list", "Waits for elements and pops them.", blocking::blmpop),
+    row("blpop", -3, BLOCKING, BUT_LAST, "list", "Waits for an element and pops the first.", blocking::blpop),
+    row("brpop", -3, BLOCKING, BUT_LAST, "list", "Waits for an element and pops the last.", blocking::brpop),
+    row("brpoplpush", 4, BLOCKING, TWO, "list", "Waits for an element and moves the last.", blocking::brpoplpush),
+    row("bzmpop", -5, BLOCKING_COUNTED, NONE, "sorted-set", "Waits for members and pops them.", blocking::bzmpop),
+    row("bzpopmax", -3, BLOCKING, BUT_LAST, "sorted-set", "Waits for a member and pops the highest.", blocking::bzpopmax),
+    row("bzpopmin", -3, BLOCKING, BUT_LAST, "sorted-set", "Waits for a member and pops the lowest.", blocking::bzpopmin),
     row("client", -2, CONTROL, NONE, "connection", "Names and lists connections.", clients::client),
     row("cluster", -2, CONTROL, NONE, "server", "Describes the cluster.", cluster::cluster),
     row("command", -1, CONTROL, NONE, "server", "Describes the commands.", server::command),
@@ -105,9 +122,10 @@ pub(in crate::resp) static COMMANDS: [Command; 172] = [
     row("expire", -3, WRITE, ONE, "generic", "Sets the seconds until a key expires.", expire::expire),
     row("expireat", -3, WRITE, ONE, "generic", "Sets a key's expiry as a Unix time.", expire::expireat),
     row("expiretime", 2, READ, ONE, "generic", "Returns a key's expiry as a Unix time.", expire::expiretime),
-    row("flushall", -1, WRITE, NONE, "server", "Refused.", server::flush_all),
+    row("flushall", -1, WRITE, NONE, "server", "Empties the numbered databases.", server::flush_all),
     row("flushdb", -1, WRITE, NONE, "server", "Empties the table.", server::flush_database),
     row("get", 2, READ, ONE, "string", "Returns a value.", strings::get),
+    row("getbit", 3, READ, ONE, "bitmap", "Returns one bit.", bits::getbit),
     row("getdel", 2, WRITE, ONE, "string", "Returns a value and deletes it.", counters::getdel),
     row("getex", -2, WRITE, ONE, "string", "Returns a value and changes its expiry.", counters::getex),
     row("getrange", 4, READ, ONE, "string", "Returns a part of a value.", counters::getrange),
@@ -157,6 +175,7 @@ pub(in crate::resp) static COMMANDS: [Command; 172] = [
     row("mget", -2, READ, ALL, "string", "Returns many values.", strings::mget),
     row("move", 3, WRITE, ONE, "generic", "Moves a key to another database.", keys::move_to),
     row("mset", -3, WRITE, PAIRS, "string", "Sets several values.", strings::mset),
+    row("msetnx", -3, WRITE, PAIRS, "string", "Sets several keys if none exists.", strings::msetnx),
     row("multi", 1, CONTROL, NONE, "transactions", "Begins a transaction.", transaction::multi),
     row("object", -2, READ, SECOND, "generic", "Returns the equivalent Redis encoding.", keys::object),
     row("persist", 2, WRITE, ONE, "generic", "Removes a key's expiry.", expire::persist),
@@ -193,6 +212,7 @@ pub(in crate::resp) static COMMANDS: [Command; 172] = [
     row("select", 2, CONTROL, NONE, "connection", "Selects the database.", connection::select),
     row("session", -1, CONTROL, NONE, "connection", "Makes the connection part of a session.", connection::session),
     row("set", -3, WRITE, ONE, "string", "Sets a value.", strings::set),
+    row("setbit", 4, WRITE, ONE, "bitmap", "Sets or clears one bit.", bits::setbit),
     row("setex", 4, WRITE, ONE, "string", "Sets a value and its expiry in seconds.", strings::setex),
     row("setnx", 3, WRITE, ONE, "string", "Sets a key if it does not exist.", strings::setnx),
     row("setrange", 4, WRITE, ONE, "string", "Replaces a part of a value.", counters::setrange),

@@ -231,11 +231,12 @@ fn expiries_are_changed_and_told() {
 fn a_scan_takes_a_numeric_cursor() {
     let mut bench = Bench::new(None);
     let Work::Scan(scan, filter) = bench.work("SCAN 258 MATCH user:* COUNT 7") else { panic!() };
+    let scan = scan.request;
     assert_eq!(scan.cursor.as_deref(), Some(&(258_u64 << 11).to_be_bytes()[..]));
     assert_eq!((scan.limit, scan.prefix.as_ref()), (7, &b"user:"[..]));
     assert_eq!(filter.pattern.as_deref(), Some(&b"user:*"[..]));
     let Work::Scan(scan, filter) = bench.work("SCAN 0 TYPE list") else { panic!() };
-    assert_eq!((scan.cursor, filter.kind.as_deref()), (None, Some("list")));
+    assert_eq!((scan.request.cursor, filter.kind.as_deref()), (None, Some("list")));
     let largest = u64::MAX.to_string();
     assert!(matches!(bench.work(&format!("SCAN {largest}")), Work::Scan(..)));
     assert_eq!(bench.error("SCAN x"), "ERR invalid cursor");
@@ -321,7 +322,7 @@ fn unknown_words_are_repeated_but_not_at_length() {
     assert!(bench.error("eval a 0").starts_with("ERR EVAL is not supported: scripts"));
     assert_eq!(bench.error("GET"), "ERR wrong number of arguments for 'get' command");
     assert_eq!(bench.error("CLIENT NOPE"), "ERR unknown subcommand 'NOPE'. Try CLIENT HELP.");
-    assert!(bench.error("FLUSHALL").starts_with("ERR FLUSHALL is not supported"));
+    assert_eq!(bench.error("FLUSHALL NOW"), "ERR syntax error");
     assert_eq!(bench.error("FLUSHDB NOW"), "ERR syntax error");
     assert!(bench.error("CONFIG SET a b").starts_with("ERR settings cannot be changed"));
 }

@@ -42,7 +42,7 @@ fn integer(number: u64) -> Reply {
     Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-fn array(values: Vec<Bytes>) -> Reply {
+pub(super) fn array(values: Vec<Bytes>) -> Reply {
     Reply::Array(values.into_iter().map(Reply::Bulk).collect())
 }
 

@@ -4,6 +4,7 @@
 //! transaction if their keys share a slot; see [`KeyWork::has_steps`].
 
 mod answer;
+mod blocking;
 mod combine;
 mod contents;
 mod copy;
@@ -16,6 +17,7 @@ mod pop;
 mod range;
 mod select;
 mod sketch;
+mod strings;
 mod whole;
 
 use bytes::Bytes;
@@ -28,6 +30,7 @@ use meridian_service::{
 use meridian_types::{ConsistencyLevel, TableName};
 
 pub(super) use answer::{Changed, Found, score_text};
+pub(super) use blocking::{BlockingPop, Take, Taken};
 pub(super) use combine::{Aggregate, Combine, Gives, How};
 pub(super) use copy::{Copied, Copying};
 pub(super) use describe::Aspect;
@@ -35,6 +38,7 @@ pub(super) use edit::{Edit, float};
 pub(super) use list::Listed;
 pub(super) use pages::Page;
 pub(super) use range::{Bound, Range, Span};
+pub(super) use strings::{Bits, StringWork};
 pub(super) use whole::{Kept, MAX_COLLECTION_BYTES, Then, Whole};
 
 use super::asking::Asking;
@@ -61,6 +65,10 @@ pub(super) enum KeyWork {
     Pop(Place, Bytes, Option<usize>, End),
     /// The same, of the first sorted set that has any.
     PopFirst(Place, Vec<Bytes>, usize, End),
+    /// A pop that waits for elements, unless it is part of a transaction.
+    Blocking(Box<BlockingPop>),
+    /// A bit command or `MSETNX`.
+    String(Place, StringWork),
     /// Makes one sorted set of several.
     Combine(Combine),
     /// About how many different items these HyperLogLogs have counted.
@@ -161,6 +169,8 @@ impl KeyWork {
             | Self::Page(_)
             | Self::Estimate(..)
             | Self::Describe(..) => false,
+            Self::Blocking(_) => true,
+            Self::String(_, work) => work.writes(),
             Self::Whole(whole) => whole.kept.is_some(),
             Self::Combine(combine) => matches!(combine.gives, Gives::Kept(_)),
         }
@@ -173,6 +183,8 @@ impl KeyWork {
             Self::Change(..) | Self::Read(..) | Self::Exists(..) | Self::List(..) => false,
             Self::Whole(whole) => whole.keys.len() > 1 || whole.kept.is_some(),
             Self::Estimate(_, keys) | Self::PopFirstList(_, keys, _) => keys.len() > 1,
+            Self::Blocking(_) => true,
+            Self::String(_, work) => work.writes(),
             Self::Pop(_, _, count, _) => count.is_some_and(|count| count > Pop::MAX_COUNT),
             Self::Page(_)
             | Self::PopFirst(..)
@@ -206,6 +218,8 @@ impl KeyWork {
             Self::Change(change, _) => see(&change.key),
             Self::Read(read, _) => see(&read.key),
             Self::Page(page) => see(&page.key),
+            Self::Blocking(pop) => pop.each_key(see),
+            Self::String(_, work) => work.each_key(see),
             Self::Exists(_, keys) | Self::Whole(Whole { keys, kept: None, .. }) => {
                 keys.iter().for_each(see);
             }
@@ -253,6 +267,8 @@ impl KeyWork {
             Self::PopFirst(place, keys, count, end) => {
                 pop::pop_first(by, &place, keys, count, end).await
             }
+            Self::Blocking(pop) => Box::pin(pop.run(by)).await,
+            Self::String(place, work) => Box::pin(work.run(by, &place)).await,
             Self::Combine(combine) => combine.run(by).await,
             Self::Estimate(place, keys) => by.estimated(&place, keys).await,
             Self::Merge(place, to, from) => by.merge_sketches(&place, to, from).await,

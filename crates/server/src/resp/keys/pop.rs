@@ -12,7 +12,7 @@ use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
 
 /// Takes members away: in one request, or in several where they are very many.
-async fn popped(
+pub(super) async fn popped(
     by: &Asking<'_>,
     place: &Place,
     key: &Bytes,
@@ -71,10 +71,14 @@ pub(super) async fn pop_first(
     for key in keys {
         let popped = popped(by, place, &key, count, end).await?;
         if !popped.is_empty() {
-            let one = |element| Reply::Array(<[Reply; 2]>::from(pair(element)).into());
-            let members = Reply::Array(popped.into_iter().map(one).collect());
-            return Ok(Reply::Array(vec![Reply::Bulk(key), members]));
+            return Ok(with_key(key, popped));
         }
     }
     Ok(Reply::NullArray)
+}
+
+/// The reply of `ZMPOP` and `BZMPOP`.
+pub(super) fn with_key(key: Bytes, popped: Vec<KeyElement>) -> Reply {
+    let one = |element| Reply::Array(<[Reply; 2]>::from(pair(element)).into());
+    Reply::Array(vec![Reply::Bulk(key), Reply::Array(popped.into_iter().map(one).collect())])
 }
