@@ -1,0 +1,130 @@
+// Requests to the node that served the page, the login, and polling.
+
+import { redraw } from "./dom.js";
+import { toBase64, utf8 } from "./format.js";
+
+/** Longer than the node's default timeout, so that the node's own error arrives first. */
+const TIMEOUT_MS = 8_000;
+
+export const connection = {
+  /** Credentials stay in memory: no cookie or storage holds them. */
+  authorization: "",
+  needsLogin: false,
+  /** When the node stopped answering, or 0. */
+  lostAt: 0,
+};
+
+/** @param {string} user empty for a token or the single password @param {string} secret */
+export function setCredentials(user, secret) {
+  connection.authorization = `Basic ${toBase64(utf8(`${user || "default"}:${secret}`))}`;
+}
+
+/** @param {unknown} error */
+export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+
+/**
+ * @typedef {object} Options
+ * @property {string} [method]
+ * @property {unknown} [json] a body, which makes the request a POST
+ * @property {Uint8Array<ArrayBuffer>} [body]
+ * @property {string} [context] a causal context
+ * @property {string} [via] the node of a development cluster to relay to
+ * @property {number} [timeout]
+ * @property {boolean} [changes] whether the request changes anything
+ */
+
+/**
+ * Returns the JSON response, or throws an error whose message is meant for the user.
+ * @param {string} path relative to the page, so that a proxy can add a prefix
+ * @param {Options} [options] @returns {Promise<any>}
+ */
+export async function request(path, { method, json, body, context, via, timeout = TIMEOUT_MS, changes } = {}) {
+  const headers = new Headers({ Accept: "application/json", "X-Requested-With": "console" });
+  if (connection.authorization) headers.set("Authorization", connection.authorization);
+  if (context) headers.set("Meridian-Context", context);
+  const url = via ? path.replace("v1/", `v1/dev/nodes/${encodeURIComponent(via)}/`) : path;
+  let response, reply;
+  try {
+    response = await fetch(url, {
+      method: method ?? (json ? "POST" : "GET"),
+      body: json ? JSON.stringify(json) : body,
+      headers,
+      cache: "no-store",
+      signal: AbortSignal.timeout(timeout),
+    });
+    // A proxy's error page fails to parse, and so counts as no answer.
+    reply = response.status === 204 ? null : await response.json();
+  } catch (cause) {
+    connection.lostAt ||= Date.now();
+    throw new Error(`The node did not answer${changes ? "; the change may still be applied" : ""}.`, { cause });
+  }
+  connection.lostAt = 0;
+  if (response.status === 401 && !via) connection.needsLogin = true;
+  // `/health` reports a failed check with status 503.
+  if (response.ok || (path === "health" && !reply.detail)) return reply;
+  throw new Error(reply.detail ?? `HTTP ${response.status}`);
+}
+
+/**
+ * The latest result of a repeated request. It has at most one request in flight.
+ * @template T
+ */
+export class Poll {
+  /** @type {T | undefined} */
+  value;
+  error = "";
+  #due = 0;
+  #running = Promise.resolve();
+  #waiting = 0;
+  #every;
+  #load;
+
+  /** @param {number} every milliseconds between requests @param {() => Promise<T>} load */
+  constructor(every, load) {
+    this.#every = every;
+    this.#load = load;
+  }
+
+  /** Starts a request if one is due. */
+  tick() {
+    if (this.#waiting === 0 && performance.now() >= this.#due) void this.refresh();
+  }
+
+  /** Loads a value that is newer than this call. */
+  refresh() {
+    this.#waiting += 1;
+    this.#running = this.#running.then(async () => {
+      const started = performance.now();
+      try {
+        this.value = await this.#load();
+        this.error = "";
+      } catch (error) {
+        this.error = messageOf(error);
+      }
+      this.#due = started + (this.error ? Math.min(this.#every, 5_000) : this.#every);
+      this.#waiting -= 1;
+      redraw();
+    });
+    return this.#running;
+  }
+}
+
+/** The progress and error of something that the user started. */
+export class Task {
+  /** What is running, or an empty string. */
+  running = "";
+  error = "";
+
+  /** Does nothing while an earlier run lasts. @param {string} what @param {() => Promise<unknown>} work */
+  async run(what, work) {
+    if (this.running) return;
+    [this.running, this.error] = [what, ""];
+    try {
+      await work();
+    } catch (error) {
+      this.error = messageOf(error);
+    }
+    this.running = "";
+    redraw();
+  }
+}

@@ -1,0 +1,122 @@
+// What a client of one coordinator reads for a key, and the form that writes or resolves it.
+
+import { Task, messageOf, request } from "./api.js";
+import { h } from "./dom.js";
+import { toBytes, utf8 } from "./format.js";
+import { badge, button, card, control, data, form, note, problem, select } from "./widgets.js";
+
+export const LEVELS = ["LOCAL_ONE", "ONE", "LOCAL_QUORUM", "QUORUM", "EACH_QUORUM", "ALL"];
+
+const SHOWN_BYTES = 4_000;
+
+export class Editor {
+  /** The node that the request is relayed to; empty for the node that serves the page. */
+  via = "";
+  /** @type {KeyRead | undefined} */
+  #read;
+  #readError = "";
+  #draft = "";
+  /**
+   * The read on which the draft is based. A write replaces only these values, so that one which
+   * arrives while the user types becomes a sibling and is not lost.
+   * @type {KeyRead | undefined}
+   */
+  #base;
+  #write = new Task();
+  #path;
+  #level;
+  #written;
+
+  /** @param {string} path the key's REST path @param {string} level @param {() => Promise<void>} written */
+  constructor(path, level, written) {
+    this.#path = path;
+    this.#level = level;
+    this.#written = written;
+  }
+
+  get hasFailed() {
+    return this.#readError !== "";
+  }
+
+  /** @param {string} level */
+  async load(level) {
+    try {
+      this.#read = await request(`${this.#path}?consistency=${level}`, { via: this.via });
+      this.#readError = "";
+    } catch (error) {
+      [this.#read, this.#readError] = [undefined, messageOf(error)];
+    }
+  }
+
+  /** @param {string} query @param {import("./api.js").Options} options @param {() => void} [done] */
+  #send(query, options, done) {
+    return this.#write.run("Writing…", async () => {
+      await request(`${this.#path}?consistency=${this.#level}${query}`, { ...options, via: this.via, changes: true });
+      done?.();
+      await this.#written();
+    });
+  }
+
+  /** @param {string} text */
+  #edit(text) {
+    this.#base = text === "" ? undefined : this.#draft === "" ? this.#read : this.#base;
+    this.#draft = text;
+  }
+
+  #writeDraft() {
+    const [draft, base] = [this.#draft, this.#base];
+    if (draft === "") return;
+    const ttl = base?.values?.some((value) => value.expires) ? "&ttl=keep" : "";
+    void this.#send(ttl, { method: "PUT", body: utf8(draft), context: base?.context }, () => this.#draft === draft && this.#edit(""));
+  }
+
+  /** @param {StoredValue} stored @param {KeyRead} read @param {boolean} canWrite */
+  #value({ value, expires }, read, canWrite) {
+    const [bytes, off] = [toBytes(value), this.#write.running !== ""];
+    const keep = () => this.#send(expires ? `&expires=${expires}` : "&ttl=never", { method: "PUT", body: bytes, context: read.context });
+    const edit = () => ([this.#draft, this.#base] = [String(value), read]);
+    return h("li", { "data-key": read.context },
+      h("div", { class: "value" }, data(bytes, SHOWN_BYTES), expires !== undefined && note(`expires ${new Date(expires).toLocaleString("en-GB")}`)),
+      canWrite && typeof value === "string" && button("Edit", edit, { kind: "small" }),
+      canWrite && read.values?.length !== 1 &&
+        button("Keep", keep, { kind: "small", off, title: "Replace all these siblings with this value" }));
+  }
+
+  /** @param {KeyRead} read @param {boolean} canWrite */
+  #contents(read, canWrite) {
+    if (read.type) {
+      const { next, ...page } = read;
+      return [h("div", { class: "value" }, data(utf8(JSON.stringify(page, null, 2)), 4 * SHOWN_BYTES)), next && note("Only the first page is shown.")];
+    }
+    if (!read.values?.length) return note("The key has no value.");
+    return h("ul", { class: "values", "aria-label": "Values" }, read.values.map((value) => this.#value(value, read, canWrite)));
+  }
+
+  /** @param {KeyRead | undefined} read */
+  #form(read) {
+    const [off, shown] = [this.#write.running !== "", read?.values?.length ?? 0];
+    const isOutdated = this.#draft !== "" && JSON.stringify(this.#base?.values) !== JSON.stringify(read?.values);
+    const remove = () => confirm("Delete this key?") && this.#send("", { method: "DELETE", context: read?.context });
+    const placeholder = shown > 1 ? "A value that replaces all siblings" : "New value";
+    return form("stack editor", () => this.#writeDraft(),
+      !read?.type && control("textarea", { "aria-label": "New value", rows: 2, required: true, placeholder }, this.#draft, (text) => this.#edit(text)),
+      isOutdated && note("The key has changed since you began to type. The write will not replace the newer values. ",
+        button("Replace them too", () => (this.#base = read), { kind: "small" })),
+      h("div", { class: "row tight" },
+        select("Write at", LEVELS, this.#level, (level) => (this.#level = level)),
+        !read?.type && h("button", { class: "primary", "aria-disabled": off && "true" }, shown > 1 ? "Resolve" : "Write"),
+        (shown > 0 || !!read?.type) && button("Delete", remove, { off })),
+      problem(this.#write.error));
+  }
+
+  /** @param {string} title @param {string} coordinator @param {boolean} canWrite */
+  render(title, coordinator, canWrite) {
+    const read = this.#read;
+    const siblings = read?.values?.length ?? 0;
+    return card(title,
+      h("div", { class: "row tight" }, siblings > 1 && badge("warn", `${siblings} siblings`), note(coordinator && `via ${coordinator}`)),
+      problem(this.#readError),
+      h("div", {}, read ? this.#contents(read, canWrite) : !this.hasFailed && note("Loading…")),
+      canWrite ? this.#form(read) : note("Writing needs the role write on this table."));
+  }
+}
