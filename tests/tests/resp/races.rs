@@ -320,8 +320,8 @@ async fn overlapping_writes_of_a_single_node_keep_their_order() -> Result<()> {
     let address = cluster.nodes()?.remove(0).resp;
     let mut clients = [(); 3].map(|()| Client::connect(&address));
     let replies = clients[0].pipeline("INCR a;SET b 5;INCR a;INCR b;GET a;DEL a;INCR a");
-    let numbers = [0, 2, 3, 4, 5, 6].map(|at| replies[at].number());
-    assert_eq!(numbers, [1, 2, 6, 2, 1, 1]);
+    assert_eq!([0, 2, 3, 5, 6].map(|at| &replies[at]), [1, 2, 6, 1, 1].map(Integer).each_ref());
+    assert_eq!(replies[4].number(), 2);
     a_later_write_implies_the_earlier_ones(&mut clients);
     for table in ["0", "redis.plain"] {
         clients.iter_mut().for_each(|it| assert!(it.tell(&format!("SELECT {table}")).is_ok()));
