@@ -7,7 +7,7 @@ use meridian_types::ConsistencyLevel::{All, Any, Quorum};
 use super::*;
 
 /// Several collection passes, and more than the time that a tombstone must be kept.
-const COLLECTION_MS: u64 = 600_000;
+const COLLECTION_MS: u64 = 30_000;
 
 /// Five nodes with a table `geo.rows`. Node 1 is no replica of `key`.
 struct Queue {
@@ -21,11 +21,14 @@ fn name() -> TableName {
 
 impl Queue {
     fn new(policy: ConflictPolicy) -> Self {
-        let cluster = Cluster::of(5);
+        let mut cluster = Cluster::of(5);
+        cluster.collects = true;
+        cluster.collection.every = Duration::from_secs(2);
+        cluster.collection.max_skew = Duration::from_secs(1);
         let options = TableOptions { policy, ..TableOptions::default() };
         let create = CreateTable { name: name(), options, if_not_exists: false };
         cluster.world.run(cluster.call(1, Request::CreateTable(create))).unwrap();
-        cluster.world.pass(30_000);
+        cluster.world.pass(5_000);
         let is_elsewhere = |key: &String| {
             cluster.put(2, key, "probe", All);
             cluster.entries_at(1, key) == 0
@@ -44,18 +47,18 @@ impl Queue {
     /// Has node 1 accept a write while it is alone, and leaves it stopped and the others running.
     fn enqueue(&mut self, value: Option<&'static str>) {
         (2..=5).for_each(|node| self.cluster.stop(NodeId(node)));
-        self.cluster.world.pass(60_000);
+        self.cluster.world.pass(12_000);
         self.write(1, value, Any);
         self.cluster.stop(NodeId(1));
         (2..=5).for_each(|node| self.cluster.start(NodeId(node), 1));
-        self.cluster.world.pass(60_000);
+        self.cluster.world.pass(12_000);
     }
 
     /// Starts node 1 after a long absence, and returns the values of the key.
     fn deliver(&mut self) -> Vec<Bytes> {
         self.cluster.world.pass(COLLECTION_MS);
         self.cluster.start(NodeId(1), 1);
-        self.cluster.world.pass(60_000);
+        self.cluster.world.pass(12_000);
         let key = self.key.clone().into();
         let get = Get { table: name(), key, consistency: All, with_context: false };
         let got = self.cluster.world.run(self.cluster.call(1, Request::Get(get))).unwrap();
@@ -97,7 +100,7 @@ fn a_queued_write_does_not_undo_a_later_delete_which_is_then_collected() {
     queue.enqueue(Some("queued"));
     queue.write(2, None, Quorum);
     assert_eq!(queue.deliver(), [""; 0]);
-    queue.cluster.world.pass(3 * COLLECTION_MS);
+    queue.cluster.world.pass(2 * COLLECTION_MS);
     assert_eq!(queue.entries(), 0);
 }
 
