@@ -15,6 +15,7 @@ mod datacenters;
 mod disk_faults;
 mod docs;
 mod doors;
+mod health;
 mod hint_backlog;
 mod house;
 mod internode;
