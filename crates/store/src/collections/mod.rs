@@ -13,6 +13,7 @@
 //! - `index_build`: building a key's member index from its rows.
 //! - `generation`: the elements that survive when an expired key is written again.
 //! - `persisted_counts`: the cardinality cache across a clean shutdown.
+//! - `persisted_indexes`: the member indexes of lists across a clean shutdown.
 
 mod boundaries;
 pub(crate) mod cardinality;
@@ -24,6 +25,7 @@ mod index_build;
 pub(crate) mod lookup;
 pub(crate) mod operations;
 pub(crate) mod persisted_counts;
+mod persisted_indexes;
 pub(crate) mod skip_cleared;
 pub(crate) mod slot;
 mod slot_caches;

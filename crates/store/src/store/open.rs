@@ -147,6 +147,7 @@ impl Store {
         // A dot that was given out is known to nobody here afterwards; another life cannot reuse it.
         let reserved = !inner.reservations.is_empty();
         inner.save_counts()?;
+        inner.save_list_indexes()?;
         inner.save_contexts()?;
         let closed = !inner.life_ends.load(Ordering::SeqCst);
         Life { closed, reserved, ..inner.life }.save(&*inner.metadata)?;
@@ -270,6 +271,7 @@ impl Start<'_> {
         inner.remove_dropped_keyspaces()?;
         if let Some(last) = last.filter(|_| opened.clean && !opened.data_lost) {
             inner.take_up_counts(last)?;
+            inner.load_list_indexes(last)?;
             inner.take_up_contexts(last)?;
         }
         inner.begin_life(&self.record, last)?;

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Element, Selected, Selection, Span, Subkey, Tally};
-use meridian_types::varint::DecodeError;
+use meridian_crdt::typed::{Element, Kind, Selected, Selection, Span, Subkey, Tally};
+use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use meridian_types::{KeyspaceId, VnodeId};
 use parking_lot::Mutex;
 
@@ -175,6 +175,76 @@ impl Order {
     }
 }
 
+/// The stored form of a list's index.
+impl Order {
+    pub(crate) const fn vnode(&self) -> (KeyspaceId, VnodeId) {
+        self.vnode
+    }
+
+    /// Drops the half that is further from the end being popped; false if too little would remain.
+    pub(crate) fn halve(&mut self) -> bool {
+        let may_shrink = self.members.ranked.len() as u64 > 2 * Selection::MAX_COUNT;
+        if may_shrink {
+            self.fit(self.members.bytes() / 2);
+        }
+        may_shrink
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let Self { vnode: (keyspace, vnode), tally, from, until, reversed, .. } = self;
+        [keyspace.0.into(), vnode.0.into(), tally.rows].into_iter().for_each(|it| put_u64(out, it));
+        out.extend_from_slice(&tally.digest.to_be_bytes());
+        out.push(
+            u8::from(*reversed) | u8::from(from.is_some()) << 1 | u8::from(until.is_some()) << 2,
+        );
+        let first = Member::default();
+        from.iter().chain(until).for_each(|bound| put_member(out, &first, bound));
+        put_u64(out, self.members.ranked.len() as u64);
+        let mut previous = &first;
+        for member in self.members.ranked.from(0) {
+            put_member(out, std::mem::replace(&mut previous, member), member);
+        }
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>, what: &'static str) -> Result<Self, DecodeError> {
+        let vnode = (KeyspaceId(reader.u32(what)?), VnodeId(reader.u32(what)?));
+        let (rows, high, low) =
+            (reader.u64(what)?, reader.fixed_u64(what)?, reader.fixed_u64(what)?);
+        let (flags, mut previous) = (reader.u8(what)?, Member::default());
+        let mut order = Self::new(vnode, flags & 1 != 0);
+        order.tally = Tally { rows, nested: 0, digest: u128::from(high) << 64 | u128::from(low) };
+        for (bound, flag) in [(&mut order.from, 2), (&mut order.until, 4)] {
+            *bound =
+                (flags & flag != 0).then(|| read_member(reader, &previous, what)).transpose()?;
+        }
+        order.members.shape = Shape::Positions;
+        for _ in 0..reader.u64(what)? {
+            previous = read_member(reader, &previous, what)?;
+            order.members.ranked.insert(previous.clone());
+        }
+        Ok(order)
+    }
+}
+
+/// Writes a member as its difference from a lower one.
+fn put_member(out: &mut Vec<u8>, previous: &Member, (place, name): &Member) {
+    let shared = name.iter().zip(&previous.1).take_while(|(one, other)| one == other).count();
+    put_u64(out, place.wrapping_sub(previous.0));
+    put_u64(out, shared as u64);
+    put_bytes(out, &name[shared..]);
+}
+
+fn read_member(
+    reader: &mut Reader<'_>,
+    previous: &Member,
+    what: &'static str,
+) -> Result<Member, DecodeError> {
+    let place = previous.0.wrapping_add(reader.u64(what)?);
+    let shared =
+        previous.1.get(..reader.u32(what)? as usize).ok_or_else(|| reader.invalid(what))?;
+    Ok((place, [shared, reader.bytes(what)?].concat().into()))
+}
+
 /// What an order says to a reader, who must be shown the whole.
 #[derive(Debug)]
 pub(crate) enum Told {
@@ -218,8 +288,8 @@ impl Kept {
             let oldest = oldest.clone();
             let Some(mut order) = self.take(&oldest) else { break };
             // Long queues that evicted each other would be scanned for every pop.
-            if order.members.shape == Shape::Positions && order.bytes() > LIST_END_BYTES {
-                order.fit(order.bytes() / 2);
+            let is_list = order.members.shape == Shape::Positions;
+            if is_list && order.bytes() > LIST_END_BYTES && order.halve() {
                 self.bytes += order.bytes();
                 self.by_use.insert(order.used, oldest.clone());
                 self.orders.insert(oldest, order);
@@ -256,6 +326,13 @@ impl Orders {
         kept.take(&key);
         kept.use_now(&mut order);
         kept.put(key, order);
+    }
+
+    /// Takes out the built indexes of one kind, the most recently used first.
+    pub(crate) fn take_all(&self, kind: Kind) -> Vec<(TalliedKey, Box<Order>)> {
+        let mut keys: Vec<_> = self.kept.lock().by_use.values().rev().cloned().collect();
+        keys.retain(|key| key.1.last() == Some(&(kind as u8)));
+        keys.into_iter().filter_map(|key| self.borrow(&key).map(|order| (key, order))).collect()
     }
 
     /// The sum over a key's rows, if its index is built.
