@@ -173,6 +173,18 @@ pub(crate) struct SessionCall {
     token: Mutex<Option<Bytes>>,
 }
 
+/// Makes a request part of a session. An empty token begins one.
+pub(crate) fn add_session<M>(request: &mut tonic::Request<M>, tokens: &[Bytes]) {
+    let first = tokens.is_empty().then(Bytes::new);
+    for token in tokens.iter().chain(&first) {
+        request.metadata_mut().append_bin(SESSION, BinaryMetadataValue::from_bytes(token));
+    }
+}
+
+pub(crate) fn session_token<M>(response: &tonic::Response<M>) -> Option<Bytes> {
+    response.metadata().get_bin(SESSION).and_then(|value| value.to_bytes().ok())
+}
+
 impl Envelope<'_> {
     pub(crate) fn around<M>(&self, message: impl Into<M>) -> tonic::Request<M> {
         let mut request = tonic::Request::new(message.into());
@@ -184,15 +196,7 @@ impl Envelope<'_> {
             request.metadata_mut().insert("authorization", authorization.clone());
         }
         if let Some(session) = self.session {
-            let mut add = |token: &[u8]| {
-                request.metadata_mut().append_bin(SESSION, BinaryMetadataValue::from_bytes(token))
-            };
-            if session.tokens.is_empty() {
-                add(b"");
-            }
-            session.tokens.iter().for_each(|token| {
-                add(token);
-            });
+            add_session(&mut request, &session.tokens);
         }
         request
     }
@@ -200,8 +204,7 @@ impl Envelope<'_> {
     /// What is answered; the session's token is kept.
     fn answered<M>(&self, response: tonic::Response<M>) -> M {
         if let Some(session) = self.session {
-            let token =
-                response.metadata().get_bin(SESSION).and_then(|value| value.to_bytes().ok());
+            let token = session_token(&response);
             *session.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
         }
         if let Some(observer) = self.merge_observer

@@ -18,6 +18,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use uuid::Uuid;
 
 use crate::call::{ConditionalCall, Envelope, MergeObserver, OperationCall, Sendable, error_from};
+use crate::list::ListCall;
 use crate::retry::{Next, after};
 use crate::routing::{Router, Target, Tried};
 use crate::session::{Kept, Session};
@@ -152,6 +153,26 @@ impl Client {
             Outcome::Put(done) => Ok(done),
             _ => Err(self.other_kind()),
         }
+    }
+
+    /// Runs one command on a list. [`Table::list`] is more convenient.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. A write is not retried after an unknown outcome.
+    pub async fn list(
+        &self,
+        table: &crate::TableName,
+        command: crate::ListCommand,
+        level: crate::ConsistencyLevel,
+    ) -> Result<crate::ListOutcome, ClientError> {
+        let mut call = ListCall { table, command, level, tokens: None };
+        let Some(session) = &self.session else { return Ok(self.send(&call).await?.0) };
+        let _room = session.room.acquire().await;
+        let tokens = session.tokens();
+        call.tokens = Some(tokens.clone());
+        let (outcome, token) = self.send(&call).await?;
+        session.answered(&tokens, token.ok_or_else(|| self.other_kind())?);
+        Ok(outcome)
     }
 
     async fn call_if(

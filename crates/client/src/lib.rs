@@ -101,6 +101,7 @@ mod client;
 mod dial;
 mod error;
 mod key;
+mod list;
 mod node;
 mod options;
 mod retry;
@@ -115,6 +116,7 @@ pub use builder::ClientBuilder;
 pub use client::Client;
 pub use error::ClientError;
 pub use key::Key;
+pub use list::List;
 pub use options::{ClientOptions, Password};
 pub use routing::KnownNode;
 pub use security::Security;
@@ -123,6 +125,7 @@ pub use table::{Pages, Resolved, Scanning, Table};
 pub use update::Update;
 pub use watch::Watcher;
 
+pub use meridian_crdt::typed::list::Side;
 pub use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span};
 pub use meridian_service::MergeFailure;
 pub use meridian_service::{
@@ -137,6 +140,7 @@ pub use meridian_service::{
     TouchOutcome, ValueVersion, Verified, Verify, Versions,
 };
 pub use meridian_service::{Checkpoint, KeyChange, Watch, WatchEvent, WatchedKeys, WatchedState};
+pub use meridian_service::{ListCommand, ListOperation, ListOutcome};
 pub use meridian_tls::TlsOptions;
 pub use meridian_types::{
     ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, Strength, TableDef, TableEdit,

@@ -61,6 +61,12 @@ impl Table {
         Key::new(self.client.clone(), self.name.clone(), key.into(), self.consistency)
     }
 
+    /// Returns a handle for a list in a typed table.
+    #[must_use]
+    pub fn list(&self, key: impl Into<Bytes>) -> crate::List {
+        crate::List::new(self.client.clone(), self.name.clone(), key.into(), self.consistency)
+    }
+
     /// Reads a key's values and the causal context needed to replace them.
     ///
     /// # Errors

@@ -265,6 +265,17 @@ impl Front {
         self.measured(&context, labels, run).await
     }
 
+    /// As [`Self::transact`], in a task that outlives a client that disconnects.
+    pub(crate) async fn transact_to_the_end(
+        &self,
+        caller: Principal,
+        context: CallContext,
+        transaction: Transaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let front = self.clone();
+        self.to_the_end(async move { front.transact(&caller, context, transaction).await }).await
+    }
+
     /// Checks, runs and measures transactions on several slots.
     pub(crate) async fn transact_all(
         &self,

@@ -160,6 +160,20 @@ impl Session {
         Ok(outcome)
     }
 
+    /// As [`Self::call`], for a command on a list.
+    pub(crate) async fn list(
+        &self,
+        table: &meridian_types::TableName,
+        command: meridian_service::ListCommand,
+        level: ConsistencyLevel,
+    ) -> Result<meridian_service::ListOutcome, Failure> {
+        let client = self.kept.as_ref().map_or(&self.client, SessionFile::client);
+        let done = client.list(table, command, level).await;
+        let done = done.map_err(|error| failure(error, &self.addresses))?;
+        self.kept.as_ref().map(SessionFile::save).transpose()?;
+        Ok(done)
+    }
+
     /// As [`Self::call`], for a write with a precondition.
     pub(crate) async fn put_if(
         &self,

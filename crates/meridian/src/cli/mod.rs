@@ -106,6 +106,9 @@ enum Command {
     /// Read and change the sorted sets of a typed table.
     #[command(subcommand)]
     SortedSet(collections::SortedSetCommand),
+    /// Read and change the lists of a typed table.
+    #[command(subcommand)]
+    List(collections::ListCommand),
     /// Write several keys of one keyspace as an atomic batch.
     Batch(batch::BatchArgs),
     /// List the rows of a table in token order.
@@ -227,6 +230,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Set(command) => wait(collections::set(command, output)),
         Command::Map(command) => wait(collections::map(command, output)),
         Command::SortedSet(command) => wait(collections::sorted_set(command, output)),
+        Command::List(command) => wait(collections::list(command, output)),
         Command::Batch(args) => wait(batch::batch(&args, output)),
         Command::Scan(args) => wait(scan::scan(&args, output)),
         Command::Watch(args) => wait(watch::watch(&args, output)),

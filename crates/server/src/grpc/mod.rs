@@ -17,6 +17,7 @@ use meridian_wire::operations::SERVICE as OPERATIONS;
 use meridian_wire::v1::admin_server::AdminServer;
 use meridian_wire::v1::conditional_server::ConditionalServer;
 use meridian_wire::v1::kv_server::KvServer;
+use meridian_wire::v1::lists_server::ListsServer;
 use meridian_wire::v1::watcher_server::WatcherServer;
 use tokio::net::TcpListener;
 use tonic::metadata::MetadataMap;
@@ -44,8 +45,9 @@ pub(crate) struct HealthReporter(tonic_health::server::HealthReporter);
 const HEALTH: &str = "grpc.health.v1.Health";
 const CONDITIONAL: &str = "meridian.v1.Conditional";
 const WATCHER: &str = "meridian.v1.Watcher";
-const SERVICES: [&str; 6] =
-    ["", "meridian.v1.Kv", "meridian.v1.Admin", CONDITIONAL, OPERATIONS, WATCHER];
+const LISTS: &str = "meridian.v1.Lists";
+const SERVICES: [&str; 7] =
+    ["", "meridian.v1.Kv", "meridian.v1.Admin", CONDITIONAL, LISTS, OPERATIONS, WATCHER];
 
 impl HealthReporter {
     pub(crate) async fn not_serving(&self) {
@@ -148,6 +150,9 @@ pub(crate) async fn open(
     let conditional = ConditionalServer::new(Desk { front: front.clone() })
         .max_decoding_message_size(bytes)
         .max_encoding_message_size(usize::MAX);
+    let lists = ListsServer::new(Desk { front: front.clone() })
+        .max_decoding_message_size(bytes)
+        .max_encoding_message_size(usize::MAX);
     let reflection = || {
         let builder = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(meridian_wire::FILE_DESCRIPTOR_SET)
@@ -161,6 +166,7 @@ pub(crate) async fn open(
         .add_service(admin)
         .add_service(watcher)
         .add_service(conditional)
+        .add_service(lists)
         .add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(reflection_alpha.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES))

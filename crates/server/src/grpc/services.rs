@@ -1,6 +1,6 @@
 //! The methods, each the same way: message, request, outcome, message.
 
-use meridian_service::{Outcome, Request as ServiceRequest, RequestError};
+use meridian_service::{ListOutcome, Outcome, Request as ServiceRequest, RequestError};
 use meridian_types::RequestId;
 use meridian_wire::client::{IntoRequest, Malformed, REQUEST_ID, SESSION, status_of};
 use meridian_wire::client::{MERGE_FAULT, encode_merge_failure};
@@ -8,6 +8,7 @@ use meridian_wire::v1;
 use meridian_wire::v1::admin_server::Admin;
 use meridian_wire::v1::conditional_server::Conditional;
 use meridian_wire::v1::kv_server::Kv;
+use meridian_wire::v1::lists_server::Lists;
 use tonic::metadata::BinaryMetadataValue;
 use tonic::{Request, Response, Status};
 
@@ -63,6 +64,10 @@ where
         let text = format!("{} unknown: {why}", codes::BUG.id);
         with_id(Status::internal(text), id)
     })?;
+    Ok(with_metadata(answer, id, token))
+}
+
+fn with_metadata<A>(answer: A, id: RequestId, token: Option<bytes::Bytes>) -> Response<A> {
     let mut response = Response::new(answer);
     if let Ok(value) = id.to_string().parse() {
         response.metadata_mut().insert(REQUEST_ID, value);
@@ -71,7 +76,7 @@ where
         let token = BinaryMetadataValue::from_bytes(&token);
         response.metadata_mut().insert_bin(SESSION, token);
     }
-    Ok(response)
+    response
 }
 
 pub(super) fn with_id(mut status: Status, id: RequestId) -> Status {
@@ -156,6 +161,23 @@ impl Conditional for Desk {
             Err(refused) => Err(refused),
         };
         respond(result, context.id)
+    }
+}
+
+#[tonic::async_trait]
+impl Lists for Desk {
+    async fn run(&self, request: Request<v1::ListRequest>) -> Answer<v1::ListResponse> {
+        let (id, timeout) = (request_id(request.metadata())?, timeout(request.metadata())?);
+        let (context, session) = (self.front.context(id, timeout), session(request.metadata())?);
+        let caller = caller(&self.front, &request)?;
+        let failed = |error: RequestError| with_id(status_of(&error), context.id);
+        let mut list = request.into_inner().into_transaction(&self.defaults()).map_err(failed)?;
+        list.session = session;
+        let done = self.front.transact_to_the_end(caller, context, list).await;
+        let mut done = done.map_err(failed)?;
+        let token = done.session.take();
+        let outcome = ListOutcome::try_from(done).map_err(failed)?;
+        Ok(with_metadata(outcome.into(), context.id, token))
     }
 }
 

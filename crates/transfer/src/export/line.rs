@@ -1,6 +1,7 @@
 //! Converts between a record and its line in an export.
 
 use bytes::Bytes;
+use meridian_crdt::typed::list::{Positions, is_position};
 use meridian_crdt::typed::{Kind, Part, Registers, SKETCH_ROWS, Subkey};
 use meridian_types::{Limits, Millis};
 use meridian_wire::records::{Record, from_base64, to_base64};
@@ -10,7 +11,9 @@ use serde_json::value::RawValue;
 use crate::error::{list, quote};
 use crate::json::{describe, key_text};
 
-const TYPES: [(Kind, &str); 8] = [
+const LIST: &str = "list";
+
+const TYPES: [(Kind, &str); 9] = [
     (Kind::Value, "string"),
     (Kind::MvRegister, "register"),
     (Kind::Flag, "flag"),
@@ -19,6 +22,7 @@ const TYPES: [(Kind, &str); 8] = [
     (Kind::GSet, "grow-only-set"),
     (Kind::SortedSet, "sorted-set"),
     (Kind::HyperLogLog, "hyperloglog"),
+    (Kind::LIST, LIST),
 ];
 
 /// Precedes the subkey of an element that does not simply end with its key.
@@ -52,6 +56,11 @@ pub(super) struct Line {
     score: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     row: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position_base64: Option<String>,
+    /// Generated files may give a list element's index instead of its position.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -108,6 +117,10 @@ impl Line {
                 (line.member, line.member_base64) = encode(&member);
             }
             Kind::HyperLogLog => line.row = member.first().copied(),
+            Kind::LIST if !member.is_empty() => {
+                (line.kind, line.position_base64) =
+                    (Some(LIST.to_owned()), Some(to_base64(&member)));
+            }
             _ => {}
         }
         match kind {
@@ -140,7 +153,17 @@ impl Line {
         if !is_typed && (kind != Kind::Value || field.is_some() || is_timeline) {
             return Err("only a typed table can hold this type".to_owned());
         }
+        let mut position = decode("position", None, line.position_base64)?;
         let name = match kind {
+            Kind::LIST if line.kind.as_deref() == Some(LIST) && field.is_some() => {
+                return Err("a map field cannot hold a list".to_owned());
+            }
+            Kind::LIST if line.kind.as_deref() == Some(LIST) => match line.index.take() {
+                Some(index) => Positions::imported(index),
+                None => Some(required(&mut position, "index")?)
+                    .filter(|position| is_position(position))
+                    .ok_or("invalid `position_base64`")?,
+            },
             Kind::Set | Kind::GSet | Kind::SortedSet => required(&mut member, "member")?,
             Kind::HyperLogLog => match required(&mut line.row, "row")? {
                 row if usize::from(row) < SKETCH_ROWS => Bytes::from(vec![row]),
@@ -158,7 +181,8 @@ impl Line {
                 .ok_or("invalid HyperLogLog registers")?,
             (None, Kind::Set | Kind::GSet | Kind::Flag | Kind::Map) => Bytes::new(),
         };
-        if member.is_some() || value.is_some() || line.score.is_some() || line.row.is_some() {
+        let has_place = position.is_some() || line.index.is_some() || line.row.is_some();
+        if member.is_some() || value.is_some() || line.score.is_some() || has_place {
             return Err("the line has a field that does not belong to its `type`".to_owned());
         }
         let mut subkey = Vec::from_iter(is_timeline.then_some(TIMELINE));

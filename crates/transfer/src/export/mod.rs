@@ -77,7 +77,8 @@ fn end_line() -> Value {
 /// Whether other records with the same key and subkey are kept beside this one.
 pub(crate) fn is_sibling(record: &Record, policy: ConflictPolicy) -> bool {
     let part = subkey_of(record).0.map(|subkey| subkey.part);
-    policy == ConflictPolicy::Siblings || matches!(part, Some(Part::Row(Kind::MvRegister, _)))
+    policy == ConflictPolicy::Siblings
+        || matches!(part, Some(Part::Row(Kind::MvRegister, position)) if position.is_empty())
 }
 
 pub(crate) struct ExportReader {

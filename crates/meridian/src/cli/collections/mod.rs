@@ -1,5 +1,6 @@
-//! `counter`, `set`, `map` and `sorted-set`: the keys of typed tables.
+//! `counter`, `set`, `map`, `sorted-set` and `list`: the keys of typed tables.
 
+mod list;
 mod read;
 mod update;
 
@@ -8,12 +9,13 @@ use std::ops::Bound;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use meridian_client::{Kind, Operation, Selection, Span};
-use meridian_service::{KeyPart, Step};
+use meridian_service::{End, KeyPart, Step};
 use meridian_types::TableName;
 
 use super::connect::{ConnectArgs, LevelArgs, duration};
 use super::output::{Failure, Output};
 use super::session::SessionArgs;
+pub(super) use list::{ListCommand, list};
 pub(super) use read::{describe, preview, print_any};
 
 /// The arguments of a command on one key.
@@ -182,6 +184,22 @@ impl Range {
 #[derive(Debug, Args)]
 pub(super) struct Nothing {}
 
+#[derive(Debug, Args)]
+pub(super) struct PopCount {
+    /// Maximum number of members.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    count: u16,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ScoredPop {
+    #[command(flatten)]
+    count: PopCount,
+    /// Start with the highest score.
+    #[arg(long)]
+    reverse: bool,
+}
+
 #[derive(Debug, Subcommand)]
 pub(super) enum CounterCommand {
     /// Add to a counter, which starts at 0, and print its new value.
@@ -196,6 +214,8 @@ pub(super) enum SetCommand {
     Add(OnUpdate<Members>),
     /// Remove members from a set.
     Remove(OnUpdate<Members>),
+    /// Remove and print random members, or exit with 1 if the set is empty.
+    Pop(OnKey<PopCount>),
     /// Print the members of a set in byte order.
     Members(OnKey<InField>),
     /// Print a member, or exit with 1 if the set does not contain it.
@@ -226,6 +246,8 @@ pub(super) enum SortedSetCommand {
     Increment(OnUpdate<MemberAmount>),
     /// Remove members from a sorted set.
     Remove(OnUpdate<Members>),
+    /// Remove and print the members with the lowest scores, or exit with 1 if the set is empty.
+    Pop(OnKey<ScoredPop>),
     /// Print members with their scores, lowest first.
     Range(OnKey<Range>),
     /// Print a member with its score, or exit with 1 if the set does not contain it.
@@ -252,6 +274,9 @@ pub(super) async fn set(command: SetCommand, output: Output) -> Result<(), Failu
     match command {
         SetCommand::Add(on) => on.add(on.args.change.steps(Operation::Insert), output).await,
         SetCommand::Remove(on) => on.remove(on.args.change.steps(Operation::Remove), output).await,
+        SetCommand::Pop(on) => {
+            on.reader(None).await?.pop((Kind::Set, End::Random), on.args.count, output).await
+        }
         SetCommand::Members(on) => {
             on.reader(on.args.name()).await?.print(Kind::Set, read::ALL, output).await
         }
@@ -305,6 +330,10 @@ pub(super) async fn sorted_set(command: SortedSetCommand, output: Output) -> Res
         }
         SortedSetCommand::Remove(on) => {
             on.remove(on.args.change.steps(Operation::Unscore), output).await
+        }
+        SortedSetCommand::Pop(on) => {
+            let end = if on.args.reverse { End::Highest } else { End::Lowest };
+            on.reader(None).await?.pop((kind, end), on.args.count.count, output).await
         }
         SortedSetCommand::Range(on) => {
             let part = KeyPart::Selected(kind, on.args.selection());

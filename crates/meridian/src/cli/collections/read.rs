@@ -5,7 +5,8 @@ use clap::Args;
 use meridian_client::{Element, Kind, Selection, Span};
 use meridian_server::KeyContents;
 use meridian_service::{
-    KeyElement, KeyOutcome, KeyPart, Mistyped, Outcome, ReadKey, Request, RequestError,
+    Change, End, KeyElement, KeyOutcome, KeyPart, Mistyped, Outcome, Pop, ReadKey, Request,
+    RequestError, Shows,
 };
 use meridian_types::{ConsistencyLevel, TableName};
 use serde_json::{Value, json};
@@ -76,6 +77,41 @@ impl Reader {
     pub(super) async fn count(&self, kind: Kind, output: Output) -> Result<(), Failure> {
         let count = self.read_as(kind, KeyPart::Count).await?.count;
         output.answer(&json!({ "count": count }), count)
+    }
+
+    /// Removes members of the key and prints them.
+    pub(super) async fn pop(
+        &self,
+        (kind, end): (Kind, End),
+        count: u16,
+        output: Output,
+    ) -> Result<(), Failure> {
+        let ReadKey { table, key, consistency, .. } = self.read.clone();
+        let change = Request::Change(Change {
+            table,
+            key,
+            kind: Some(kind),
+            replaces: false,
+            condition: None,
+            steps: Vec::new(),
+            pop: Some(Pop { end, count: count.into() }),
+            shows: Shows::Before,
+            consistency,
+            write_id: None,
+        });
+        let done = self.session.ask(change, |outcome| match outcome {
+            Outcome::Changed(done) => Some(done),
+            _ => None,
+        });
+        let done = done.await?;
+        let members = done.steps.into_iter().filter_map(|step| step.element);
+        let member = |element| KeyElement { field: None, element, stamp: done.stamp };
+        let all = KeyOutcome { elements: members.map(member).collect(), ..KeyOutcome::default() };
+        match all.elements.as_slice() {
+            [] => Err(Failure::No(format!("key `{}` is empty", show::text(&self.read.key)))),
+            _ if output.json => output.line(json!(KeyContents::new(kind, &all))),
+            members => members.iter().try_for_each(|it| output.line(text(&it.element, "  "))),
+        }
     }
 
     pub(super) async fn counter(&self, output: Output) -> Result<(), Failure> {
@@ -196,10 +232,9 @@ pub(in crate::cli) async fn print_any(
     let by_score = Selection { span: Span::All, reversed: false, skip: 0, count: u64::MAX };
     let part = if kind == Kind::SortedSet { KeyPart::Selected(kind, by_score) } else { ALL };
     reader.print(kind, part, output).await?;
-    output.note(format_args!(
-        "type: {}",
-        type_name(&json!(KeyContents::new(kind, &KeyOutcome::default())))
-    ));
+    // Only an element tells a list from a register.
+    let first = if kind == Kind::LIST { reader.first(1).await? } else { KeyOutcome::default() };
+    output.note(format_args!("type: {}", type_name(&json!(KeyContents::new(kind, &first)))));
     Ok(true)
 }
 

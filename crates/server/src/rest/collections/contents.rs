@@ -21,6 +21,7 @@ enum DataType {
     Map,
     SortedSet,
     Hyperloglog,
+    List,
 }
 
 impl From<Kind> for DataType {
@@ -121,6 +122,9 @@ pub struct KeyContents {
     /// The concurrent values of a register.
     #[serde(skip_serializing_if = "Option::is_none")]
     versions: Option<Vec<JsonBytes>>,
+    /// The elements of a list, from left to right.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    values: Option<Vec<JsonBytes>>,
     /// The members of a set.
     #[serde(skip_serializing_if = "Option::is_none")]
     members: Option<Vec<JsonBytes>>,
@@ -150,10 +154,21 @@ impl KeyContents {
         contents
     }
 
+    /// Keeps only the first elements of a key. The others still determine its type.
+    pub(super) fn first(kind: Kind, elements: &[KeyElement], count: usize) -> Self {
+        let mut contents = Self::of(kind, &elements[..count]);
+        if KeyElement::are_list(kind, elements) {
+            contents.kind = DataType::List;
+        }
+        contents
+    }
+
     /// Groups any run of elements.
     pub(super) fn of(kind: Kind, elements: &[KeyElement]) -> Self {
+        let is_list = KeyElement::are_list(kind, elements);
         let mut contents = Self {
-            kind: kind.into(),
+            kind: if is_list { DataType::List } else { kind.into() },
+            values: is_list.then(Vec::new),
             value: None,
             versions: None,
             members: matches!(kind, Kind::Set | Kind::GSet).then(Vec::new),
@@ -173,7 +188,10 @@ impl KeyContents {
     fn push(&mut self, element: &Element) {
         let text = |bytes: &bytes::Bytes| JsonBytes::from(bytes.as_ref());
         match element {
-            Element::Value(value) => self.value = Some(text(value)),
+            Element::Value(value) => match &mut self.values {
+                Some(values) => values.push(text(value)),
+                None => self.value = Some(text(value)),
+            },
             Element::Versions(versions) => {
                 self.versions = Some(versions.iter().map(text).collect())
             }

@@ -1,7 +1,8 @@
-//! Counters, sets, maps and sorted sets. A read is one `ReadKey` and an update is one `Change`, so
-//! the evaluator gives them the same guarantees as the Redis commands.
+//! Counters, sets, maps, sorted sets and lists. Each request is one step of the evaluator, which
+//! gives them the same guarantees as the Redis commands.
 
 mod contents;
+mod list;
 mod read;
 mod update;
 
@@ -23,7 +24,12 @@ const MIN: Parameter = Parameter::own::<f64>("min", "The lowest score, inclusive
 const MAX: Parameter = Parameter::own::<f64>("max", "The highest score, inclusive.");
 const REVERSE: Parameter = Parameter::own::<bool>("reverse", "Start with the highest score.");
 const OFFSET: Parameter = Parameter::own::<u64>("offset", "The number of members to skip.");
+const START: Parameter =
+    Parameter::own::<i64>("start", "The first index; negative ones count from the right.");
+const STOP: Parameter =
+    Parameter::own::<i64>("stop", "The last index, inclusive. Default: the end of one page.");
 
+const LIST: &str = "/v1/lists/{keyspace}/{table}/{*key}";
 const COUNTER: &str = "/v1/counters/{keyspace}/{table}/{*key}";
 const SET: &str = "/v1/sets/{keyspace}/{table}/{*key}";
 const MAP: &str = "/v1/maps/{keyspace}/{table}/{*key}";
@@ -44,6 +50,15 @@ pub(super) fn routes() -> Vec<Route> {
             .with(&[IN_FIELD, MEMBERS, MIN, MAX, REVERSE, OFFSET]),
         updating::<SortedSetUpdate>(SORTED_SET, "UpdateSortedSet", "Changes members and scores.")
             .with(&[IN_FIELD]),
+        Route::new(Method::GET, LIST, list::read, "GetList", "Reads a range of a list.")
+            .of_data()
+            .with(&[START, STOP])
+            .returns::<list::ListResult>(),
+        Route::new(Method::POST, LIST, list::update, "UpdateList", "Runs one list operation.")
+            .of_data()
+            .with(&[TTL, EXPIRES, WRITE_ID])
+            .takes::<list::ListUpdate>()
+            .returns::<list::ListResult>(),
     ]
 }
 

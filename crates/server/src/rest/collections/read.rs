@@ -237,7 +237,7 @@ impl Preview {
         let (fit, kind) = (fit.count(), read.kind?);
         let truncated = read.next.is_some() || fit < read.elements.len();
         let contents = match truncated {
-            true => KeyContents::of(kind, &read.elements[..fit]),
+            true => KeyContents::first(kind, &read.elements, fit),
             false => KeyContents::new(kind, &read),
         };
         Some(Self { contents, expires: read.expires.take().map(|at| at.0), truncated })

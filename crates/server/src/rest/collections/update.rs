@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_service::{
-    Change, Expiry, KeyElement, Outcome, Request, RequestError, Shows, Step, StepOutcome,
+    Change, End, Expiry, KeyElement, Outcome, Pop, Request, RequestError, Shows, Step, StepOutcome,
 };
 use meridian_types::Hlc;
 use schemars::JsonSchema;
@@ -39,6 +39,11 @@ pub(super) trait Update: DeserializeOwned + JsonSchema + Send + 'static {
 
     fn steps(self) -> Result<Vec<Step>, RequestError>;
 
+    /// The members to pop instead of running steps.
+    fn pop(&self) -> Option<Pop> {
+        None
+    }
+
     /// `None` if the results do not fit the steps.
     fn response(done: Vec<Done>) -> Option<Self::Response>;
 }
@@ -50,11 +55,16 @@ pub(super) async fn update<U: Update>(
 ) -> Response {
     let change = body.map_err(Refusal::from).and_then(|body| {
         let update: U = call.json(&body)?;
-        Ok(change(&call, update.steps()?)?)
+        let pop = update.pop();
+        Ok(change(&call, update.steps()?, pop)?)
     });
     let steps = change.as_ref().map(|change| change.steps.clone()).unwrap_or_default();
+    let pops = change.as_ref().ok().and_then(|change| change.pop.and(change.kind));
     answer(&desk, &call, change.map(Request::Change), |outcome| {
         let Outcome::Changed(changed) = outcome else { return None };
+        if let Some(kind) = pops {
+            return Some(Json(Updated::popped(kind, changed.steps)).into_response());
+        }
         let done = steps.into_iter().zip(changed.steps);
         let done = done.filter(|(step, _)| !matches!(step.operation, Operation::Expire(_)));
         Some(Json(U::response(done.collect())?).into_response())
@@ -62,18 +72,27 @@ pub(super) async fn update<U: Update>(
     .await
 }
 
-fn change(call: &Call, mut steps: Vec<Step>) -> Result<Change, RequestError> {
+pub(super) fn refuse_preconditions(call: &Call) -> Result<(), RequestError> {
     if [header::IF_MATCH, header::IF_NONE_MATCH].iter().any(|it| call.headers.contains_key(it)) {
         return Err(invalid("headers", "collection updates take no preconditions".to_owned()));
     }
-    if steps.is_empty() {
+    Ok(())
+}
+
+fn change(call: &Call, mut steps: Vec<Step>, pop: Option<Pop>) -> Result<Change, RequestError> {
+    refuse_preconditions(call)?;
+    if steps.is_empty() && pop.is_none() {
         return Err(invalid("body", "the update is empty".to_owned()));
     }
     if let Some(field) = call.own(&IN_FIELD)? {
+        if pop.is_some() {
+            return Err(invalid("pop", "cannot be used on a map field".to_owned()));
+        }
         steps.iter_mut().for_each(|step| step.field = Some(field.clone()));
     }
     // Steps that only clear fields would match a key of any type.
     let kind = steps.iter().any(|step| step.field.is_some()).then_some(Kind::Map);
+    let popped = pop.map(|it| if it.end == End::Random { Kind::Set } else { Kind::SortedSet });
     let shows = if steps.iter().any(is_increment) { Shows::After } else { Shows::Nothing };
     match call.expiry()? {
         Expiry::TableDefault | Expiry::Keep => {}
@@ -83,11 +102,11 @@ fn change(call: &Call, mut steps: Vec<Step>) -> Result<Change, RequestError> {
     Ok(Change {
         table: call.table()?,
         key: call.key()?,
-        kind,
+        kind: popped.or(kind),
         replaces: false,
         condition: None,
         steps,
-        pop: None,
+        pop,
         shows,
         consistency: call.consistency,
         write_id: call.write_id()?,
@@ -187,6 +206,8 @@ pub(super) struct SetUpdate {
     remove: Vec<JsonBytes>,
     #[serde(default)]
     add: Vec<JsonBytes>,
+    /// Removes and returns up to so many random members. It excludes other changes.
+    pop: Option<usize>,
 }
 
 impl Update for SetUpdate {
@@ -196,6 +217,10 @@ impl Update for SetUpdate {
         let mut steps = each(self.remove, |member| Step::new(Operation::Remove(member)))?;
         steps.extend(each(self.add, |member| Step::new(Operation::Insert(member)))?);
         Ok(steps)
+    }
+
+    fn pop(&self) -> Option<Pop> {
+        self.pop.map(|count| Pop { end: End::Random, count })
     }
 
     fn response(done: Vec<Done>) -> Option<Updated> {
@@ -239,6 +264,16 @@ pub(super) struct SortedSetUpdate {
     remove: Vec<JsonBytes>,
     add: Option<ByName<Score>>,
     increment: Option<ByName<Score>>,
+    /// Removes and returns members. It excludes other changes.
+    pop: Option<ScoredPop>,
+}
+
+/// The maximum number of members to pop from one end.
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum ScoredPop {
+    Lowest(usize),
+    Highest(usize),
 }
 
 impl Update for SortedSetUpdate {
@@ -251,6 +286,13 @@ impl Update for SortedSetUpdate {
         let increments = pairs(self.increment)?.into_iter();
         steps.extend(increments.map(|(member, by)| Step::new(Operation::Raise(member, by.into()))));
         Ok(steps)
+    }
+
+    fn pop(&self) -> Option<Pop> {
+        self.pop.map(|pop| match pop {
+            ScoredPop::Lowest(count) => Pop { end: End::Lowest, count },
+            ScoredPop::Highest(count) => Pop { end: End::Highest, count },
+        })
     }
 
     fn response(done: Vec<Done>) -> Option<Updated> {
@@ -268,9 +310,19 @@ pub(super) struct Updated {
     /// The incremented fields or members with their new values.
     #[serde(skip_serializing_if = "Option::is_none")]
     incremented: Option<KeyContents>,
+    /// The members that a pop removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    popped: Option<KeyContents>,
 }
 
 impl Updated {
+    fn popped(kind: Kind, steps: Vec<StepOutcome>) -> Self {
+        let member = |element| KeyElement { field: None, element, stamp: Hlc::ZERO };
+        let members: Vec<_> = steps.into_iter().filter_map(|it| it.element).map(member).collect();
+        let popped = Some(KeyContents::of(kind, &members));
+        Self { added: 0, removed: members.len(), incremented: None, popped }
+    }
+
     fn new(kind: Kind, done: Vec<Done>) -> Self {
         let (mut added, mut removed, mut sums) = (0, 0, Vec::new());
         for (step, StepOutcome { existed, element, .. }) in done {
@@ -291,6 +343,7 @@ impl Updated {
             added,
             removed,
             incremented: (!sums.is_empty()).then(|| KeyContents::of(kind, &sums)),
+            popped: None,
         }
     }
 }

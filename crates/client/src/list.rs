@@ -1,0 +1,154 @@
+//! Lists in typed tables.
+
+use bytes::Bytes;
+use meridian_crdt::typed::list::Side;
+use meridian_service::{ListCommand, ListOperation, ListOutcome};
+use meridian_types::{ConsistencyLevel, TableName};
+use meridian_wire::client::consistency;
+use meridian_wire::v1;
+use meridian_wire::v1::lists_client::ListsClient;
+use tonic::transport::Channel;
+
+use crate::call::{Asking, Envelope, Sendable};
+use crate::routing::Destination;
+use crate::{Client, ClientError};
+
+/// A handle for a list in a typed table. A missing key is an empty list. Cloning is cheap.
+///
+/// An index counts from 0 at the left, or from -1 at the right. A write whose outcome is unknown is
+/// not retried.
+///
+/// ```no_run
+/// # async fn example(client: meridian_client::Client) -> Result<(), meridian_client::ClientError> {
+/// use meridian_client::Side;
+///
+/// let jobs = client.table("shop.stats")?.list("jobs");
+/// jobs.push(Side::Right, ["resize", "notify"]).await?;
+/// assert_eq!(jobs.pop(Side::Left, 1).await?, ["resize"]);
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct List {
+    client: Client,
+    table: TableName,
+    key: Bytes,
+    consistency: ConsistencyLevel,
+}
+
+impl List {
+    pub(crate) const fn new(
+        client: Client,
+        table: TableName,
+        key: Bytes,
+        consistency: ConsistencyLevel,
+    ) -> Self {
+        Self { client, table, key, consistency }
+    }
+
+    /// Adds each value in turn to one end, and returns the new length.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn push(
+        &self,
+        side: Side,
+        values: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<u64, ClientError> {
+        let values = values.into_iter().map(Into::into).collect();
+        Ok(self.run(ListOperation::Push { side, values, only_existing: false }).await?.length)
+    }
+
+    /// Removes and returns up to `count` elements. Clients in different datacenters may get the same
+    /// element.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn pop(&self, side: Side, count: u64) -> Result<Vec<Bytes>, ClientError> {
+        Ok(self.run(ListOperation::Pop { side, count }).await?.values)
+    }
+
+    /// Moves one element to another list of the table, and returns it.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn move_to(
+        &self,
+        from: Side,
+        destination: impl Into<Bytes>,
+        to: Side,
+    ) -> Result<Option<Bytes>, ClientError> {
+        let operation = ListOperation::Move { from, destination: destination.into(), to };
+        Ok(self.run(operation).await?.values.pop())
+    }
+
+    /// Returns the elements from `start` to `stop`, inclusive.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn range(&self, start: i64, stop: i64) -> Result<Vec<Bytes>, ClientError> {
+        Ok(self.run(ListOperation::Range { start, stop }).await?.values)
+    }
+
+    /// Returns the number of elements.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn count(&self) -> Result<u64, ClientError> {
+        Ok(self.run(ListOperation::Length).await?.length)
+    }
+
+    /// Runs any operation.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn run(&self, operation: ListOperation) -> Result<ListOutcome, ClientError> {
+        let command = ListCommand::new(self.key.clone(), operation);
+        self.client.list(&self.table, command, self.consistency).await
+    }
+}
+
+/// A list command, and the tokens of its session if it has one.
+pub(crate) struct ListCall<'a> {
+    pub(crate) table: &'a TableName,
+    pub(crate) command: ListCommand,
+    pub(crate) level: ConsistencyLevel,
+    pub(crate) tokens: Option<Vec<Bytes>>,
+}
+
+impl Sendable for ListCall<'_> {
+    /// The outcome, and the session's next token.
+    type Response = (ListOutcome, Option<Bytes>);
+
+    fn writes(&self) -> bool {
+        self.command.operation.writes()
+    }
+
+    fn is_repeatable(&self) -> bool {
+        !self.writes()
+    }
+
+    fn destination(&self) -> Destination<'_> {
+        Destination::Key { keyspace: self.table.keyspace(), key: &self.command.key }
+    }
+
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response> {
+        Box::pin(async move {
+            let request = v1::ListRequest {
+                table: self.table.to_string(),
+                command: Some(self.command.clone().into()),
+                consistency: consistency(self.level).into(),
+                write_id: None,
+            };
+            let mut request = envelope.around::<v1::ListRequest>(request);
+            if let Some(tokens) = &self.tokens {
+                crate::call::add_session(&mut request, tokens);
+            }
+            let mut lists = ListsClient::new(to)
+                .max_decoding_message_size(envelope.answer_bytes)
+                .max_encoding_message_size(usize::MAX);
+            let response = lists.run(request).await?;
+            let token = crate::call::session_token(&response);
+            Ok((ListOutcome::from(response.into_inner()), token))
+        })
+    }
+}
