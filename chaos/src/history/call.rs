@@ -140,6 +140,10 @@ impl Command {
     #[must_use]
     pub fn name(&self) -> &'static str {
         match (self.op, self.data) {
+            (Op::Read, DataType::List) => "LRANGE",
+            (Op::Assign(..), DataType::List) => "RPUSH",
+            (Op::Pop, DataType::List) => "LPOP",
+            (Op::Move(_), _) => "LMOVE",
             (Op::Read, DataType::String) => "GET",
             (Op::Read, DataType::Set) => "SMEMBERS",
             (Op::Read, DataType::Hash) => "HGETALL",
@@ -173,6 +177,8 @@ pub enum DataType {
     Set,
     /// A hash whose fields hold numbers.
     Hash,
+    /// A list of numbers. Every value is element 0, and replies are in list order.
+    List,
 }
 
 /// An operation. Its values must come from [`Self::value`] and [`Self::increment`].
@@ -182,7 +188,7 @@ pub enum DataType {
 pub enum Op {
     /// Returns the whole key.
     Read,
-    /// Gives an element a value.
+    /// Gives an element a value, or appends the value to a list.
     Assign(u8, i64),
     /// Gives a string a value and a deadline.
     AssignUntil(i64, Micros),
@@ -194,7 +200,7 @@ pub enum Op {
     Add(u8, i64),
     /// Removes an element.
     Remove(u8),
-    /// Removes any one element and returns it.
+    /// Removes any one element, or the first of a list, and returns it.
     Pop,
     /// Deletes the key.
     Delete,
@@ -205,6 +211,8 @@ pub enum Op {
     Update(i64),
     /// Gives a string the second value if it has the first.
     CompareAndSet(i64, i64),
+    /// Moves the first element of a list to the end of the list with this key, and returns it.
+    Move(u8),
 }
 
 impl Op {
@@ -272,6 +280,7 @@ impl fmt::Display for Command {
             (Op::Update(bit), _) => write!(f, " {}", Parts(bit)),
             (Op::CompareAndSet(old, new), _) => write!(f, " {} {}", Parts(old), Parts(new)),
             (Op::Expire(at), _) => write!(f, " {at}"),
+            (Op::Move(to), _) => write!(f, " k{to}"),
             (Op::Read | Op::Pop | Op::Delete, _) => Ok(()),
         }
     }

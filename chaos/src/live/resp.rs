@@ -201,6 +201,10 @@ fn words(target: &Target, group: &[Command]) -> Vec<Bytes> {
             }
             (Op::AssignUntil(value, at), _) => words.extend([text(value), word("PXAT"), wall(at)]),
             (Op::Expire(at), _) => words.push(wall(at)),
+            (Op::Read, DataType::List) => words.extend([text(0), text(-1)]),
+            (Op::Move(to), _) => {
+                words.extend([target.object.key_name(to).into(), word("LEFT"), word("RIGHT")]);
+            }
             _ => {}
         }
     }
@@ -222,6 +226,13 @@ fn reply(group: &[Command], frame: &Frame) -> Option<Reply> {
         n => (n < group.len()).then_some(Reply::Done),
     };
     let mut elements = match (op, data, frame) {
+        (Op::Assign(..), DataType::List, Frame::Integer(_)) => return Some(Reply::Done),
+        (_, DataType::List, Frame::Null) => Vec::new(),
+        (_, DataType::List, Frame::BulkString(_)) => vec![(0, value(frame)?)],
+        (_, DataType::List, Frame::Array(all)) => {
+            let all = all.iter().map(|frame| Some((0, value(frame)?)));
+            return all.collect::<Option<_>>().map(Reply::Elements);
+        }
         (Op::Assign(..) | Op::AssignUntil(..), DataType::String, Frame::SimpleString(_)) => {
             return Some(Reply::Done);
         }

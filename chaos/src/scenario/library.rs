@@ -11,6 +11,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("commands-crash", include_str!("../../scenarios/commands-crash.toml")),
     ("commands-expiry", include_str!("../../scenarios/commands-expiry.toml")),
     ("commands-failover", include_str!("../../scenarios/commands-failover.toml")),
+    ("commands-lists", include_str!("../../scenarios/commands-lists.toml")),
     ("commands-mixed", include_str!("../../scenarios/commands-mixed.toml")),
     ("commands-quorum", include_str!("../../scenarios/commands-quorum.toml")),
     ("commands-serial", include_str!("../../scenarios/commands-serial.toml")),

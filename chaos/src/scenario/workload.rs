@@ -129,6 +129,8 @@ pub enum OpKind {
     BatchCommands,
     /// On a table with `merge`: writes sample values and reads the merged value.
     MergeCommands,
+    /// On a typed table: `RPUSH`, `LPOP`, `LRANGE`, and `LMOVE` within and across slots.
+    ListCommands,
 }
 
 impl OpKind {
@@ -159,6 +161,7 @@ impl OpKind {
             | Self::SerialDelete
             | Self::StringCommands
             | Self::SetCommands
+            | Self::ListCommands
             | Self::HashCommands
             | Self::ExpiryCommands
             | Self::Transaction
@@ -179,6 +182,7 @@ impl OpKind {
             || matches!(
                 self,
                 Self::SetCommands
+                    | Self::ListCommands
                     | Self::HashCommands
                     | Self::Transaction
                     | Self::CrossSlot
@@ -224,6 +228,7 @@ impl OpKind {
                 | Self::Elements
                 | Self::Count
                 | Self::SetCommands
+                | Self::ListCommands
                 | Self::HashCommands
                 | Self::Transaction
                 | Self::CrossSlot

@@ -28,6 +28,7 @@ fn histories_are_judged_by_every_invariant() {
         ("commands-crash", 1),
         ("commands-expiry", 1),
         ("commands-failover", 1),
+        ("commands-lists", 1),
         ("commands-mixed", 1),
         ("commands-quorum", 1),
         ("commands-serial", 1),

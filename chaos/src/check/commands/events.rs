@@ -54,7 +54,9 @@ impl Event<'_> {
                 (0, value, false)
             }
             Op::Add(element, by) => (element, by, true),
-            Op::Read | Op::Remove(_) | Op::Pop | Op::Delete | Op::Expire(_) => return None,
+            Op::Read | Op::Remove(_) | Op::Pop | Op::Move(_) | Op::Delete | Op::Expire(_) => {
+                return None;
+            }
         };
         Some(Part { key: self.command.key, element, value, is_increment })
     }

@@ -6,6 +6,7 @@
 mod agreement;
 mod atomicity;
 mod events;
+mod lists;
 mod model;
 mod order;
 mod serial;
@@ -67,6 +68,9 @@ impl Contract {
         report: &mut Report,
     ) -> Result<(), Anomaly<'a>> {
         match self {
+            Self::Visibility | Self::Order | Self::Atomicity if lists::applies(calls) => {
+                lists::check(self, calls, table, report)
+            }
             Self::Visibility => visibility::check(calls, table, report),
             Self::Order => order::check(calls, table, report),
             Self::Atomicity => atomicity::check(calls, table, report),

@@ -145,7 +145,7 @@ impl State {
             Op::Read | Op::Swap(_) => Reply::Elements(all),
             Op::Assign(element, _) | Op::Remove(element) => Reply::Existed(find(element).is_some()),
             Op::Add(element, by) => Reply::Sum(find(element).map_or(0, |(_, value)| value) + by),
-            Op::Update(_) => Reply::Done,
+            Op::Update(_) | Op::Move(_) => Reply::Done,
             Op::CompareAndSet(old, _) => Reply::Applied(all == [(0, old)]),
             Op::Pop => {
                 let any = popped.and_then(find).or(all.first().copied());
@@ -159,7 +159,7 @@ impl State {
 
     fn run(&mut self, Command { key, op, .. }: Command, popped: Option<u8>, running: Running) {
         let (element, value, is_increment) = match op {
-            Op::Read | Op::Expire(_) => return,
+            Op::Read | Op::Expire(_) | Op::Move(_) => return,
             Op::AssignIfAbsent(_) if self.visible(key).next().is_some() => return,
             Op::Delete => return self.remove(key, |_| true),
             Op::Remove(element) => return self.remove(key, |it| it == element),

@@ -290,3 +290,28 @@ fn a_violation_marks_the_calls_that_prove_it() {
     let [reset, read] = marked[..] else { panic!("{what}") };
     assert!(reset.ends_with("SET k0 v1 -> ok") && read.ends_with("GET k0 -> [e0=v1+i2]"), "{what}");
 }
+
+#[test]
+fn a_queue_loses_repeats_and_reorders_nothing() {
+    let (a, none) = (|| elements(&[(0, A)]), || elements(&[]));
+    let queue = typed(DataType::List).then(Op::Assign(0, A), Done).then(Op::Assign(0, B), Done);
+    queue.gets(&[A, B]).then(Op::Pop, a()).gets(&[B]).passes();
+    queue.gets(&[B]).fails(Visibility, "an element stays in its list until it is popped");
+    queue.unknown(Op::Pop).gets(&[B]).passes();
+    queue.gets(&[B, A]).fails(Order, "elements keep the order of their pushes");
+    queue
+        .then(Op::Pop, elements(&[(0, B)]))
+        .fails(Order, "elements keep the order of their pushes");
+
+    let popped = queue.then(Op::Pop, a());
+    popped.gets(&[A, B]).fails(Visibility, "a popped element stays popped");
+    popped.then(Op::Pop, a()).overlapping().fails(Order, "a datacenter pops an element once");
+    popped.at(US, L::LocalQuorum).then(Op::Pop, a()).passes();
+
+    let moved = typed(DataType::List).then(Op::Assign(0, A), Done).unknown(Op::Move(2)).converged();
+    let ends = |from, to| moved.call(&[(0, Op::Read), (2, Op::Read)], Ok(vec![from, to]));
+    ends(a(), none()).passes();
+    ends(none(), a()).passes();
+    ends(none(), none()).fails(Atomicity, "a move does not lose its element");
+    ends(a(), a()).fails(Atomicity, "a move removes its element from the source");
+}

@@ -123,6 +123,8 @@ fn step(command: Command, result: Option<&Reply>) -> (&'static str, String) {
         (Op::Read, data) => ("read", result.map_or_else(nil, |result| reply(data, result))),
         (Op::Assign(element, _), DataType::Set) => ("add", element.to_string()),
         (Op::Assign(field, value), DataType::Hash) => ("write", format!("{{{field} {value}}}")),
+        (Op::Assign(_, value), DataType::List) => ("append", value.to_string()),
+        (Op::Move(to), _) => ("move", to.to_string()),
         (Op::Assign(_, value), _) => ("write", value.to_string()),
         (Op::AssignUntil(value, at), _) => ("write-until", format!("[{value} {}]", nanos(at))),
         (Op::AssignIfAbsent(value), _) => ("cas", format!("[nil {value}]")),
@@ -148,6 +150,9 @@ fn reply(data: DataType, reply: &Reply) -> String {
         }
         (Reply::Elements(all), DataType::Hash) => {
             format!("{{{}}}", join(all.iter().map(|(field, value)| format!("{field} {value}"))))
+        }
+        (Reply::Elements(all), DataType::List) => {
+            format!("[{}]", join(all.iter().map(|(_, value)| value.to_string())))
         }
         (Reply::Elements(all), DataType::String) => match all.as_slice() {
             [] => "nil".to_owned(),

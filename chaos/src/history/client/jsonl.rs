@@ -396,6 +396,7 @@ fn has_valid_values(command: &Command) -> bool {
         | Op::Swap(value)
         | Op::CompareAndSet(_, value) => is_value(value),
         Op::Add(_, by) | Op::Update(by) => (1..unit).contains(&by) && by.count_ones() == 1,
+        Op::Move(_) => command.data == DataType::List,
         Op::Read | Op::Remove(_) | Op::Pop | Op::Delete | Op::Expire(_) => true,
     }
 }

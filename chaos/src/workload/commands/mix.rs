@@ -43,6 +43,12 @@ impl Choice {
                     any(&[add, add, add, add, Op::Remove(element), Op::Pop, Op::Pop, Op::Delete]);
                 vec![on(0, DataType::Set, op)]
             }
+            OpKind::ListCommands => {
+                let (near, far) = (Op::Move(1), Op::Move(2));
+                let op = any(&[set, set, set, set, set, near, far, far, Op::Pop, Op::Pop]);
+                let key = if matches!(op, Op::Read | Op::Pop) { element } else { 0 };
+                vec![on(key, DataType::List, op)]
+            }
             OpKind::HashCommands => {
                 let add = Op::Add(2, by);
                 let first =

@@ -2,6 +2,7 @@
 //!
 //! This file runs them in the simulator. [`crate::live`] runs the same ones on real processes.
 
+mod list;
 mod mix;
 mod objects;
 pub(crate) mod request;

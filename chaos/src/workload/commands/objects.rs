@@ -112,6 +112,7 @@ impl Objects {
             OpKind::CompareAndSet => level == ConsistencyLevel::LocalSerial,
             OpKind::StringCommands
             | OpKind::SetCommands
+            | OpKind::ListCommands
             | OpKind::HashCommands
             | OpKind::Transaction
             | OpKind::CrossSlot => level == ConsistencyLevel::LocalQuorum && draw.below(4) > 0,
@@ -167,6 +168,9 @@ impl Objects {
     ) -> Option<(Call, Target)> {
         let known = self.known.get_mut(&object)?;
         known.keys.extend(commands.iter().map(|it| (it.key, it.data)));
+        if let [Command { op: Op::Move(to), data, .. }] = commands[..] {
+            known.keys.insert((to, data));
+        }
         self.calls += 1;
         // Other operations have lower ids.
         let id = OpId(1 << 63 | self.calls);

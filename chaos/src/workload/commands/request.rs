@@ -49,6 +49,9 @@ impl Connection for Node {
         target: &Target,
         commands: &[Command],
     ) -> Result<Vec<Reply>, Failure> {
+        if let [command @ Command { data: DataType::List, .. }] = commands {
+            return Ok(vec![super::list::run(self, target, command).await?]);
+        }
         let groups = groups(commands);
         let slots = groups.chunk_by(|a, b| a[0].key / 2 == b[0].key / 2);
         let mut parts: Vec<_> = slots.map(|slot| target.transaction(slot)).collect();
@@ -112,6 +115,9 @@ impl Target {
     ) -> Result<Vec<Reply>, Failure> {
         if let ([command], true) = (commands, self.is_updated()) {
             return Ok(vec![self.run_update(connection, command).await?]);
+        }
+        if commands.iter().any(|command| command.data == DataType::List) {
+            return connection.transaction(self, commands).await;
         }
         let groups = groups(commands);
         let as_put = |group: &&[Command]| match self.request(group) {
@@ -258,6 +264,7 @@ impl Target {
                 DataType::String => Kind::Value,
                 DataType::Set => Kind::Set,
                 DataType::Hash => Kind::Map,
+                DataType::List => Kind::LIST,
             }),
             replaces: false,
             condition: None,
@@ -329,7 +336,7 @@ fn step(command: &Command) -> Option<Step> {
     };
     Some(match command.data {
         DataType::Hash => Step::of_field(name(element), operation),
-        DataType::String | DataType::Set => Step::new(operation),
+        DataType::String | DataType::Set | DataType::List => Step::new(operation),
     })
 }
 
