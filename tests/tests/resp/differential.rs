@@ -135,6 +135,7 @@ fn inspection(redis: &mut Client, pipeline: &str) -> String {
             Value::Line(kind) if kind == "+set" => format!("SMEMBERS {key};SCARD {key}"),
             Value::Line(kind) if kind == "+hash" => format!("HGETALL {key};HLEN {key}"),
             Value::Line(kind) if kind == "+zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+            Value::Line(kind) if kind == "+list" => format!("LRANGE {key} 0 -1;LLEN {key}"),
             _ => format!("GET {key}"),
         };
         commands.push(format!("{read};TTL {key}"));
@@ -205,7 +206,7 @@ fn the_workload_has_every_data_command(client: &mut Client) {
         templates.flat_map(|it| it.split(' ').next().unwrap().split('|')).collect();
     // Their replies are specific to a server.
     covered.extend(["OBJECT", "RANDOMKEY", "SCAN", "WAIT", "WAITAOF"]);
-    for group in ["string", "set", "hash", "sortedset", "hyperloglog", "generic"] {
+    for group in ["string", "set", "hash", "sortedset", "list", "hyperloglog", "generic"] {
         let names = client.tell(&format!("COMMAND LIST FILTERBY ACLCAT {group}"));
         assert!(!names.items().is_empty(), "{group}");
         for name in names.items().iter().map(|name| name.text().unwrap().to_uppercase()) {

@@ -5,6 +5,7 @@
 
 mod client;
 mod differential;
+mod lists;
 mod many_keys;
 mod races;
 mod workload;

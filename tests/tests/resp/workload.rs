@@ -12,7 +12,7 @@ pub(crate) const TTL_UNIT: i64 = 100_000;
 /// Command templates by data type. `$name` is replaced by [`Workload::fill`], and `a|b` by one of
 /// its alternatives, in which `+` separates words and `_` stands for no word. Random selections ask
 /// for more members than a key can have, which makes their replies comparable.
-pub(crate) const TEMPLATES: [&[&str]; 6] = [
+pub(crate) const TEMPLATES: [&[&str]; 7] = [
     &[
         "SET $key $value _|_|NX|XX _|GET _|_|KEEPTTL|EX+$seconds|PX+$millis|EXAT+$at|PXAT+1|EX+0",
         "GET|STRLEN|GETDEL|INCR|DECR $key",
@@ -75,6 +75,21 @@ pub(crate) const TEMPLATES: [&[&str]; 6] = [
         "ZSCAN $key 0",
     ],
     &[
+        "LPUSH|RPUSH $key $member $member _|$member _|$member",
+        "LPUSH|RPUSH|LPUSHX|RPUSHX $key $member _|$member",
+        "LPOP|RPOP $key _|_|0|2|100|-1|x|1+1",
+        "LLEN $key",
+        "LRANGE|LRANGE|LTRIM $key $index $index",
+        "LINDEX $key $index",
+        "LSET $key $index $member",
+        "LINSERT $key BEFORE|AFTER|AFTER|INTO $member $member",
+        "LREM $key $index $member",
+        "LPOS $key $member _|RANK+$index _|COUNT+$index _|_|MAXLEN+$index",
+        "LMOVE $key $other LEFT|RIGHT LEFT|RIGHT|RIGHT|UP",
+        "RPOPLPUSH $key $other",
+        "LMPOP 2 $key $other LEFT|RIGHT _|COUNT+$index",
+    ],
+    &[
         "DEL|UNLINK|EXISTS|TOUCH $anykey _|$anykey _|$anykey",
         "TYPE|TTL|PTTL|EXPIRETIME|PEXPIRETIME|PERSIST $key",
         "EXPIRE $key $seconds|$seconds|-1 _|NX|XX",
@@ -126,7 +141,7 @@ impl Workload {
     pub(crate) fn next(&mut self) -> String {
         self.keys = &KEYS;
         if self.random.below(40) == 0 {
-            self.theme = self.random.index(4);
+            self.theme = self.random.index(5);
             return format!("DEL {}", KEYS[self.random.index(3)..].join(" "));
         }
         match self.random.below(20) {
@@ -168,7 +183,7 @@ impl Workload {
     fn command(&mut self) -> String {
         let group = match self.random.below(10) {
             0..=5 => self.theme,
-            6 | 7 => 4,
+            6 | 7 => 5,
             _ => self.random.index(TEMPLATES.len()),
         };
         let template = self.pick(TEMPLATES[group]);

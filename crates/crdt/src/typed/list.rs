@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use meridian_types::{Hlc, NodeId};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The size of one component of a position.
 pub const COMPONENT_BYTES: usize = 14;
@@ -37,14 +38,15 @@ impl Side {
 #[derive(Clone, Copy, Debug)]
 pub struct Positions {
     time: u64,
-    node: NodeId,
+    /// Tells apart the writes that have the same time.
+    writer: u32,
 }
 
 impl Positions {
     /// The positions of one write. A node must not use a timestamp twice.
     #[must_use]
     pub fn new(stamp: Hlc, node: NodeId) -> Self {
-        Self { time: stamp.0.min(MIDDLE - 1), node }
+        Self { time: stamp.0.min(MIDDLE - 1), writer: node.0 }
     }
 
     /// Moves the time past that of an existing position, which a fast clock may have written.
@@ -52,7 +54,14 @@ impl Positions {
     pub fn later_than(self, position: &[u8]) -> Self {
         let times = position.chunks(COMPONENT_BYTES).filter_map(|it| it.first_chunk().copied());
         let times = times.map(u64::from_be_bytes).map(|it| it.max(!it) - MIDDLE + 1);
-        Self { time: times.fold(self.time, u64::max).min(MIDDLE - 1), ..self }
+        let time = times.fold(self.time, u64::max).min(MIDDLE - 1);
+        if time == self.time {
+            return self;
+        }
+        // The node may move another write to the same time, so its own time must still count.
+        let [.., a, b, c, d] =
+            xxh3_64_with_seed(&self.time.to_be_bytes(), self.writer.into()).to_be_bytes();
+        Self { time, writer: u32::from_be_bytes([a, b, c, d]) }
     }
 
     /// The position of the `n`th element that this write pushes. The elements of one write are
@@ -63,7 +72,7 @@ impl Positions {
             Side::Left => (!(MIDDLE + self.time), !n),
             Side::Right => (MIDDLE + self.time, n),
         };
-        [&time.to_be_bytes()[..], &self.node.0.to_be_bytes(), &n.to_be_bytes()].concat().into()
+        [&time.to_be_bytes()[..], &self.writer.to_be_bytes(), &n.to_be_bytes()].concat().into()
     }
 
     /// The shortest position between two neighbours. A missing neighbour is the end of the list.
@@ -83,7 +92,7 @@ impl Positions {
     /// pushed to the left and to the right.
     #[must_use]
     pub fn imported(index: u32) -> Bytes {
-        Self { time: index.into(), node: NodeId(0) }.pushed(Side::Right, 0)
+        Self { time: index.into(), writer: 0 }.pushed(Side::Right, 0)
     }
 }
 

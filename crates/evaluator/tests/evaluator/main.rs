@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod cost;
+mod lists;
 mod model;
 mod programs;
 mod replica;

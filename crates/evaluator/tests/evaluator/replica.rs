@@ -36,10 +36,22 @@ pub(crate) struct Replica {
     pub(crate) now: Cell<Millis>,
     pub(crate) cost: Cell<Cost>,
     pub(crate) preparations: Cell<usize>,
+    disk: (u32, Arc<MemFs>, Arc<MemMetadata>),
 }
 
 impl Replica {
     pub(crate) fn new(node: u32) -> Self {
+        Self::open((node, Arc::new(MemFs::new()), Arc::new(MemMetadata::new())))
+    }
+
+    /// Shuts down cleanly and starts again.
+    pub(crate) fn restarted(self) -> Self {
+        self.store.close().unwrap();
+        Self::open(self.disk)
+    }
+
+    fn open(disk: (u32, Arc<MemFs>, Arc<MemMetadata>)) -> Self {
+        let (node, fs, metadata) = disk.clone();
         let identity = Identity {
             cluster: "test".to_owned(),
             node: NodeId(node),
@@ -49,7 +61,6 @@ impl Replica {
         };
         // `counted_anew: 0` caches the count of every collection.
         let options = StoreOptions { workers: 0, counted_anew: 0, ..StoreOptions::default() };
-        let (fs, metadata) = (Arc::new(MemFs::new()), Arc::new(MemMetadata::new()));
         let (store, _) =
             Store::open(fs, Path::new("/data"), metadata, identity, options, Incarnation(1), START)
                 .unwrap();
@@ -60,7 +71,7 @@ impl Replica {
         store.join_catalog(&catalog).unwrap();
         let table = store.table(catalog.table(&table()).unwrap().id).unwrap();
         let (now, cost, preparations) = (Cell::new(START), Cell::default(), Cell::default());
-        Self { store, table, now, cost, preparations }
+        Self { store, table, now, cost, preparations, disk }
     }
 
     /// Runs `program`, preparing collections as it asks, and stores its deltas if it succeeds.

@@ -3,6 +3,7 @@
 use std::io::{Seek, Write};
 use std::process::{Command, Output};
 
+use meridian_tests::sockets::http;
 use meridian_tests::{Node, binary};
 use serde_json::{Value, json};
 
@@ -64,6 +65,44 @@ async fn collections_are_changed_read_and_scanned() {
     let range: Value = serde_json::from_slice(&range.stdout).unwrap();
     let scores = range["scores"].as_array().unwrap();
     assert_eq!((scores.len(), &scores[1_049]["member"]), (1_050, &json!("m1099")));
+}
+
+#[tokio::test]
+async fn lists_are_changed_popped_exported_and_imported() {
+    let (cluster, node) = start().await;
+    let file = cluster.folder().join("lists.jsonl");
+    for (line, code, printed) in [
+        ("list push @ jobs a b c d --ttl 1h", 0, "4\n"),
+        ("list push @ jobs x --to left", 0, "5\n"),
+        ("list pop @ jobs --count 2 --json", 0, "{\"values\":[\"x\",\"a\"]}\n"),
+        ("list move @ jobs busy --from right", 0, "d\n"),
+        ("list set @ jobs -1 y", 0, "1 replaced\n"),
+        ("list set @ jobs 2 z", 1, ""),
+        ("list remove @ busy d", 0, "1 removed\n"),
+        ("list pop @ busy", 1, ""),
+        ("set add @ jobs a", 1, ""),
+        ("scan @", 0, "jobs  list {b, y}\n"),
+        ("export @ FILE", 0, "*"),
+        ("list trim @ jobs 1 0", 0, "2 removed\n"),
+        ("import FILE --table @", 0, "*"),
+        ("import FILE --table @", 0, "*"),
+        ("list push @ jobs last", 0, "3\n"),
+        ("list range @ jobs 1 -1", 0, "y\nlast\n"),
+        ("get @ jobs", 0, "b\ny\nlast\n"),
+        ("sorted-set add @ due a 1 b 2", 0, "*"),
+        ("sorted-set pop @ due --reverse", 0, "b  2\n"),
+        ("set add @ pool a", 0, "*"),
+        ("set pop @ pool --count 2", 0, "a\n"),
+        ("set pop @ pool", 1, ""),
+    ] {
+        let line = line.replace('@', "app.typed").replace("FILE", file.to_str().unwrap());
+        let output = run(&node, &line, b"");
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        assert!(printed == "*" || output.stdout == printed.as_bytes(), "{line}: {output:?}");
+    }
+    let (_, _, key) =
+        http(&node.rest, "GET /v1/kv/app/typed/jobs\r\nAccept: application/json", "").unwrap();
+    assert!(key.contains("expires"), "the import keeps the TTL: {key}");
 }
 
 #[tokio::test]

@@ -36,6 +36,8 @@ async fn rest_and_redis_share_each_collection_type() {
     sets(&api);
     maps(&api);
     sorted_sets(&api);
+    lists(&api);
+    pops(&api);
     refusals(&api);
     reads_of_any_type(&api);
 
@@ -48,6 +50,45 @@ async fn rest_and_redis_share_each_collection_type() {
     redis.tell(&["PFADD", "visitors", "a", "b", "c"]).unwrap();
     let sketch = api.expect(200, "GET /v1/kv/redis/db0/visitors\r\nAccept: application/json", "");
     assert_eq!(sketch, json!({ "type": "hyperloglog", "estimate": 3, "next": null }));
+}
+
+fn lists(api: &Api) {
+    let retried = "lists/jobs?ttl=1h\r\nIdempotency-Key: 01890a5d-ac96-774b-bcce-b302099a8058";
+    for _ in 0..2 {
+        assert_eq!(api.update(retried, r#"{"push":{"values":["a","b","c","b"]}}"#)["length"], 4);
+    }
+    for (body, changed, values) in [
+        (r#"{"insert":{"pivot":"a","value":"x","side":"left"}}"#, 1, json!([])),
+        (r#"{"set":{"index":-2,"value":"y"}}"#, 1, json!([])),
+        (r#"{"set":{"index":9,"value":"z"}}"#, 0, json!([])),
+        (r#"{"remove":{"value":"b","count":1,"from":"right"}}"#, 1, json!([])),
+        (r#"{"pop":{}}"#, 1, json!(["x"])),
+        (r#"{"move":{"destination":"busy"}}"#, 1, json!(["a"])),
+        (r#"{"trim":{"start":0,"stop":-1}}"#, 0, json!([])),
+    ] {
+        let done = api.update("lists/jobs", body);
+        assert_eq!((&done["changed"], &done["values"]), (&json!(changed), &values), "{body}");
+    }
+    assert_eq!(api.read("lists/jobs"), json!({ "length": 2, "values": ["b", "y"] }));
+    assert_eq!(api.read("lists/busy?start=-1&stop=-1")["values"], json!(["a"]));
+    let any = api.expect(200, "GET /v1/kv/app/typed/jobs\r\nAccept: application/json", "");
+    assert_eq!((&any["type"], &any["values"]), (&json!("list"), &json!(["b", "y"])));
+    assert!(any["expires"].is_u64());
+    api.expect(400, "POST /v1/lists/app/typed/jobs", r#"{"pop":{"side":"up"}}"#);
+    for list in ["lists/jobs", "lists/busy"] {
+        assert_eq!(api.update(list, r#"{"pop":{"count":5}}"#)["length"], 0);
+    }
+}
+
+fn pops(api: &Api) {
+    api.update("sets/pool", r#"{"add":["a"]}"#);
+    assert_eq!(api.update("sets/pool", r#"{"pop":3}"#)["popped"]["members"], json!(["a"]));
+    api.update("sorted-sets/due", r#"{"add":{"a":1,"b":2}}"#);
+    for (end, member) in [("highest", "b"), ("lowest", "a")] {
+        let done = api.update("sorted-sets/due", &format!(r#"{{"pop":{{"{end}":1}}}}"#));
+        assert_eq!(done["popped"]["scores"][0]["member"], member);
+    }
+    api.expect(400, "POST /v1/sets/app/typed/pool", r#"{"pop":1,"add":["a"]}"#);
 }
 
 fn counters(api: &Api) {
