@@ -28,14 +28,6 @@ const fn pop(side: Side, count: u64) -> ListOperation {
     ListOperation::Pop { side, count }
 }
 
-fn insert(side: Side, pivot: &'static str, value: &'static str) -> ListOperation {
-    ListOperation::Insert { side, pivot: pivot.into(), value: value.into() }
-}
-
-fn set(index: i64, value: &'static str) -> ListOperation {
-    ListOperation::Set { index, value: value.into() }
-}
-
 impl Replica {
     fn list(&self, operation: ListOperation) -> (ListOutcome, Group) {
         let program = meridian_service::Program::List(ListCommand::new(key("l"), operation));
@@ -168,31 +160,42 @@ fn replicas_converge_and_keep_every_element_that_nobody_removed() {
     }
 }
 
+fn parse(command: &str) -> ListOperation {
+    let value = |text: &str| Bytes::from(text.to_owned());
+    match command.split(' ').collect::<Vec<_>>()[..] {
+        ["RPUSH", ref values @ ..] => push(Right, &values.join(" ")),
+        ["LPUSH", ref values @ ..] => push(Left, &values.join(" ")),
+        ["LPOP"] => pop(Left, 1),
+        ["LSET", "0", new] => ListOperation::Set { index: 0, value: value(new) },
+        ["LINSERT", "AFTER", pivot, new] => {
+            ListOperation::Insert { side: Right, pivot: value(pivot), value: value(new) }
+        }
+        ["LTRIM", "0", "0"] => ListOperation::Trim { start: 0, stop: 0 },
+        ["DEL"] => ListOperation::Trim { start: 1, stop: 0 },
+        _ => panic!("unknown command {command}"),
+    }
+}
+
 #[test]
 fn concurrent_commands_merge_as_the_manual_says() {
-    let remove = ListOperation::Remove { value: "b".into(), from: Left, count: 0 };
-    let delete = || ListOperation::Trim { start: 1, stop: 0 };
-    for (earlier, later, expected) in [
-        (push(Right, "x y"), push(Right, "p q"), "a b c x y p q"),
-        (push(Left, "x y"), push(Left, "p q"), "q p y x a b c"),
-        (pop(Left, 1), pop(Left, 2), "c"),
-        (pop(Left, 3), push(Right, "x"), "x"),
-        (insert(Right, "a", "x"), insert(Left, "b", "y"), "a x y b c"),
-        (insert(Right, "b", "x"), remove.clone(), "a x c"),
-        (set(1, "x"), set(1, "y"), "a y c"),
-        (set(1, "x"), remove, "a x c"),
-        (set(1, "x"), push(Left, "y"), "y a x c"),
-        (push(Left, "x"), ListOperation::Trim { start: 0, stop: 0 }, "x a"),
-        (push(Right, "x"), delete(), "x"),
-    ] {
-        let (eu, us) = (Replica::new(2), Replica::new(1));
-        us.receive(&eu.list(push(Right, "a b c")).1);
-        eu.now.set(START.plus(1));
-        us.now.set(START.plus(2));
-        let (from_eu, from_us) = (eu.list(earlier.clone()).1, us.list(later.clone()).1);
-        eu.receive(&from_us);
-        us.receive(&from_eu);
-        assert_eq!([eu.shown(), us.shown()], [expected; 2], "{earlier:?} and {later:?}");
+    let page = include_str!("../../../../docs/data-types.md");
+    let lines = page.lines().skip_while(|line| !line.starts_with("| from "));
+    let cells = |line: &str| -> Vec<String> {
+        line.trim_matches('|').split('|').map(|it| it.trim().replace(['`', '–'], "")).collect()
+    };
+    let table: Vec<_> = lines.take_while(|line| line.starts_with('|')).map(cells).collect();
+    assert_eq!(table.len(), 9);
+    for row in &table[2..] {
+        for (later, expected) in table[0].iter().zip(row).skip(1) {
+            let (eu, us) = (Replica::new(2), Replica::new(1));
+            us.receive(&eu.list(parse(&table[0][0]["from ".len()..])).1);
+            eu.now.set(START.plus(1));
+            us.now.set(START.plus(2));
+            let (from_eu, from_us) = (eu.list(parse(&row[0])).1, us.list(parse(later)).1);
+            eu.receive(&from_us);
+            us.receive(&from_eu);
+            assert_eq!([&eu.shown(), &us.shown()], [expected; 2], "{} and {later}", row[0]);
+        }
     }
 }
 

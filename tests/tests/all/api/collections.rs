@@ -72,7 +72,7 @@ fn lists(api: &Api) {
     assert_eq!(api.read("lists/jobs"), json!({ "length": 2, "values": ["b", "y"] }));
     assert_eq!(api.read("lists/busy?start=-1&stop=-1")["values"], json!(["a"]));
     let any = api.expect(200, "GET /v1/kv/app/typed/jobs\r\nAccept: application/json", "");
-    assert_eq!((&any["type"], &any["values"]), (&json!("list"), &json!(["b", "y"])));
+    assert_eq!((&any["type"], &any["elements"]), (&json!("list"), &json!(["b", "y"])));
     assert!(any["expires"].is_u64());
     api.expect(400, "POST /v1/lists/app/typed/jobs", r#"{"pop":{"side":"up"}}"#);
     for list in ["lists/jobs", "lists/busy"] {

@@ -200,5 +200,5 @@ fn print(values: Vec<Bytes>, output: Output) -> Result<(), Failure> {
     let elements = values.into_iter().map(element).collect();
     let read = KeyOutcome { elements, ..KeyOutcome::default() };
     let contents = json!(KeyContents::new(Kind::LIST, &read));
-    output.line(json!({ "values": contents.get("values").unwrap_or(&json!([])) }))
+    output.line(json!({ "values": contents.get("elements").unwrap_or(&json!([])) }))
 }

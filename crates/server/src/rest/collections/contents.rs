@@ -124,7 +124,7 @@ pub struct KeyContents {
     versions: Option<Vec<JsonBytes>>,
     /// The elements of a list, from left to right.
     #[serde(skip_serializing_if = "Option::is_none")]
-    values: Option<Vec<JsonBytes>>,
+    elements: Option<Vec<JsonBytes>>,
     /// The members of a set.
     #[serde(skip_serializing_if = "Option::is_none")]
     members: Option<Vec<JsonBytes>>,
@@ -168,7 +168,7 @@ impl KeyContents {
         let is_list = KeyElement::are_list(kind, elements);
         let mut contents = Self {
             kind: if is_list { DataType::List } else { kind.into() },
-            values: is_list.then(Vec::new),
+            elements: is_list.then(Vec::new),
             value: None,
             versions: None,
             members: matches!(kind, Kind::Set | Kind::GSet).then(Vec::new),
@@ -188,8 +188,8 @@ impl KeyContents {
     fn push(&mut self, element: &Element) {
         let text = |bytes: &bytes::Bytes| JsonBytes::from(bytes.as_ref());
         match element {
-            Element::Value(value) => match &mut self.values {
-                Some(values) => values.push(text(value)),
+            Element::Value(value) => match &mut self.elements {
+                Some(elements) => elements.push(text(value)),
                 None => self.value = Some(text(value)),
             },
             Element::Versions(versions) => {
