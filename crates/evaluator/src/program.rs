@@ -29,6 +29,8 @@ pub struct Settings<'a> {
     pub limits: Limits,
     /// Whether writes are refused.
     pub read_only: bool,
+    /// See [`Slot::is_trial`].
+    pub is_trial: bool,
     /// Whether no other replica has checked the snapshot for lost rows. A write then replaces only
     /// the entries that it read and their ancestors, so a lost value survives as a concurrent one.
     pub is_unconfirmed: bool,
@@ -48,6 +50,7 @@ impl<'a> Settings<'a> {
             default_expiry: None,
             limits: Limits::DEFAULT,
             read_only: false,
+            is_trial: false,
             is_unconfirmed: false,
             format: Format::Current,
             uncached_rows: 1_024,
@@ -307,5 +310,9 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
 
     fn time(&self) -> Millis {
         self.overlay.settings.now
+    }
+
+    fn is_trial(&self) -> bool {
+        self.overlay.settings.is_trial
     }
 }

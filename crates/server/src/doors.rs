@@ -151,7 +151,7 @@ impl Doors {
         meridian_types::key::check_keyspace_name(&options.resp_keyspace)?;
         let options = Arc::new(options);
         let front = Front::new(service, metrics.requests().clone(), options.clone());
-        let door = resp::Resp::new(front.clone(), settings.order);
+        let door = resp::Resp::new(front.clone(), metrics.scripts(), settings.order);
         let resp = bind(&options, Door::Resp, options.resp).await?;
         let shard = bind(&options, Door::RespCluster, options.resp_cluster).await?;
         let rest = bind(&options, Door::Rest, options.rest).await?;

@@ -134,6 +134,12 @@ pub trait Slot {
 
     /// The time by which values expire. It is constant during a transaction.
     fn time(&self) -> Millis;
+
+    /// Whether a replica runs the program only to list the rows that it reads. The leading replica
+    /// waits for that, so a long program should stop early.
+    fn is_trial(&self) -> bool {
+        false
+    }
 }
 
 /// Runs [`Program::Commands`]. A protocol listener supplies it, so that the node needs no

@@ -23,6 +23,7 @@ mod names;
 mod peers;
 mod requests;
 mod sampled;
+mod scripts;
 pub mod span;
 mod storage;
 mod system;
@@ -44,6 +45,7 @@ pub use requests::{Level, Operation, RequestResult, RequestTotals, Requests};
 pub use sampled::{
     Amount, EngineMetrics, Fraction, ProcessMetrics, ResourceMetrics, Seconds, Total,
 };
+pub use scripts::ScriptMetrics;
 pub use storage::{RepairMetrics, StorageGauge, StorageMetrics};
 pub use system::{SystemSample, memory_limit};
 pub use traces::{SpanContext, TraceSpan, Tracer};

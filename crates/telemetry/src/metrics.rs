@@ -10,8 +10,8 @@ use crate::doors::Doors;
 use crate::names::{COMPACTION_LIMIT, PREFIX};
 use crate::{
     AdmissionMetrics, Caches, Door, DoorMetrics, HealthMetrics, HintMetrics, Merges, Peers,
-    ProcessMetrics, RepairMetrics, Requests, ResourceMetrics, StorageMetrics, SystemSample,
-    VerificationMetrics,
+    ProcessMetrics, RepairMetrics, Requests, ResourceMetrics, ScriptMetrics, StorageMetrics,
+    SystemSample, VerificationMetrics,
 };
 
 /// All metrics of one node, behind one registry.
@@ -32,6 +32,7 @@ pub struct Metrics {
     hints: HintMetrics,
     verification: VerificationMetrics,
     merges: Merges,
+    scripts: ScriptMetrics,
 }
 
 impl Default for Metrics {
@@ -73,6 +74,7 @@ impl Metrics {
         let verification = VerificationMetrics::registered(registry);
         let merges = Merges::default();
         merges.register(registry);
+        let scripts = ScriptMetrics::registered(registry);
         Self {
             registry: root,
             process,
@@ -89,6 +91,7 @@ impl Metrics {
             hints,
             verification,
             merges,
+            scripts,
         }
     }
 
@@ -154,6 +157,12 @@ impl Metrics {
     #[must_use]
     pub fn health(&self) -> &HealthMetrics {
         &self.health
+    }
+
+    /// Runs of Lua scripts, and the script cache.
+    #[must_use]
+    pub fn scripts(&self) -> &ScriptMetrics {
+        &self.scripts
     }
 
     /// The counters about other nodes.

@@ -33,6 +33,11 @@ pub(crate) const DOOR_MALFORMED: Named =
 pub(crate) const DOOR_SLOW: Named =
     ("door_slow", "Subscriber connections closed because they read messages too slowly");
 
+pub(crate) const SCRIPT_RUNS: Named = ("script_runs", "Lua scripts that this node ran");
+pub(crate) const SCRIPT_CACHE_MISSES: Named =
+    ("script_cache_misses", "EVALSHA calls whose script was not in this node's cache");
+pub(crate) const SCRIPT_CACHE_BYTES: Named = ("script_cache_bytes", "Size of the script cache");
+
 pub(crate) const REPLICA_ACKS: Named = ("replica_acks", "Replica requests that were acknowledged");
 pub(crate) const REPLICA_FAILURES: Named =
     ("replica_failures", "Replica requests that returned an error");

@@ -12,6 +12,7 @@ use super::keys::{BlockingPop, KeyWork};
 use super::listener::Listen;
 use super::login::Login;
 use super::reply::Reply;
+use super::script::ScriptWork;
 use super::shards::Shown;
 use super::slow::Said;
 use super::transaction::Exec;
@@ -55,6 +56,8 @@ pub(super) enum Work {
     RandomKey(KeyScan),
     /// Notes the versions of keys for the next `EXEC`.
     Watch(Vec<Arc<Watched>>),
+    /// `EVAL`, its variants and `SCRIPT`.
+    Script(Box<ScriptWork>),
     /// The commands between `MULTI` and `EXEC`.
     Exec(Box<Exec>),
     /// Consecutive writes of a pipeline to these keys of one slot. They travel as one transaction,
@@ -169,6 +172,7 @@ impl Work {
         match self {
             Self::Ask(request, _) => is_write(request),
             Self::Key(work) => work.writes(),
+            Self::Script(script) => script.writes(),
             Self::Exec(exec) => exec.writes(),
             Self::Swap(_) | Self::Delete { .. } | Self::TouchIf(..) | Self::Series(..) => true,
             Self::Scan(..)
@@ -257,6 +261,7 @@ impl Work {
                 _ => {}
             },
             Self::Key(work) => work.each_key(see),
+            Self::Script(script) => script.each_key(see),
             Self::Exec(exec) => exec.each_key(&mut see),
             Self::Swap(put) => see(&put.item.key),
             Self::Watch(watched) => watched.iter().for_each(|watched| see(&watched.key)),

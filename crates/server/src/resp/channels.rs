@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use meridian_service::{Audience, Publication};
+use meridian_service::Publication;
 use parking_lot::RwLock;
 
 use super::error::CommandError;
@@ -103,6 +103,17 @@ impl Channels {
         told
     }
 
+    /// What [`Self::tell`] would return.
+    pub(super) fn receivers(&self, Publication { channel, sharded, .. }: &Publication) -> usize {
+        if *sharded {
+            return self.count(&(Kind::Sharded, channel.clone()));
+        }
+        let named = self.count(&(Kind::Channel, channel.clone()));
+        let table = self.0.read();
+        let matching = table.of(Kind::Pattern).filter(|(it, _)| glob::matches(it, channel));
+        named + matching.map(|(_, who)| who.len()).sum::<usize>()
+    }
+
     /// Lets a connection listen to names that it does not listen to yet: to all, or to none.
     pub(super) fn add(
         &self,
@@ -155,11 +166,5 @@ impl Channels {
     /// How many listen to a name.
     pub(super) fn count(&self, name: &Name) -> usize {
         self.0.read().listeners.get(name).map_or(0, BTreeMap::len)
-    }
-}
-
-impl Audience for Channels {
-    fn hear(&self, said: &Publication) {
-        self.tell(said);
     }
 }

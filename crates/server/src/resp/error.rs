@@ -154,6 +154,9 @@ fn too_large() -> String {
 fn said(error: &RequestError) -> String {
     let code = error.code();
     let why = match error {
+        RequestError::InvalidArgument { what: super::script::ERROR_LINE, why } => {
+            return why.clone();
+        }
         RequestError::Mistyped(Mistyped::OtherKind) => {
             "Operation against a key holding the wrong kind of value".to_owned()
         }

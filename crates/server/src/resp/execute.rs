@@ -22,10 +22,12 @@ use super::clients::Clients;
 use super::error::CommandError;
 use super::glob;
 use super::info::Tally;
+use super::interpreter::RedisInterpreter;
 use super::key_scan::{KeyScan, Scope};
 use super::keys::{MAX_COLLECTION_BYTES, Place};
 use super::merge_faults::{Carrier, FaultMode};
 use super::reply::{Protocol, Reply};
+use super::script::ScriptCache;
 use super::slow::{SLOWER_THAN, Said, SlowLog};
 use crate::PipelineOrder;
 use crate::access::Principal;
@@ -50,6 +52,8 @@ pub(super) struct Executor {
     pub(super) databases: Databases,
     pub(super) clients: Clients,
     pub(super) channels: Arc<Channels>,
+    pub(super) interpreter: Arc<RedisInterpreter>,
+    pub(super) scripts: ScriptCache,
     pub(super) tally: Tally,
     pub(super) slow: SlowLog,
 }
@@ -183,10 +187,8 @@ impl Executor {
                 Ok(by.session().map_or(Reply::Null, |session| Reply::Text(session.text())))
             }
             Work::Wait(written) => Box::pin(by.replicas_with(written)).await,
-            Work::Publish(said) => {
-                self.front.publish(&said);
-                Ok(Reply::count(self.channels.tell(&said)))
-            }
+            Work::Publish(said) => Ok(Reply::count(self.publish(&said))),
+            Work::Script(script) => Box::pin(script.run(self, setting)).await,
             Work::Shards(table, shown) => Ok(shown.reply(&self.front.shards(&table))),
             Work::Exec(exec) => Box::pin(exec.run(self, setting)).await,
             Work::Watch(watched) => Box::pin(by.watch(&watched)).await,
@@ -198,6 +200,12 @@ impl Executor {
             Work::Info(info) => Ok(Box::pin(self.info(by, &info)).await),
             work => by.perform(work).await,
         }
+    }
+
+    /// Sends a message, and returns the number of its receivers on this node.
+    pub(super) fn publish(&self, said: &meridian_service::Publication) -> usize {
+        self.front.publish(said);
+        self.channels.tell(said)
     }
 
     /// Runs one command of a `MULTI` block by itself.

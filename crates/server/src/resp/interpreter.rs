@@ -6,16 +6,19 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::channel::oneshot;
+use meridian_script::Budget;
 use meridian_service::{
     Interpreter, ListCommand, ListOutcome, Outcome, Request, RequestError, Slot,
 };
+use meridian_telemetry::ScriptMetrics;
 use meridian_types::{Millis, TableName};
 use parking_lot::Mutex;
 
-use super::action::{Action, is_write};
+use super::action::{Action, Work, is_write};
 use super::args::Args;
 use super::asking::Asking;
 use super::channels::Channels;
@@ -25,6 +28,7 @@ use super::error::CommandError;
 use super::keys::{MAX_COLLECTION_BYTES, Place};
 use super::program::{self, Decoded, Job};
 use super::reply::{Protocol, Reply};
+use super::script::{self, ScriptHost};
 use super::session::Session;
 use super::slow::SlowLog;
 use crate::front::{check, check_list};
@@ -33,6 +37,9 @@ use crate::{DoorLimits, DoorsOptions};
 /// Polls in a row without a request after which a command counts as stuck. Stream combinators yield
 /// now and then, so a few are normal.
 const MAX_IDLE_POLLS: usize = 1_024;
+
+/// The processor time of scripts in a trial. The leader's lease must outlast the trial.
+const TRIAL_TIME: Duration = Duration::from_millis(25);
 
 type Answer<T> = oneshot::Sender<Result<T, RequestError>>;
 
@@ -79,7 +86,20 @@ pub(super) struct SlotCalls<'a> {
     queue: Mutex<Vec<Call>>,
 }
 
-impl SlotCalls<'_> {
+impl<'a> SlotCalls<'a> {
+    pub(super) fn new(limits: &'a DoorLimits, now: Millis, seed: u64) -> Self {
+        Self { limits, now, seed, queue: Mutex::default() }
+    }
+
+    /// Runs the work of one command; see [`Self::drive`].
+    pub(super) fn perform(
+        &self,
+        slot: &mut dyn Slot,
+        work: Work,
+    ) -> Result<Result<Reply, CommandError>, RequestError> {
+        self.drive(slot, Asking::Slot(self).perform(work))
+    }
+
     pub(super) async fn call(&self, request: Request) -> Result<Outcome, RequestError> {
         check(self.limits, &request)?;
         let (sender, receiver) = oneshot::channel();
@@ -127,23 +147,54 @@ fn is_fault(error: &RequestError) -> bool {
     }
 }
 
+/// A clock without keys.
+struct NoSlot(Millis);
+
+impl Slot for NoSlot {
+    fn run(&mut self, _: Request) -> Result<Outcome, RequestError> {
+        Err(program::malformed())
+    }
+
+    fn time(&self) -> Millis {
+        self.0
+    }
+}
+
 /// See the module. It holds no handle to the service, which owns it.
 pub(super) struct RedisInterpreter {
     options: Arc<DoorsOptions>,
+    channels: Arc<Channels>,
+    metrics: ScriptMetrics,
     // The parser's context needs these, although no data command uses them.
     clients: Clients,
-    channels: Channels,
     slow: SlowLog,
 }
 
 impl RedisInterpreter {
-    pub(super) fn new(options: Arc<DoorsOptions>) -> Self {
-        let (clients, channels, slow) = Default::default();
-        Self { options, clients, channels, slow }
+    pub(super) fn new(
+        options: Arc<DoorsOptions>,
+        channels: Arc<Channels>,
+        metrics: ScriptMetrics,
+    ) -> Self {
+        let (clients, slow) = Default::default();
+        Self { options, channels, metrics, clients, slow }
+    }
+
+    /// Runs a script that declares no keys, until it ends or uses one.
+    pub(super) fn without_slot(
+        &self,
+        table: &TableName,
+        (protocol, seed): (Protocol, u64),
+        now: Millis,
+        call: &script::Call,
+    ) -> Result<Bytes, RequestError> {
+        let mut output =
+            self.commands(table, (protocol, seed), &[call.encode()], &mut NoSlot(now))?;
+        output.pop().ok_or_else(program::malformed)
     }
 
     fn calls(&self, now: Millis, seed: u64) -> SlotCalls<'_> {
-        SlotCalls { limits: &self.options.limits, now, seed, queue: Mutex::default() }
+        SlotCalls::new(&self.options.limits, now, seed)
     }
 
     fn commands(
@@ -165,11 +216,20 @@ impl RedisInterpreter {
             transaction: &mut None,
         };
         let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
+        let mut budget =
+            if slot.is_trial() { Budget::with_time(TRIAL_TIME) } else { Budget::default() };
         for (n, words) in (0..).zip(commands) {
-            let reply = match understand_data(&mut desk, Args::Words(words)) {
+            let action = match script::Call::decode(words) {
+                Some(call) => {
+                    let host = ScriptHost::new(&call, &mut desk, slot, seed.wrapping_add(n));
+                    let output = host.run(protocol, &mut budget, &self.metrics)?;
+                    Ok(Action::Reply(Reply::Encoded(output)))
+                }
+                None => understand_data(&mut desk, Args::Words(words)),
+            };
+            let reply = match action {
                 Ok(Action::Run(work)) => {
-                    let calls = self.calls(now, seed.wrapping_add(n));
-                    calls.drive(slot, Asking::Slot(&calls).perform(work))?
+                    self.calls(now, seed.wrapping_add(n)).perform(slot, work)?
                 }
                 Ok(Action::Reply(reply)) => Ok(reply),
                 Ok(Action::Listen(_) | Action::Login(_) | Action::Quit) => {
@@ -265,7 +325,9 @@ mod tests {
         lines.iter().for_each(|line| writer.push(&line.split(' ').collect::<Vec<_>>()));
         let Program::Commands(commands) = writer.finish() else { panic!("no commands") };
         let (table, mut slot) = ("a.b".parse().unwrap(), Scripted(answers.into_iter()));
-        let replies = RedisInterpreter::new(Arc::default()).run(&table, &commands, &mut slot)?;
+        let replies =
+            RedisInterpreter::new(Arc::default(), Arc::default(), ScriptMetrics::default())
+                .run(&table, &commands, &mut slot)?;
         let results = Some(Results::Replies(replies));
         Ok(program::output(TransactionOutcome { results, ..Default::default() }).unwrap().unwrap())
     }

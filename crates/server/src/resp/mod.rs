@@ -35,6 +35,7 @@ mod perform;
 mod pipeline;
 mod program;
 mod reply;
+mod script;
 mod series;
 mod session;
 mod shape;
@@ -46,6 +47,7 @@ mod written;
 
 use std::sync::Arc;
 
+use meridian_telemetry::ScriptMetrics;
 use tokio::net::TcpListener;
 
 use crate::PipelineOrder;
@@ -60,19 +62,28 @@ pub(crate) struct Resp(Arc<execute::Executor>);
 
 impl Resp {
     /// Also installs the interpreter, which a node needs even if it has no RESP listener.
-    pub(crate) fn new(front: Front, order: PipelineOrder) -> Self {
-        front.set_interpreter(Arc::new(interpreter::RedisInterpreter::new(front.options.clone())));
+    pub(crate) fn new(front: Front, metrics: &ScriptMetrics, order: PipelineOrder) -> Self {
         let channels = Arc::new(channels::Channels::default());
-        front.attend(channels.clone());
-        Self(Arc::new(execute::Executor {
+        let interpreter = Arc::new(interpreter::RedisInterpreter::new(
+            front.options.clone(),
+            channels.clone(),
+            metrics.clone(),
+        ));
+        front.set_interpreter(interpreter.clone());
+        let executor = Arc::new(execute::Executor {
             front,
             order,
-            channels,
+            channels: channels.clone(),
+            interpreter,
+            scripts: script::ScriptCache::new(metrics.clone()),
             databases: execute::Databases::default(),
             clients: clients::Clients::default(),
             tally: info::Tally::default(),
             slow: slow::SlowLog::default(),
-        }))
+        });
+        let messages = script::PeerMessages { channels, executor: Arc::downgrade(&executor) };
+        executor.front.attend(Arc::new(messages));
+        Self(executor)
     }
 
     /// Lets clients in; `in_cluster` are those that look for each key's node.

@@ -115,7 +115,7 @@ fn put_words(out: &mut BytesMut, words: &[impl AsRef<[u8]>]) {
     }
 }
 
-fn take_words(input: &mut Bytes) -> Option<Vec<Bytes>> {
+pub(super) fn take_words(input: &mut Bytes) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     for _ in 0..input.try_get_u32().ok()? {
         let length = usize::try_from(input.try_get_u32().ok()?).ok()?;

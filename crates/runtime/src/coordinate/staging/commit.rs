@@ -1,5 +1,6 @@
 //! Commits staged parts, on the coordinator's request or after the coordinator has failed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
@@ -9,6 +10,7 @@ use meridian_coordinator::stage::Ticket;
 use meridian_crdt::{Dot, VnodeClock};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Commit, StoreError};
+use meridian_types::RowName;
 
 use super::stager::{Announced, Part, Stager};
 use super::unknown;
@@ -119,7 +121,14 @@ impl Stager {
                 .rows_written_by(&part.table.def, key, &rivals)
                 .is_some_and(|it| it.is_empty())
         };
-        rivals.is_empty() || part.hold.keys().all(|key| is_untouched(key))
+        if rivals.is_empty() {
+            return true;
+        }
+        // A script can write keys that it has not declared.
+        let written = part.group.writes.iter().filter_map(|(row, _)| RowName::split(&row.key));
+        let keys: BTreeSet<_> =
+            written.map(|(key, _)| key).chain(part.hold.keys().cloned()).collect();
+        keys.iter().all(|key| is_untouched(key))
     }
 
     /// Resolves the parts of dead or silent coordinators, for the node's lifetime.

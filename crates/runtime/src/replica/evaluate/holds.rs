@@ -1,4 +1,6 @@
 //! The keys that staged parts hold between their evaluation and their commit.
+//!
+//! A hold covers whole slots, because a script can use keys of its slot that it has not declared.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,14 +8,18 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use meridian_service::Transaction;
-use meridian_types::TableId;
+use meridian_types::{Partitioner, TableId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+/// A table and a hash slot, or a key's token if the partitioner has no slots.
+type HeldSlot = (TableId, u128);
+
 /// The held keys of this node. A transaction on a typed table checks them under its vnode's lock.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct KeyHolds {
-    keys: Mutex<BTreeMap<(TableId, Bytes), Release>>,
+    partitioner: Partitioner,
+    slots: Mutex<BTreeMap<HeldSlot, Release>>,
     /// The number of holds. It is usually zero, and then no transaction needs the lock.
     count: AtomicUsize,
     abandoned: AtomicU64,
@@ -34,25 +40,37 @@ impl Release {
 #[derive(Debug)]
 pub(crate) struct Hold {
     holds: Arc<KeyHolds>,
-    keys: Vec<(TableId, Bytes)>,
+    table: TableId,
+    keys: Vec<Bytes>,
     release: Release,
     /// Whether the part's deltas may still be applied after the hold has ended.
     pub(crate) is_in_doubt: bool,
 }
 
-fn keys_of(table: TableId, transaction: &Transaction) -> impl Iterator<Item = (TableId, Bytes)> {
+fn keys_of(transaction: &Transaction) -> impl Iterator<Item = &Bytes> {
     let watched = transaction.watched.iter().map(|(key, _)| key);
-    transaction.keys.iter().chain(watched).map(move |key| (table, key.clone()))
+    transaction.keys.iter().chain(watched)
 }
 
 impl KeyHolds {
+    pub(crate) fn new(partitioner: Partitioner) -> Self {
+        let (slots, count, abandoned) = Default::default();
+        Self { partitioner, slots, count, abandoned }
+    }
+
+    fn slot_of(&self, table: TableId, key: &[u8]) -> HeldSlot {
+        let token = self.partitioner.token(key);
+        let has_slots = self.partitioner == Partitioner::SlotMurmur3;
+        (table, if has_slots { token.slot().into() } else { token.0 })
+    }
+
     /// The hold for which a transaction must wait, if any.
     pub(crate) fn blocker(&self, table: TableId, transaction: &Transaction) -> Option<Release> {
         if self.count.load(Ordering::Acquire) == 0 {
             return None;
         }
-        let held = self.keys.lock();
-        keys_of(table, transaction).find_map(|key| held.get(&key).cloned())
+        let held = self.slots.lock();
+        keys_of(transaction).find_map(|key| held.get(&self.slot_of(table, key)).cloned())
     }
 
     /// Holds all keys of a transaction, or returns the hold that is in the way.
@@ -61,15 +79,15 @@ impl KeyHolds {
         table: TableId,
         transaction: &Transaction,
     ) -> Result<Hold, Release> {
-        let (keys, mut held): (Vec<_>, _) =
-            (keys_of(table, transaction).collect(), self.keys.lock());
-        if let Some(other) = keys.iter().find_map(|key| held.get(key)) {
+        let (keys, mut held): (Vec<Bytes>, _) =
+            (keys_of(transaction).cloned().collect(), self.slots.lock());
+        if let Some(other) = keys.iter().find_map(|key| held.get(&self.slot_of(table, key))) {
             return Err(other.clone());
         }
         let release = Release(Arc::new(Semaphore::new(0)));
-        held.extend(keys.iter().map(|key| (key.clone(), release.clone())));
+        held.extend(keys.iter().map(|key| (self.slot_of(table, key), release.clone())));
         self.count.fetch_add(1, Ordering::Release);
-        Ok(Hold { holds: Arc::clone(self), keys, release, is_in_doubt: false })
+        Ok(Hold { holds: Arc::clone(self), table, keys, release, is_in_doubt: false })
     }
 
     /// The counter lane of staged increments; other increments use lane 0.
@@ -83,15 +101,15 @@ impl KeyHolds {
 
 impl Hold {
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.keys.iter().map(|(_, key)| key)
+        self.keys.iter()
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
         self.holds.abandoned.fetch_add(self.is_in_doubt.into(), Ordering::Release);
-        let mut held = self.holds.keys.lock();
-        self.keys.iter().for_each(|key| drop(held.remove(key)));
+        let mut held = self.holds.slots.lock();
+        self.keys.iter().for_each(|key| drop(held.remove(&self.holds.slot_of(self.table, key))));
         self.holds.count.fetch_sub(1, Ordering::Release);
         drop(held);
         self.release.0.close();

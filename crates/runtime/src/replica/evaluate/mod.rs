@@ -95,7 +95,8 @@ pub(crate) struct Evaluator {
 
 impl Evaluator {
     pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
-        Self { env, store, replica, holds: Arc::default(), interpreter: RwLock::default() }
+        let holds = Arc::new(KeyHolds::new(replica.cluster.topology().partitioner()));
+        Self { env, store, replica, holds, interpreter: RwLock::default() }
     }
 
     /// The keys that staged parts hold.

@@ -75,10 +75,11 @@ impl Evaluator {
         let mut stop = None;
         let tried = self.with_snapshot(table, (key, trial.consistency), None, now, |snapshot| {
             snapshot.read_entries = Some(ReadEntries::default().into());
-            let (settings, interpreter) = (
+            let (mut settings, interpreter) = (
                 self.settings((table, &trial.table), trial.consistency, now),
                 self.interpreter.read(),
             );
+            settings.is_trial = true;
             stop = Evaluation::new(snapshot, settings)
                 .run_program(&trial.program, interpreter.as_deref())
                 .err();

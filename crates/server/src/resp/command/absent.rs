@@ -3,9 +3,8 @@
 /// Names, and why they are refused.
 const ABSENT: [(&[&str], &str); 5] = [
     (
-        &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function", "script"],
-        "scripts cannot see concurrent writes in other datacenters; use a merge function on the \
-         table to combine them",
+        &["fcall", "fcall_ro", "function"],
+        "Redis Functions are unavailable; run the code as a script with EVAL or EVALSHA",
     ),
     (
         &[

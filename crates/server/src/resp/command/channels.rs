@@ -68,6 +68,9 @@ pub(super) fn sunsubscribe(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
 
 fn said(desk: &Desk<'_>, args: Args<'_>, sharded: bool) -> Understood {
     let (channel, message) = (name(desk, args, 1)?, args.bytes(2));
+    if channel == crate::resp::script::CHANNEL {
+        return Err(CommandError::Refused("this channel is reserved".to_owned()));
+    }
     Ok(Action::Run(Work::Publish(Publication { channel, message, sharded })))
 }
 

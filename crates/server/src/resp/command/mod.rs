@@ -18,6 +18,7 @@ mod keys;
 mod lists;
 mod permission;
 mod scan;
+mod scripts;
 mod server;
 mod sets;
 mod sorted;
@@ -27,6 +28,7 @@ mod transaction;
 
 pub(super) use connection::{Hello, REDIS_VERSION};
 pub(super) use permission::channel_permission;
+pub(super) use scripts::understand_scripted;
 use table::{COMMANDS, Command};
 
 use super::action::Action;

@@ -35,6 +35,9 @@ pub(super) fn declared<'a>(
         "copy" | "meridian.field" => on_table(Level::Read),
         _ if command.is_of_data() && command.flags.contains(&"write") => on_table(Level::Write),
         _ if command.flags.contains(&"readonly") => on_table(Level::Read),
+        "script" if args.is(1, "FLUSH") => Permission::CLUSTER_ADMIN,
+        // The commands of a script are checked when it calls them.
+        _ if command.group == "scripting" => on_table(Level::Read),
         "watch" => on_table(Level::Read),
         "flushdb" => on_table(Level::Admin),
         "subscribe" | "psubscribe" | "ssubscribe" | "pubsub" => {

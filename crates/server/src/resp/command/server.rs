@@ -205,7 +205,7 @@ fn description(command: &Command) -> Reply {
 
 /// Where a command has its keys, as clients of a cluster need it that send commands to whoever has them.
 fn places_of_keys(command: &Command) -> Vec<Reply> {
-    let writes = command.flags.contains(&"write");
+    let writes = command.flags.contains(&"write") || matches!(command.name, "eval" | "evalsha");
     let flags = if writes { ["RW", "UPDATE"] } else { ["RO", "ACCESS"] };
     let place = |index: i8, kind, fields: [(&'static str, i8); 3]| {
         let numbers = |fields: &[(&'static str, i8)]| {
@@ -231,8 +231,9 @@ fn places_of_keys(command: &Command) -> Vec<Reply> {
     }
     if command.counts_keys() {
         let counted = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
-        // A blocking command has its timeout before the count.
-        let index = first + 1 + i8::from(command.flags.contains(&"blocking"));
+        // A timeout or a script comes before the count.
+        let is_later = command.flags.contains(&"blocking") || command.group == "scripting";
+        let index = first + 1 + i8::from(is_later);
         places.push(place(index, "keynum", counted));
     }
     places

@@ -2,7 +2,8 @@
 
 use super::{
     Desk, Understood, bits, blocking, channels, clients, cluster, combined, connection, contexts,
-    counters, expire, hashes, keys, lists, scan, server, sets, sorted, strings, transaction,
+    counters, expire, hashes, keys, lists, scan, scripts, server, sets, sorted, strings,
+    transaction,
 };
 use crate::resp::args::Args;
 
@@ -38,7 +39,7 @@ impl Command {
 
     /// Whether it reads or writes keys.
     pub(super) fn is_of_data(&self) -> bool {
-        self.has_keys() && !matches!(self.group, "pubsub" | "transactions")
+        self.has_keys() && !matches!(self.group, "pubsub" | "scripting" | "transactions")
     }
 
     /// Whether the number of its keys comes before them, behind the key that it may have beside them.
@@ -55,6 +56,8 @@ const READ_COUNTED: &[&str] = &["readonly", "fast", MOVABLE];
 const WRITE_COUNTED: &[&str] = &["write", "denyoom", "fast", MOVABLE];
 const BLOCKING: &[&str] = &["write", "blocking"];
 const BLOCKING_COUNTED: &[&str] = &["write", "blocking", MOVABLE];
+const SCRIPT: &[&str] = &["noscript", "stale", MOVABLE];
+const READ_SCRIPT: &[&str] = &["readonly", "noscript", "stale", MOVABLE];
 const NO_AUTH: &[&str] = &["noscript", "loading", "stale", "fast", "no_auth"];
 const CHANNEL: &[&str] = &["pubsub", "noscript", "loading", "stale", "fast"];
 const CONTROL: &[&str] = &["noscript", "loading", "stale", "fast"];
@@ -88,7 +91,7 @@ const THIRD: (i8, i8, i8) = (3, 3, 1);
 
 /// All commands, by name.
 #[rustfmt::skip]
-pub(in crate::resp) static COMMANDS: [Command; 188] = [
+pub(in crate::resp) static COMMANDS: [Command; 193] = [
     row("append", 3, WRITE, ONE, "string", "Appends to a value.", counters::append),
     row("asking", 1, CONTROL, NONE, "connection", "For clients of a Redis Cluster; does nothing.", cluster::agreed),
     before_auth(row("auth", -2, NO_AUTH, NONE, "connection", "Authenticates the connection.", connection::auth)),
@@ -117,6 +120,10 @@ pub(in crate::resp) static COMMANDS: [Command; 188] = [
     row("del", -2, WRITE, ALL, "generic", "Deletes keys.", keys::del),
     row("discard", 1, CONTROL, NONE, "transactions", "Discards a transaction.", transaction::discard),
     row("echo", 2, CONTROL, NONE, "connection", "Returns its argument.", connection::echo),
+    row("eval", -3, SCRIPT, NONE, "scripting", "Runs a Lua script.", scripts::eval),
+    row("eval_ro", -3, READ_SCRIPT, NONE, "scripting", "Runs a read-only Lua script.", scripts::eval_ro),
+    row("evalsha", -3, SCRIPT, NONE, "scripting", "Runs a cached Lua script.", scripts::evalsha),
+    row("evalsha_ro", -3, READ_SCRIPT, NONE, "scripting", "Runs a cached read-only Lua script.", scripts::evalsha_ro),
     row("exec", 1, CONTROL, NONE, "transactions", "Executes a transaction.", transaction::exec),
     row("exists", -2, READ, ALL, "generic", "Counts the keys that have a value.", keys::exists),
     row("expire", -3, WRITE, ONE, "generic", "Sets the seconds until a key expires.", expire::expire),
@@ -207,6 +214,7 @@ pub(in crate::resp) static COMMANDS: [Command; 188] = [
     row("sadd", -3, WRITE, ONE, "set", "Adds members.", sets::sadd),
     row("scan", -2, READ, NONE, "generic", "Returns a page of keys.", scan::scan),
     row("scard", 2, READ, ONE, "set", "Counts the members.", sets::scard),
+    row("script", -2, CONTROL, NONE, "scripting", "Manages the script cache.", scripts::script),
     row("sdiff", -2, READ, ALL, "set", "Returns the difference of sets.", sets::sdiff),
     row("sdiffstore", -3, WRITE, ALL, "set", "Stores the difference of sets.", sets::sdiffstore),
     row("select", 2, CONTROL, NONE, "connection", "Selects the database.", connection::select),

@@ -14,6 +14,7 @@ use super::asking::Support;
 use super::error::CommandError;
 use super::execute::{Executor, Setting};
 use super::reply::Reply;
+use super::script::{self, ScriptWork};
 use super::slow::Said;
 use super::watch::Watches;
 use crate::{DoorLimits, RespTransactions};
@@ -107,8 +108,9 @@ impl Exec {
         setting: Setting<'_>,
     ) -> Result<Reply, CommandError> {
         let Self { mut commands, mut replies, watched } = self;
+        script::prepare_block(executor, setting, &mut commands).await?;
         if commands.len() > 1 || !watched.is_empty() {
-            let later = deferred(setting, &commands);
+            let mut later = deferred(setting, &commands);
             let (_, atomic): (Vec<_>, Vec<_>) =
                 commands.iter().partition(|it| later.contains(&it.at));
             let attempt = match setting.by.support(setting.place) {
@@ -120,6 +122,13 @@ impl Exec {
             match attempt {
                 Attempt::Done(done) => {
                     done.into_iter().for_each(|(at, reply)| replies[at] = reply);
+                    for command in &mut commands {
+                        // A script's messages are sent in order with those of `PUBLISH`.
+                        let output = &replies[command.at];
+                        if script::take_output(command, output)? {
+                            later.insert(command.at);
+                        }
+                    }
                     commands.retain(|command| later.contains(&command.at));
                 }
                 Attempt::Changed => return Ok(Reply::NullArray),
@@ -142,6 +151,7 @@ fn deferred(setting: Setting<'_>, commands: &[Queued]) -> BTreeSet<usize> {
     let last_write = writers().map(|command| command.at).max();
     let can_wait = |command: &&Queued| match (&command.work, command.work.keys()) {
         (Work::Info(_) | Work::Publish(_) | Work::Wait(_), _) => true,
+        (Work::Script(script), _) => matches!(**script, ScriptWork::Finished(_)),
         (work, _) if work.writes() => false,
         (_, keys) if keys.is_empty() => last_write < Some(command.at),
         (_, keys) => {

@@ -1,0 +1,134 @@
+//! Limits on the instructions, time and memory of scripts.
+//!
+//! One instruction can be slow, for example a comparison of two long strings, so processor time is
+//! limited too. Elapsed time is not: a paused or overloaded node must not fail small scripts.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// The instructions that one [`Budget`] allows. Library functions count their steps as instructions.
+pub const MAX_INSTRUCTIONS: u64 = 50_000_000;
+
+/// The processor time that one [`Budget`] allows, including the time of commands.
+pub const MAX_TIME: Duration = Duration::from_secs(1);
+
+/// The maximum size of a Lua state, including garbage that is not collected yet.
+pub const MAX_MEMORY_BYTES: usize = 64 << 20;
+
+/// The maximum size of what a script builds outside its state: a command, a reply or an encoding.
+const MAX_BUFFER_BYTES: usize = 32 << 20;
+
+/// Reading the processor time is a system call, so it happens at most this often.
+const CLOCK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Why a script was stopped. A script cannot catch this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Stop {
+    /// See [`MAX_INSTRUCTIONS`].
+    #[error("the script exceeded the limit of {MAX_INSTRUCTIONS} instructions")]
+    Instructions,
+    /// See [`MAX_TIME`].
+    #[error("the script exceeded the limit of {MAX_TIME:?} of processor time")]
+    Time,
+    /// See [`MAX_MEMORY_BYTES`].
+    #[error("the script exceeded the limit of {MAX_MEMORY_BYTES} bytes of memory")]
+    Memory,
+    /// A command, a reply or an encoded value is too large.
+    #[error("the script exceeded the limit of {MAX_BUFFER_BYTES} bytes for a command or result")]
+    Buffer,
+    /// The host refused to go on.
+    #[error("the script was aborted")]
+    Host,
+}
+
+/// What scripts may still use. The scripts of one transaction share a budget.
+#[derive(Clone, Copy, Debug)]
+pub struct Budget {
+    instructions: u64,
+    time: Duration,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::with_time(MAX_TIME)
+    }
+}
+
+impl Budget {
+    /// A budget with another limit on processor time.
+    #[must_use]
+    pub const fn with_time(time: Duration) -> Self {
+        Self { instructions: MAX_INSTRUCTIONS, time }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the time only decides whether a script is aborted")]
+fn now() -> Instant {
+    Instant::now()
+}
+
+fn processor_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+/// Charges the running script's work to its budget.
+pub(crate) struct Meter {
+    instructions: Cell<u64>,
+    time: Cell<Duration>,
+    /// When time was last charged, and the thread's processor time then, if it was read.
+    charged: Cell<(Instant, Option<Duration>)>,
+    stop: Cell<Option<Stop>>,
+}
+
+impl Meter {
+    pub(crate) fn new() -> Self {
+        Self {
+            instructions: Cell::new(MAX_INSTRUCTIONS),
+            time: Cell::new(MAX_TIME),
+            charged: Cell::new((now(), None)),
+            stop: Cell::new(None),
+        }
+    }
+
+    pub(crate) fn start(&self, budget: Budget) {
+        self.instructions.set(budget.instructions);
+        self.time.set(budget.time);
+        self.charged.set((now(), None));
+    }
+
+    /// Returns the rest of the budget.
+    pub(crate) fn finish(&self) -> Result<Budget, Stop> {
+        let uncharged = (now() - self.charged.get().0).min(CLOCK_INTERVAL);
+        let time = self.time.get().saturating_sub(uncharged);
+        self.stop.get().map_or(Ok(Budget { instructions: self.instructions.get(), time }), Err)
+    }
+
+    /// Stops the script: every later charge fails.
+    pub(crate) fn stop(&self, stop: Stop) -> mlua::Error {
+        self.stop.set(self.stop.get().or(Some(stop)));
+        mlua::Error::runtime(stop)
+    }
+
+    pub(crate) fn charge(&self, instructions: u64) -> mlua::Result<()> {
+        if let Some(stop) = self.stop.get() {
+            return Err(self.stop(stop));
+        }
+        let left = self.instructions.get().checked_sub(instructions);
+        self.instructions.set(left.ok_or_else(|| self.stop(Stop::Instructions))?);
+        let (now, (then, before)) = (now(), self.charged.get());
+        if now - then >= CLOCK_INTERVAL {
+            let used = processor_time();
+            let spent = before.map_or(CLOCK_INTERVAL, |before| used.saturating_sub(before));
+            self.time.set(self.time.get().saturating_sub(spent));
+            self.charged.set((now, Some(used)));
+        }
+        if self.time.get().is_zero() { Err(self.stop(Stop::Time)) } else { Ok(()) }
+    }
+
+    /// Charges one step of filling a buffer that has reached this size.
+    pub(crate) fn charge_buffer(&self, bytes: usize) -> mlua::Result<()> {
+        if bytes > MAX_BUFFER_BYTES { Err(self.stop(Stop::Buffer)) } else { self.charge(1) }
+    }
+}
