@@ -18,6 +18,7 @@ from meridian.errors import (
     UnknownTableError,
     UnsupportedError,
 )
+from meridian.merge_fault import MergeFault, MergeFaultWarning
 from meridian.security import Tls
 from meridian.table import Table
 from meridian.values import Action, Consistency, KnownNode, Row, Value
@@ -36,6 +37,8 @@ __all__ = [
     "ForbiddenError",
     "InvalidRequestError",
     "KnownNode",
+    "MergeFault",
+    "MergeFaultWarning",
     "MeridianError",
     "NoAnswerError",
     "NotReachedError",

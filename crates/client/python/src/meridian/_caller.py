@@ -3,6 +3,7 @@
 import threading
 import time
 import uuid
+import warnings
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TypeVar
@@ -18,11 +19,13 @@ from meridian.errors import (
     NotReachedError,
     UnavailableError,
 )
+from meridian.merge_fault import MergeFault, MergeFaultWarning, _parse
 
 Result = TypeVar("Result")
 
 PAUSE_SECONDS = 0.02
 _SESSION = "meridian-session-bin"
+_MERGE_FAULT = "meridian-merge-fault"
 _MAX_SESSION_TOKENS = 8
 # After `timeout` and `failed`, the same node is asked again, because it knows the write id.
 _SAME_NODE = ("MER-2002", "MER-2003")
@@ -58,8 +61,12 @@ class Caller:
         key: bytes | None = None,
         writes: bool = False,
         repeatable: bool = True,
+        faults: list[MergeFault] | None = None,
     ) -> Response:
-        """`repeatable` says that a second attempt is harmless even if the first took effect."""
+        """`repeatable` says that a second attempt is harmless even if the first took effect.
+
+        The report of a failed merge is appended to `faults`.
+        """
         request_id, session = ("meridian-request-id", str(uuid.uuid4())), self.session
 
         def attempt(node: Node, timeout: float) -> Response:
@@ -68,9 +75,14 @@ class Caller:
             result, call = node.call(
                 method, request, response, timeout, writes=writes, metadata=metadata
             )
-            for name, token in call.initial_metadata() or ():
-                if session is not None and name == _SESSION and isinstance(token, bytes):
-                    session.answered(sent, token)
+            for name, value in call.initial_metadata() or ():
+                if session is not None and name == _SESSION and isinstance(value, bytes):
+                    session.answered(sent, value)
+                elif name == _MERGE_FAULT and isinstance(value, str):
+                    fault = _parse(value)
+                    warnings.warn(MergeFaultWarning(fault), stacklevel=5)
+                    if faults is not None:
+                        faults.append(fault)
             return result
 
         if session is None:

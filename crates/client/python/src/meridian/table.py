@@ -9,6 +9,7 @@ from typing import Self
 from meridian import _update
 from meridian._caller import Caller
 from meridian.errors import MeridianError
+from meridian.merge_fault import MergeFault
 from meridian.v1 import client_pb2 as pb
 from meridian.values import Action, Consistency, Data, Row, _encode, _values
 from meridian.watch import Watch
@@ -32,8 +33,12 @@ class Table:
         request = pb.GetRequest(
             table=self.name, key=key, consistency=self.consistency.value, with_context=True
         )
-        got = self._caller.call("Kv/Get", request, pb.GetResponse, table=self.name, key=key)
-        return Row(key, _values(got.values), got.context if got.HasField("context") else None)
+        faults: list[MergeFault] = []
+        got = self._caller.call(
+            "Kv/Get", request, pb.GetResponse, table=self.name, key=key, faults=faults
+        )
+        context = got.context if got.HasField("context") else None
+        return Row(key, _values(got.values), context, faults[-1] if faults else None)
 
     def put(
         self, key: Data, value: Data, *, context: bytes | None = None, ttl: float | None = None

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from meridian.errors import SiblingsError
+from meridian.merge_fault import MergeFault
 from meridian.v1 import client_pb2
 
 Data = bytes | str
@@ -53,6 +54,8 @@ class Row:
     values: tuple[Value, ...]
     context: bytes | None = None
     """The causal context of `Table.get`. A write with it replaces exactly these values."""
+    merge_fault: MergeFault | None = None
+    """Set by `Table.get` if the table's merge function failed, so that `values` is the fallback."""
 
     @property
     def value(self) -> bytes | None:

@@ -9,6 +9,7 @@ import grpc
 from meridian._caller import PAUSE_SECONDS, Caller
 from meridian._node import Node
 from meridian.errors import MeridianError, NoAnswerError
+from meridian.merge_fault import MergeFault
 from meridian.v1.client_pb2 import ReadKeyResponse
 from meridian.v1.watch_pb2 import KeyChange, WatchEvent, WatchRequest
 from meridian.values import Data, Value, _encode, _values
@@ -24,6 +25,8 @@ class Change:
     """Its value or siblings, in a table that is not typed."""
     typed: ReadKeyResponse | None
     """Its first 1,000 elements, in a typed table."""
+    merge_fault: MergeFault | None = None
+    """Set if the table's merge function failed, so that `values` is the fallback."""
 
 
 @dataclass(frozen=True)
@@ -131,4 +134,8 @@ class Watch:
 
 def _change(change: KeyChange) -> Change:
     typed = change.typed if change.HasField("typed") else None
-    return Change(change.key, change.HasField("deleted"), _values(change.plain.values), typed)
+    fault = None
+    if change.HasField("merge_fault"):
+        fault = MergeFault(change.merge_fault.function, change.merge_fault.reason, change.key)
+    values = _values(change.plain.values)
+    return Change(change.key, change.HasField("deleted"), values, typed, fault)

@@ -1,0 +1,24 @@
+import pytest
+from cluster import Cluster
+
+import meridian
+
+
+def test_every_read_reports_a_failed_merge(cluster: Cluster, client: meridian.Client) -> None:
+    policy = ["--policy", "merge:union-json", "--on-merge-error", "lww"]
+    cluster.run("table", "create", "app.merged", *policy)
+    table, key = client.table("app.merged"), b"a; b=\xff"
+    for value in ("[1]", "{}"):
+        table.put(key, value)
+        table.put("good", "[1]")
+    reason = "the function rejected the values: not a JSON array"
+    fault = meridian.MergeFault("union-json", reason, key)
+
+    assert table.get("good").merge_fault is None
+    with pytest.warns(meridian.MergeFaultWarning):
+        assert table.get(key).merge_fault == fault
+    with pytest.warns(meridian.MergeFaultWarning) as caught:
+        assert len(list(table.scan())) == 2
+    assert caught[0].message.fault == fault
+    with table.watch(key, initial=True) as watch:
+        assert next(it for it in watch if isinstance(it, meridian.Change)).merge_fault == fault
