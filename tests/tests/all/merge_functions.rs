@@ -6,12 +6,12 @@ use std::sync::mpsc;
 
 use anyhow::Result;
 use meridian_client::ConsistencyLevel;
-use meridian_tests::sockets::http;
+use meridian_tests::sockets::{Resp, http};
 use meridian_tests::{Cluster, binary};
 use serde_json::{Value, json};
 
 /// Runs a command that may fail, and returns its exit code, output and errors.
-fn run(cluster: &Cluster, arguments: &[&str]) -> Result<(Option<i32>, String, String)> {
+pub(crate) fn run(cluster: &Cluster, arguments: &[&str]) -> Result<(Option<i32>, String, String)> {
     let mut command = Command::new(binary()?);
     let output = command
         .args(arguments)
@@ -126,4 +126,62 @@ async fn a_failed_merge_is_reported_to_every_reader_and_logged() -> Result<()> {
             .any(|line| line.contains("WARN") && line.contains("app.tags") && line.contains(reason))
     };
     meridian_tests::eventually("the fault is logged", async || is_logged()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_reads_redis_replies_and_watches_report_a_failed_merge() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    // With one replica, two of the nodes have to forward.
+    cluster.meridian(&["keyspace", "create", "app", "--replication", "local=1"])?;
+    for (table, fallback) in [("app.tags", "siblings"), ("app.last", "lww")] {
+        let policy = ["--policy", "merge:union-json", "--on-merge-error", fallback];
+        cluster.meridian(&[&["table", "create", table][..], &policy[..]].concat())?;
+        for (key, value) in [("bad", "[1]"), ("bad", "{}"), ("good", "[1]"), ("good", "[2]")] {
+            cluster.meridian(&["put", table, key, value])?;
+        }
+    }
+    let reason = "the function rejected the values: not a JSON array";
+    let report = format!("function=union-json; keys=1; key=bad; reason={reason}");
+    for node in cluster.nodes()? {
+        for table in ["tags", "last"] {
+            let request = format!("GET /v1/kv/app/{table}/bad?consistency=SERIAL&timeout=1m");
+            let (_, head, _) = http(&node.rest, &request, "")?;
+            assert!(head.contains(&report), "{} {table}: {head}", node.name);
+        }
+        let mut redis = Resp::connect(&node.resp)?;
+        redis.tell(&["SELECT", "app.tags"])?;
+        let error = redis.tell(&["GET", "bad"])?;
+        assert!(error.starts_with("-SIBLINGS") && error.ends_with(&report), "{error}");
+        redis.tell(&["SELECT", "app.last"])?;
+        assert_eq!(redis.tell(&["GET", "bad"])?, "{}");
+        assert_eq!(redis.tell(&["MERIDIAN.FAULTS", "ERROR"])?, "+OK");
+        // After `WATCH`, the replica runs the read as a transaction.
+        for command in [&["PING"][..], &["WATCH", "bad"]] {
+            redis.tell(command)?;
+            let error = redis.tell(&["GET", "bad"])?;
+            assert!(error.starts_with("-NOTMERGED") && error.contains(reason), "{error}");
+        }
+        assert_eq!(redis.tell(&["GET", "good"])?, "[1,2]");
+    }
+
+    let address = cluster.nodes()?.remove(0).resp;
+    let mut redis =
+        redis::Client::open(format!("redis://{address}/?protocol=resp3"))?.get_connection()?;
+    let mut ask = |name: &str, argument: &str| {
+        redis::cmd(name).arg(argument).query::<redis::Value>(&mut redis)
+    };
+    let text = |text: &str| redis::Value::BulkString(text.into());
+    ask("SELECT", "app.last")?;
+    let elements = ask("MERIDIAN.GET", "bad")?.into_sequence().unwrap();
+    assert_eq!(elements[2], text(&report));
+    assert_eq!(ask("MERIDIAN.GET", "good")?.into_sequence().unwrap().len(), 2);
+    ask("MERIDIAN.FAULTS", "ATTRIBUTE")?;
+    let (data, attributes) = (Box::new(text("{}")), vec![(text("merge-fault"), text(&report))]);
+    assert_eq!(ask("GET", "bad")?, redis::Value::Attribute { data, attributes });
+
+    for (key, fault) in [("bad", json!(reason)), ("good", Value::Null)] {
+        let change = cluster.meridian(&["watch", "app.last", key, "--initial", "--count", "1"])?;
+        assert_eq!((&change["key"], &change["merge_fault"]["reason"]), (&json!(key), &fault));
+    }
+    Ok(())
 }
