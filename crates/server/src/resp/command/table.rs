@@ -91,7 +91,7 @@ const THIRD: (i8, i8, i8) = (3, 3, 1);
 
 /// All commands, by name.
 #[rustfmt::skip]
-pub(in crate::resp) static COMMANDS: [Command; 193] = [
+pub(in crate::resp) static COMMANDS: [Command; 194] = [
     row("append", 3, WRITE, ONE, "string", "Appends to a value.", counters::append),
     row("asking", 1, CONTROL, NONE, "connection", "For clients of a Redis Cluster; does nothing.", cluster::agreed),
     before_auth(row("auth", -2, NO_AUTH, NONE, "connection", "Authenticates the connection.", connection::auth)),
