@@ -1,7 +1,8 @@
 //! The files that `import`, `export` and `batch` read and write (ADR 0059).
 //!
 //! An [`Input`] is a file in any supported compression and encoding. A [`Source`] turns it into
-//! [`Item`]s, and knows nothing about the cluster that stores them. Every reader uses bounded memory.
+//! [`Item`]s, and knows nothing about the cluster that stores them. A [`RedisSource`] reads
+//! a running Redis instead. Every reader uses bounded memory.
 #![deny(missing_docs)]
 
 mod batch;
@@ -10,11 +11,13 @@ mod error;
 mod export;
 mod input;
 mod json;
+mod redis;
 mod sort;
 mod source;
 mod table;
 mod transcode;
 
+pub use self::redis::{RedisEvent, RedisServer, RedisSource, is_string};
 pub use batch::{BatchWrite, Lifetime, read_batch};
 pub use encoding_rs::Encoding;
 pub use error::ReadError;

@@ -118,12 +118,15 @@ enum Command {
     /// Each line shows the latest state of a changed key, and a state can be printed twice. If a
     /// node fails, the command resumes on another address.
     Watch(watch::WatchArgs),
-    /// Import a JSON, CSV or export file into a table.
+    /// Import a JSON, CSV or export file, or a running Redis, into a table.
     ///
     /// The whole file is checked first, and a damaged or ambiguous one changes nothing. Of rows
     /// with the same key, the last wins. A failed row is reported with its line number and does not
     /// stop the import; the exit code is then 1. The import stops if a whole batch fails six times.
     /// Repeating an import into an lww table is safe.
+    ///
+    /// From Redis, one database is copied with its TTLs. Each key replaces the table's key of that
+    /// name, so repeating is safe too. Keys of unsupported types are listed and skipped.
     Import(import::ImportArgs),
     /// Export a table as JSON Lines that `import` reads back.
     ///

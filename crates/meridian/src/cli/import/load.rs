@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_client::operations::ImportRowsRequest;
 use meridian_service::{Batch, Expiry, Outcome, PutItem, Request, RequestError};
-use meridian_transfer::Item;
+use meridian_transfer::{Item, is_string};
 use meridian_types::{ConsistencyLevel, TableDef, WriteId};
 use meridian_wire::records::{Record, to_base64};
 use tokio::sync::mpsc;
@@ -23,6 +23,8 @@ const KEPT_FAILURES: usize = 1_000;
 /// What an import did.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
+    /// Keys that were begun, with [`Method::Keys`].
+    pub(super) keys: u64,
     /// Rows that were stored.
     pub(super) rows: u64,
     /// Records that were skipped because they had expired.
@@ -54,6 +56,11 @@ pub(super) enum Method {
         /// Whether the table may hold some of them already.
         is_repeat: bool,
     },
+    /// As records that replace whole keys of a typed table.
+    Keys {
+        /// Whether the table may hold some of the keys already.
+        may_exist: bool,
+    },
 }
 
 pub(super) struct Loader<'a> {
@@ -67,11 +74,19 @@ pub(super) struct Loader<'a> {
 /// The result of one piece.
 #[derive(Default)]
 struct Stored {
+    keys: u64,
     rows: u64,
     expired: u64,
     failed: Vec<(u64, String)>,
     /// A failure that the other pieces would meet too.
     stopped: Option<Failure>,
+}
+
+impl Stored {
+    fn restored(&mut self, rows: &mut Vec<Sending>, expired: u64) {
+        (self.rows, self.expired) = ((rows.len() as u64).saturating_sub(expired), expired);
+        rows.clear();
+    }
 }
 
 /// A row that is not stored yet.
@@ -116,11 +131,16 @@ impl Loader<'_> {
                 Some(done) = running.next() => done,
             };
             newest.take_if(|newest| *newest == number);
+            summary.keys += stored.keys;
             summary.rows += stored.rows;
             summary.expired += stored.expired;
             stored.failed.into_iter().for_each(|(line, why)| summary.fail(line, why));
-            let Summary { rows, expired, errors, .. } = summary;
-            meter.show(rows + expired + errors, format!("{rows} rows, {errors} errors"));
+            let Summary { keys, rows, expired, errors, .. } = summary;
+            let counts = format!("{rows} rows, {errors} errors");
+            match self.method {
+                Method::Keys { .. } => meter.show(keys, format!("{keys} keys, {counts}")),
+                _ => meter.show(rows + expired + errors, counts),
+            }
             if stored.stopped.is_some() {
                 // The running pieces are abandoned; a repeated import writes them again.
                 return (summary, stored.stopped);
@@ -149,10 +169,14 @@ impl Loader<'_> {
                     left = keep_retryable(outcomes, is_last, &mut stored);
                 }),
                 Method::Records { is_repeat } => {
-                    self.restore(&left, is_repeat || attempt > 1).await.map(|expired| {
-                        stored.rows = (left.len() as u64).saturating_sub(expired);
-                        stored.expired = expired;
-                        left.clear();
+                    let restored = self.restore(&left, is_repeat || attempt > 1).await;
+                    restored.map(|expired| stored.restored(&mut left, expired))
+                }
+                Method::Keys { may_exist } => {
+                    let replaced = self.replace(&left, piece.continues_key, may_exist).await;
+                    replaced.map(|(keys, expired)| {
+                        stored.keys = keys;
+                        stored.restored(&mut left, expired);
                     })
                 }
             };
@@ -175,13 +199,40 @@ impl Loader<'_> {
             context: None,
             write_id: Some(row.write_id),
         };
-        let (table, items) = (self.table.name.clone(), rows.iter().map(item).collect());
+        self.batch(rows.iter().map(item).collect()).await
+    }
+
+    async fn batch(&self, items: Vec<PutItem>) -> Result<Vec<Result<(), RequestError>>, Failure> {
+        let (table, count) = (self.table.name.clone(), items.len());
         let request = Request::Batch(Batch { table, items, consistency: self.level });
         let results = self.session.ask(request, |outcome| match outcome {
-            Outcome::Batch(batch) if batch.results.len() == rows.len() => Some(batch.results),
+            Outcome::Batch(batch) if batch.results.len() == count => Some(batch.results),
             _ => None,
         });
         Ok(results.await?.into_iter().map(|result| result.map(drop)).collect())
+    }
+
+    /// Deletes the collections that begin in these rows, so that they keep no old elements, and
+    /// restores the rows. Returns the number of keys that begin, and of expired records.
+    async fn replace(
+        &self,
+        rows: &[Sending],
+        continues_key: bool,
+        may_exist: bool,
+    ) -> Result<(u64, u64), Failure> {
+        let keys = rows.chunk_by(|a, b| a.record.key == b.record.key).map(|key| &key[0].record);
+        let begun: Vec<_> = keys.skip(usize::from(continues_key)).collect();
+        // A string replaces its key in one step.
+        let delete = |record: &&Record| {
+            let (key, expiry) = (record.key.clone(), Expiry::Never);
+            PutItem { key, value: None, expiry, context: None, write_id: None }
+        };
+        let deletes: Vec<_> = begun.iter().filter(|it| !is_string(it)).map(delete).collect();
+        if may_exist && !deletes.is_empty() {
+            let mut results = self.batch(deletes).await?.into_iter();
+            results.try_for_each(|result| result.map_err(Failure::Request))?;
+        }
+        Ok((begun.len() as u64, self.restore(rows, true).await?))
     }
 
     /// Returns the number of records that had expired.

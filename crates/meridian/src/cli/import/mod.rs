@@ -2,13 +2,14 @@
 
 mod batches;
 mod load;
+mod redis;
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
-use meridian_transfer::{Checked, Format, Header, ReadOptions, Source, TableSyntax};
+use meridian_transfer::{Checked, Format, Header, ReadOptions, RedisServer, Source, TableSyntax};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableOptions};
 use serde_json::json;
 
@@ -26,11 +27,12 @@ const LISTED: usize = 20;
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
     /// JSON Lines, JSON array, CSV, TSV or export file, optionally compressed with gzip or zstd;
-    /// `-` for standard input.
+    /// `-` for standard input. Or the redis:// or rediss:// URL of a running Redis.
     file: PathBuf,
-    /// Target table, such as geo.cities. The table and its keyspace are created if needed.
+    /// Target table, such as geo.cities. The table and its keyspace are created if needed. Required
+    /// for a file. Default for a Redis URL: redis.dbN, after the URL's database.
     #[arg(long)]
-    table: TableName,
+    table: Option<TableName>,
     /// Field or column to use as the key. The whole row becomes the value. Omit it for an export.
     #[arg(long, value_name = "FIELD")]
     key: Option<String>,
@@ -53,6 +55,8 @@ pub(super) struct ImportArgs {
     no_quotes: bool,
     #[command(flatten)]
     encoding: EncodingArgs,
+    #[command(flatten)]
+    redis: redis::RedisArgs,
     /// Number of batches in flight.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     concurrency: u16,
@@ -104,15 +108,23 @@ impl ImportArgs {
         }
     }
 
-    fn check_export(&self, header: &Header, policy: ConflictPolicy) -> anyhow::Result<()> {
+    fn check_level(&self, what: &str) -> anyhow::Result<()> {
         use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
         if !matches!(self.level.consistency, LocalQuorum | Quorum | EachQuorum | All) {
-            return Err(anyhow!(
-                "an export is imported at local-quorum, quorum, each-quorum or all"
-            ));
+            return Err(anyhow!("{what} is imported at local-quorum, quorum, each-quorum or all"));
         }
+        Ok(())
+    }
+
+    fn check_export(
+        &self,
+        header: &Header,
+        table: &TableName,
+        policy: ConflictPolicy,
+    ) -> anyhow::Result<()> {
+        self.check_level("an export")?;
         if header.options.policy == ConflictPolicy::Typed && policy != ConflictPolicy::Typed {
-            let (table, policy) = (&self.table, policy.name());
+            let policy = policy.name();
             return Err(anyhow!(
                 "the export needs a typed table, but the policy of {table} is {policy}; nothing \
                  was written"
@@ -123,6 +135,23 @@ impl ImportArgs {
 }
 
 pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Failure> {
+    let source = args.file.to_string_lossy();
+    if RedisServer::is_url(&source) && !args.file.exists() {
+        return Box::pin(redis::import(args, &source, output)).await;
+    }
+    let missing = || Failure::Usage("importing a file needs --table <TABLE>".to_owned());
+    import_file(args, args.table.as_ref().ok_or_else(missing)?, output).await
+}
+
+async fn existing_table(session: &Session, name: &TableName) -> Result<Option<TableDef>, Failure> {
+    match schema::describe(session, name).await {
+        Ok(view) => Ok(Some(view.def)),
+        Err(failure) if is_unknown_table(&failure) => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Result<(), Failure> {
     let begun = Instant::now();
     let refuse = |error| unreadable(&args.file, &error);
     let input = args.encoding.open(&args.file, output)?;
@@ -133,14 +162,10 @@ pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Fail
         connect.timeout = connect.timeout.max(BULK_TIMEOUT);
     }
     let session = connect.open().await?;
-    let existing = match schema::describe(&session, &args.table).await {
-        Ok(view) => Some(view.def),
-        Err(failure) if is_unknown_table(&failure) => None,
-        Err(failure) => return Err(failure),
-    };
+    let existing = existing_table(&session, name).await?;
     let options = args.new_options(export.as_ref());
     let policy = existing.as_ref().map_or(options.policy, |table| table.options.policy);
-    export.iter().try_for_each(|header| args.check_export(header, policy))?;
+    export.iter().try_for_each(|header| args.check_export(header, name, policy))?;
 
     let mut meter = Meter::new(Some(bytes), output);
     let checked = source.check(policy, move |done| meter.show(done, "checking".to_owned()));
@@ -155,7 +180,7 @@ pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Fail
         Some(table) => table,
         None => {
             let settings = export.into_iter().flat_map(|header| header.settings).collect();
-            create(&session, &args.table, options, settings, output).await?
+            create(&session, name, options, settings, output).await?
         }
     };
     let (level, in_flight) = (args.level.consistency, usize::from(args.concurrency));
@@ -163,7 +188,8 @@ pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Fail
     let items = items.map(|item| item.context("the import is incomplete"));
     let pieces = batches::read_ahead(items, usize::from(args.batch))?;
     let (summary, stopped) = loader.load(pieces, Meter::new(Some(count), output)).await;
-    Report { args, summary: &summary, bytes, duplicates, notes, begun }.print(output)?;
+    Report { table: name, level, summary: &summary, bytes, duplicates, notes, begun }
+        .print(output)?;
     match (stopped, summary.failed.first_key_value()) {
         (Some(failure), _) => {
             output.note("the import stopped early, so some rows were not written");
@@ -206,7 +232,8 @@ async fn create(
 }
 
 struct Report<'a> {
-    args: &'a ImportArgs,
+    table: &'a TableName,
+    level: ConsistencyLevel,
     summary: &'a Summary,
     bytes: u64,
     duplicates: u64,
@@ -216,9 +243,8 @@ struct Report<'a> {
 
 impl Report<'_> {
     fn print(self, output: Output) -> Result<(), Failure> {
-        let Self { args, summary, bytes, duplicates, notes, begun } = self;
-        let Summary { rows, expired, errors, failed } = summary;
-        let (table, level) = (&args.table, args.level.consistency);
+        let Self { table, level, summary, bytes, duplicates, notes, begun } = self;
+        let Summary { rows, expired, errors, failed, .. } = summary;
         let (seconds, rate) = rate(*rows, begun);
         if output.json {
             let failed =

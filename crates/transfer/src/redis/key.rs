@@ -1,0 +1,180 @@
+//! Reads one Redis key page by page, and turns the replies into records.
+
+use bytes::Bytes;
+use meridian_crdt::typed::list::Positions;
+use meridian_crdt::typed::{Kind, Part, Subkey};
+use meridian_types::{Limits, Millis};
+use meridian_wire::records::Record;
+use redis::{Cmd, FromRedisValue, Value, cmd, from_redis_value};
+
+use super::sketch;
+
+/// The size at which a page aims.
+pub(super) const PAGE_BYTES: usize = 1 << 20;
+
+/// The maximum number of elements that a page asks for.
+const PAGE_ELEMENTS: usize = 1_000;
+
+/// The size of the first page of a large collection, whose elements may be large too.
+const FIRST_ELEMENTS: usize = 8;
+
+/// The Redis types that are copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Type {
+    String,
+    List,
+    Set,
+    Hash,
+    SortedSet,
+}
+
+impl Type {
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "string" => Self::String,
+            "list" => Self::List,
+            "set" => Self::Set,
+            "hash" => Self::Hash,
+            "zset" => Self::SortedSet,
+            _ => return None,
+        })
+    }
+}
+
+/// The records of one reply.
+#[derive(Default)]
+pub(super) struct Page {
+    pub(super) records: Vec<Record>,
+    pub(super) is_last: bool,
+    pub(super) is_sketch: bool,
+}
+
+/// A key that is being read.
+pub(super) struct Key {
+    pub(super) name: Bytes,
+    pub(super) kind: Type,
+    /// The memory that Redis reports for it.
+    pub(super) bytes: usize,
+    expires: Option<Millis>,
+    /// A scan cursor, or a list index.
+    cursor: u64,
+    count: usize,
+}
+
+/// The value of a reply, or the error that Redis has sent.
+pub(super) fn parse<T: FromRedisValue>(reply: Value) -> Result<T, String> {
+    let reply = reply.extract_error().map_err(|error| error.to_string())?;
+    from_redis_value(reply).ok().ok_or_else(|| "Redis sent an unexpected reply".to_owned())
+}
+
+impl Key {
+    pub(super) fn new(name: Bytes, kind: Type, bytes: usize, expires: Option<Millis>) -> Self {
+        let count = if bytes < PAGE_BYTES { PAGE_ELEMENTS } else { FIRST_ELEMENTS };
+        Self { name, kind, bytes, expires, cursor: 0, count }
+    }
+
+    pub(super) fn rewind(&mut self) {
+        self.cursor = 0;
+    }
+
+    /// Asks for the next page.
+    pub(super) fn command(&self) -> Cmd {
+        let mut command = cmd(match self.kind {
+            Type::String => "GET",
+            Type::List => "LRANGE",
+            Type::Set => "SSCAN",
+            Type::Hash => "HSCAN",
+            Type::SortedSet => "ZSCAN",
+        });
+        command.arg(&self.name[..]);
+        match self.kind {
+            Type::String => &mut command,
+            Type::List => command.arg(self.cursor).arg(self.cursor + self.count as u64 - 1),
+            _ => command.arg(self.cursor).arg("COUNT").arg(self.count),
+        };
+        command
+    }
+
+    /// Takes the reply to [`Self::command`].
+    pub(super) fn page(&mut self, reply: Value) -> Result<Page, String> {
+        let (start, mut page) = (self.cursor, Page::default());
+        let words: Vec<Vec<u8>> = match self.kind {
+            Type::String => return self.string(parse(reply)?),
+            Type::List => {
+                let values: Vec<Vec<u8>> = parse(reply)?;
+                (self.cursor, page.is_last) =
+                    (start + values.len() as u64, values.len() < self.count);
+                values
+            }
+            _ => {
+                let (cursor, words) = parse::<(u64, Vec<Vec<u8>>)>(reply)?;
+                (self.cursor, page.is_last) = (cursor, cursor == 0);
+                words
+            }
+        };
+        let bytes: usize = words.iter().map(Vec::len).sum();
+        let mut words = words.into_iter().map(Bytes::from);
+        while let Some(word) = words.next() {
+            let index = start.saturating_add(page.records.len() as u64);
+            page.records.push(self.element(index, word, &mut words)?);
+        }
+        if !page.records.is_empty() {
+            self.count = (PAGE_BYTES / (bytes / page.records.len() + 1)).clamp(1, PAGE_ELEMENTS);
+        }
+        Ok(page)
+    }
+
+    /// The record of the element that starts with `word`.
+    fn element(
+        &self,
+        index: u64,
+        word: Bytes,
+        rest: &mut impl Iterator<Item = Bytes>,
+    ) -> Result<Record, String> {
+        let mut second = || rest.next().ok_or("Redis sent half a pair");
+        match self.kind {
+            Type::String => self.record(None, Kind::Value, Bytes::new(), word),
+            Type::List => {
+                let index = u32::try_from(index).ok().ok_or("the list is too long")?;
+                self.record(None, Kind::LIST, Positions::imported(index), word)
+            }
+            Type::Set => self.record(None, Kind::Set, word, Bytes::new()),
+            Type::Hash => self.record(Some(word), Kind::Value, Bytes::new(), second()?),
+            Type::SortedSet => {
+                let score = str::from_utf8(&second()?).ok().and_then(|it| it.parse::<f64>().ok());
+                let score = score.ok_or("Redis sent an invalid score")? + 0.0;
+                self.record(None, Kind::SortedSet, word, score.to_be_bytes().to_vec().into())
+            }
+        }
+    }
+
+    fn string(&self, value: Option<Vec<u8>>) -> Result<Page, String> {
+        let rows = value.as_deref().and_then(sketch::rows);
+        let is_sketch = rows.is_some();
+        let records: Result<Vec<_>, _> = match rows {
+            Some(rows) => rows
+                .into_iter()
+                .map(|(row, ranks)| self.record(None, Kind::HyperLogLog, vec![row].into(), ranks))
+                .collect(),
+            None => value
+                .into_iter()
+                .map(|value| self.element(0, value.into(), &mut std::iter::empty()))
+                .collect(),
+        };
+        Ok(Page { records: records?, is_last: true, is_sketch })
+    }
+
+    /// Checks the sizes here, because a node refuses a request as a whole.
+    fn record(
+        &self,
+        field: Option<Bytes>,
+        kind: Kind,
+        member: Bytes,
+        value: Bytes,
+    ) -> Result<Record, String> {
+        let name = field.as_ref().map_or(member.len(), Bytes::len);
+        Limits::DEFAULT.check_value(name + value.len()).map_err(|error| error.to_string())?;
+        let subkey = Subkey { field, part: Part::Row(kind, member) }.to_bytes().into();
+        Ok(Record { key: self.name.clone(), subkey, expires: self.expires, value })
+    }
+}

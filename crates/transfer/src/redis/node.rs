@@ -1,0 +1,170 @@
+//! Scans the keys of one Redis node. Small keys share round trips, and large ones come in pages.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use meridian_types::{Limits, Millis};
+use redis::{Connection, ConnectionLike, Pipeline, RedisResult, Value, cmd, pipe};
+
+use super::RedisEvent;
+use super::key::{Key, PAGE_BYTES, Type, parse};
+
+/// The number of keys that one `SCAN` asks for.
+const SCAN_KEYS: usize = 500;
+
+/// The size of the keys whose first pages are read together.
+const GROUP_BYTES: usize = 4 * PAGE_BYTES;
+
+pub(super) struct NodeScan {
+    connection: Connection,
+    now: fn() -> Millis,
+    /// `None` after the last page of keys.
+    cursor: Option<u64>,
+    /// Keys whose type is known.
+    described: VecDeque<Key>,
+    /// Keys with their first page.
+    fetched: VecDeque<(Key, Value)>,
+    /// The key whose further pages come next.
+    open: Option<Key>,
+}
+
+impl NodeScan {
+    pub(super) fn new(connection: Connection, now: fn() -> Millis) -> Self {
+        let (described, fetched) = (VecDeque::new(), VecDeque::new());
+        Self { connection, now, cursor: Some(0), described, fetched, open: None }
+    }
+
+    /// Does one step, and returns `false` at the end.
+    pub(super) fn advance(&mut self, out: &mut VecDeque<RedisEvent>) -> RedisResult<bool> {
+        if let Some(key) = self.open.take() {
+            self.next_page(key, out)?;
+        } else if let Some((key, reply)) = self.fetched.pop_front() {
+            self.first_page(key, reply, out)?;
+        } else if !self.described.is_empty() {
+            self.fetch()?;
+        } else if let Some(cursor) = self.cursor {
+            self.scan(cursor, out)?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Unlike a query, this keeps the error of each command in its reply.
+    fn replies(&mut self, commands: &Pipeline) -> RedisResult<std::vec::IntoIter<Value>> {
+        let packed = commands.get_packed_pipeline();
+        Ok(self.connection.req_packed_commands(&packed, 0, commands.len())?.into_iter())
+    }
+
+    fn scan(&mut self, cursor: u64, out: &mut VecDeque<RedisEvent>) -> RedisResult<()> {
+        let (next, names): (u64, Vec<Vec<u8>>) =
+            cmd("SCAN").arg(cursor).arg("COUNT").arg(SCAN_KEYS).query(&mut self.connection)?;
+        self.cursor = (next != 0).then_some(next);
+        let mut commands = pipe();
+        for name in &names {
+            commands.cmd("TYPE").arg(name).cmd("PTTL").arg(name);
+            commands.cmd("MEMORY").arg("USAGE").arg(name);
+        }
+        let (now, mut replies) = ((self.now)(), self.replies(&commands)?);
+        for name in names.into_iter().map(Bytes::from) {
+            let facts = std::array::from_fn(|_| replies.next().unwrap_or_default());
+            if let Err(why) = self.describe(&name, facts, now, out) {
+                out.push_back(RedisEvent::Failed { key: name, why });
+            }
+        }
+        Ok(())
+    }
+
+    fn describe(
+        &mut self,
+        name: &Bytes,
+        [kind, ttl, memory]: [Value; 3],
+        now: Millis,
+        out: &mut VecDeque<RedisEvent>,
+    ) -> Result<(), String> {
+        let (kind, ttl): (String, i64) = (parse(kind)?, parse(ttl)?);
+        // The key was deleted or has expired since the scan.
+        if kind == "none" || ttl == -2 {
+            return Ok(());
+        }
+        let Some(kind) = Type::named(&kind) else {
+            out.push_back(RedisEvent::Skipped { key: name.clone(), kind });
+            return Ok(());
+        };
+        Limits::DEFAULT.check_key(name).map_err(|error| error.to_string())?;
+        // Some servers refuse `MEMORY`; their keys are read as if they were large.
+        let mut bytes = parse(memory).unwrap_or(PAGE_BYTES);
+        if kind == Type::String && bytes >= PAGE_BYTES {
+            let length = cmd("STRLEN").arg(&name[..]).query(&mut self.connection);
+            bytes = length.map_err(|error| error.to_string())?;
+            Limits::DEFAULT.check_value(bytes).map_err(|error| error.to_string())?;
+        }
+        let expires = u64::try_from(ttl).ok().map(|ttl| now.plus(ttl));
+        self.described.push_back(Key::new(name.clone(), kind, bytes, expires));
+        Ok(())
+    }
+
+    fn fetch(&mut self) -> RedisResult<()> {
+        let (mut keys, mut commands, mut bytes) = (Vec::new(), pipe(), 0);
+        while bytes < GROUP_BYTES
+            && let Some(key) = self.described.pop_front()
+        {
+            bytes += key.bytes;
+            commands.add_command(key.command());
+            keys.push(key);
+        }
+        let replies = self.replies(&commands)?;
+        self.fetched.extend(keys.into_iter().zip(replies));
+        Ok(())
+    }
+
+    fn first_page(
+        &mut self,
+        mut key: Key,
+        reply: Value,
+        out: &mut VecDeque<RedisEvent>,
+    ) -> RedisResult<()> {
+        match key.page(reply) {
+            Err(why) => out.push_back(RedisEvent::Failed { key: key.name, why }),
+            // A list is paged by index, so a concurrent pop would shift elements past the reader.
+            Ok(page) if key.kind == Type::List && !page.is_last => {
+                cmd("WATCH").arg(&key.name[..]).exec(&mut self.connection)?;
+                key.rewind();
+                self.open = Some(key);
+            }
+            Ok(page) if page.is_sketch && page.records.is_empty() => {
+                let kind = "empty HyperLogLog".to_owned();
+                out.push_back(RedisEvent::Skipped { key: key.name, kind });
+            }
+            Ok(page) => {
+                out.extend(page.is_sketch.then_some(RedisEvent::ConvertedSketch));
+                out.extend(page.records.into_iter().map(RedisEvent::Record));
+                self.open = (!page.is_last).then_some(key);
+            }
+        }
+        Ok(())
+    }
+
+    fn next_page(&mut self, mut key: Key, out: &mut VecDeque<RedisEvent>) -> RedisResult<()> {
+        let mut failure = None;
+        match key.page(self.connection.req_command(&key.command())?) {
+            Ok(page) => {
+                out.extend(page.records.into_iter().map(RedisEvent::Record));
+                if !page.is_last {
+                    self.open = Some(key);
+                    return Ok(());
+                }
+            }
+            Err(why) => failure = Some(format!("{why}; the copy is incomplete")),
+        }
+        if key.kind == Type::List {
+            let exec = self.replies(pipe().cmd("MULTI").cmd("EXEC"))?.last();
+            if !matches!(exec, Some(Value::Array(_))) {
+                let why = "the list changed while it was read, so its copy may be wrong";
+                failure.get_or_insert_with(|| why.to_owned());
+            }
+        }
+        out.extend(failure.map(|why| RedisEvent::Failed { key: key.name, why }));
+        Ok(())
+    }
+}
