@@ -312,7 +312,7 @@ pub(super) fn expiry_after(ttl: std::time::Duration) -> Result<Millis, Failure> 
     Ok(now()?.plus(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)))
 }
 
-fn now() -> Result<Millis, Failure> {
+pub(super) fn now() -> Result<Millis, Failure> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let since = since.context("the system clock is set before 1970")?;
     Ok(Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))

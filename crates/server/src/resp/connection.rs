@@ -439,7 +439,7 @@ impl<'a> Connection<'a> {
                 true
             }
         };
-        let envelope = self.envelope(silent);
+        let envelope = Envelope { protocol: self.session.protocol, silent };
         Some(match action {
             Ok(Action::Run(work)) => {
                 let said = args.said();

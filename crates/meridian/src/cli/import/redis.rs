@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
 use meridian_transfer::{Item, RedisEvent, RedisServer, RedisSource};
-use meridian_types::{ConflictPolicy, Millis, TableName, TableOptions};
+use meridian_types::{ConflictPolicy, TableName, TableOptions};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -17,7 +17,7 @@ use super::{ImportArgs, LISTED, batches, create, existing_table};
 use crate::cli::meter::{Meter, rate};
 use crate::cli::output::{Failure, Output, say};
 use crate::cli::retry::BULK_TIMEOUT;
-use crate::cli::show;
+use crate::cli::{kv, show};
 
 /// The number of skipped keys whose names are kept.
 const KEPT_SKIPPED: usize = 1_000;
@@ -92,11 +92,6 @@ impl Omissions {
     }
 }
 
-fn now() -> Millis {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-}
-
 /// Checks the arguments, and returns the source and the target table.
 fn plan(args: &ImportArgs, url: &str) -> Result<(RedisServer, TableName), Failure> {
     let usage = |why: &str| Failure::Usage(why.to_owned());
@@ -121,6 +116,8 @@ fn plan(args: &ImportArgs, url: &str) -> Result<(RedisServer, TableName), Failur
 
 pub(super) async fn import(args: &ImportArgs, url: &str, output: Output) -> Result<(), Failure> {
     let (begun, (server, name)) = (Instant::now(), plan(args, url)?);
+    kv::now()?;
+    let now = || kv::now().unwrap_or_default();
     let opened = tokio::task::spawn_blocking(move || RedisSource::open(server, now)).await;
     let source = opened.context("cannot read from Redis")?.map_err(anyhow::Error::from)?;
     let mut connect = args.connect.clone();
