@@ -1,8 +1,8 @@
 //! The ring and its vnodes: equal slices, a power of two of them, so that a token's vnode is its
 //! top bits.
 //!
-//! The number of vnodes is chosen when a cluster is created and does not follow the number of
-//! nodes: every clock, stream and backup is kept per vnode.
+//! The number of vnodes is chosen when a cluster is created. Only a split changes it, by doubling
+//! it one or more times.
 //!
 //! # Redis Cluster slots
 //!
@@ -40,6 +40,30 @@ impl VnodeCount {
     /// The most vnodes of a cluster. A clock, a lock and a list of replicas are kept for each of
     /// them on every node; this many are enough for 4,096 nodes at the default.
     pub const MAX: u32 = 1 << 20;
+
+    /// The most vnodes that a split may produce: one per hash slot, because the keys of a
+    /// transaction must stay in one vnode.
+    pub const MAX_AFTER_SPLIT: u32 = 1 << 14;
+
+    /// The count after `splits` doublings; `None` if a split would exceed
+    /// [`Self::MAX_AFTER_SPLIT`].
+    #[must_use]
+    pub fn split(self, splits: u8) -> Option<Self> {
+        let bits = self.bits + u32::from(splits);
+        (splits == 0 || bits <= Self::MAX_AFTER_SPLIT.ilog2()).then_some(Self { bits })
+    }
+
+    /// The number of doublings that lead from `earlier` to this count; `None` if it is larger.
+    #[must_use]
+    pub fn splits_since(self, earlier: Self) -> Option<u8> {
+        u8::try_from(self.bits.checked_sub(earlier.bits)?).ok()
+    }
+
+    /// For each vnode of `later`, the vnode of this ring that contains it.
+    pub(crate) fn parents(self, later: Self) -> impl Iterator<Item = VnodeId> {
+        let splits = later.bits.saturating_sub(self.bits);
+        later.vnodes().map(move |child| VnodeId(child.0 >> splits))
+    }
 
     /// Exactly this many vnodes.
     ///

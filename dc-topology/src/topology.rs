@@ -105,6 +105,8 @@ pub struct Link {
 pub struct Topology {
     partitioner: Partitioner,
     vnodes: VnodeCount,
+    /// The count before the first split.
+    initial_vnodes: VnodeCount,
     /// By id.
     dcs: Vec<DcInfo>,
     /// By id.
@@ -179,14 +181,33 @@ impl Topology {
         check(&dcs, &nodes)?;
         let links = index_links(&dcs, links)?;
         let nearest = dcs.iter().map(|dc| (dc.id, nearest_to(dc.id, &dcs, &links))).collect();
-        Ok(Self { partitioner, vnodes, dcs, nodes, links, nearest })
+        Ok(Self { partitioner, vnodes, initial_vnodes: vnodes, dcs, nodes, links, nearest })
     }
 
     /// The same cluster with its ring cut into another number of vnodes. For a cluster that does
-    /// not exist yet: one that does keeps the number that it was created with.
+    /// not exist yet; an existing one uses [`Self::with_splits`].
     #[must_use]
     pub fn with_vnode_count(self, vnodes: VnodeCount) -> Self {
-        Self { vnodes, ..self }
+        Self { vnodes, initial_vnodes: vnodes, ..self }
+    }
+
+    /// The same cluster after `splits` doublings of its initial ring, as far as
+    /// [`VnodeCount::split`] allows them.
+    #[must_use]
+    pub fn with_splits(self, splits: u8) -> Self {
+        Self { vnodes: self.initial_vnodes.split(splits).unwrap_or(self.vnodes), ..self }
+    }
+
+    /// The number of vnodes that the cluster was created with.
+    #[must_use]
+    pub fn initial_vnode_count(&self) -> VnodeCount {
+        self.initial_vnodes
+    }
+
+    /// How often the ring has been doubled.
+    #[must_use]
+    pub fn splits(&self) -> u8 {
+        self.vnodes.splits_since(self.initial_vnodes).unwrap_or(0)
     }
 
     /// The same cluster with another partitioner. For a cluster that does not exist yet.
@@ -288,7 +309,8 @@ impl Topology {
         self.nearest.get(&from).map_or(&[], Vec::as_slice)
     }
 
-    /// A datacenter's next layout: see [`Layout::compute`].
+    /// A datacenter's next layout: see [`Layout::compute`]. A first layout is computed for the
+    /// initial ring and then split, so that a split moves no data.
     ///
     /// # Errors
     /// `previous` is a layout of another datacenter or another ring.
@@ -300,7 +322,8 @@ impl Topology {
         previous: Option<&Layout>,
     ) -> Result<Layout, LayoutError> {
         let members: Vec<Member> = self.nodes_in(dc).map(Member::from).collect();
-        Layout::compute(epoch, dc, &members, self.vnodes, replicas, previous)
+        let vnodes = if previous.is_some() { self.vnodes } else { self.initial_vnodes };
+        Ok(Layout::compute(epoch, dc, &members, vnodes, replicas, previous)?.split_to(self.vnodes))
     }
 }
 

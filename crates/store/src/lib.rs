@@ -85,6 +85,7 @@ mod meta;
 mod options;
 mod recovery;
 mod rows;
+mod split;
 mod store;
 mod sync;
 mod tables;

@@ -68,8 +68,7 @@ pub enum LayoutError {
         /// Whose the previous one is.
         previous: DcId,
     },
-    /// The previous layout cuts the ring differently. The number of vnodes is fixed when the cluster
-    /// is created.
+    /// The previous layout cuts the ring differently.
     #[error("a layout of {vnodes} vnodes cannot follow one of {previous}")]
     OtherVnodeCount {
         /// The number asked for.
@@ -131,6 +130,15 @@ impl Layout {
         order::balance(&site, &mut rows);
         let nodes = rows.iter().map(|&node| site.id_of(node)).collect();
         Ok(Self { epoch, dc, vnodes, width: site.width(), nodes })
+    }
+
+    /// The same layout on a finer ring: each vnode has the replicas of its parent.
+    pub(crate) fn split_to(self, vnodes: VnodeCount) -> Self {
+        if vnodes <= self.vnodes {
+            return self;
+        }
+        let lists = self.vnodes.parents(vnodes).flat_map(|parent| self.replicas(parent));
+        Self { vnodes, nodes: lists.copied().collect(), ..self }
     }
 
     /// The layout with these lists, one for each vnode; `None` if they are not of one length.

@@ -30,6 +30,7 @@ const MINTED: u8 = 0x0f;
 const AGREED: u8 = 0x10;
 const CHECKPOINT: u8 = 0x11;
 const COPIED: u8 = 0x12;
+const SPLIT: u8 = 0x13;
 
 pub(crate) const MARK_KEY: [u8; 1] = [MARK];
 pub(crate) const LIFE_KEY: [u8; 1] = [LIFE];
@@ -53,6 +54,16 @@ pub(crate) const TENURES: ([u8; 1], [u8; 1]) = ([TENURE], [TENURE + 1]);
 pub(crate) const ALL_MINTED: ([u8; 1], [u8; 1]) = ([MINTED], [MINTED + 1]);
 /// Before the first clock of what was forgotten, and behind the last one.
 pub(crate) const ALL_AGREED: ([u8; 1], [u8; 1]) = ([AGREED], [AGREED + 1]);
+
+/// The kinds of records that describe a whole vnode, and that each child of a split inherits.
+pub(crate) const INHERITED: [u8; 8] =
+    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, COPIED];
+
+/// The kind of the counter checkpoints, each of which belongs to one row.
+pub(crate) const CHECKPOINTS: u8 = CHECKPOINT;
+
+/// The kind of the records that mark converted keyspaces while a split is unfinished.
+pub(crate) const SPLIT_MARKS: u8 = SPLIT;
 
 const NUMBER_VERSION: u8 = 1;
 

@@ -20,6 +20,8 @@ use super::hints::codec::{put_row, read_row, read_write_id};
 use crate::meta::metadata::{
     MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata,
 };
+use crate::split::locator::Locator;
+use crate::store::Store;
 
 /// Bytes of batches that a node keeps, its own and others'; beyond it they are refused. A batch is
 /// kept for a fraction of a second, or until its replicas can be reached.
@@ -166,6 +168,7 @@ pub struct Batches {
     limit: u64,
     counters: Mutex<BatchCounters>,
     named: Mutex<Named>,
+    locator: Locator,
 }
 
 /// Which batch a write is in: by the first one of each.
@@ -224,7 +227,24 @@ impl Batches {
             true
         })?;
         let (counters, named) = (Mutex::new(counters), Mutex::new(named));
-        Ok(Self { trees, tree, limit, counters, named })
+        Ok(Self { trees, tree, limit, counters, named, locator: Locator::default() })
+    }
+
+    /// Makes the log return writes with their vnodes in this store's ring, although they may have
+    /// been logged before a split.
+    pub fn follow_ring(&self, store: &Store) {
+        self.locator.follow(store);
+    }
+
+    fn encode(&self, batch: &KeptBatch) -> Vec<u8> {
+        let mut batch = batch.clone();
+        self.locator.tag(batch.writes.iter_mut().map(|write| &mut write.row));
+        batch.to_bytes()
+    }
+
+    fn located(&self, mut batch: KeptBatch) -> KeptBatch {
+        self.locator.locate(batch.writes.iter_mut().map(|write| &mut write.row));
+        batch
     }
 
     /// Keeps a batch, durable after [`Self::flush`]. One that is there already stays as it is. Of several tries of the
@@ -242,7 +262,7 @@ impl Batches {
         if other.as_ref().is_some_and(|other| other.id < batch.id) {
             return Ok(other);
         }
-        let bytes = batch.to_bytes();
+        let bytes = self.encode(batch);
         let cost = KEY_BYTES + bytes.len() as u64;
         if counters.bytes + cost > self.limit {
             counters.refused += 1;
@@ -292,7 +312,7 @@ impl Batches {
         let key = batch.id.to_bytes();
         let mut counters = self.counters.lock();
         if let Some(before) = self.tree.get(&key)? {
-            let bytes = batch.to_bytes();
+            let bytes = self.encode(batch);
             self.tree.insert(&key, &bytes)?;
             counters.bytes = counters.bytes - before.len() as u64 + bytes.len() as u64;
         }
@@ -306,7 +326,9 @@ impl Batches {
     pub fn batch(&self, id: BatchId) -> Result<Option<KeptBatch>, BatchError> {
         let Some(bytes) = self.tree.get(&id.to_bytes())? else { return Ok(None) };
         let batch = KeptBatch::from_bytes(id, &bytes);
-        batch.map(Some).map_err(|cause| BatchError::Damaged { id, cause })
+        batch
+            .map(|batch| Some(self.located(batch)))
+            .map_err(|cause| BatchError::Damaged { id, cause })
     }
 
     /// Batches behind `after` in the order of their names: at most `max_batches`, and no more than
@@ -328,7 +350,7 @@ impl Batches {
             if page.len() == max_batches || (bytes > max_bytes && !page.is_empty()) {
                 return false;
             }
-            page.extend(read_batch(key, value));
+            page.extend(read_batch(key, value).map(|read| read.map(|it| self.located(it))));
             true
         })?;
         Ok(page)

@@ -1,6 +1,6 @@
 //! Whose data directory this is, and which life of the node it holds.
 //!
-//! Two records. The *identity* never changes: cluster, node, datacenter, ring; it is kept in the
+//! Two records. The *identity* changes only with a split: cluster, node, datacenter, ring; it is kept in the
 //! metadata and in the storage engine, because either may be replaced alone. The *life* changes
 //! with every start.
 //!
@@ -52,10 +52,16 @@ pub struct Identity {
 pub(crate) struct Record {
     identity: Identity,
     partitioner: String,
+    /// Of the initial ring.
     vnode_bits: u32,
+    /// How often the ring has been doubled. The engine's copy describes the clocks tree; the
+    /// metadata's copy is ahead of it while a split is unfinished.
+    pub(crate) splits: u8,
 }
 
 const IDENTITY_VERSION: u8 = 1;
+/// Adds the number of splits. A release that cannot split refuses it.
+const SPLIT_IDENTITY_VERSION: u8 = 2;
 const LIFE_VERSION: u8 = 1;
 const LIFE_CLOSED: u8 = 0x01;
 const LIFE_RESERVED: u8 = 0x02;
@@ -67,12 +73,12 @@ const LIFE_KEY: &[u8] = b"store/life";
 impl Record {
     pub(crate) fn new(identity: Identity, options: &StoreOptions) -> Self {
         let partitioner = options.partitioner.name().to_owned();
-        Self { identity, partitioner, vnode_bits: options.vnode_bits }
+        Self { identity, partitioner, vnode_bits: options.vnode_bits, splits: 0 }
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let Self { identity, partitioner, vnode_bits } = self;
-        let mut out = vec![IDENTITY_VERSION];
+        let Self { identity, partitioner, vnode_bits, splits } = self;
+        let mut out = vec![if *splits == 0 { IDENTITY_VERSION } else { SPLIT_IDENTITY_VERSION }];
         put_bytes(&mut out, identity.cluster.as_bytes());
         put_u64(&mut out, u64::from(identity.node.0));
         put_bytes(&mut out, identity.node_name.as_bytes());
@@ -80,13 +86,16 @@ impl Record {
         put_bytes(&mut out, identity.rack.as_bytes());
         put_bytes(&mut out, partitioner.as_bytes());
         put_u64(&mut out, u64::from(*vnode_bits));
+        out.extend((*splits > 0).then_some(*splits));
         out
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, StoreError> {
         let read = || {
             let mut reader = Reader::new(bytes);
-            check_version(&mut reader, "identity", IDENTITY_VERSION)?;
+            let is_split = bytes.first() == Some(&SPLIT_IDENTITY_VERSION);
+            let version = if is_split { SPLIT_IDENTITY_VERSION } else { IDENTITY_VERSION };
+            check_version(&mut reader, "identity", version)?;
             let record = Self {
                 identity: Identity {
                     cluster: text(&mut reader, "cluster")?,
@@ -97,7 +106,11 @@ impl Record {
                 },
                 partitioner: text(&mut reader, "partitioner")?,
                 vnode_bits: reader.u32("number of vnodes")?,
+                splits: if is_split { reader.u8("number of splits")? } else { 0 },
             };
+            if is_split && record.splits == 0 {
+                return Err(reader.invalid("number of splits"));
+            }
             reader.finish()?;
             Ok(record)
         };
@@ -263,6 +276,13 @@ mod tests {
             "010163ac020475732d31027573016\
              10c736c6f742d6d75726d75723308"
         );
+        let split = Record { splits: 3, ..record() };
+        assert_eq!(
+            hex(&split.to_bytes()),
+            "020163ac020475732d31027573016\
+             10c736c6f742d6d75726d7572330803"
+        );
+        assert_eq!(Record::from_bytes(&split.to_bytes()).unwrap(), split);
         let incarnation = Incarnation(0x0102);
         let life = Life { incarnation, life: 0x0304, closed: true, reserved: false, synced: false };
         assert_eq!(hex(&life.to_bytes()), "010100000000000001020000000000000304");

@@ -150,6 +150,25 @@ impl WriteIds {
         while stripe.bytes > self.stripe_bytes && stripe.forget_oldest() {}
     }
 
+    /// Takes over the entries of the store that a split has replaced. `locate` gives a row its new
+    /// address. A group that now spans vnodes keeps only its name, like an oversized one.
+    pub(crate) fn inherit(&self, parent: &Self, locate: impl Fn(&RowKey) -> Option<RowKey>) {
+        for (stripe, old) in self.stripes.iter().zip(&parent.stripes) {
+            let mut old = std::mem::take(&mut *old.lock());
+            for (known, _) in old.deltas.values_mut() {
+                let KnownWrite::Group(group) = known else { continue };
+                let moved = |(row, delta): &(RowKey, Delta)| Some((locate(row)?, delta.clone()));
+                let deltas: Option<Vec<_>> = group.deltas.iter().map(moved).collect();
+                let deltas =
+                    deltas.filter(|all| all.iter().all(|(row, _)| row.vnode == all[0].0.vnode));
+                let reply = Arc::get_mut(group).and_then(|group| group.reply.take());
+                let reply = reply.filter(|_| deltas.is_some());
+                *group = Arc::new(KnownGroup { deltas: deltas.unwrap_or_default(), reply });
+            }
+            *stripe.lock() = old;
+        }
+    }
+
     /// Entries, and their bytes.
     pub(crate) fn size(&self) -> (usize, usize) {
         self.stripes.iter().fold((0, 0), |(entries, bytes), stripe| {

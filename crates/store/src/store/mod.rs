@@ -22,7 +22,7 @@ use crate::error::StoreError;
 use crate::format::key;
 use crate::gc::stability;
 use crate::meta::ack_mark::AckMark;
-use crate::meta::identity::Life;
+use crate::meta::identity::{Life, Record};
 use crate::meta::metadata::Metadata;
 use crate::rows::reservation_table::Reservations;
 use crate::rows::write_ids::WriteIds;
@@ -37,6 +37,7 @@ use crate::vnode::session_waiters::WaitingRoom;
 use crate::watch::history::CollectedKeys;
 
 mod open;
+mod split;
 
 pub use open::Opened;
 
@@ -66,6 +67,7 @@ pub(crate) struct Inner {
     pub(crate) dir: PathBuf,
     pub(crate) partitioner: Partitioner,
     pub(crate) count: VnodeCount,
+    pub(crate) record: Record,
     pub(crate) memtable_bytes: usize,
     pub(crate) actor: Actor,
     pub(crate) life: Life,

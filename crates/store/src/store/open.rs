@@ -21,7 +21,7 @@ use crate::format::records::{
     self, AHEAD_KEY, CLOCKS_TREE, ENDED_KEY, IDENTITY_KEY, LIFE_BEFORE_KEY, LIFE_KEY, MARK_KEY,
     PROMISED_KEY,
 };
-use crate::meta::ack_mark::PreviousMark;
+use crate::meta::ack_mark::{AckMark, PreviousMark};
 use crate::meta::identity::{self, Identity, Life, Record};
 use crate::meta::metadata::Metadata;
 use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, LogMode, StoreOptions};
@@ -29,6 +29,8 @@ use crate::recovery::data_loss::{Losses, Room};
 use crate::recovery::startup::FoundVnodes;
 use crate::rows::reservation_table::Reservations;
 use crate::rows::write_ids::WriteIds;
+use crate::split::clocks::ClocksTree;
+use crate::split::count_after;
 use crate::tables::catalog::FoundCatalog;
 use crate::tables::dropped;
 use crate::tables::hlc::Stamps;
@@ -90,11 +92,12 @@ impl Store {
         let count = options.vnode_count()?;
         options.check_log()?;
         let actor_node = identity.node;
-        let record = Record::new(identity, &options);
+        let mut record = Record::new(identity, &options);
         if let Some(recorded) = identity::load_record(&*metadata)? {
             record.check(&recorded, dir)?;
+            record.splits = recorded.splits;
         }
-        let start = Start {
+        let mut start = Start {
             fs,
             dir,
             metadata,
@@ -163,16 +166,16 @@ impl Store {
 }
 
 /// What a start is given.
-struct Start<'a> {
-    fs: Arc<dyn Fs>,
-    dir: &'a Path,
-    metadata: Arc<dyn Metadata>,
-    actor_node: NodeId,
-    record: Record,
-    options: StoreOptions,
-    count: VnodeCount,
-    fresh: Incarnation,
-    now: Millis,
+pub(super) struct Start<'a> {
+    pub(super) fs: Arc<dyn Fs>,
+    pub(super) dir: &'a Path,
+    pub(super) metadata: Arc<dyn Metadata>,
+    pub(super) actor_node: NodeId,
+    pub(super) record: Record,
+    pub(super) options: StoreOptions,
+    pub(super) count: VnodeCount,
+    pub(super) fresh: Incarnation,
+    pub(super) now: Millis,
 }
 
 impl Start<'_> {
@@ -184,11 +187,15 @@ impl Start<'_> {
         Ok(Db::open(self.fs.clone(), self.dir, self.options.db(), vec![clocks])?)
     }
 
-    fn store(&self, db: Db, recovery: &Recovery) -> Result<(Store, Opened), StoreError> {
+    fn store(&mut self, db: Db, recovery: &Recovery) -> Result<(Store, Opened), StoreError> {
         let found_catalog = FoundCatalog::load(&*self.metadata, &*self.fs, self.dir)?;
         let clocks = clocks_tree(&db)?;
         db.set_time(self.now.0);
         let mut found = Found::load(&clocks, &self.record, self.dir)?;
+        // Either directory may be the older copy.
+        let tree = ClocksTree { db: &db, tree: &clocks };
+        self.record.splits = self.record.splits.max(found.splits).max(tree.unfinished()?);
+        self.count = count_after(self.options.vnode_count()?, self.record.splits)?;
         let last = Life::load(&*self.metadata)?;
         // Lives are closed by their order (rule 13).
         let before = found.ended.iter().copied().chain(last.map(|last| last.incarnation)).max();
@@ -204,16 +211,54 @@ impl Start<'_> {
         dropped::remove(&db, catalog)?;
         let room = Room { db: &db, clocks: &clocks, catalog, count: self.count };
         let losses = Losses::of(recovery, catalog, self.count)?;
+        let was_split = self.finish_split(&tree, &found, &losses)?;
         let mut opened = opened(&life, last, &found, recovery, &losses);
         opened.tail_lost &= !has_all_acked || broken(Mutation::KillDropsCache);
-        let (vnodes, mark, ahead) = self.vnodes(&room, &losses, &mut found, &mut opened)?;
-        let (floor, options) = (mark.max(ahead), &self.options);
-        let inner = Inner {
+        let vnodes;
+        (vnodes, found.mark, found.ahead) = self.vnodes(&room, &losses, &mut found, &mut opened)?;
+        let ack_mark = previous_mark.renew(life.life);
+        let inner = self.inner((db, clocks), (&found, vnodes), (last, life), ack_mark);
+        // Cached counts and contexts name the vnodes of the ring that they were saved on.
+        let has_caches = opened.clean && !opened.data_lost && !was_split;
+        self.activate(&inner, found_catalog, last, has_caches)?;
+        Ok((Store { inner: Arc::new(inner) }, opened))
+    }
+
+    /// Brings the clocks tree to the recorded ring, and returns whether that changed it.
+    pub(super) fn finish_split(
+        &self,
+        clocks: &ClocksTree<'_>,
+        found: &Found,
+        losses: &Losses,
+    ) -> Result<bool, StoreError> {
+        if self.record.splits > 0 && losses.are_everywhere() {
+            clocks.clear(&self.record, self.count)?;
+            return Ok(true);
+        }
+        let from = found.splits;
+        // A new directory gets its identity with the first start.
+        if from < self.record.splits && found.life.is_some() {
+            clocks.split(from, &self.record, self.count)?;
+        }
+        Ok(from < self.record.splits)
+    }
+
+    /// The in-memory state of a store that has no catalog yet.
+    pub(super) fn inner(
+        &self,
+        (db, clocks): (Db, Tree),
+        (found, vnodes): (&Found, FoundVnodes),
+        (last, life): (Option<Life>, Life),
+        ack_mark: Arc<AckMark>,
+    ) -> Inner {
+        let (mark, options) = (found.mark, &self.options);
+        let floor = mark.max(found.ahead);
+        Inner {
             stamps: Stamps::new(mark.max(found.promised), options.max_clock_ahead_ms, self.now),
             reservations: Reservations::default(),
             waiting: WaitingRoom::default(),
             told: Mutex::default(),
-            ended: ended_lives(&found, last, life),
+            ended: ended_lives(found, last, life),
             promised_before: found.promised,
             write_ids: WriteIds::new(options.write_id_table_bytes, options.write_id_ttl_ms),
             counted_anew: options.counted_anew,
@@ -245,16 +290,15 @@ impl Start<'_> {
             orders: Orders::default(),
             row_observer: std::sync::OnceLock::new(),
             top_keys: Mutex::default(),
-            ack_mark: previous_mark.renew(life.life),
+            ack_mark,
             db,
             counter_history: CounterHistory::new(clocks.clone()),
             clocks,
             metadata: self.metadata.clone(),
             count: self.count,
+            record: self.record.clone(),
             life,
-        };
-        self.activate(&inner, found_catalog, last, &opened)?;
-        Ok((Store { inner: Arc::new(inner) }, opened))
+        }
     }
 
     /// Installs the catalog, makes this start durable and starts the background threads.
@@ -263,13 +307,13 @@ impl Start<'_> {
         inner: &Inner,
         catalog: FoundCatalog,
         last: Option<Life>,
-        opened: &Opened,
+        has_caches: bool,
     ) -> Result<(), StoreError> {
         let catalog = catalog.save(&*self.metadata, &*self.fs, self.dir)?;
         inner.db.set_row_cache_bytes(self.options.block_cache_bytes);
         inner.install(Arc::new(catalog))?;
         inner.remove_dropped_keyspaces()?;
-        if let Some(last) = last.filter(|_| opened.clean && !opened.data_lost) {
+        if let Some(last) = last.filter(|_| has_caches) {
             inner.take_up_counts(last)?;
             inner.load_list_indexes(last)?;
             inner.take_up_contexts(last)?;
@@ -315,7 +359,9 @@ impl Start<'_> {
 }
 
 /// The store's own records, as the storage engine has them.
-struct Found {
+pub(super) struct Found {
+    /// The number of splits of the ring that the records describe.
+    splits: u8,
     life: Option<u64>,
     /// The life that the metadata name where they do not know of `life` yet.
     life_before: Option<u64>,
@@ -327,10 +373,11 @@ struct Found {
 }
 
 impl Found {
-    fn load(clocks: &Tree, record: &Record, dir: &Path) -> Result<Self, StoreError> {
-        if let Some(recorded) = clocks.get_latest(&IDENTITY_KEY)? {
-            record.check(&Record::from_bytes(&recorded)?, dir)?;
-        }
+    pub(super) fn load(clocks: &Tree, record: &Record, dir: &Path) -> Result<Self, StoreError> {
+        let recorded = clocks.get_latest(&IDENTITY_KEY)?;
+        let recorded = recorded.map(|bytes| Record::from_bytes(&bytes)).transpose()?;
+        recorded.iter().try_for_each(|recorded| record.check(recorded, dir))?;
+        let splits = recorded.map_or(0, |recorded| recorded.splits);
         let number = |key: &[u8], what: &'static str| {
             let stored = clocks.get_latest(key)?;
             let number = stored.map(|bytes| records::number_from_bytes(what, &bytes)).transpose();
@@ -346,7 +393,7 @@ impl Found {
         let ended =
             ended.map_err(|cause| StoreError::record("list of ended incarnations", &cause))?;
         let ended = ended.unwrap_or_default();
-        Ok(Self { life, life_before, mark, ahead, promised, ended })
+        Ok(Self { splits, life, life_before, mark, ahead, promised, ended })
     }
 }
 
@@ -407,7 +454,7 @@ impl Inner {
 
     /// Makes this start's life durable on both sides, before the first dot. `last` is what the
     /// metadata name.
-    fn begin_life(&self, record: &Record, last: Option<Life>) -> Result<(), StoreError> {
+    pub(super) fn begin_life(&self, record: &Record, last: Option<Life>) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         batch.put(&self.clocks, IDENTITY_KEY, record.to_bytes());
         batch.put(&self.clocks, LIFE_KEY, records::number_to_bytes(self.life.life));

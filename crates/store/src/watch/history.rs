@@ -66,6 +66,30 @@ impl CollectedKeys {
         }
     }
 
+    /// Takes over the list of the store that a split has replaced. `children` lists the children of
+    /// a vnode, and `vnode_of` finds that of a stored key.
+    pub(crate) fn inherit(
+        &self,
+        parent: &Self,
+        children: impl Fn(VnodeId) -> Vec<VnodeId>,
+        vnode_of: impl Fn(&[u8]) -> VnodeId,
+    ) {
+        let (mut old, mut log) = (std::mem::take(&mut *parent.0.lock()), self.0.lock());
+        for (&(keyspace, vnode), of) in &old.vnodes {
+            for child in children(vnode) {
+                let (earlier, evicted) = (of.earlier.clone(), of.evicted.clone());
+                log.vnodes
+                    .insert((keyspace, child), OfVnode { earlier, evicted, ..OfVnode::default() });
+            }
+        }
+        for place in old.order {
+            if let Some(key) = old.vnodes.get_mut(&place).and_then(|of| of.keys.pop_front()) {
+                let child = (place.0, vnode_of(&key.head));
+                log.push(child, &DotSet::default(), (key.table, key.head), key.dots);
+            }
+        }
+    }
+
     /// The first rows of a table's keys that may have lost one of the `missing` dots, or `None` if
     /// the list does not reach back that far. Call it under the vnode's lock.
     pub(super) fn find(

@@ -20,6 +20,7 @@ mod register;
 mod repair;
 mod reply;
 mod request;
+mod ring;
 mod snapshot;
 mod squeezed;
 mod stage;
@@ -30,6 +31,7 @@ mod verify;
 pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
 pub use guard::MAX_PARTS;
 pub use operation::{OperationBody, OperationMessage};
+pub use ring::{RingFrame, SplitNotice};
 
 use bytes::Bytes;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};

@@ -15,6 +15,7 @@ pub use set_off::{KeyspaceNow, SetOffError};
 use super::Transition;
 use crate::layout::Member;
 use crate::placement::Placement;
+use crate::ring::VnodeCount;
 use crate::shape::Shape;
 use crate::topology::{Capacity, NodeInfo, Topology};
 
@@ -170,6 +171,24 @@ impl DcLayouts {
             }
         }
         self
+    }
+
+    /// These layouts on a ring that may have been split since they were decided. `None` if they
+    /// have more vnodes than that ring.
+    #[must_use]
+    pub fn split_to(mut self, vnodes: VnodeCount) -> Option<Self> {
+        // Keyspaces that shared a layout still do.
+        let mut done: Vec<(Arc<Transition>, Arc<Transition>)> = Vec::new();
+        for layout in self.keyspaces.values_mut() {
+            if vnodes.splits_since(layout.vnode_count())? == 0 {
+                continue;
+            }
+            let known = done.iter().find(|(before, _)| Arc::ptr_eq(before, layout));
+            let split = known
+                .map_or_else(|| Arc::new(layout.split_to(vnodes)), |(_, split)| Arc::clone(split));
+            done.push((std::mem::replace(layout, Arc::clone(&split)), split));
+        }
+        Some(self)
     }
 
     /// The latest replication map of a keyspace that the datacenter has taken note of: see

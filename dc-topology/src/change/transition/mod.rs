@@ -203,6 +203,17 @@ impl Transition {
         })
     }
 
+    /// The same epoch on a finer ring: each vnode has the owners and the target of its parent.
+    pub(crate) fn split_to(&self, vnodes: VnodeCount) -> Self {
+        let split = |lists: &Lists| {
+            let owners = self.vnodes.parents(vnodes).map(|parent| lists.get(parent));
+            Lists::collect(owners.map(|owners| (owners.nodes, owners.since)))
+        };
+        let (held, target, gone) = (split(&self.held), split(&self.target), self.gone.clone());
+        let planned = self.planned.saturating_mul(vnodes.get() / self.vnodes.get());
+        Self { vnodes, held, target, planned, gone, ..*self }
+    }
+
     /// The epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {

@@ -22,6 +22,8 @@ use super::{
 use crate::meta::metadata::{
     HINT_TREE_PREFIX, MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata, Usage,
 };
+use crate::split::locator::Locator;
+use crate::store::Store;
 
 const INTENTS: &str = "intents";
 
@@ -38,6 +40,7 @@ pub struct Hints {
     limits: HintLimits,
     memory: HintMemory,
     book: Mutex<Book>,
+    locator: Locator,
 }
 
 #[derive(Debug)]
@@ -176,7 +179,20 @@ impl Hints {
         };
         let undelivered = Undelivered::new();
         let book = Book { targets, intents, next: last + 1, counters, undelivered };
-        Ok(Self { trees, limits, memory, book: Mutex::new(book) })
+        Ok(Self { trees, limits, memory, book: Mutex::new(book), locator: Locator::default() })
+    }
+
+    fn encode_intent(&self, intent: &Intent) -> Vec<u8> {
+        let mut intent = intent.clone();
+        self.locator.tag([&mut intent.row]);
+        intent.to_bytes()
+    }
+
+    fn decode_intent(&self, id: HintId, bytes: &Bytes) -> Result<Intent, HintError> {
+        let intent = Intent::from_bytes(bytes);
+        let mut intent = intent.map_err(|cause| HintError::DamagedIntent { id, cause })?;
+        self.locator.locate([&mut intent.row]);
+        Ok(intent)
     }
 
     fn append_with(
@@ -310,6 +326,10 @@ impl HintLog for Hints {
         Ok(self.trees.maintain()?)
     }
 
+    fn follow_ring(&self, store: &Store) {
+        self.locator.follow(store);
+    }
+
     fn memory(&self) -> HintMemory {
         self.memory
     }
@@ -407,7 +427,7 @@ impl HintLog for Hints {
     }
 
     fn append_intent(&self, intent: &Intent) -> Result<HintId, HintError> {
-        let bytes = intent.to_bytes();
+        let bytes = self.encode_intent(intent);
         let mut book = self.book.lock();
         let kept = book.intents.bytes;
         if kept + KEY_BYTES + bytes.len() as u64 > self.limits.intent_bytes {
@@ -427,21 +447,16 @@ impl HintLog for Hints {
         max_bytes: usize,
     ) -> Result<Vec<(HintId, Intent)>, HintError> {
         let items = page_of(&*self.book.lock().intents.tree, after, max_intents, max_bytes)?;
-        let decode = |(id, bytes): (HintId, Bytes)| match Intent::from_bytes(&bytes) {
-            Ok(intent) => Ok((id, intent)),
-            Err(cause) => Err(HintError::DamagedIntent { id, cause }),
-        };
-        items.into_iter().map(decode).collect()
+        items.into_iter().map(|(id, bytes)| Ok((id, self.decode_intent(id, &bytes)?))).collect()
     }
 
     fn intent(&self, id: HintId) -> Result<Option<Intent>, HintError> {
         let bytes = self.book.lock().intents.tree.get(&id.0.to_be_bytes())?;
-        let decode = |bytes: Bytes| Intent::from_bytes(&bytes);
-        bytes.map(decode).transpose().map_err(|cause| HintError::DamagedIntent { id, cause })
+        bytes.map(|bytes| self.decode_intent(id, &bytes)).transpose()
     }
 
     fn name_intent(&self, id: HintId, named: &Intent) -> Result<(), HintError> {
-        Ok(self.book.lock().intents.replace(id.0, &named.to_bytes())?)
+        Ok(self.book.lock().intents.replace(id.0, &self.encode_intent(named))?)
     }
 
     fn remove_intents(&self, ids: &[HintId]) -> Result<(), HintError> {

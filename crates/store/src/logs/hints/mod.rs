@@ -261,6 +261,10 @@ pub trait HintLog: Send + Sync + Debug {
         Ok(())
     }
 
+    /// Makes the log return intents with their vnodes in this store's ring, although they may have
+    /// been logged before a split. For hints, see [`crate::Store::locate_hint`].
+    fn follow_ring(&self, _store: &crate::Store) {}
+
     /// The memory budget, which the log shares with the caller's queue.
     fn memory(&self) -> HintMemory {
         HintMemory::default()

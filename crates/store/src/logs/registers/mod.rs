@@ -6,6 +6,7 @@
 //!
 //! Knows: which bytes belong to which key, vnode or chain. Must not know: what they say.
 
+mod split;
 mod upkeep;
 
 use std::ops::Bound;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader};
-use meridian_types::{Incarnation, KeyspaceId, RowKey, TableId, VnodeId};
+use meridian_types::{Incarnation, KeyspaceId, RowKey, SplitVnode, TableId, VnodeId};
 use parking_lot::{Mutex, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -75,6 +76,10 @@ pub struct Registers {
     trees: Arc<dyn MetadataTrees>,
     tree: Arc<dyn MetadataTree>,
     life: Incarnation,
+    /// The number of splits of the ring whose vnodes this handle names.
+    splits: u8,
+    /// Set when [`Self::split`] has replaced this handle.
+    replaced: AtomicBool,
     /// The stored ballot floor; see [`Self::floor`].
     floor: AtomicU64,
     /// Held by whoever answers for a key of the vnode, and alone by whoever changes its seat.
@@ -122,6 +127,8 @@ impl Registers {
             trees,
             tree,
             life,
+            splits: 0,
+            replaced: AtomicBool::new(false),
             vnodes: (0..STRIPES).map(|_| RwLock::default()).collect(),
             records: (0..STRIPES).map(|_| Mutex::default()).collect(),
             written: AtomicU64::new(0),
@@ -149,7 +156,7 @@ impl Registers {
         answer: impl FnOnce(Option<Bytes>, Option<Bytes>) -> Result<(Option<Vec<u8>>, T), DecodeError>,
     ) -> Result<T, RegisterError> {
         let of = VnodeRegisters { keyspace: row.keyspace, vnode: row.vnode, scope };
-        let (seat, mut name) = (of.name(SEAT), of.name(VOTES));
+        let (seat, mut name) = (of.name(SEAT, self.splits), of.name(VOTES, self.splits));
         name.extend_from_slice(&row.table.0.to_be_bytes());
         name.extend_from_slice(&row.key);
         let _vnode = stripe(&self.vnodes, &seat).read();
@@ -165,7 +172,7 @@ impl Registers {
         of: VnodeRegisters,
         change: impl FnOnce(Option<Bytes>) -> Result<(Option<Vec<u8>>, T), DecodeError>,
     ) -> Result<T, RegisterError> {
-        let seat = of.name(SEAT);
+        let seat = of.name(SEAT, self.splits);
         let _vnode = stripe(&self.vnodes, &seat).write();
         self.change(&seat, |seat| change(seat).map_err(Into::into))
     }
@@ -207,7 +214,7 @@ impl Registers {
         after: Option<(TableId, &[u8])>,
         max_bytes: usize,
     ) -> Result<Vec<KeptVotes>, RegisterError> {
-        let prefix = of.name(VOTES);
+        let prefix = of.name(VOTES, self.splits);
         let behind =
             after.map(|(table, key)| [&prefix[..], &table.0.to_be_bytes()[..], key].concat());
         let from = behind.as_deref().map_or(Bound::Included(&prefix[..]), Bound::Excluded);
@@ -241,12 +248,13 @@ impl Registers {
         votes: &[KeptVotes],
         join: impl Fn(Option<&Bytes>, &Bytes) -> Result<Option<Vec<u8>>, DecodeError>,
     ) -> Result<(), RegisterError> {
-        let _vnode = stripe(&self.vnodes, &of.name(SEAT)).read();
+        let _vnode = stripe(&self.vnodes, &of.name(SEAT, self.splits)).read();
         for KeptVotes { table, key, votes } in votes {
-            let mut name = of.name(VOTES);
+            let mut name = of.name(VOTES, self.splits);
             name.extend_from_slice(&table.0.to_be_bytes());
             name.extend_from_slice(key);
             let _record = stripe(&self.records, &name).lock();
+            self.check_current()?;
             if let Some(joined) = join(self.tree.get(&name)?.as_ref(), votes)? {
                 self.tree.insert(&name, &joined)?;
             }
@@ -262,8 +270,9 @@ impl Registers {
     pub fn seats(&self) -> Result<Vec<(VnodeRegisters, Bytes)>, RegisterError> {
         let mut seats = Vec::new();
         self.tree.visit(Bound::Included(&[SEAT]), &mut |name, seat| {
-            let of = VnodeRegisters::of_name(name);
-            seats.extend(of.map(|of| (of, Bytes::copy_from_slice(seat))));
+            let of = VnodeRegisters::of_name(name).filter(|_| name.first() == Some(&SEAT));
+            let own = of.filter(|(_, splits)| *splits == self.splits);
+            seats.extend(own.map(|(of, _)| (of, Bytes::copy_from_slice(seat))));
             of.is_some()
         })?;
         Ok(seats)
@@ -274,9 +283,10 @@ impl Registers {
     /// # Errors
     /// The database cannot be changed; some may be forgotten.
     pub fn forget(&self, of: VnodeRegisters) -> Result<(), RegisterError> {
-        let seat = of.name(SEAT);
+        let seat = of.name(SEAT, self.splits);
         let _vnode = stripe(&self.vnodes, &seat).write();
-        let prefix = of.name(VOTES);
+        self.check_current()?;
+        let prefix = of.name(VOTES, self.splits);
         let mut names = Vec::new();
         self.tree.visit(Bound::Included(&prefix), &mut |name, _| {
             let is_in = name.starts_with(&prefix);
@@ -301,6 +311,7 @@ impl Registers {
         change: impl FnOnce(Option<Bytes>) -> Result<(Option<Vec<u8>>, T), RegisterError>,
     ) -> Result<T, RegisterError> {
         let _record = stripe(&self.records, name).lock();
+        self.check_current()?;
         let (changed, result) = change(self.tree.get(name)?)?;
         if let Some(changed) = changed {
             self.tree.insert(name, &changed)?;
@@ -333,23 +344,24 @@ impl Registers {
 }
 
 impl VnodeRegisters {
-    /// A vnode's registers are one range of the tree.
-    fn name(self, kind: u8) -> Vec<u8> {
+    /// A vnode's registers are one range of the tree. Each ring has its own ranges.
+    fn name(self, kind: u8, splits: u8) -> Vec<u8> {
         let mut name = vec![kind];
         name.extend_from_slice(&self.keyspace.0.to_be_bytes());
-        name.extend_from_slice(&self.vnode.0.to_be_bytes());
+        name.extend_from_slice(&SplitVnode { vnode: self.vnode, splits }.tagged().0.to_be_bytes());
         name.push(self.scope);
         name
     }
 
-    /// The vnode whose seat has this name.
-    fn of_name(name: &[u8]) -> Option<Self> {
-        let (&SEAT, rest) = name.split_first()? else { return None };
+    /// The vnode of a seat or of votes, and the number of splits of its ring.
+    fn of_name(name: &[u8]) -> Option<(Self, u8)> {
+        let (&(SEAT | VOTES), rest) = name.split_first()? else { return None };
         let (keyspace, rest) = rest.split_first_chunk()?;
-        let (vnode, scope) = rest.split_first_chunk()?;
-        let &[scope] = scope else { return None };
+        let (vnode, rest) = rest.split_first_chunk()?;
         let keyspace = KeyspaceId(u32::from_be_bytes(*keyspace));
-        Some(Self { keyspace, vnode: VnodeId(u32::from_be_bytes(*vnode)), scope })
+        let SplitVnode { vnode, splits } =
+            SplitVnode::from_tagged(VnodeId(u32::from_be_bytes(*vnode)));
+        Some((Self { keyspace, vnode, scope: *rest.first()? }, splits))
     }
 }
 

@@ -57,8 +57,9 @@ impl Registers {
         })?;
         self.floor.fetch_max(floor, Ordering::AcqRel);
         for KeptVotes { table, key, votes } in registers {
-            let name = [&of.name(VOTES)[..], &table.0.to_be_bytes(), key].concat();
+            let name = [&of.name(VOTES, self.splits)[..], &table.0.to_be_bytes(), key].concat();
             let _record = stripe(&self.records, &name).lock();
+            self.check_current()?;
             if self.tree.get(&name)?.as_ref() == Some(votes) {
                 self.tree.remove(&name)?;
             }

@@ -8,19 +8,22 @@
 //! INVARIANT: what leaves the list of exact vnodes is remembered in the fold, so a session may ask
 //! for more than it needs, and never for less. The token also records the [`Quorums`] that find
 //! everything the session has seen; a read of a folded vnode asks one of them.
+//!
+//! Vnodes are noted under their [tagged](SplitVnode::tagged) numbers, so one session can hold those
+//! of several rings.
+
+mod fold;
 
 use meridian_types::varint::{DecodeError, Reader, put_u64};
-use meridian_types::{KeyspaceId, Mutation, VnodeId, broken};
+use meridian_types::{KeyspaceId, Mutation, SplitVnode, VnodeId, broken};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use self::fold::Fold;
 use crate::codec::check_version;
 use crate::dotset::DOTS;
 use crate::token::{MAC_BYTES, TokenKey, same};
 use crate::{Actor, Context, CounterSet, Dot, DotSet, Quorums, VnodeClock};
 
-/// Places of the fold: at three hundred folded vnodes one of seven others is taken for folded, too.
-const FOLD_BITS: usize = 2_048;
-const FOLD_BYTES: usize = FOLD_BITS / 8;
 /// Ranges of one actor's counters from which on they are made one: reads of many rows of a vnode
 /// see single dots, and a set of them grows with the rows.
 const MAX_RANGES: usize = 4;
@@ -127,6 +130,43 @@ impl Session {
             None if self.fold.has(keyspace, vnode) => Demand::Everything,
             None => Demand::Nothing,
         }
+    }
+
+    /// The dots that a replica of `wanted` must have: those of every noted vnode that shares tokens
+    /// with it. `None` if one of them may have been folded.
+    #[must_use]
+    pub fn seen_across_splits(&self, keyspace: KeyspaceId, wanted: SplitVnode) -> Option<Context> {
+        let (mut dots, mut exact_rings) = (Context::default(), 0_u32);
+        for seen in self.vnodes.iter().filter(|seen| seen.keyspace == keyspace) {
+            let noted = SplitVnode::from_tagged(seen.vnode);
+            if noted.splits <= SplitVnode::MAX_SPLITS && noted.overlaps(wanted) {
+                if seen.partial {
+                    return None;
+                }
+                dots.union_with(&seen.dots);
+                exact_rings |= 1 << noted.splits;
+            }
+        }
+        let is_folded = |splits: u8| {
+            let name = |vnode| SplitVnode { vnode, splits }.tagged();
+            // A later ring has many descendants, and the filter would match one of them anyway.
+            splits > wanted.splits
+                || exact_rings & 1 << splits == 0
+                    && wanted.in_ring(splits).any(|vnode| self.fold.has(keyspace, name(vnode)))
+        };
+        (!self.fold.rings().any(is_folded)).then_some(dots)
+    }
+
+    /// As [`Self::only`], with what [`Self::seen_across_splits`] returns.
+    #[must_use]
+    pub fn only_across_splits(&self, keyspace: KeyspaceId, wanted: SplitVnode) -> Option<Self> {
+        let mut only = Self::default();
+        let dots = self.seen_across_splits(keyspace, wanted)?;
+        if !dots.is_empty() {
+            only.vnodes.push(SeenVnode { keyspace, vnode: wanted.tagged(), dots, partial: false });
+            only.quorums = self.quorums;
+        }
+        Some(only)
     }
 
     /// The vnodes of a keyspace that are remembered, in no particular order.
@@ -386,66 +426,6 @@ fn filled(dots: &Context, known: &Context) -> Context {
         }
     }
     Context { seen: out }
-}
-
-/// Vnodes that were seen and are not remembered: a filter, so that it takes some others along and
-/// leaves none out.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Fold {
-    bits: Option<Box<[u8; FOLD_BYTES]>>,
-}
-
-impl Fold {
-    fn is_empty(&self) -> bool {
-        self.bits.is_none()
-    }
-
-    fn place(keyspace: KeyspaceId, vnode: VnodeId) -> (usize, u8) {
-        let name = u64::from(keyspace.0) << 32 | u64::from(vnode.0);
-        let at = usize::try_from(xxh3_64(&name.to_be_bytes()) % FOLD_BITS as u64).unwrap_or(0);
-        (at / 8, 1 << (at % 8))
-    }
-
-    fn insert(&mut self, keyspace: KeyspaceId, vnode: VnodeId) {
-        let (byte, bit) = Self::place(keyspace, vnode);
-        self.bits.get_or_insert_with(|| Box::new([0; FOLD_BYTES]))[byte] |= bit;
-    }
-
-    fn has(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
-        let (byte, bit) = Self::place(keyspace, vnode);
-        self.bits.as_ref().is_some_and(|bits| bits[byte] & bit != 0)
-    }
-
-    fn union_with(&mut self, other: &Self) {
-        let Some(theirs) = &other.bits else { return };
-        let bits = self.bits.get_or_insert_with(|| Box::new([0; FOLD_BYTES]));
-        bits.iter_mut().zip(theirs.iter()).for_each(|(mine, theirs)| *mine |= theirs);
-    }
-
-    fn encode(&self, out: &mut Vec<u8>) {
-        match &self.bits {
-            None => out.push(0),
-            Some(bits) => {
-                out.push(1);
-                out.extend_from_slice(&bits[..]);
-            }
-        }
-    }
-
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match reader.u8("fold of a session")? {
-            0 => Ok(Self::default()),
-            1 => {
-                let mut bits = Box::new([0; FOLD_BYTES]);
-                bits.copy_from_slice(reader.take(FOLD_BYTES, "fold of a session")?);
-                if bits.iter().all(|byte| *byte == 0) {
-                    return Err(reader.invalid("fold of a session"));
-                }
-                Ok(Self { bits: Some(bits) })
-            }
-            _ => Err(reader.invalid("fold of a session")),
-        }
-    }
 }
 
 impl VnodeClock {
