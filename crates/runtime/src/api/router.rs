@@ -230,8 +230,8 @@ impl Router {
         let tokens = parts.first_mut().and_then(|part| part.session.take());
         parts.iter_mut().for_each(|part| part.session = None);
         tokens.as_deref().map(check_tokens).transpose()?;
-        let (key, limits) = (self.resolver.token_key(), self.env.options().session);
-        let open = |tokens: Vec<Bytes>| OpenSession::open(key, &tokens, limits, self.env.dc());
+        let key = self.resolver.token_key();
+        let open = |tokens: Vec<Bytes>| OpenSession::open(key, &tokens, &self.env);
         let session = tokens.map(open).transpose()?;
         let left = budget.left(self.env.now());
         let mut outcomes = self.multi_key.transact_all(&left, parts, session.as_ref()).await?;
@@ -251,12 +251,7 @@ impl Router {
         Box::pin(async move {
             let InSession { tokens, request } = inside;
             check_session(&tokens, &request)?;
-            let open = OpenSession::open(
-                self.resolver.token_key(),
-                &tokens,
-                self.env.options().session,
-                self.env.dc(),
-            )?;
+            let open = OpenSession::open(self.resolver.token_key(), &tokens, &self.env)?;
             let outcome = self.serve_part(context, *request, forwarded, Some(&open)).await?;
             let token = open.seal(self.resolver.token_key());
             Ok(Outcome::InSession(SessionOutcome { token, outcome: Box::new(outcome) }))

@@ -63,10 +63,10 @@ impl TransactApi {
         if !self.env.clock().is_confirmed() {
             context = Box::pin(self.load.await_clock(&context, forwarded)).await?;
         }
-        let (key, limits) = (self.resolver.token_key(), self.env.options().session);
+        let key = self.resolver.token_key();
         let open = |tokens: Vec<_>| -> Result<OpenSession, RequestError> {
             check_tokens(&tokens)?;
-            Ok(OpenSession::open(key, &tokens, limits, self.env.dc())?)
+            Ok(OpenSession::open(key, &tokens, &self.env)?)
         };
         let session = transaction.session.take().map(open).transpose()?;
         let mut outcome = match forwarded {

@@ -38,6 +38,9 @@ impl KnownLayouts {
         if layouts.dc() != dc {
             return Err(DecodeError::Invalid { at: 1, what: "datacenter" });
         }
+        // A split does not change the chain, so the decree may be older than the ring.
+        let layouts = layouts.split_to(topology.vnode_count());
+        let layouts = layouts.ok_or(DecodeError::Invalid { at: 1, what: "vnode count" })?;
         let (version, acceptors) = (decree.version(), decree.acceptors.clone());
         Ok(Self { version, acceptors, layouts: Arc::new(layouts) })
     }

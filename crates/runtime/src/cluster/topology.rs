@@ -206,7 +206,9 @@ pub(crate) fn initial_topology(
         nodes.push(NodeInfo { id, name, dc, rack, capacity });
     }
     let links = began.links().map(|(one, other, link)| (one, other, *link));
-    Topology::new(began.partitioner(), began.vnode_count(), dcs, nodes, links)
+    let topology =
+        Topology::new(began.partitioner(), began.initial_vnode_count(), dcs, nodes, links);
+    Ok(topology?.with_splits(began.splits()))
 }
 
 /// The initial topology with the layouts' added and changed nodes, and without the removed
@@ -251,5 +253,7 @@ fn present(
     let links = founders.links().filter(|(one, other, _)| is_there(*one) && is_there(*other));
     let links: Vec<_> = links.map(|(one, other, link)| (one, other, *link)).collect();
     let nodes = nodes.into_values().collect();
-    Topology::new(founders.partitioner(), founders.vnode_count(), dcs, nodes, links)
+    let vnodes = founders.initial_vnode_count();
+    Ok(Topology::new(founders.partitioner(), vnodes, dcs, nodes, links)?
+        .with_splits(founders.splits()))
 }

@@ -4,15 +4,18 @@
 //! seen of the vnode, and a write gets its dot from such a replica. A replica that is behind waits
 //! briefly and then leaves the request to others. See `docs/consistency.md`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{
-    Context, Demand, Dot, Quorums, Session, SessionLimits, SessionToken, SessionTokenError,
-    TokenKey, VnodeClock,
+    Context, Dot, Quorums, Session, SessionLimits, SessionToken, SessionTokenError, TokenKey,
+    VnodeClock,
 };
-use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Mutation, VnodeId, broken};
+use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Mutation, SplitVnode, VnodeId, broken};
 use parking_lot::Mutex;
+
+use crate::env::Env;
 
 /// The session of a request, if it has one.
 pub(crate) type MaybeSession<'a> = Option<&'a OpenSession>;
@@ -23,6 +26,8 @@ pub(crate) struct OpenSession {
     limits: SessionLimits,
     /// This node's datacenter, which local levels refer to.
     dc: DcId,
+    /// The number of splits of this node's ring. The session may name vnodes of other rings too.
+    splits: u8,
 }
 
 /// What a read or write of a vnode must observe.
@@ -39,14 +44,18 @@ impl OpenSession {
     pub(crate) fn open(
         key: &TokenKey,
         tokens: &[Bytes],
-        limits: SessionLimits,
-        dc: DcId,
+        env: &Env,
     ) -> Result<Self, SessionTokenError> {
         let mut seen = Session::default();
         for token in tokens {
             seen.join(&SessionToken::open(key, token)?);
         }
-        Ok(Self { seen: Mutex::new(seen), limits, dc })
+        let (limits, splits) = (env.options().session, env.options().topology.splits());
+        Ok(Self { seen: Mutex::new(seen), limits, dc: env.dc(), splits })
+    }
+
+    fn name(&self, vnode: VnodeId) -> SplitVnode {
+        SplitVnode { vnode, splits: self.splits }
     }
 
     /// Encodes the token, for the next request or for a node that serves a part of this one.
@@ -64,10 +73,10 @@ impl OpenSession {
     }
 
     pub(crate) fn need(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Need {
-        match self.seen.lock().demand(keyspace, vnode) {
-            Demand::Nothing => Need::Nothing,
-            Demand::Dots(seen) => Need::Dots(Arc::new(seen.clone())),
-            Demand::Everything => Need::Folded,
+        match self.seen.lock().seen_across_splits(keyspace, self.name(vnode)) {
+            Some(seen) if seen.is_empty() => Need::Nothing,
+            Some(seen) => Need::Dots(Arc::new(seen)),
+            None => Need::Folded,
         }
     }
 
@@ -87,10 +96,10 @@ impl OpenSession {
         vnode: VnodeId,
         level: ConsistencyLevel,
     ) -> (Self, Option<ConsistencyLevel>) {
-        let seen = self.seen.lock().only(keyspace, vnode);
+        let seen = self.seen.lock().only_across_splits(keyspace, self.name(vnode));
         let reread_at = seen.is_none().then(|| self.level_for_folded(read_level(level)));
         let limits = SessionLimits { vnodes: 1, bytes: usize::MAX };
-        (Self { seen: Mutex::new(seen.unwrap_or_default()), limits, dc: self.dc }, reread_at)
+        (Self { seen: Mutex::new(seen.unwrap_or_default()), limits, ..*self }, reread_at)
     }
 
     /// Adds what the session of one write has seen.
@@ -112,10 +121,11 @@ impl OpenSession {
         if seen.is_folded() {
             return None;
         }
-        let vnodes = seen.vnodes(keyspace).filter(|vnode| wanted(*vnode));
-        let dots = vnodes.filter_map(|vnode| match seen.demand(keyspace, vnode) {
-            Demand::Dots(dots) => Some((vnode, dots.clone())),
-            Demand::Nothing | Demand::Everything => None,
+        let noted = seen.vnodes(keyspace).map(SplitVnode::from_tagged);
+        let vnodes = noted.flat_map(|noted| noted.in_ring(self.splits)).filter(|it| wanted(*it));
+        let dots = BTreeSet::from_iter(vnodes).into_iter().filter_map(|vnode| {
+            let dots = seen.seen_across_splits(keyspace, self.name(vnode));
+            Some((vnode, dots.filter(|dots| !dots.is_empty())?))
         });
         Some(dots.collect())
     }
@@ -143,6 +153,7 @@ impl OpenSession {
         level: ConsistencyLevel,
     ) {
         let mut seen = self.seen.lock();
+        let vnode = self.name(vnode).tagged();
         seen.note_in_quorums(keyspace, vnode, dots, known, Quorums::after(level, self.dc));
         self.bound(&mut seen);
     }
@@ -156,6 +167,7 @@ impl OpenSession {
         level: ConsistencyLevel,
     ) {
         let mut seen = self.seen.lock();
+        let vnode = self.name(vnode).tagged();
         seen.note_all(keyspace, vnode, &clock.to_context(), Quorums::after(level, self.dc));
         self.bound(&mut seen);
     }

@@ -18,6 +18,7 @@ mod merge_report;
 mod options;
 mod own_functions;
 mod placements;
+mod scope;
 mod tasks;
 mod tokio_host;
 
@@ -47,6 +48,7 @@ pub use options::{ForgettingSettings, NodeOptions, VerificationSettings};
 pub use own_functions::OwnFunctions;
 pub use placements::PlacementCache;
 pub(crate) use placements::{Placed, SharedVnodes};
+pub(crate) use scope::Scope;
 pub(crate) use tasks::Tasks;
 pub use tokio_host::TokioHost;
 pub(crate) use tokio_host::block_in_place;
@@ -91,6 +93,7 @@ pub(crate) struct Env {
     started: Millis,
     /// The host, whose wall clock is the checked one of `clock`.
     host: Arc<dyn Host>,
+    scope: Arc<Scope>,
     clock: Arc<Clock>,
     metrics: Arc<Metrics>,
     /// The queue of the control plane task.
@@ -106,12 +109,14 @@ impl Env {
         metrics: Arc<Metrics>,
         control: ControlSender,
     ) -> Self {
+        let scope = Arc::new(Scope::new(Arc::clone(&clock)));
         Self {
             id,
             dc,
             options,
             started: clock.now(),
-            host: clock.clone(),
+            host: scope.clone(),
+            scope,
             clock,
             metrics,
             control,
@@ -137,6 +142,10 @@ impl Env {
 
     pub(crate) fn host(&self) -> &Arc<dyn Host> {
         &self.host
+    }
+
+    pub(crate) fn scope(&self) -> &Scope {
+        &self.scope
     }
 
     pub(crate) fn clock(&self) -> &Arc<Clock> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest, VnodeDot, WriteDelta, Written};
 use meridian_node::{HandoffEvent, NodeEvent};
-use meridian_store::{Fulfilment, GroupHint, HintId};
+use meridian_store::{Fulfilment, GroupHint, HintId, Store};
 use meridian_transport::Class;
 use meridian_types::NodeId;
 use meridian_wire::replica::PeerBody;
@@ -36,6 +36,7 @@ const HOLDS_TIMEOUT_MS: u64 = 10_000;
 /// Delivers stored hints to their replicas.
 pub(crate) struct Handoff {
     env: Arc<Env>,
+    store: Store,
     health: Arc<Health>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
@@ -46,13 +47,14 @@ pub(crate) struct Handoff {
 impl Handoff {
     pub(crate) fn new(
         env: Arc<Env>,
+        store: Store,
         health: Arc<Health>,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         hints: Arc<Hints>,
         pause: Arc<HandoffPause>,
     ) -> Self {
-        Self { env, health, cluster, rpc, hints, pause }
+        Self { env, store, health, cluster, rpc, hints, pause }
     }
 
     /// Ends the backoff that the machine has built up during a pause.
@@ -107,10 +109,16 @@ impl Handoff {
         if hints.len() < ASKED_FROM {
             return Vec::new();
         }
-        let asked = || hints.iter().filter(|(_, hint)| hint.writes().count() <= MAX_ASKED_DELTAS);
-        let dots = asked().flat_map(|(_, hint)| {
-            hint.writes().map(|(_, delta)| VnodeDot::of(&hint.last.row, delta))
-        });
+        let dots_of = |(id, hint): &(HintId, GroupHint)| {
+            let mut dots = Vec::new();
+            for part in self.store.locate_hint(hint.clone()) {
+                dots.extend(part.writes().map(|(_, delta)| VnodeDot::of(&part.last.row, delta)));
+            }
+            (*id, dots)
+        };
+        let asked = hints.iter().filter(|(_, hint)| hint.writes().count() <= MAX_ASKED_DELTAS);
+        let asked: Vec<(HintId, Vec<VnodeDot>)> = asked.map(dots_of).collect();
+        let dots = asked.iter().flat_map(|(_, dots)| dots).copied();
         let holds = ReplicaRequest::Holds(dots.collect());
         match self
             .rpc
@@ -119,10 +127,10 @@ impl Handoff {
         {
             Ok(PeerBody::Reply(ReplicaReply::Held(held))) => {
                 let mut held = held.into_iter();
-                let is_held = |(_, hint): &&(HintId, GroupHint)| {
-                    hint.writes().filter(|_| held.next() != Some(true)).count() == 0
+                let is_held = |(_, dots): &&(HintId, Vec<VnodeDot>)| {
+                    dots.iter().filter(|_| held.next() != Some(true)).count() == 0
                 };
-                asked().filter(is_held).map(|(id, _)| *id).collect()
+                asked.iter().filter(is_held).map(|(id, _)| *id).collect()
             }
             Ok(_) | Err(_) => Vec::new(),
         }
@@ -138,41 +146,47 @@ impl Handoff {
         if self.pause.is_paused() {
             return self.tell(HandoffEvent::Refused { target, id });
         }
-        let GroupHint { last: hint, earlier } = hint;
         self.spawn(move |this| async move {
-            let epoch = this.cluster.epoch_for_owner(&hint.row, target);
-            let Some(epoch) = epoch.filter(|_| !this.cluster.is_dropped(hint.row.keyspace)) else {
-                // The keyspace was dropped, or the vnode has migrated with all acknowledged writes
-                // and anti-entropy covers the rest.
-                let (known, credit) = (true, None);
-                let event = HandoffEvent::Delivered { target, id, known, credit };
-                return this.tell(event);
-            };
-            let write = WriteDelta {
-                row: hint.row,
-                delta: hint.delta,
-                write_id: hint.write_id,
-                forward_to: Vec::new(),
-                reply_to: this.env.id(),
-                hinted: true,
-                epoch,
-            };
-            let body = PeerBody::Request(match earlier {
-                None => ReplicaRequest::Write(write),
-                Some(earlier) => {
-                    let group = GroupWrite { last: write, earlier, basis: None };
-                    ReplicaRequest::WriteGroup(Box::new(group))
-                }
-            });
-            let answer = this.rpc.ask(target, Class::Background, None, body, HINT_TIMEOUT_MS).await;
-            let event = match answer {
-                Ok(PeerBody::Reply(ReplicaReply::Written(Written { known, credit }))) => {
-                    HandoffEvent::Delivered { target, id, known, credit }
-                }
-                _ => HandoffEvent::Refused { target, id },
-            };
-            this.tell(event);
+            let (mut known, mut credit) = (true, None);
+            for part in this.store.locate_hint(hint) {
+                let Some(written) = this.send(target, part).await else {
+                    return this.tell(HandoffEvent::Refused { target, id });
+                };
+                (known, credit) = (known && written.known, written.credit);
+            }
+            this.tell(HandoffEvent::Delivered { target, id, known, credit });
         });
+    }
+
+    /// Sends the deltas of one vnode; `None` if the replica did not take them.
+    async fn send(&self, target: NodeId, hint: GroupHint) -> Option<Written> {
+        let GroupHint { last: hint, earlier } = hint;
+        let epoch = self.cluster.epoch_for_owner(&hint.row, target);
+        let Some(epoch) = epoch.filter(|_| !self.cluster.is_dropped(hint.row.keyspace)) else {
+            // The keyspace was dropped, or the vnode has migrated with all acknowledged writes
+            // and anti-entropy covers the rest.
+            return Some(Written { known: true, credit: None });
+        };
+        let write = WriteDelta {
+            row: hint.row,
+            delta: hint.delta,
+            write_id: hint.write_id,
+            forward_to: Vec::new(),
+            reply_to: self.env.id(),
+            hinted: true,
+            epoch,
+        };
+        let body = PeerBody::Request(match earlier {
+            None => ReplicaRequest::Write(write),
+            Some(earlier) => {
+                let group = GroupWrite { last: write, earlier, basis: None };
+                ReplicaRequest::WriteGroup(Box::new(group))
+            }
+        });
+        match self.rpc.ask(target, Class::Background, None, body, HINT_TIMEOUT_MS).await {
+            Ok(PeerBody::Reply(ReplicaReply::Written(written))) => Some(written),
+            _ => None,
+        }
     }
 
     /// Removes hints whose deltas their replica has.

@@ -34,7 +34,7 @@ fn settings(topology: &Topology, replication: &KeyspaceMap) -> Vec<(String, Stri
     let mut settings = vec![
         ("partitioner".to_owned(), topology.partitioner().to_string()),
         ("node count".to_owned(), nodes.len().to_string()),
-        ("vnode count".to_owned(), topology.vnode_count().get().to_string()),
+        ("vnode count".to_owned(), topology.initial_vnode_count().get().to_string()),
         ("replication".to_owned(), factors.join(",")),
     ];
     settings.extend(listed.iter().map(|node| (format!("node {}", node.id), describe(node))));

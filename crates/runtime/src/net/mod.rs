@@ -12,6 +12,7 @@ mod handshake;
 mod identity_check;
 mod membership;
 mod pubsub;
+mod ring;
 mod rpc;
 mod tls;
 mod upgrade;
@@ -24,6 +25,7 @@ pub(crate) use identity_check::IdentityCheck;
 pub use identity_check::Misplaced;
 pub(crate) use membership::Gossiper;
 pub(crate) use pubsub::PubSub;
+pub(crate) use ring::{RingLinks, RingNetwork};
 pub(crate) use rpc::{
     Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode, encode_by,
     operation_failed,

@@ -5,12 +5,17 @@
 //!
 //! Calls every other subsystem.
 
+mod admit;
 mod background;
 mod control;
+mod gate;
+mod generation;
 mod layouts;
 mod parts;
 mod peer_handler;
+mod resume;
 mod service;
+mod split;
 mod status;
 mod wiring;
 
@@ -26,19 +31,20 @@ use meridian_vfs::Fs;
 use meridian_wire::replica::{OLDEST_PROTOCOL, PROTOCOL};
 use parking_lot::Mutex;
 
-use crate::env::{
-    Clock, DiskReserve, Env, Host, Linker, NodeOptions, Spawner, StartError, StopError, Tasks,
-    control_queue,
-};
-use peer_handler::WeakPeerHandler;
-use wiring::{Storage, Subsystems};
+use crate::env::{Clock, DiskReserve, Host, NodeOptions, Spawner, StartError, StopError, Tasks};
+use crate::net::RingLinks;
+use crate::paxos::split_registers;
+use generation::{Blueprint, Generation};
+use split::Generations;
+use wiring::Storage;
 
 pub use parts::{Parts, StartSettings, Transport};
 
 /// A running node. Implements [`meridian_service::Service`].
 pub struct Node {
-    subsystems: Subsystems,
-    opened: Opened,
+    /// The components of the present ring, through `Deref`.
+    subsystems: Arc<Generations>,
+    /// The tasks that outlive a split.
     tasks: Mutex<Tasks>,
 }
 
@@ -88,17 +94,19 @@ impl Node {
             Self::begin_boxed(parts, options, settings, metrics).await
         };
         let node = reserve.lend_to(start).await?;
-        let Subsystems { store, merger, .. } = &node.subsystems;
         if let Some(bytes) = row_cache_bytes {
-            store.set_row_cache_bytes(bytes);
+            node.store().set_row_cache_bytes(bytes);
         }
-        if let Some(bytes) = merge_cache_bytes {
-            merger.cache().resize(bytes);
-        }
-        store.limit_compaction(compaction_limit)?;
-        let host = node.subsystems.env.host();
-        node.tasks.lock().spawn(&**host, reserve.keep_filled(Arc::clone(host)));
-        node.tasks.lock().spawn(&**host, Arc::clone(&node.subsystems.monitor).run(thresholds));
+        node.store().limit_compaction(compaction_limit)?;
+        let host: Arc<dyn Host> = node.subsystems.env.clock().clone();
+        node.tasks.lock().spawn(&*host, reserve.keep_filled(Arc::clone(&host)));
+        node.subsystems.attach(move |generation| {
+            if let Some(bytes) = merge_cache_bytes {
+                generation.merger.cache().resize(bytes);
+            }
+            let monitor = Arc::clone(&generation.monitor).run(thresholds);
+            generation.tasks.lock().spawn(generation.env.host().as_ref(), monitor);
+        });
         Ok(node)
     }
 
@@ -131,33 +139,34 @@ impl Node {
         metrics: Arc<Metrics>,
     ) -> Result<Self, StartError> {
         let Parts { host, fs, metadata, hints, batches, registers, links } = parts;
-        let (control, events) = control_queue();
-        let own = options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
-        let own = (own.id, own.dc);
         let clock = Arc::new(Clock::new(host));
         let (store, opened) = open_store(&options, &*clock, fs, metadata)?;
-        let env = Arc::new(Env::new(own, options, clock, metrics, control));
+        let registers = match store.splits() {
+            0 => registers,
+            _ => Arc::new(split_registers(&registers, &store)?),
+        };
+        let (vnodes, incarnation) = (options.topology.initial_vnode_count(), opened.incarnation);
+        let ring = Arc::new(RingLinks::new(vnodes, store.splits(), incarnation));
+        let (cluster, node) = (options.cluster.clone(), options.node);
+        let blueprint = Blueprint { options, clock, metrics, ring: ring.clone(), l2: settings.l2 };
         let storage = Storage { store, hints, batches, registers };
-        let subsystems = Subsystems::wire(env, storage, &opened, settings.bootstrap, &settings.l2)?;
-        subsystems.applier.publish_catalog();
-        subsystems.merger.load_at_startup()?;
-        // This precedes all requests, because a vnode that may have lost data must not serve reads.
-        let lacks = subsystems.rebuild_state.judge_all()?;
-        subsystems.link_up(links, opened.incarnation).await?;
+        let (first, control) = Generation::build(&blueprint, storage, &opened, settings.bootstrap)?;
+        ring.begin(first.inbound());
+        let protocols = OLDEST_PROTOCOL..=PROTOCOL;
+        let handshake = Handshake { cluster, node, incarnation, protocols };
+        let transport = links.link(handshake, ring.clone()).await?;
+        ring.set_transport(&transport);
+        first.run(control, &transport, &ring);
+        let subsystems = Arc::new(Generations::new(first, blueprint, opened, transport));
         let mut tasks = Tasks::default();
-        let seed = subsystems.env.random();
-        tasks.spawn(
-            subsystems.env.host().as_ref(),
-            Arc::clone(&subsystems.control_plane).run(events, seed, lacks),
-        );
-        subsystems.start(&mut tasks);
-        Ok(Self { subsystems, opened, tasks: Mutex::new(tasks) })
+        tasks.spawn(subsystems.host(), Arc::clone(&subsystems).follow_splits());
+        Ok(Self { subsystems, tasks: Mutex::new(tasks) })
     }
 
     /// What was found in the data directory.
     #[must_use]
     pub fn opened(&self) -> &Opened {
-        &self.opened
+        &self.subsystems.opened
     }
 
     /// The node's internode address.
@@ -167,7 +176,7 @@ impl Node {
     }
 
     /// The node's store, for hosts that drive its WAL and jobs, and for tests that inspect a
-    /// replica. Writing to it bypasses replication.
+    /// replica. Writing to it bypasses replication. A split replaces it.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.subsystems.store
@@ -188,7 +197,7 @@ impl Node {
 
     /// Starts draining: the node refuses new requests and finishes the running ones.
     pub fn announce_stop(&self) {
-        self.subsystems.env.mark_stopping();
+        self.subsystems.mark_stopping();
         // Stalled writes would otherwise delay the stop until a throttled compaction ends.
         if let Err(error) = self.subsystems.store.limit_compaction(RateLimit::None) {
             tracing::warn!(%error, "cannot lift the compaction limit");
@@ -203,15 +212,13 @@ impl Node {
     /// See [`StopError`]. The node is stopped regardless.
     pub async fn stop(&self) -> Result<(), StopError> {
         self.announce_stop();
+        let _no_split = self.subsystems.splitting.lock().await;
         self.subsystems.stager.drain().await;
         self.subsystems.executor.drain().await;
         drop(std::mem::take(&mut *self.tasks.lock()));
-        if let Some(links) = self.subsystems.rpc.links() {
-            Arc::clone(links).close().await;
-        }
-        // No reply or timer can reach the waiting requests any more.
-        self.subsystems.rpc.in_flight().close();
-        self.subsystems.serial_upkeep.end_rounds();
+        self.subsystems.disconnect().await;
+        Arc::clone(&self.subsystems.transport).close().await;
+        self.subsystems.end_requests();
         self.subsystems.hints.stopped().await;
         self.subsystems.operations.drain().await;
         let store = self.subsystems.store.clone();
@@ -224,33 +231,11 @@ impl Node {
     }
 }
 
-impl Subsystems {
-    async fn link_up(
-        &self,
-        links: Box<dyn Linker>,
-        incarnation: Incarnation,
-    ) -> Result<(), StartError> {
-        let inbound = Arc::new(WeakPeerHandler(Arc::downgrade(&self.peer_handler)));
-        let linked = links.link(self.handshake(incarnation), inbound).await?;
-        self.rpc.set_network(linked);
-        Ok(())
-    }
-
-    fn handshake(&self, incarnation: Incarnation) -> Handshake {
-        Handshake {
-            cluster: self.env.options().cluster.clone(),
-            node: self.env.id(),
-            incarnation,
-            protocols: OLDEST_PROTOCOL..=PROTOCOL,
-        }
-    }
-}
-
 impl Drop for Node {
     fn drop(&mut self) {
         // A task that waits for a request keeps the request table alive, and would wait forever.
-        self.subsystems.rpc.in_flight().close();
-        self.subsystems.serial_upkeep.end_rounds();
+        self.subsystems.end_requests();
+        drop(std::mem::take(&mut *self.subsystems.tasks.lock()));
     }
 }
 

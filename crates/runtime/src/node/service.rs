@@ -5,31 +5,33 @@ use std::sync::Arc;
 use meridian_base::boxed::pin_with;
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, KeyWait, MergeFailure,
-    Publication, Reporting, Request, RequestError, Service, Serving, Shard, Transacting,
-    Transaction, TransactionOutcome, UserObserver, Waiter, Watch, WatchStream, Watching,
+    Publication, Reporting, Request, Service, Serving, Shard, Transacting, Transaction,
+    TransactionOutcome, UserObserver, Waiter, Watch, WatchStream, Watching,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
 
 use super::Node;
+use super::resume::{ResumingWaiter, ResumingWatch};
 use crate::env::with_merge_report;
 use crate::load::{Forwarded, sequences_write};
 
-impl Node {
-    /// Refuses client requests while the node is stopping, and caps their timeout.
-    fn accept(&self, context: CallContext) -> Result<CallContext, RequestError> {
-        if self.subsystems.env.is_stopping() {
-            return Err(RequestError::Stopping);
-        }
-        let timeout = context.timeout.min(self.subsystems.env.options().max_timeout);
-        Ok(CallContext { timeout, ..context })
+/// Whether a request that fails halfway may have changed something.
+fn may_write(request: &Request) -> bool {
+    match request {
+        Request::InSession(inside) => may_write(&inside.request),
+        Request::Get(_) | Request::MultiGet(_) | Request::ReadKey(_) | Request::Scan(_) => false,
+        _ => true,
     }
 }
 
 impl Service for Node {
     fn call(&self, context: CallContext, request: Request) -> Serving<'_> {
         pin_with(|| async move {
-            let context = self.accept(context)?;
-            self.subsystems.router.admit_and_serve(context, request, Forwarded::No).await
+            let (admitted, may_write) =
+                (self.subsystems.admit(context).await?, may_write(&request));
+            let router = &admitted.generation.router;
+            let result = router.admit_and_serve(admitted.context, request, Forwarded::No).await;
+            admitted.finish(result, may_write)
         })
     }
 
@@ -57,11 +59,16 @@ impl Service for Node {
 
     fn transact(&self, context: CallContext, transaction: Transaction) -> Transacting<'_> {
         if matches!(transaction.program, meridian_service::Program::List(_)) {
-            let lists = &self.subsystems.lists;
-            return Box::pin(async move { lists.serve(self.accept(context)?, transaction).await });
+            return Box::pin(async move {
+                let admitted = self.subsystems.admit(context).await?;
+                let result = admitted.generation.lists.serve(admitted.context, transaction).await;
+                admitted.finish(result, true)
+            });
         }
         pin_with(|| async move {
-            self.subsystems.transact.serve(self.accept(context)?, transaction).await
+            let admitted = self.subsystems.admit(context).await?;
+            let result = admitted.generation.transact.serve(admitted.context, transaction).await;
+            admitted.finish(result, true)
         })
     }
 
@@ -70,25 +77,35 @@ impl Service for Node {
         context: CallContext,
         parts: Vec<Transaction>,
     ) -> Transacting<'_, Vec<TransactionOutcome>> {
-        Box::pin(
-            async move { self.subsystems.router.transact_all(self.accept(context)?, parts).await },
-        )
+        Box::pin(async move {
+            let admitted = self.subsystems.admit(context).await?;
+            let result = admitted.generation.router.transact_all(admitted.context, parts).await;
+            admitted.finish(result, true)
+        })
     }
 
     fn admin(&self, context: CallContext, call: AdminCall) -> AdminServing<'_> {
-        Box::pin(self.subsystems.operations.call(context, call))
+        Box::pin(async move {
+            let admitted = self.subsystems.admit(context).await?;
+            let result = admitted.generation.operations.call(admitted.context, call).await;
+            admitted.finish(result, true)
+        })
     }
 
     fn watch(&self, context: CallContext, watch: Watch) -> Watching<'_, Box<dyn WatchStream>> {
-        Box::pin(async move { self.subsystems.watches.open(self.accept(context)?, watch).await })
+        Box::pin(async move {
+            let stream: Box<dyn WatchStream> =
+                Box::new(ResumingWatch::open(&self.subsystems, context, watch).await?);
+            Ok(stream)
+        })
     }
 
     fn waiter(&self, context: CallContext, wait: KeyWait) -> Option<Box<dyn Waiter>> {
-        Some(self.subsystems.wait_lines.waiter(context, wait))
+        Some(Box::new(ResumingWaiter::new(&self.subsystems, context, wait)))
     }
 
     fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {
-        self.subsystems.evaluator.set_interpreter(interpreter);
+        self.subsystems.attach(move |it| it.evaluator.set_interpreter(Arc::clone(&interpreter)));
     }
 
     fn slot_of(&self, key: &[u8]) -> Option<u16> {
@@ -109,15 +126,20 @@ impl Service for Node {
     }
 
     fn attend(&self, audience: Arc<dyn Audience>) {
-        self.subsystems.pubsub.subscribers().subscribe(audience);
+        self.subsystems.attach(move |it| it.pubsub.subscribers().subscribe(Arc::clone(&audience)));
     }
 
     fn watch_users(&self, observer: &Arc<dyn UserObserver>) {
-        self.subsystems.users.watch(observer);
+        let observer = Arc::downgrade(observer);
+        self.subsystems.attach(move |it| {
+            if let Some(observer) = observer.upgrade() {
+                it.users.watch(&observer);
+            }
+        });
     }
 
     fn announce(&self, address: String) {
-        self.subsystems.cluster.announce(address);
+        self.subsystems.attach(move |it| it.cluster.announce(address.clone()));
     }
 
     fn shards(&self, table: &TableName) -> Vec<Shard> {

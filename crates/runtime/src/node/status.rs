@@ -53,7 +53,7 @@ impl Node {
     /// next start.
     #[must_use]
     pub fn poisoned(&self) -> Option<String> {
-        self.subsystems.store.must_stop()
+        self.subsystems.store.must_stop().or_else(|| self.subsystems.failure())
     }
 
     /// [`Condition::failure`].

@@ -10,7 +10,7 @@ use super::peer_handler::PeerHandler;
 use crate::api::admin::{
     CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor, HintAdmin, HotSpots,
     KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations, Overview, RepairAdmin,
-    ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, UserAdmin, UserReplica,
+    ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, UserAdmin, UserReplica, VnodeAdmin,
 };
 use crate::api::data::{
     Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
@@ -32,7 +32,8 @@ use crate::migration::{
     CatalogServer, ChangeApplier, ReplicationFactors, TopologyChanges, VnodeMigration,
 };
 use crate::net::{
-    Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, Rpc, UpgradeWatch,
+    Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, RingLinks, Rpc,
+    UpgradeWatch,
 };
 use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
@@ -52,6 +53,7 @@ macro_rules! build {
 }
 
 /// The node's open storage.
+#[derive(Clone)]
 pub(super) struct Storage {
     pub(super) store: Store,
     pub(super) hints: Arc<dyn HintLog>,
@@ -115,6 +117,7 @@ impl Subsystems {
     pub(super) fn wire(
         env: Arc<Env>,
         storage: Storage,
+        ring: &Arc<RingLinks>,
         opened: &Opened,
         bootstrap: Option<Bootstrap>,
         cache: &CacheOptions,
@@ -148,7 +151,7 @@ impl Subsystems {
 
         let pause = build!(HandoffPause: store);
         let hints = build!(Hints: env health cluster rpc pause; hints);
-        let handoff = build!(Handoff: env health cluster rpc hints pause);
+        let handoff = build!(Handoff: env store health cluster rpc hints pause);
 
         let rebuild_state = build!(RebuildState: env store health cluster replica);
         let gaps = Arc::new(Gaps::default());
@@ -256,6 +259,7 @@ impl Subsystems {
         let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
         let routes = build!(Routes: env cluster discovery);
         let overview = build!(Overview: env store cluster rpc hints anti_entropy);
+        let vnode_admin = build!(VnodeAdmin: env store cluster rpc ring load hot_spots);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
             .with(&node_list, NodeList::list)
@@ -276,6 +280,8 @@ impl Subsystems {
             .with(&hint_admin, HintAdmin::get)
             .with(&hint_admin, HintAdmin::pause)
             .with(&hint_admin, HintAdmin::resume)
+            .with(&vnode_admin, VnodeAdmin::get)
+            .with(&vnode_admin, VnodeAdmin::split)
             .with(&maintenance, Maintenance::flush)
             .with(&maintenance, Maintenance::compact)
             .with(&cache_admin, CacheAdmin::stats)

@@ -19,6 +19,7 @@ mod observer;
 mod operation;
 mod proposer;
 mod reconfiguration;
+mod split;
 
 pub(crate) use acceptor::Acceptor;
 pub(crate) use catalog_sync::CatalogSync;
@@ -34,3 +35,4 @@ pub(crate) use observer::{ChangeObserver, ObserverSlot};
 pub(crate) use operation::{Edit, Make};
 pub(crate) use proposer::{CatalogProposer, Decision, Needs, Proposer, SerialError};
 pub(crate) use reconfiguration::Reconfiguration;
+pub(crate) use split::split_registers;

@@ -9,7 +9,7 @@ use meridian_types::RequestId;
 use meridian_wire::operations::{
     AdminOperation, AlterTableSettingsRequest, AlterUserRequest, CompactRequest,
     ConvertSerialRequest, CreateTokenRequest, CreateUserRequest, DropUserRequest,
-    InvalidateCacheRequest, RevokeTokenRequest, WarmCacheRequest,
+    InvalidateCacheRequest, RevokeTokenRequest, SplitVnodesRequest, WarmCacheRequest,
 };
 
 use super::principal::{Identity, Principal};
@@ -139,6 +139,9 @@ fn describe_operation(call: &AdminCall) -> Option<String> {
         }),
         InvalidateCacheRequest::NAME => decode(call).map(|it: InvalidateCacheRequest| it.table),
         WarmCacheRequest::NAME => decode(call).map(|it: WarmCacheRequest| it.table),
+        SplitVnodesRequest::NAME => {
+            decode(call).map(|it: SplitVnodesRequest| it.vnodes.to_string())
+        }
         CompactRequest::NAME => decode(call).map(|it: CompactRequest| it.table),
         ConvertSerialRequest::NAME => decode(call).map(|it: ConvertSerialRequest| it.table),
         _ => None,

@@ -33,6 +33,7 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("GetOverview", Permission::Monitor),
     ("GetRoutes", Permission::Login),
     ("GetTableSettings", Permission::Monitor),
+    ("GetVnodes", Permission::Monitor),
     ("ImportRows", Permission::CLUSTER_ADMIN),
     ("ImportUsers", Permission::CLUSTER_ADMIN),
     ("InspectKey", Permission::CLUSTER_ADMIN),
@@ -44,6 +45,7 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("PrepareExport", Permission::CLUSTER_ADMIN),
     ("ResumeHints", Permission::CLUSTER_ADMIN),
     ("RevokeToken", Permission::CLUSTER_ADMIN),
+    ("SplitVnodes", Permission::CLUSTER_ADMIN),
     ("WarmCache", Permission::CLUSTER_ADMIN),
 ];
 

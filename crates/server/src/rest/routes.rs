@@ -52,6 +52,8 @@ fn operations() -> Vec<Route> {
         Route::operation::<v1::GetHintsRequest>(Method::GET, "/v1/hints"),
         Route::operation::<v1::PauseHintsRequest>(Method::POST, "/v1/hints/pause"),
         Route::operation::<v1::ResumeHintsRequest>(Method::POST, "/v1/hints/resume"),
+        Route::operation::<v1::GetVnodesRequest>(Method::GET, "/v1/vnodes"),
+        Route::operation::<v1::SplitVnodesRequest>(Method::POST, "/v1/vnodes/split"),
         Route::operation::<v1::FlushRequest>(Method::POST, "/v1/flush"),
         Route::operation::<v1::CompactRequest>(Method::POST, "/v1/compact"),
         Route::operation::<v1::PrepareExportRequest>(Method::POST, "/v1/prepare-export"),

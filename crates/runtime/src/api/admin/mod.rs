@@ -24,6 +24,7 @@ mod schema;
 mod status;
 mod table_settings;
 mod users;
+mod vnodes;
 
 use meridian_service::RequestError;
 
@@ -47,6 +48,7 @@ pub(crate) use status::Status;
 pub use status::{Condition, Lost};
 pub(crate) use table_settings::SettingsAdmin;
 pub(crate) use users::{UserAdmin, UserReplica};
+pub(crate) use vnodes::VnodeAdmin;
 
 /// Why a node that was asked about itself did not answer.
 fn describe_failure(error: RequestError) -> String {

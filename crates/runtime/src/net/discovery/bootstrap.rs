@@ -158,6 +158,11 @@ impl Bootstrap {
         &self.topology
     }
 
+    /// The same identity with the addresses that the node has learned since it started.
+    pub(crate) fn with_addresses(&self, book: &AddressBook) -> Self {
+        Self { known: book.members().cloned().collect(), ..self.clone() }
+    }
+
     pub(crate) fn address_book(&self) -> AddressBook {
         let mut book = AddressBook::default();
         self.known.iter().cloned().for_each(|member| book.supplement(member));

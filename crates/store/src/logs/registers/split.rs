@@ -95,7 +95,7 @@ impl Registers {
         };
         for vnode in children {
             let child = VnodeRegisters { vnode, ..*of }.name(name[0], self.splits);
-            self.tree.insert(&[&child, register].concat(), value)?;
+            self.tree.insert(&[&child[..], register].concat(), value)?;
         }
         Ok(())
     }

@@ -95,6 +95,13 @@ impl HotSpots {
         loads
     }
 
+    /// This node's last full window, with the operations of the whole window, and its length in
+    /// milliseconds.
+    pub(super) fn last_window(&self) -> (meridian_store::Heat, u64) {
+        let seen = self.window.seen();
+        (seen.heat.clone(), seen.ms)
+    }
+
     fn heat_of(&self, node: NodeId, answer: Result<Outcome, RequestError>) -> Heat {
         let why = match answer {
             Ok(Outcome::Heat(heat)) => return heat,

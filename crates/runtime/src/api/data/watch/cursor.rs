@@ -109,6 +109,17 @@ fn put_actor(out: &mut Vec<u8>, actors: &mut BTreeMap<Actor, u64>, actor: Actor,
 }
 
 impl Cursor {
+    /// Converts a cursor of a ring with `from` vnodes to one with `to`: each child starts from its
+    /// parent's clock. `None` if the cursor's ring is the finer one.
+    pub(super) fn split(self, from: u32, to: u32) -> Option<Self> {
+        let factor = to.checked_div(from).filter(|factor| *factor > 0)?;
+        let children = |(VnodeId(parent), seen): (VnodeId, Seen)| {
+            (0..factor).map(move |nth| (VnodeId(parent * factor + nth), seen.clone()))
+        };
+        let parents = self.0.into_iter().filter(|(parent, _)| parent.0 < from);
+        Some(Self(parents.flat_map(children).collect()))
+    }
+
     /// Checks and decodes the result of [`seal`].
     pub(super) fn open(
         sealed: &[u8],

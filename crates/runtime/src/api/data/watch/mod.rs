@@ -158,10 +158,14 @@ impl Watches {
                 false => operation_failed("this node's schema is outdated".to_owned(), false),
             });
         }
-        if origin.vnodes != self.vnode_count() {
-            return Err(RequestError::cursor_expired("the number of vnodes has changed"));
-        }
-        Ok(cursor)
+        cursor.split(origin.vnodes, self.vnode_count()).ok_or_else(|| {
+            operation_failed("this node has not split its vnodes yet".to_owned(), false)
+        })
+    }
+
+    /// Takes over the parked cursors of the component that a split has replaced.
+    pub(crate) fn inherit(&self, replaced: &Self) {
+        self.source.inherit(&replaced.source);
     }
 
     /// Keeps a cursor here and, without waiting for them, on the next live nodes.

@@ -134,6 +134,10 @@ impl WatchSource {
         self.parked.lock().insert(parked);
     }
 
+    pub(super) fn inherit(&self, replaced: &Self) {
+        *self.parked.lock() = std::mem::take(&mut *replaced.parked.lock());
+    }
+
     pub(super) fn unpark(&self, wanted: &v1::ParkedCursor) -> v1::ParkedCursor {
         self.parked.lock().find(wanted)
     }

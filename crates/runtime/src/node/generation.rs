@@ -1,0 +1,121 @@
+//! One set of components, built for one ring. A node has one generation, and one more for each
+//! split that it completes while it runs.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use meridian_cache::CacheOptions;
+use meridian_store::Opened;
+use meridian_telemetry::Metrics;
+use meridian_transport::Inbound;
+use meridian_types::KeyspaceId;
+use meridian_wire::replica::PROTOCOL;
+use parking_lot::Mutex;
+
+use super::peer_handler::WeakPeerHandler;
+use super::wiring::{Storage, Subsystems};
+use crate::env::{
+    Clock, ControlReceiver, Env, Network, NodeOptions, StartError, Tasks, control_queue,
+};
+use crate::net::{Bootstrap, RingLinks, RingNetwork};
+use crate::repair::Lacks;
+
+/// What all generations of a node are built from.
+pub(super) struct Blueprint {
+    pub(super) options: NodeOptions,
+    pub(super) clock: Arc<Clock>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) ring: Arc<RingLinks>,
+    pub(super) l2: CacheOptions,
+}
+
+/// The components of one ring, and their background tasks.
+pub(super) struct Generation {
+    subsystems: Subsystems,
+    pub(super) storage: Storage,
+    pub(super) bootstrap: Option<Bootstrap>,
+    pub(super) tasks: Mutex<Tasks>,
+}
+
+/// What the control plane starts with.
+pub(super) struct ControlStart {
+    events: ControlReceiver,
+    lacks: BTreeMap<KeyspaceId, Lacks>,
+}
+
+impl Deref for Generation {
+    type Target = Subsystems;
+
+    fn deref(&self) -> &Subsystems {
+        &self.subsystems
+    }
+}
+
+impl Generation {
+    /// Builds the components for the store's ring, to which the Paxos state must have been brought.
+    /// Waits for the disk.
+    pub(super) fn build(
+        blueprint: &Blueprint,
+        storage: Storage,
+        opened: &Opened,
+        bootstrap: Option<Bootstrap>,
+    ) -> Result<(Self, ControlStart), StartError> {
+        let Blueprint { options, clock, metrics, ring, l2 } = blueprint;
+        let own = options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
+        let Storage { store, hints, batches, .. } = &storage;
+        hints.follow_ring(store);
+        batches.follow_ring(store);
+        if store.splits() > 0 && !store.has_cluster_protocol(PROTOCOL)? {
+            // A split starts only when every node is upgraded.
+            store.record_cluster_protocol(PROTOCOL)?;
+        }
+        let topology = options.topology.clone().with_splits(store.splits());
+        let options = NodeOptions { topology, ..options.clone() };
+        let (control, events) = control_queue();
+        let env = Env::new((own.id, own.dc), options, clock.clone(), metrics.clone(), control);
+        let subsystems =
+            Subsystems::wire(Arc::new(env), storage.clone(), ring, opened, bootstrap.clone(), l2)?;
+        subsystems.applier.publish_catalog();
+        subsystems.merger.load_at_startup()?;
+        // This precedes all requests, because a vnode that may have lost data must not serve reads.
+        let lacks = subsystems.rebuild_state.judge_all()?;
+        let generation = Self { subsystems, storage, bootstrap, tasks: Mutex::default() };
+        Ok((generation, ControlStart { events, lacks }))
+    }
+
+    /// The receiver of this generation's messages.
+    pub(super) fn inbound(&self) -> Arc<dyn Inbound> {
+        Arc::new(WeakPeerHandler(Arc::downgrade(&self.peer_handler)))
+    }
+
+    /// Connects the components to the links, and starts their tasks.
+    pub(super) fn run(
+        &self,
+        ControlStart { events, lacks }: ControlStart,
+        transport: &Arc<dyn Network>,
+        ring: &Arc<RingLinks>,
+    ) {
+        let network =
+            RingNetwork::new(Arc::clone(transport), Arc::clone(ring), self.store.splits());
+        self.rpc.set_network(Arc::new(network));
+        let (mut tasks, seed) = (self.tasks.lock(), self.env.random());
+        let control_plane = Arc::clone(&self.control_plane).run(events, seed, lacks);
+        tasks.spawn(self.env.host().as_ref(), control_plane);
+        self.start(&mut tasks);
+    }
+
+    /// Ends the background tasks, and refuses further messages to peers.
+    pub(super) async fn disconnect(&self) {
+        drop(std::mem::take(&mut *self.tasks.lock()));
+        if let Some(links) = self.rpc.links() {
+            Arc::clone(links).close().await;
+        }
+    }
+
+    /// Fails the requests that wait for a reply or a timer, which can no longer come.
+    pub(super) fn end_requests(&self) {
+        self.rpc.in_flight().close();
+        self.serial_upkeep.end_rounds();
+    }
+}
