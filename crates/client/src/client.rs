@@ -161,9 +161,9 @@ impl Client {
     /// See [`ClientError`]. A write is not retried after an unknown outcome.
     pub async fn list(
         &self,
-        table: &crate::TableName,
+        table: &TableName,
         command: crate::ListCommand,
-        level: crate::ConsistencyLevel,
+        level: ConsistencyLevel,
     ) -> Result<crate::ListOutcome, ClientError> {
         let mut call = ListCall { table, command, level, tokens: None };
         let Some(session) = &self.session else { return Ok(self.send(&call).await?.0) };
