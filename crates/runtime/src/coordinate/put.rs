@@ -1,8 +1,10 @@
 //! Runs put machines: mints the dot locally, sends replica writes, stores hints and replies.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::{Either, select};
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
 };
@@ -210,6 +212,11 @@ impl WriteCoordinator {
         commit: Option<Commit>,
     ) -> Result<(), RequestError> {
         let Some(((row, last), earlier)) = group.writes.split_last() else { return Ok(()) };
+        if let (Some(commit), [only]) = (&commit, &plan.replicas[..])
+            && only.node == self.env.id()
+        {
+            return self.settle_alone(call, &plan, commit).await;
+        }
         let (level, mut what) =
             (plan.level, PutWrite { row: row.clone(), write_id: group.write_id });
         let (mut others, mut attachment) = (Vec::new(), None);
@@ -234,6 +241,23 @@ impl WriteCoordinator {
             write.written(level).await?;
         }
         Ok(())
+    }
+
+    /// Waits for a commit on the only replica. It fails as a put machine would.
+    async fn settle_alone(
+        &self,
+        call: &CallContext,
+        plan: &WritePlan,
+        commit: &Commit,
+    ) -> Result<(), RequestError> {
+        let deadline = self.env.sleep(self.env.now().plus(millis(call.timeout)));
+        let cause = match select(pin!(self.replica.committed(commit)), deadline).await {
+            Either::Left((Ok(()), _)) => return Ok(()),
+            Either::Left((Err(refusal), _)) => Cause::NotMinted { node: plan.leader, refusal },
+            Either::Right(_) => Cause::Silence,
+        };
+        let failure = Failure { level: plan.level, write: true, cause, tally: plan.tally.clone() };
+        Err(failure.into_error(self.cluster.topology()))
     }
 
     /// Starts a put. `mint` returns the delta, and the commit that must settle before the delta is

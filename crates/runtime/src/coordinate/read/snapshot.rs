@@ -10,7 +10,7 @@ use meridian_coordinator::snapshot::{
 };
 use meridian_coordinator::{Failure, ReadPlan};
 use meridian_crdt::{Context, VnodeClock};
-use meridian_service::{CallContext, KeyOutcome, ReadKey, RequestError};
+use meridian_service::{CallContext, KeyOutcome, KeyPart, ReadKey, RequestError};
 use meridian_store::Store;
 use meridian_types::{Epoch, NodeId, RowKey, VnodeId};
 
@@ -122,6 +122,10 @@ impl SnapshotReads {
             // In a larger quorum, it is enough that the replicas have the session's writes together.
             request.wanted = session.filter(|_| attempt.plan.contacts == 1).cloned();
             let call = budget.left(self.env.now());
+            self.load.check_time(&call, read.consistency)?;
+            if let Some(snapshot) = self.read_alone(&attempt, &mut request) {
+                return Ok(SnapshotAnswer::Settled(attempt.state(snapshot, None)));
+            }
             let round = self.run_round(&call, &attempt.plan, request, Fanout::Contacts).await?;
             let RoundResult { mut snapshots, failure } = round;
             if let Some(failure) = failure {
@@ -141,6 +145,22 @@ impl SnapshotReads {
             }
             self.env.pause(RETRY_PAUSE_MS).await;
         }
+    }
+
+    /// Reads elements by name without a round, if this replica alone meets the level and can answer
+    /// at once. Otherwise the round repeats the read, which is why long ones are left to it.
+    fn read_alone(
+        &self,
+        attempt: &Attempt<'_>,
+        request: &mut SnapshotRequest,
+    ) -> Option<KeySnapshot> {
+        let is_alone = matches!(attempt.plan.contacts(), [only] if only.node == self.env.id());
+        let is_short = matches!(attempt.read.part, KeyPart::Kind | KeyPart::Members(..));
+        if !is_alone || !is_short || attempt.session.is_some() {
+            return None;
+        }
+        request.epoch = attempt.plan.epochs.of(self.env.dc());
+        self.read_located((attempt.table, attempt.vnode), request)?.ok()
     }
 
     /// Has the replicas catch up with each other and answer again. Returns `None` if none could.

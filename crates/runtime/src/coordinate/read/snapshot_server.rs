@@ -44,15 +44,23 @@ impl SnapshotReads {
 
     /// The answer, unless it needs a wait for other replicas, the disk or a commit.
     pub(super) fn read_now(&self, request: &SnapshotRequest) -> Option<Answer> {
-        let (table, vnode) = match self.locate(request) {
-            Ok(place) => place,
-            Err(refusal) => return Some(Err(refusal)),
-        };
+        match self.locate(request) {
+            Ok((table, vnode)) => self.read_located((&table, vnode), request),
+            Err(refusal) => Some(Err(refusal)),
+        }
+    }
+
+    /// As [`Self::read_now`], for a caller that knows the request's table and vnode.
+    pub(super) fn read_located(
+        &self,
+        (table, vnode): (&TableRef, VnodeId),
+        request: &SnapshotRequest,
+    ) -> Option<Answer> {
         let has = |wanted| self.store.has_seen(table.keyspace.def.id, vnode, wanted);
         if !request.wanted.as_ref().is_none_or(has) {
             return None;
         }
-        match at_once(|| self.evaluate(&table, vnode, request))? {
+        match at_once(|| self.evaluate(table, vnode, request))? {
             Ok(Attempt::Done((snapshot, commit))) if self.store.is_settled(&commit) => {
                 Some(Ok(snapshot))
             }

@@ -6,6 +6,7 @@ use meridian_crdt::Context;
 use meridian_crdt::typed::Kind;
 use meridian_evaluator::check_read;
 use meridian_service::{CallContext, KeyOutcome, KeyPart, ReadKey, RequestError};
+use meridian_types::VnodeId;
 
 use super::read::KeyReader;
 use crate::api::data::read::Reads;
@@ -54,7 +55,8 @@ impl Reads {
             }
         });
         let budget = Budget::new(context, self.env.now());
-        let state = self.read_state(&budget, table, &read, (session, seen.as_deref())).await;
+        let state =
+            self.read_state(&budget, (table, vnode), &read, (session, seen.as_deref())).await;
         let state = state.map_err(|error| raised_read_error(level, read.consistency, error))?;
         if let Some(session) = session {
             session.note_clock(
@@ -73,11 +75,10 @@ impl Reads {
     async fn read_state(
         self: &Arc<Self>,
         budget: &Budget,
-        table: &Arc<TableRef>,
+        (table, vnode): (&Arc<TableRef>, VnodeId),
         read: &ReadKey,
         (session, seen): (MaybeSession<'_>, Option<&Context>),
     ) -> Result<KeyState, RequestError> {
-        let place = (&**table, self.store.vnode_of(&read.key));
         let reader = || KeyReader {
             reads: self,
             table: Arc::clone(table),
@@ -92,7 +93,7 @@ impl Reads {
             |outcome| Ok(KeyState { outcome, seen: Context::default(), clock: Arc::default() });
         let mut voted = None;
         loop {
-            match self.snapshots.read(budget, place, read, seen).await? {
+            match self.snapshots.read(budget, (table, vnode), read, seen).await? {
                 SnapshotAnswer::Settled(state) => return Ok(state),
                 SnapshotAnswer::Unsupported => {
                     return of_rows(answer(Box::pin(reader().read(&read.part, true)).await)?);
