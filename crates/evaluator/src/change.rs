@@ -144,6 +144,7 @@ impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
             let element = before.filter(|_| self.shows != Shows::Nothing);
             return Ok(StepOutcome { applied, existed, changed: false, element });
         }
+        let known = self.overlay.keys[self.key].known_kind();
         match removes {
             true => self.overlay.write(self.key, field.as_ref(), operation)?,
             false => self.add(step, self.next)?,
@@ -151,6 +152,7 @@ impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
         let after = self.overlay.element(self.key, &subkey)?;
         if after.is_some() {
             self.kind = subkey.kind();
+            self.overlay.keys[self.key].keep_kind(known, self.kind);
             if self.kind != Some(Kind::Value) {
                 let located = &self.overlay.keys[self.key].located;
                 self.overlay.snapshot.set_witness(located, &encode(&subkey));

@@ -143,6 +143,19 @@ impl<K> KeyState<K> {
         self.rows.len()
     }
 
+    /// The result of the last type lookup, to pass to [`Self::keep_kind`] after a write.
+    pub(crate) fn known_kind(&self) -> (Option<Kind>, usize) {
+        (self.memo.kind.flatten(), self.barrier)
+    }
+
+    /// Notes that a write has left a visible row of the type `written`. If the key had that type and
+    /// no head row has changed, it still has it, so the next command needs no lookup.
+    pub(crate) fn keep_kind(&mut self, known: (Option<Kind>, usize), written: Option<Kind>) {
+        if written.is_some() && known == (written, self.barrier) {
+            self.memo.kind = Some(written);
+        }
+    }
+
     /// What a client sees of a row under `mask`. Every read of an element goes through here.
     fn show(&self, mask: &Mask, subkey: &Subkey, row: &Row) -> Result<Option<Visible>, Stop> {
         if self.expiry.has_ended() || row.entries().is_empty() {
