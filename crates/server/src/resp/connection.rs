@@ -253,7 +253,9 @@ impl<'a> Connection<'a> {
                 return Ok(());
             }
             if self.listener.is_none() && !self.output.is_empty() {
-                return writer.write_all_buf(&mut self.output).await;
+                writer.write_all(&self.output).await?;
+                self.output.clear();
+                return Ok(());
             }
             let Self { input, output, reading, listener, .. } = self;
             let may_read = *reading && output.len() < FLUSH_BYTES;
@@ -286,7 +288,7 @@ impl<'a> Connection<'a> {
             () = poll_fn(|cx| pipeline.poll_ended(cx)) => {}
             written = writer.write_buf(output), if due => progress(written?)?,
             read = reader.read_buf(input), if may_read => *reading = read? > 0,
-            () = tokio::time::sleep_until(flush_at.unwrap_or_else(Instant::now)),
+            () = async { tokio::time::sleep_until(flush_at.unwrap_or_else(Instant::now)).await },
                 if flush_at.is_some() && !due => {}
             () = messages(listener.as_ref()) => {}
             () = leaves.cancelled(), if *reading => *reading = false,
