@@ -5,7 +5,7 @@
 //! things, several at once (rule 10), [`closing`] closes ended incarnations (rule 13), and
 //! [`intents`] repeats writes that somebody keeps until they are done (rules 11 and 14), and
 //! [`cleared`] deletes collections of many rows with one write, and [`reclaimed`] resets counters
-//! and frees their space. All draw histories from a seed,
+//! and frees their space. [`split`] doubles the ring on one replica after the other. All draw histories from a seed,
 //! with loss, duplication, late delivery, broken pulls, crashes that lose the unsynced tail,
 //! restored checkpoints and lost tables, and compare what replicas show with an oracle that knows
 //! everything that happened. `Mutation` in each leaves one rule out and expects the check to fail.
@@ -25,6 +25,7 @@ mod lww;
 mod reclaimed;
 mod renewals;
 mod siblings;
+mod split;
 mod support;
 mod typed;
 
