@@ -1,5 +1,7 @@
 //! `layout`: who holds what, and changing it.
 
+mod split;
+
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -95,6 +97,10 @@ enum LayoutCommand {
         #[command(flatten)]
         how: ChangeArgs,
     },
+    /// Split the vnodes of the whole cluster, and then rebalance every datacenter.
+    ///
+    /// Requests pause briefly. A split cannot be undone.
+    Split(split::SplitArgs),
     /// Remove a decommissioned, stopped node from the cluster membership.
     #[command(name = "remove-node", visible_alias = "forget")]
     Forget {
@@ -196,6 +202,7 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
             return status_of_all(&connect.open().await?, output).await;
         }
         LayoutCommand::Status(args) => return stands(args, LayoutStep::Plan, output).await,
+        LayoutCommand::Split(args) => return split::run(args, output).await,
         LayoutCommand::Stop(args) => return stands(args, LayoutStep::Stop, output).await,
         LayoutCommand::Leave { node, how } => (LayoutEdit::Leave(node), how),
         LayoutCommand::Join { node, new_datacenter, new, how } => match new.node() {
@@ -240,7 +247,8 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
     if !commit {
         return output.line("dry run: nothing was changed; add --commit to apply");
     }
-    show_nodes(&view, output)
+    show_nodes(&view, output)?;
+    split::suggest(&session, output).await
 }
 
 /// The node refuses what is not possible.
@@ -285,6 +293,7 @@ async fn status_of_all(session: &Session, output: Output) -> Result<(), Failure>
     }
     let mut json = view_json(local);
     json["datacenters"] = all.into();
+    split::add_to_status(session, &mut json, output).await?;
     if output.json { output.line(json) } else { Ok(()) }
 }
 
