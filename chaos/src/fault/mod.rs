@@ -82,6 +82,7 @@ impl Ways {
 /// | `remove` | the same, and an operator has the others do without it | |
 /// | `join` | a node that the cluster began without starts, and is to take its share, or the place of one that was removed | |
 /// | `fewer-replicas` | keyspaces are to have one replica less in its datacenter | they are to have as many as before |
+/// | `split` | an operator asks it to double the vnodes of the cluster | |
 /// | `pause` | the process runs no more (SIGSTOP), clocks go on | it goes on |
 /// | `hand-over` | it begins to give its vnodes to others | it begins to take its share again |
 /// | `wipe` | power is lost, and with it what is on the disk | it starts |
@@ -172,6 +173,9 @@ pub enum NodeFault {
         /// How many.
         ppm: i64,
     },
+    /// An operator doubles the vnodes of the cluster through this node, or through another one if
+    /// that fails.
+    Split {},
 }
 
 /// What a power cut leaves of what was written and not synced.

@@ -76,6 +76,7 @@ impl NodeFault {
             Self::SlowDisk { .. } => "slow-disk",
             Self::ClockStep { .. } => "clock-step",
             Self::ClockDrift { .. } => "clock-drift",
+            Self::Split {} => "split",
         }
     }
 }
@@ -104,6 +105,7 @@ impl fmt::Display for NodeFault {
             | Self::FewerReplicas {}
             | Self::Pause {}
             | Self::HandOver {}
+            | Self::Split {}
             | Self::LoseRow {} => Ok(()),
         }
     }

@@ -8,6 +8,7 @@
 
 mod begin;
 mod cut;
+mod growth;
 mod hints;
 mod hundred;
 mod in_sync;
@@ -26,6 +27,7 @@ use crate::world::{Crossed, Traffic, World, WorldError};
 
 pub use begin::begin;
 pub use cut::cut;
+pub use growth::growth;
 pub use hints::hints;
 pub use hundred::hundred;
 pub use in_sync::in_sync;

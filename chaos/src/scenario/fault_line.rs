@@ -68,7 +68,7 @@ pub enum FaultKind {
 }
 
 /// The kinds of faults of nodes.
-const NODE_KINDS: [&str; 18] = [
+const NODE_KINDS: [&str; 19] = [
     "crash",
     "kill",
     "crash-at-sync",
@@ -87,6 +87,7 @@ const NODE_KINDS: [&str; 18] = [
     "slow-disk",
     "clock-step",
     "clock-drift",
+    "split",
 ];
 
 /// The kinds of faults of ways.

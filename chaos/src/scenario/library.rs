@@ -64,6 +64,8 @@ const SHIPPED: &[(&str, &str)] = &[
     ("several-damaged", include_str!("../../scenarios/several-damaged.toml")),
     ("slow-disk", include_str!("../../scenarios/slow-disk.toml")),
     ("slow-link-jitter", include_str!("../../scenarios/slow-link-jitter.toml")),
+    ("split", include_str!("../../scenarios/split.toml")),
+    ("split-commands", include_str!("../../scenarios/split-commands.toml")),
     ("typed", include_str!("../../scenarios/typed.toml")),
     ("whole-cluster-restored", include_str!("../../scenarios/whole-cluster-restored.toml")),
     ("year-of-restarts", include_str!("../../scenarios/year-of-restarts.toml")),
@@ -79,6 +81,7 @@ const EXPERIMENTS: &[(&str, &str)] = &[
     ("restarts", include_str!("../../experiments/restarts.toml")),
     ("smoke", include_str!("../../experiments/smoke.toml")),
     ("soak", include_str!("../../experiments/soak.toml")),
+    ("splits", include_str!("../../experiments/splits.toml")),
     ("topology", include_str!("../../experiments/topology.toml")),
 ];
 

@@ -116,6 +116,7 @@ fn every_kind_of_fault_reads_back_as_it_was_written() {
         "fewer-replicas",
         "pause",
         "hand-over",
+        "split",
         "lose-row",
         "wipe\"\npart = \"both",
         "restore\"\npart = \"metadata",

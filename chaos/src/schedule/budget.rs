@@ -123,6 +123,7 @@ impl<'a> Budget<'a> {
             NodeFault::HandOver {}
             | NodeFault::Join {}
             | NodeFault::FewerReplicas {}
+            | NodeFault::Split {}
             | NodeFault::ClockStep { .. }
             | NodeFault::ClockDrift { .. } => (at, at),
         }
@@ -179,6 +180,7 @@ fn collide(a: &Planned, b: &Planned) -> bool {
         NodeFault::ClockStep { .. } | NodeFault::ClockDrift { .. } => 1,
         NodeFault::HandOver {} | NodeFault::Join {} => 2,
         NodeFault::FewerReplicas {} => 3,
+        NodeFault::Split {} => 4,
         _ => 0,
     };
     one == other && concerns(what) == concerns(what_else) && a.at <= over(b) && b.at <= over(a)

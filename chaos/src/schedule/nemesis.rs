@@ -11,8 +11,8 @@ use crate::scenario::{FaultKind, NemesisBudget, Scenario};
 use crate::sim::{Draw, Micros};
 
 /// What happens only in scenarios that ask for it: nodes and replicas that come and go, and rows that are lost unseen.
-pub(crate) const ASKED_FOR: [&str; 7] =
-    ["leave", "remove", "join", "fewer-replicas", "hand-over", "lose-row", "reset"];
+pub(crate) const ASKED_FOR: [&str; 8] =
+    ["leave", "remove", "join", "fewer-replicas", "hand-over", "lose-row", "reset", "split"];
 
 /// How often a fault is drawn again that the budget has no room for, before it is given up.
 const TRIES: u32 = 20;
@@ -99,6 +99,7 @@ fn node_fault(kind: &str, draw: &mut Draw) -> Option<NodeFault> {
         "fewer-replicas" => NodeFault::FewerReplicas {},
         "pause" => NodeFault::Pause {},
         "hand-over" => NodeFault::HandOver {},
+        "split" => NodeFault::Split {},
         "wipe" => NodeFault::Wipe { part: part(draw)? },
         "restore" => NodeFault::Restore { part: part(draw)? },
         "rot" => NodeFault::Rot { bits: u32::try_from(draw.between(1, 4)).unwrap_or(1) },

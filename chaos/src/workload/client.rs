@@ -446,8 +446,9 @@ impl Client {
         };
         let reader = Reader { cluster: &self.all.cluster, tokens: Vec::new() };
         let said = reader.read(doing, answer);
-        self.all.record.end_atomic(doing.atomic_writes(), self.node, |keyspace, vnode, dot| {
-            asked.store().clock(keyspace, vnode).contains(dot)
+        self.all.record.end_atomic(doing.atomic_writes(), self.node, |key, dot| {
+            let (store, vnode) = (asked.store(), asked.store().vnode_of(&key.to_bytes()));
+            store.table(key.table).is_some_and(|it| store.clock(it.keyspace, vnode).contains(dot))
         });
         self.all.record.note(me, "returned", told_apart(&said.answer));
         self.all.record.tell(What::Returned { attempt, answer: said.answer.clone() });

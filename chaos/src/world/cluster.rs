@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_crdt::TokenKey;
 use meridian_runtime::{
-    ForgettingSettings, NodeOptions, OwnFunctions, PlacementCache, SessionLimits,
+    ForgettingSettings, Node, NodeOptions, OwnFunctions, PlacementCache, SessionLimits,
     VerificationSettings,
 };
 use meridian_store::{HintLimits, LogMode, StoreOptions, SyncPolicy};
@@ -17,7 +17,8 @@ use meridian_transport::{Handshake, LinkOptions};
 use meridian_types::catalog::{OnMergeFault, TableMerge, Version};
 use meridian_types::{
     Catalog, CatalogError, ConflictPolicy, ConsistencyLevel, DcId, Incarnation, KeyspaceId, Limits,
-    Mutation, NodeId, Strength, TableId, TableName, TableNameError, TableOptions, VnodeId, broken,
+    Mutation, NodeId, SplitVnode, Strength, TableId, TableName, TableNameError, TableOptions,
+    VnodeId, broken,
 };
 
 use crate::history::{Key, Place, Setting, SyncPromise, TableSetting};
@@ -93,6 +94,8 @@ pub(crate) struct Cluster {
     pub(crate) setting: Setting,
     /// By vnode, what is asked when it is looked at: the keys that lie in it.
     pub(crate) vnodes: Vnodes,
+    /// The number of splits of the ring that `vnodes` and the checks use: the last one of the run.
+    pub(crate) splits: u8,
     pub(crate) timing: LinkTiming,
     pub(crate) clock_skew: Micros,
     pub(crate) cpu: Option<Cpu>,
@@ -111,12 +114,15 @@ impl Cluster {
     pub(crate) fn new(
         scenario: &Scenario,
         newcomers: &BTreeSet<NodeId>,
+        splits: u8,
     ) -> Result<Self, WorldError> {
         let topology = scenario.shape.topology().clone().with_vnode_count(scenario.vnodes);
         let founders = without(&topology, newcomers)?;
-        let placement = Placement::initial(&founders, scenario.shape.replication())?;
+        let finest = founders.clone().with_splits(splits);
+        let placement = Placement::initial(&finest, scenario.shape.replication())?;
         let (catalog, tables) = catalog(scenario, &topology)?;
-        let (setting, vnodes) = setting(scenario, &topology, &placement, &catalog);
+        let (setting, vnodes) =
+            setting(scenario, &topology.clone().with_splits(splits), &placement, &catalog);
         let settings = scenario.node.clone();
         let defaults = HintLimits::default();
         let hints = HintLimits {
@@ -130,6 +136,7 @@ impl Cluster {
             token_key: TokenKey::derive(SECRET),
             setting,
             vnodes,
+            splits: finest.splits(),
             timing: timing(&settings),
             flush_bytes: settings.memtable_bytes.unwrap_or(FLUSH_BYTES) as u64,
             cpu: settings.cpu_per_task.map(|per_task| {
@@ -146,6 +153,16 @@ impl Cluster {
             founders,
             topology,
         })
+    }
+
+    /// The vnode of a node's present ring that holds a vnode of the checks.
+    pub(crate) fn place_on(
+        &self,
+        node: &Node,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+    ) -> (KeyspaceId, VnodeId) {
+        let mut holders = SplitVnode { vnode, splits: self.splits }.in_ring(node.store().splits());
+        (keyspace, holders.next().unwrap_or(vnode))
     }
 
     /// The tables that have an answer to operations of this kind.

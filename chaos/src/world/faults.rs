@@ -151,6 +151,7 @@ impl World {
                 self.end_life(id, Death::Power, Loss::Unsynced);
             }
             NodeFault::Pause {} => self.pause(id),
+            NodeFault::Split {} => self.begin_split(id, fault),
             NodeFault::HandOver {} => drop(self.wishes.away.insert(fault, id)),
             NodeFault::Join {} => {
                 machine.awaited = false;
@@ -209,6 +210,7 @@ impl World {
                 self.release(id);
             }
             NodeFault::Leave {} => {}
+            NodeFault::Split {} => effect = if self.has_split(fault) { lasted } else { 0 },
             NodeFault::Join {} => effect = if self.has_joined(id) { lasted } else { 0 },
             NodeFault::FewerReplicas {} => {
                 let dc = self.wishes.fewer.remove(&fault);
@@ -255,8 +257,10 @@ impl World {
     fn lose_row(&self, id: NodeId, chance: u64) -> bool {
         let Some(up) = self.machines.get(&id).and_then(Machine::up) else { return false };
         let (store, wall) = (up.node.store(), NodeClock::default().wall(self.agenda.now()));
-        let held = self.cluster.vnodes.iter().filter(|(place, _)| up.node.holds(place.0, place.1));
-        let rows = held.flat_map(|(&(keyspace, vnode), keys)| {
+        let held = self.cluster.vnodes.iter();
+        let held = held.map(|(place, keys)| (self.cluster.place_on(&up.node, *place), keys));
+        let held = held.filter(|(place, _)| up.node.holds(place.0, place.1));
+        let rows = held.flat_map(|((keyspace, vnode), keys)| {
             // The first row of a typed key shows nothing by itself.
             let rows = keys.iter().filter(|key| key.row != KeyRow::Head);
             rows.map(move |key| {

@@ -76,7 +76,8 @@ impl World {
     #[must_use]
     pub fn answers_reads(&self) -> bool {
         let answers = |up: &Up, place: (KeyspaceId, VnodeId)| {
-            up.node.store().standing(place.0, place.1).answers(ReadClass::All)
+            let (keyspace, vnode) = self.cluster.place_on(&up.node, place);
+            up.node.store().standing(keyspace, vnode).answers(ReadClass::All)
         };
         self.machines.values().all(|machine| machine.up().is_some())
             && self
@@ -90,10 +91,12 @@ impl World {
     #[must_use]
     pub fn dots_behind(&self) -> u64 {
         let mut behind = 0;
-        for &(keyspace, vnode) in self.cluster.vnodes.keys() {
-            let nodes = self.holders((keyspace, vnode));
-            let clocks: Vec<_> =
-                nodes.map(|(_, up)| up.node.store().clock(keyspace, vnode)).collect();
+        for &place in self.cluster.vnodes.keys() {
+            let clock = |(_, up): (NodeId, &Up)| {
+                let (keyspace, vnode) = self.cluster.place_on(&up.node, place);
+                up.node.store().clock(keyspace, vnode)
+            };
+            let clocks: Vec<_> = self.holders(place).map(clock).collect();
             let mut all = meridian_crdt::VnodeClock::default();
             clocks.iter().for_each(|clock| all.join(clock));
             behind += clocks.iter().map(|clock| all.beyond(clock).len()).sum::<u64>();

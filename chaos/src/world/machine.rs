@@ -125,7 +125,10 @@ impl Machine {
 
 /// The clocks of all vnodes; of those that a node has nothing of they are empty.
 pub(super) fn clocks_of(node: &Node, cluster: &Cluster) -> Clocks {
-    let clock = |&(ks, vnode): &(_, _)| ((ks, vnode), node.store().clock(ks, vnode));
+    let clock = |&place: &(_, _)| {
+        let (keyspace, vnode) = cluster.place_on(node, place);
+        (place, node.store().clock(keyspace, vnode))
+    };
     cluster.vnodes.keys().map(clock).collect()
 }
 
@@ -133,7 +136,8 @@ pub(super) fn clocks_of(node: &Node, cluster: &Cluster) -> Clocks {
 /// not: what a replica can lose.
 pub(super) fn applied_of(node: &Node, cluster: &Cluster) -> Clocks {
     let mut clocks = clocks_of(node, cluster);
-    for (&(keyspace, vnode), clock) in &mut clocks {
+    for (&place, clock) in &mut clocks {
+        let (keyspace, vnode) = cluster.place_on(node, place);
         if clock.dots().closings().next().is_some() {
             // Of a disk without power the records cannot be read: then closed lives do not count.
             let applied = node.store().applied(keyspace, vnode);

@@ -21,6 +21,7 @@ mod log;
 mod machine;
 mod owners;
 mod record;
+mod splits;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -155,7 +156,8 @@ impl World {
         trace: Trace,
         carrier: impl FnOnce(LinksOfAWorld) -> Box<dyn Carrier>,
     ) -> Result<Self, WorldError> {
-        let mut cluster = Cluster::new(scenario, &newcomers(scenario, seed))?;
+        let mut cluster =
+            Cluster::new(scenario, &newcomers(scenario, seed), splits::planned(scenario, seed))?;
         cluster.setting.skew_ms += skew_ms(scenario, seed);
         let cluster = Arc::new(cluster);
         let (streams, agenda) = (Streams::new(seed), Arc::<Agenda>::default());

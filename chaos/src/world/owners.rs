@@ -26,6 +26,10 @@ pub(super) struct Wishes {
     pub(super) removed: BTreeMap<NodeId, bool>,
     /// Datacenters in which keyspaces are to have one replica less.
     pub(super) fewer: BTreeMap<FaultId, DcId>,
+    /// The replication factor in every datacenter, if it is not to be the topology's.
+    pub(super) replicas: Option<u8>,
+    /// The number of splits that each `split` fault asks for.
+    pub(super) splits: BTreeMap<FaultId, u8>,
 }
 
 impl Wishes {
@@ -38,16 +42,24 @@ impl World {
     /// The running nodes that hold a vnode, each by what it knows itself.
     pub(super) fn holders(
         &self,
-        (keyspace, vnode): (KeyspaceId, VnodeId),
+        place: (KeyspaceId, VnodeId),
     ) -> impl Iterator<Item = (NodeId, &Up)> {
         let up = self.machines.iter().filter_map(|(id, machine)| Some((*id, machine.up()?)));
-        up.filter(move |(_, up)| up.node.holds(keyspace, vnode))
+        up.filter(move |(_, up)| self.holds(up, place))
+    }
+
+    pub(super) fn holds(&self, up: &Up, place: (KeyspaceId, VnodeId)) -> bool {
+        let (keyspace, vnode) = self.cluster.place_on(&up.node, place);
+        up.node.holds(keyspace, vnode)
     }
 
     /// Whether all that hold a vnode have the same clock of it, of every vnode.
     pub(super) fn holders_agree(&self) -> bool {
         self.cluster.vnodes.keys().all(|&place| {
-            let clock = |(_, up): (NodeId, &Up)| up.node.store().clock(place.0, place.1);
+            let clock = |(_, up): (NodeId, &Up)| {
+                let (keyspace, vnode) = self.cluster.place_on(&up.node, place);
+                up.node.store().clock(keyspace, vnode)
+            };
             let mut clocks = self.holders(place).map(clock);
             let first = clocks.next();
             clocks.all(|clock| Some(clock) == first)
@@ -55,7 +67,7 @@ impl World {
     }
 
     /// Whether every node that runs knows that nothing moves, and that all is as it is to be.
-    pub(super) fn owners_are_settled(&self) -> bool {
+    pub(crate) fn owners_are_settled(&self) -> bool {
         let topology = &self.cluster.topology;
         let settled = |up: &Up| {
             topology.dcs().iter().all(|dc| {
@@ -112,7 +124,7 @@ impl World {
     }
 
     /// Whether anybody knows that a node is to have its share.
-    pub(super) fn has_joined(&self, id: NodeId) -> bool {
+    pub(crate) fn has_joined(&self, id: NodeId) -> bool {
         self.says_anybody(id, |leaves| leaves == Some(false))
     }
 
@@ -199,7 +211,8 @@ impl World {
     /// A keyspace that is to have another number of replicas in a datacenter, by what a node knows.
     fn wanted_replicas(&self, dc: &DcInfo, up: &Up) -> Option<LayoutEdit> {
         let has_fewer = self.wishes.fewer.values().any(|it| *it == dc.id);
-        let replicas = self.cluster.replicas_in(dc.id).saturating_sub(u8::from(has_fewer));
+        let replicas = self.wishes.replicas.unwrap_or_else(|| self.cluster.replicas_in(dc.id));
+        let replicas = replicas.saturating_sub(u8::from(has_fewer));
         let catalog = up.node.store().catalog();
         let now = |it: &&KeyspaceDef| it.replicas().get(&dc.name).copied().unwrap_or(0);
         let other = catalog.keyspaces().find(|it| now(it) != replicas)?;

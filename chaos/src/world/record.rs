@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_coordinator::message::{
-    NamedWrite, ReplicaReply, ReplicaRequest, VnodeDot, WriteDelta, Written,
+    NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta, Written,
 };
 use meridian_crdt::typed::Head;
 use meridian_crdt::{Context, Delta, Dot, Entry, VnodeClock};
-use meridian_types::{KeyspaceId, NodeId, RequestId, VnodeId, WriteId};
-use meridian_wire::replica::{PeerBody, PeerMessage};
+use meridian_types::{NodeId, RequestId, WriteId};
+use meridian_wire::replica::{PeerBody, PeerMessage, RingFrame};
 use parking_lot::Mutex;
 
 use super::Traffic;
@@ -34,13 +34,13 @@ struct Inner {
     traffic: Option<Traffic>,
     told: Vec<Observation>,
     /// Dots that were told.
-    minted: BTreeSet<(KeyspaceId, VnodeId, Dot, bool)>,
+    minted: BTreeSet<(Key, Dot, bool)>,
     /// Deltas by who collects their acknowledgements, and under which call.
     pending: BTreeMap<(NodeId, u64), Copied>,
     /// The same, oldest first.
     oldest: VecDeque<(NodeId, u64)>,
     /// Writes of atomic batches that are under way, and the dots that they got.
-    atomic: BTreeMap<WriteName, BTreeMap<VnodeDot, Named>>,
+    atomic: BTreeMap<WriteName, BTreeMap<(Key, Dot), Named>>,
     /// The typed write of each request. A node that has not met every other one yet sends some
     /// deltas without their write ID, as in a rolling upgrade.
     requests: BTreeMap<RequestId, WriteName>,
@@ -49,9 +49,9 @@ struct Inner {
 /// What was seen of a write of an atomic batch under one of its dots.
 enum Named {
     /// It went to a replica, or was found in a store.
-    Told(Key),
+    Told,
     /// Somebody keeps it. Whether it is ever stored is not known.
-    Kept(Key, Delta),
+    Kept(Delta),
 }
 
 /// A write on its way to a replica.
@@ -119,34 +119,29 @@ impl Record {
         &self,
         writes: impl Iterator<Item = WriteName>,
         node: NodeId,
-        has: impl Fn(KeyspaceId, VnodeId, Dot) -> bool,
+        has: impl Fn(Key, Dot) -> bool,
     ) {
         let at = self.agenda.now();
         let mut inner = self.inner.lock();
         for write in writes {
             let named = inner.atomic.remove(&write).unwrap_or_default();
-            for (VnodeDot { keyspace, vnode, dot }, named) in named {
-                if !has(keyspace, vnode, dot) {
+            for ((key, dot), named) in named {
+                if !has(key, dot) {
                     continue;
                 }
-                let key = match named {
-                    Named::Told(key) => key,
-                    Named::Kept(key, Delta { entry, context }) => {
-                        let place = (keyspace, vnode);
-                        inner.mint(at, place, key, Some(write), &entry, Some(context));
-                        key
-                    }
-                };
+                if let Named::Kept(Delta { entry, context }) = named {
+                    inner.mint(at, key, Some(write), &entry, Some(context));
+                }
                 inner.told.push(Observation { at, what: What::ReplicaAcked { node, key, dot } });
             }
         }
     }
 
     /// Tells of a dot that was found in a store, unless it is known.
-    pub(crate) fn found(&self, keyspace: KeyspaceId, vnode: VnodeId, key: Key, entry: &Entry) {
+    pub(crate) fn found(&self, key: Key, entry: &Entry) {
         let write = entry.value.as_deref().and_then(WriteName::of_value);
         let at = self.agenda.now();
-        self.inner.lock().mint(at, (keyspace, vnode), key, write, entry, None);
+        self.inner.lock().mint(at, key, write, entry, None);
     }
 }
 
@@ -154,17 +149,16 @@ impl Inner {
     fn mint(
         &mut self,
         at: Micros,
-        (keyspace, vnode): (KeyspaceId, VnodeId),
         key: Key,
         write: Option<WriteName>,
         entry: &Entry,
         context: Option<Context>,
     ) {
         // A store may show a dot before it is on the wire, where its write and context are seen.
-        if self.minted.insert((keyspace, vnode, entry.dot, context.is_some())) {
+        if self.minted.insert((key, entry.dot, context.is_some())) {
             let (dot, stamp) = (entry.dot, entry.stamp);
             if let Some(dots) = write.and_then(|write| self.atomic.get_mut(&write)) {
-                dots.insert(VnodeDot { keyspace, vnode, dot }, Named::Told(key));
+                dots.insert((key, dot), Named::Told);
             }
             let cleared = if key.row == KeyRow::Head { cleared(entry) } else { Context::default() };
             let what = What::Minted { write, key, dot, stamp, context, cleared };
@@ -194,7 +188,7 @@ impl Inner {
                 _ => name.or(requested).map(WriteName::whole),
             };
             let context = Some(delta.context.clone());
-            self.mint(at, (row.keyspace, row.vnode), key, name, &delta.entry, context);
+            self.mint(at, key, name, &delta.entry, context);
         }
         let copied = Copied { rows, hinted: *hinted };
         if self.pending.insert((*reply_to, call), copied).is_none() {
@@ -208,12 +202,11 @@ impl Inner {
     }
 
     fn saw_kept(&mut self, write: NamedWrite) {
-        let dot = write.dot();
         let NamedWrite { row, delta, write_id } = write;
         let name = name_of(write_id, delta.entry.value.as_deref());
         let under_way = name.and_then(|name| self.atomic.get_mut(&name));
         if let Some((dots, key)) = under_way.zip(Key::parse(row.table, &row.key)) {
-            dots.entry(dot).or_insert(Named::Kept(key, delta));
+            dots.entry((key, delta.entry.dot)).or_insert(Named::Kept(delta));
         }
     }
 
@@ -260,11 +253,14 @@ impl Tap for Record {
         let at = self.agenda.now();
         let mut inner = self.inner.lock();
         inner.trace.note_message(at, owner, "sent", message);
+        let bytes = message.len();
+        let RingFrame::Message { ref message, .. } = RingFrame::decode(message.clone()) else {
+            return;
+        };
         if inner.traffic.is_none() && !PeerMessage::may_serve_a_request(message) {
             return;
         }
         // What cannot be read is its receiver's to say.
-        let bytes = message.len();
         if let Ok(message) = PeerMessage::decode(message.clone()) {
             if let Some(traffic) = &mut inner.traffic {
                 traffic.count(&message.body, bytes);

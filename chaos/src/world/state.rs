@@ -48,13 +48,13 @@ impl World {
         let replica = |(&id, machine): (&NodeId, &super::Machine)| {
             let mut state = ReplicaState { sound: machine.is_whole(), ..ReplicaState::default() };
             for &place in self.cluster.vnodes.keys() {
-                let holds = |up: &&Up| up.node.holds(place.0, place.1);
-                if let Some(up) = machine.up().filter(holds) {
-                    let standing = up.node.store().standing(place.0, place.1);
+                if let Some(up) = machine.up().filter(|up| self.holds(up, place)) {
+                    let own = self.cluster.place_on(&up.node, place);
+                    let standing = up.node.store().standing(own.0, own.1);
                     state.sound &= standing.kind() == VnodeKind::Sound;
                     match self.vnode_state(up, place) {
                         Some(read) => {
-                            let counted = counted(&store_clock(up, place), &read);
+                            let counted = counted(&store_clock(up, own), &read);
                             state.counted.extend(counted.into_iter().map(|actor| (place, actor)));
                             state.vnodes.insert(place, read);
                         }
@@ -71,7 +71,7 @@ impl World {
 
     /// Clock and rows of a vnode, of one instant; `None` where a row cannot be read.
     fn vnode_state(&self, up: &Up, place: (KeyspaceId, VnodeId)) -> Option<VnodeState> {
-        let (keyspace, vnode) = place;
+        let (keyspace, vnode) = self.cluster.place_on(&up.node, place);
         let store = up.node.store();
         let (mut rows, mut cleared) = (BTreeMap::new(), Mask::default());
         // The first row of a typed key comes before the others.
@@ -79,7 +79,7 @@ impl World {
             let row = RowKey { keyspace, table: key.table, vnode, key: key.name() };
             let mut row = store.read(&row).ok()?.row;
             for entry in row.entries() {
-                self.record.found(keyspace, vnode, key, entry);
+                self.record.found(key, entry);
             }
             match key.row {
                 KeyRow::Only => {}
@@ -91,7 +91,7 @@ impl World {
                 rows.insert(key, row);
             }
         }
-        Some(VnodeState { clock: applied(up, place)?, rows })
+        Some(VnodeState { clock: applied(up, (keyspace, vnode))?, rows })
     }
 
     /// Looks at what changed since the last look, and tells the checks.
@@ -109,7 +109,7 @@ impl World {
             }
             before.resize_with(self.cluster.vnodes.len(), Arc::default);
             for (place, before) in self.cluster.vnodes.keys().zip(before) {
-                let clock = up.node.store().clock(place.0, place.1);
+                let clock = store_clock(up, self.cluster.place_on(&up.node, *place));
                 let is_same =
                     Arc::ptr_eq(before, &clock) || (before.is_empty() && clock.is_empty());
                 if !is_same {
@@ -125,6 +125,7 @@ impl World {
             self.record.tell(What::Sampled(Sample { wall, vnodes }));
         }
         self.change_owners();
+        self.repeat_split();
         self.note_forgotten();
         self.note_recovered();
         for (&id, machine) in &self.machines {
@@ -143,7 +144,8 @@ impl World {
     fn note_recovered(&mut self) {
         for (&node, machine) in self.machines.iter_mut().filter(|(_, it)| it.recovering) {
             let Some(up) = machine.up() else { continue };
-            let is_intact = |&(keyspace, vnode): &(KeyspaceId, VnodeId)| {
+            let is_intact = |&place: &(KeyspaceId, VnodeId)| {
+                let (keyspace, vnode) = self.cluster.place_on(&up.node, place);
                 let answers = |class| up.node.store().standing(keyspace, vnode).answers(class);
                 !up.node.holds(keyspace, vnode) || ReadClass::EVERY.into_iter().all(answers)
             };
@@ -180,7 +182,8 @@ impl World {
         let sound = |(id, up): (NodeId, &Up)| {
             self.machines.get(&id).filter(|machine| machine.is_whole())?;
             // Of what it may have lost its rows may know more than its clock.
-            let standing = up.node.store().standing(place.0, place.1);
+            let (keyspace, vnode) = self.cluster.place_on(&up.node, place);
+            let standing = up.node.store().standing(keyspace, vnode);
             let unproven = standing.kind().is_unproven();
             if unproven { None } else { Some((id, self.vnode_state(up, place)?)) }
         };
@@ -231,6 +234,7 @@ impl World {
         };
         stay().all(|(_, machine)| machine.is_whole() && machine.up().is_some_and(done))
             && self.executor.tasks_of_clients() == 0
+            && self.splits_are_done()
             && self.owners_are_settled()
             && self.holders_agree()
     }

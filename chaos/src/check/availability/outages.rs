@@ -90,6 +90,8 @@ impl Outages {
             | NodeFault::Remove {}
             | NodeFault::HandOver {}
             | NodeFault::FewerReplicas {} => (Impairment::Topology, FOREVER),
+            // Requests wait while the nodes change rings.
+            NodeFault::Split {} => (Impairment::Topology, until),
             // A stopping node refuses requests before its process ends.
             NodeFault::Stop {} => (Impairment::Degraded(node), until),
             // `observe` sees these take effect.

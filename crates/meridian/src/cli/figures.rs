@@ -48,6 +48,8 @@ enum Wanted {
     /// 100 nodes for ten minutes; needs several GB of memory.
     #[value(name = "hundred-nodes", alias = "hundred")]
     Hundred,
+    /// Balance and messages per request while a cluster grows from 1 to 100 nodes.
+    Growth,
 }
 
 pub(super) fn run(args: &FiguresArgs, output: Output) -> Result<(), Failure> {
@@ -75,6 +77,7 @@ fn find(wanted: Wanted, args: &FiguresArgs) -> Result<Figure, FigureError> {
         Wanted::Hints => figures::hints(args.away),
         Wanted::Join => figures::join(args.window),
         Wanted::Hundred => figures::hundred(),
+        Wanted::Growth => figures::growth(),
     }
 }
 

@@ -70,6 +70,7 @@ impl Testbed {
                 self.join(node).await
             }
             NodeFault::HandOver {} => self.decommission(node).await,
+            NodeFault::Split {} => self.split(node).await,
             NodeFault::Leave {} => self.hold(node, Order::Kill).await,
             NodeFault::Remove {} => {
                 self.dead.lock().insert(node.info.name.clone());

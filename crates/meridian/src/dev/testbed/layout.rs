@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use meridian_client::operations::{GetVnodesRequest, SplitVnodesRequest};
 use meridian_client::{Client, ClientError, ClientOptions};
 use meridian_service::{ChangeLayout, LayoutEdit, LayoutStep, NewNode, NodeShare};
 use tokio::time::{Instant, sleep};
@@ -48,6 +49,21 @@ impl Testbed {
         self.decommission(node).await?;
         self.change_layout(node, |share| share.map(|_| LayoutEdit::Forget(node.info.name.clone())))
             .await
+    }
+
+    /// Doubles the vnodes through this node or, if it fails, through the others in turn.
+    pub(super) async fn split(&self, node: &Node) -> Result<()> {
+        let nodes = std::iter::once(node).chain(self.nodes.values());
+        let clients = nodes.map(|node| self.client(node)).collect::<Result<Vec<_>>>()?;
+        let (deadline, mut target) = (Instant::now() + CHANGE_PATIENCE, None);
+        for client in clients.iter().cycle() {
+            let Err(error) = double(client, &mut target).await else { break };
+            if *self.interrupt.borrow() || Instant::now() >= deadline {
+                bail!("the split was refused: {error}");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Commits the edit that `wanted` returns for a node's share, until it returns none and no vnode
@@ -100,4 +116,13 @@ impl Testbed {
         let change = ChangeLayout { datacenter, edits: vec![edit], gone, step: LayoutStep::Commit };
         client.change_layout(change).await.map(|_| false)
     }
+}
+
+/// Asks for twice the present vnodes. `target` keeps that number, so that a retry splits only once.
+async fn double(client: &Client, target: &mut Option<u32>) -> Result<(), ClientError> {
+    let vnodes = match *target {
+        Some(vnodes) => vnodes,
+        None => *target.insert(2 * client.admin(&GetVnodesRequest { local: true }).await?.vnodes),
+    };
+    client.admin(&SplitVnodesRequest { vnodes }).await.map(drop)
 }
