@@ -144,6 +144,31 @@ async fn an_older_node_runs_an_admin_operation_or_refuses_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lists_are_refused_while_a_node_cannot_parse_them() -> Result<()> {
+    let mut servers = Servers::configure("", None)?;
+    servers.start(&older_binary()?).await?;
+    let nodes = servers.nodes.clone();
+    let redis =
+        |at: usize, command: &str| resp(&nodes[at].resp, &command.split(' ').collect::<Vec<_>>());
+    let has_lists = redis(2, "LLEN queue")? == ":0";
+    for index in 0..nodes.len() {
+        servers.stop(index).await?;
+        servers.start(&binary()?).await?;
+        // The keys have different leading replicas.
+        for key in (0..8).filter(|_| !has_lists && index < 2) {
+            let pushed = redis(0, &format!("RPUSH queue{key} job"))?;
+            ensure!(pushed.starts_with('-') && pushed.contains("upgrade"), "{pushed}");
+            ensure!(redis(2, &format!("EXISTS queue{key}"))? == ":0");
+        }
+    }
+    let works =
+        || std::future::ready(redis(0, "RPUSH queue job").is_ok_and(|it| it.starts_with(':')));
+    eventually("lists can be created", works).await?;
+    assert_eq!(redis(2, "LPOP queue")?, "job");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn ttls_of_the_older_version_expire_and_can_be_changed() -> Result<()> {
     let mut servers = Servers::configure("", None)?;
     servers.start(&older_binary()?).await?;

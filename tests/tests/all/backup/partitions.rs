@@ -41,19 +41,20 @@ async fn each_element_keeps_its_lifetime() -> Result<()> {
         &format!(
             "CONSISTENCY ALL, SADD set a, HSET hash f 5, ZADD scores 1 a, SET number 5, SADD large \
              {members}, SET string v PXAT {FAR}, SADD even a b, PEXPIREAT even {FAR}, SADD far a, \
-             SADD late a, PEXPIREAT late {FURTHER}"
+             SADD late a, PEXPIREAT late {FURTHER}, RPUSH jobs a, RPUSH queue x b, LPOP queue, \
+             LPUSH queue c, LINSERT queue AFTER c a, PEXPIREAT queue {FAR}"
         ),
     )?;
     source.meridian(&["dev", "cut", "us", "eu", "--wait"])?;
     run(
         eu,
         "SADD set b, HINCRBY hash f 2, HSET hash g 1, ZINCRBY scores 0.5 a, INCRBY number 2, SADD \
-         large a m2 z, SADD far b, SADD late b, SADD retyped a",
+         large a m2 z, SADD far b, SADD late b, SADD retyped a, RPUSH jobs b",
     )?;
     // The test also passes if this deadline comes before the backup or the restore.
     #[expect(clippy::disallowed_methods, reason = "an expiry is a time of the wall clock")]
     let soon = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() + 12_000;
-    let keys = ["set", "hash", "scores", "number", "large"];
+    let keys = ["set", "hash", "scores", "number", "large", "jobs"];
     let expire: String = keys.map(|key| format!("PEXPIREAT {key} {soon},")).concat();
     run(
         us,
@@ -78,6 +79,9 @@ async fn each_element_keeps_its_lifetime() -> Result<()> {
         let has_passed = async || run(node, "SISMEMBER set a").is_ok_and(|it| it == [":0"]);
         eventually("the deadline has passed", has_passed).await?;
         assert_eq!(run(node, read)?, expected, "{}", node.name);
+        let lists =
+            "LRANGE jobs 0 -1, LINDEX queue 0, LINDEX queue 1, LLEN queue, PEXPIRETIME queue";
+        assert_eq!(run(node, lists)?, ["b", "c", "a", ":3", far], "{}", node.name);
     }
     // The records also hold the deadlines that no command reports yet.
     let fingerprints = |node: &Node| location.fingerprints(&format!("--address {}", node.grpc));
