@@ -42,6 +42,11 @@ impl Value {
     }
 }
 
+fn encoded(words: &[&str]) -> String {
+    let add = |request: String, word: &&str| request + &format!("${}\r\n{word}\r\n", word.len());
+    words.iter().fold(format!("*{}\r\n", words.len()), add)
+}
+
 pub(crate) struct Client(BufReader<TcpStream>);
 
 impl Client {
@@ -59,13 +64,8 @@ impl Client {
 
     /// Sends commands, separated by `;`, as one pipeline. Words are separated by spaces.
     pub(crate) fn pipeline(&mut self, commands: &str) -> Vec<Value> {
-        let mut request = String::new();
-        for command in commands.split(';') {
-            request.push_str(&format!("*{}\r\n", command.split(' ').count()));
-            for word in command.split(' ') {
-                request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
-            }
-        }
+        let encode = |command: &str| encoded(&command.split(' ').collect::<Vec<_>>());
+        let request: String = commands.split(';').map(encode).collect();
         self.0.get_mut().write_all(request.as_bytes()).unwrap();
         commands.split(';').map(|_| self.read()).collect()
     }
@@ -75,7 +75,13 @@ impl Client {
         self.pipeline(commands).pop().unwrap()
     }
 
-    fn read(&mut self) -> Value {
+    /// Sends one command, whose words may contain anything.
+    pub(crate) fn send(&mut self, words: &[&str]) -> Value {
+        self.0.get_mut().write_all(encoded(words).as_bytes()).unwrap();
+        self.read()
+    }
+
+    pub(crate) fn read(&mut self) -> Value {
         let mut line = String::new();
         assert_ne!(self.0.read_line(&mut line).unwrap(), 0, "the server closed the connection");
         let line = line.trim_end();

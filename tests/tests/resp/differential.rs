@@ -18,15 +18,15 @@ const STEPS: usize = 600;
 const MAX_DIFFERENCES: usize = 12;
 
 /// A `redis-server` that stops when it is dropped.
-struct Reference {
+pub(crate) struct Reference {
     process: Child,
-    address: String,
+    pub(crate) address: String,
     _folder: tempfile::TempDir,
 }
 
 impl Reference {
     /// `None` if the program is not installed.
-    async fn start() -> Result<Option<Self>> {
+    pub(crate) async fn start() -> Result<Option<Self>> {
         // Another process may take the port before the server binds it.
         for _ in 0..5 {
             let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;

@@ -8,4 +8,5 @@ mod differential;
 mod lists;
 mod many_keys;
 mod races;
+mod scripts;
 mod workload;
