@@ -16,19 +16,22 @@ pub(crate) fn fail<T>(message: impl std::fmt::Display) -> mlua::Result<T> {
     Err(Error::runtime(message))
 }
 
-/// The line of the script that is running.
-pub(crate) fn current_line(lua: &Lua) -> Option<usize> {
-    (0..MAX_FRAMES).find_map(|level| {
-        lua.inspect_stack(level, |frame| {
-            let is_script = frame.source().source.as_deref() == Some("@user_script");
-            frame.current_line().filter(|_| is_script)
-        })?
-    })
+/// The line of a stack frame, if the frame belongs to the script.
+fn line_at(lua: &Lua, level: usize) -> Option<usize> {
+    lua.inspect_stack(level, |frame| {
+        let is_script = frame.source().source.as_deref() == Some("@user_script");
+        frame.current_line().filter(|_| is_script)
+    })?
 }
 
-/// Adds the script's position to the error of a library function, as Lua does.
+/// The line of the script that is running.
+pub(crate) fn current_line(lua: &Lua) -> Option<usize> {
+    (0..MAX_FRAMES).find_map(|level| line_at(lua, level))
+}
+
+/// Adds the position to the error of a library function that the script called, as Lua does.
 pub(crate) fn locate(lua: &Lua, error: Error) -> Error {
-    match (error, current_line(lua)) {
+    match (error, line_at(lua, 1)) {
         (Error::RuntimeError(text), Some(line)) => {
             Error::RuntimeError(format!("user_script:{line}: {text}"))
         }

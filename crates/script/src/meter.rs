@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The instructions that one [`Budget`] allows. Library functions count their steps as instructions.
-pub const MAX_INSTRUCTIONS: u64 = 50_000_000;
+pub const MAX_INSTRUCTIONS: u64 = 20_000_000;
 
 /// The processor time that one [`Budget`] allows, including the time of commands.
 pub const MAX_TIME: Duration = Duration::from_secs(1);

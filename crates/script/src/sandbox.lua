@@ -116,7 +116,7 @@ end
 function coroutine.create(body)
   expect(body, "function", 1, "create")
   -- A short coroutine can end before its first hook.
-  charge(64)
+  charge(8)
   return create(function(arguments)
     return body(spread(arguments))
   end)

@@ -17,7 +17,7 @@ use crate::reply::{self, Encoder};
 use crate::{Digest, Host, Invocation, Source, number};
 
 /// Instructions between two checks of the budget. It is small because each of them can be slow.
-const HOOK_INTERVAL: u32 = 32;
+const HOOK_INTERVAL: u32 = 8;
 
 /// A state that is larger after a script is dropped, so that the next script has its full memory.
 const MAX_IDLE_BYTES: usize = 8 << 20;

@@ -53,13 +53,18 @@ async fn replies_equal_those_of_redis(nodes: &mut [Client]) -> Result<()> {
 }
 
 fn scripts_of_all_nodes_run_in_one_order(nodes: &mut [Client]) {
-    let script = "local n = (redis.call('GET', KEYS[1]) or 0) + 1 \
-                  redis.call('SET', KEYS[1], n) redis.call('SADD', '{n}:seen', n) return n";
-    // The other nodes get the script from this one.
-    let call = format!("EVALSHA {} 1 {{n}}:count", load(&mut nodes[0], script));
+    let script = "local n = (redis.call('GET', '{n}:count') or 0) + 1 \
+                  redis.call('SET', '{n}:count', n) redis.call('SADD', '{n}:seen', n) return n";
+    let digest = nodes.iter_mut().map(|node| load(node, script)).collect::<Vec<_>>().remove(0);
+    // The calls share only undeclared keys, and one of them is staged with another slot.
+    let calls = [
+        format!("EVALSHA {digest} 1 {{n}}:a"),
+        format!("EVALSHA {digest} 1 {{n}}:b"),
+        format!("MULTI;EVALSHA {digest} 1 {{n}}:c;INCR elsewhere;EXEC"),
+    ];
     scope(|threads| {
-        for node in &mut *nodes {
-            threads.spawn(|| (0..30).for_each(|_| drop(node.tell(&call))));
+        for (node, call) in nodes.iter_mut().zip(calls) {
+            threads.spawn(move || (0..30).for_each(|_| drop(node.tell(&call))));
         }
     });
     assert_eq!(nodes[1].pipeline("GET {n}:count;SCARD {n}:seen"), [Bulk("90".into()), Integer(90)]);

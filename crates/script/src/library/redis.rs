@@ -1,6 +1,6 @@
 //! The `redis` table, except for `call` and `pcall`, which belong to one run.
 
-use mlua::{LuaString, MultiValue, Result, Value};
+use mlua::{MultiValue, Result, Value};
 
 use super::Library;
 use crate::error::{CommandFailed, fail};
@@ -56,10 +56,14 @@ pub(super) fn install(library: &Library<'_>) -> Result<()> {
         }
         Ok(())
     })?;
-    library.add("log", |_, _, (level, message): (u8, LuaString)| {
-        let message = message.as_bytes();
-        let text = message[..message.len().min(MAX_LOG_BYTES)].escape_ascii();
-        tracing::debug!(level, "a script logged: {text}");
+    library.add("log", |lua, _, (level, parts): (u8, MultiValue)| {
+        let parts = parts.into_iter().filter_map(|part| lua.coerce_string(part).ok()?);
+        let mut message = Vec::<u8>::new();
+        for part in parts {
+            let room = MAX_LOG_BYTES.saturating_sub(message.len());
+            message.extend(b" ".iter().chain(part.as_bytes().iter()).take(room));
+        }
+        tracing::debug!(level, "a script logged:{}", message.escape_ascii());
         Ok(())
     })?;
     library.add("replicate_commands", |_, _, ()| Ok(true))?;
