@@ -48,6 +48,8 @@ pub enum Stop {
 pub struct Budget {
     instructions: u64,
     time: Duration,
+    /// By how much each script may grow its state, within [`MAX_MEMORY_BYTES`].
+    pub(crate) memory: usize,
 }
 
 impl Default for Budget {
@@ -57,10 +59,11 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// A budget with another limit on processor time.
-    #[must_use]
-    pub const fn with_time(time: Duration) -> Self {
-        Self { instructions: MAX_INSTRUCTIONS, time }
+    /// For a run that must end soon. Little memory keeps single instructions fast.
+    pub const BRIEF: Self = Self { memory: 4 << 20, ..Self::with_time(Duration::from_millis(25)) };
+
+    pub(crate) const fn with_time(time: Duration) -> Self {
+        Self { instructions: MAX_INSTRUCTIONS, time, memory: MAX_MEMORY_BYTES }
     }
 }
 
@@ -98,11 +101,12 @@ impl Meter {
         self.charged.set((now(), None));
     }
 
-    /// Returns the rest of the budget.
-    pub(crate) fn finish(&self) -> Result<Budget, Stop> {
+    /// Leaves the rest in the budget.
+    pub(crate) fn finish(&self, budget: &mut Budget) -> Result<(), Stop> {
         let uncharged = (now() - self.charged.get().0).min(CLOCK_INTERVAL);
-        let time = self.time.get().saturating_sub(uncharged);
-        self.stop.get().map_or(Ok(Budget { instructions: self.instructions.get(), time }), Err)
+        budget.time = self.time.get().saturating_sub(uncharged);
+        budget.instructions = self.instructions.get();
+        self.stop.get().map_or(Ok(()), Err)
     }
 
     /// Stops the script: every later charge fails.

@@ -40,9 +40,11 @@ pub(crate) fn with<T>(
         Stop::Memory
     };
     let state = IDLE.take().map_or_else(State::new, Ok).map_err(exhausted)?;
+    let memory = MAX_MEMORY_BYTES.min(state.lua.used_memory() + budget.memory);
+    state.lua.set_memory_limit(memory).map_err(exhausted)?;
     state.shared.meter.start(*budget);
     let result = body(&state);
-    *budget = state.shared.meter.finish()?;
+    state.shared.meter.finish(budget)?;
     if result.is_ok() && state.lua.used_memory() <= MAX_IDLE_BYTES {
         IDLE.set(Some(state));
     }
@@ -84,7 +86,6 @@ impl State {
         lua.set_global_hook(triggers, move |_, _| {
             hooked.meter.charge(HOOK_INTERVAL.into()).map(|()| VmState::Continue)
         })?;
-        lua.set_memory_limit(MAX_MEMORY_BYTES)?;
         Ok(Self { compile, run, shared, lua })
     }
 

@@ -6,7 +6,6 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::channel::oneshot;
@@ -37,9 +36,6 @@ use crate::{DoorLimits, DoorsOptions};
 /// Polls in a row without a request after which a command counts as stuck. Stream combinators yield
 /// now and then, so a few are normal.
 const MAX_IDLE_POLLS: usize = 1_024;
-
-/// The processor time of scripts in a trial. The leader's lease must outlast the trial.
-const TRIAL_TIME: Duration = Duration::from_millis(25);
 
 type Answer<T> = oneshot::Sender<Result<T, RequestError>>;
 
@@ -216,8 +212,8 @@ impl RedisInterpreter {
             transaction: &mut None,
         };
         let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
-        let mut budget =
-            if slot.is_trial() { Budget::with_time(TRIAL_TIME) } else { Budget::default() };
+        // The leader's lease must outlast a trial.
+        let mut budget = if slot.is_trial() { Budget::BRIEF } else { Budget::default() };
         for (n, words) in (0..).zip(commands) {
             let action = match script::Call::decode(words) {
                 Some(call) => {
