@@ -92,6 +92,8 @@ pub(in crate::resp) enum Found {
     Each(Vec<Bytes>),
     /// The part of the value between two places, as `GETRANGE` has them.
     Slice(i64, i64),
+    /// The error for an invalid increment, now that the key's type is known to fit.
+    NotAFloat,
 }
 
 impl Found {
@@ -111,6 +113,7 @@ impl Found {
                 return Err(RequestError::from(Mistyped::OtherKind).into());
             }
             Self::Count(_) => Reply::Integer(i64::try_from(key.count).unwrap_or(i64::MAX)),
+            Self::NotAFloat => return Err(CommandError::NotAFloat),
             Self::Present => Reply::Integer((!key.elements.is_empty()).into()),
             Self::One => named(key.elements).pop().map_or(Reply::Null, |(_, value)| value),
             Self::Length => Reply::count(text_of(key).len()),
