@@ -181,6 +181,8 @@ fn check_redis_commands(node: &Node) -> Result<()> {
         }
         let matches = match expected {
             "any" => !reply.is_empty() && !reply.starts_with('-'),
+            // The release refused it, and it has been implemented since.
+            "refused" if commands == "FLUSHALL" => reply == "+OK",
             "refused" => reply.starts_with('-') && !reply.contains("unknown command"),
             exact => reply == exact,
         };

@@ -63,11 +63,21 @@ impl Client {
     }
 
     /// Sends commands, separated by `;`, as one pipeline. Words are separated by spaces.
-    pub(crate) fn pipeline(&mut self, commands: &str) -> Vec<Value> {
+    pub(crate) fn write(&mut self, commands: &str) {
         let encode = |command: &str| encoded(&command.split(' ').collect::<Vec<_>>());
         let request: String = commands.split(';').map(encode).collect();
         self.0.get_mut().write_all(request.as_bytes()).unwrap();
+    }
+
+    /// Sends a pipeline and reads its replies.
+    pub(crate) fn pipeline(&mut self, commands: &str) -> Vec<Value> {
+        self.write(commands);
         commands.split(';').map(|_| self.read()).collect()
+    }
+
+    /// Whether the server closes the connection without another reply.
+    pub(crate) fn is_closed(&mut self) -> bool {
+        self.0.fill_buf().unwrap().is_empty()
     }
 
     /// The last reply to a pipeline.
@@ -92,7 +102,9 @@ impl Client {
             ('$', Ok(length)) => {
                 let mut bytes = vec![0; length + 2];
                 self.0.read_exact(&mut bytes).unwrap();
-                Value::Bulk(String::from_utf8_lossy(&bytes[..length]).into_owned())
+                let bytes = &bytes[..length];
+                let escaped = |_| bytes.escape_ascii().to_string();
+                Value::Bulk(str::from_utf8(bytes).map_or_else(escaped, str::to_owned))
             }
             ('*' | '~' | '%', Ok(count)) => {
                 let count = if kind == '%' { 2 * count } else { count };

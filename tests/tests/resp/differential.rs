@@ -27,12 +27,18 @@ pub(crate) struct Reference {
 impl Reference {
     /// `None` if the program is not installed.
     pub(crate) async fn start() -> Result<Option<Self>> {
+        // Timeouts of blocking commands are noticed this often per second.
+        Self::start_with(&["--hz", "200"]).await
+    }
+
+    pub(crate) async fn start_with(options: &[&str]) -> Result<Option<Self>> {
         // Another process may take the port before the server binds it.
         for _ in 0..5 {
             let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
             let folder = tempfile::tempdir()?;
             let spawned = Command::new("redis-server")
                 .args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()])
+                .args(options)
                 .current_dir(folder.path())
                 .stdout(Stdio::null())
                 .spawn();
@@ -84,7 +90,7 @@ fn normalized(command: &str, reply: Value, start: i64) -> Value {
             | "HRANDFIELD" | "ZRANDMEMBER" | "KEYS",
             reply,
         ) => sorted(reply, 1),
-        (_, reply) if name.starts_with('Z') => scores(reply),
+        (_, reply) if name.starts_with('Z') || name.starts_with("BZ") => scores(reply),
         (_, reply) => reply,
     }
 }
@@ -206,7 +212,8 @@ fn the_workload_has_every_data_command(client: &mut Client) {
         templates.flat_map(|it| it.split(' ').next().unwrap().split('|')).collect();
     // Their replies are specific to a server.
     covered.extend(["OBJECT", "RANDOMKEY", "SCAN", "WAIT", "WAITAOF"]);
-    for group in ["string", "set", "hash", "sortedset", "list", "hyperloglog", "generic"] {
+    for group in ["string", "bitmap", "set", "hash", "sortedset", "list", "hyperloglog", "generic"]
+    {
         let names = client.tell(&format!("COMMAND LIST FILTERBY ACLCAT {group}"));
         assert!(!names.items().is_empty(), "{group}");
         for name in names.items().iter().map(|name| name.text().unwrap().to_uppercase()) {

@@ -3,8 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod blocking;
 mod client;
+mod databases;
 mod differential;
+mod import;
 mod lists;
 mod many_keys;
 mod races;

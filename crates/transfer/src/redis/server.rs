@@ -77,6 +77,7 @@ impl RedisServer {
         }
     }
 
+    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, which the manual states")]
     pub(super) fn connect(&self, (host, port): &Endpoint) -> RedisResult<Connection> {
         // The error means that a provider is installed already.
         drop(rustls::crypto::ring::default_provider().install_default());

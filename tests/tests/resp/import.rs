@@ -1,0 +1,103 @@
+//! `meridian import` from a `redis-server`.
+
+use std::io::Write;
+
+use anyhow::Result;
+use meridian_tests::{Cluster, eventually};
+
+use crate::client::Value::Integer;
+use crate::client::{Client, Value};
+use crate::differential::Reference;
+
+const READS: &str = "GET text;GET counter;LRANGE short 0 -1;LRANGE long 0 -1;SCARD set;\
+    SMISMEMBER set 0 2499 extra;HLEN hash;HGET hash 7;ZRANGE ranks 0 -1 WITHSCORES;\
+    PFCOUNT few;PFCOUNT many;TTL counter;TYPE changed";
+
+fn numbers(count: usize, each: impl Fn(usize) -> String) -> String {
+    (0..count).map(each).collect::<Vec<_>>().join(" ")
+}
+
+fn fill(redis: &mut Client) {
+    let (many, pairs) = (numbers(2_500, |n| n.to_string()), numbers(700, |n| format!("{n} v{n}")));
+    let replies = redis.pipeline(&format!(
+        "SET other 1;SELECT 2;SET text é EX 5000;INCRBY counter 7;RPUSH short a  a;RPUSH long {many};\
+         EXPIRE long 5000;SADD set {many};HSET hash {pairs};ZADD ranks -inf a 1.5 b;PFADD few a b c;\
+         PFADD many {many};SADD changed a;XADD events * a 1"
+    ));
+    assert!(!replies.iter().any(|reply| matches!(reply, Value::Error(_))), "{replies:?}");
+}
+
+fn copies_a_database_twice(cluster: &Cluster, source: &Reference) -> Result<()> {
+    let mut redis = Client::connect(&source.address);
+    assert!(redis.tell("AUTH s3/cret").is_ok());
+    fill(&mut redis);
+    let url = format!("redis://:s3%2Fcret@{}/2", source.address);
+    let report = cluster.meridian(&["import", &url])?;
+    assert_eq!((&report["keys"], &report["table"]), (&10.into(), &"redis.db2".into()), "{report}");
+    assert_eq!(report["skipped_keys"], serde_json::json!([{ "key": "events", "type": "stream" }]));
+    assert!(report["notes"].to_string().contains("skipped database 0 with 1 key"), "{report}");
+    let mut ours = Client::of_each(cluster).remove(0);
+    ours.tell("SELECT 2");
+    assert_eq!(ours.pipeline(READS), redis.pipeline(READS));
+
+    ours.tell("INCR counter;EXPIRE counter 100;SADD set extra;RPUSH short z");
+    redis.tell("LPOP long 3;SET changed text");
+    cluster.meridian(&["import", &url])?;
+    assert_eq!(ours.pipeline(READS), redis.pipeline(READS));
+    for ttl in ours.pipeline("TTL text;TTL long") {
+        assert!(matches!(ttl, Integer(4_000..=5_001)), "{ttl:?}");
+    }
+
+    redis.tell("SELECT 3;SETRANGE large 9000000 x;SET small 1");
+    let failed = cluster
+        .meridian(&["import", &format!("{}3", &url[..url.len() - 1])])
+        .unwrap_err()
+        .to_string();
+    assert!(failed.contains("1 key failed to import, first key `large`"), "{failed}");
+    assert_eq!(ours.tell("SELECT 3;DBSIZE"), Integer(1));
+    for login in ["redis://:wrong-s3@", "redis://:s3/cret@", "redis:/:s3@", "rediss://:s3@"] {
+        let url = format!("{login}{}", source.address);
+        let error = cluster.meridian(&["import", &url]).unwrap_err().to_string();
+        // The harness repeats the arguments.
+        assert!(!error.replacen(&url, "", 1).contains("s3"), "{error}");
+    }
+    Ok(())
+}
+
+async fn copies_every_primary(cluster: &Cluster) -> Result<()> {
+    let (mut servers, mut clients) = (Vec::new(), Vec::new());
+    for slots in ["0 8191", "8192 16383"] {
+        let bus = meridian_tests::release::free_address()?;
+        let bus = bus.rsplit(':').next().unwrap().to_owned();
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
+        let server = Reference::start_with(&options).await?.unwrap();
+        let mut client = Client::connect(&server.address);
+        assert!(client.tell(&format!("CLUSTER ADDSLOTSRANGE {slots}")).is_ok());
+        clients.push(client);
+        servers.push((server, bus));
+    }
+    let (second, bus) = &servers[1];
+    clients[0].tell(&format!("CLUSTER MEET {} {bus}", second.address.replace(':', " ")));
+    // The slots of these keys are 5061 and 12182.
+    for (client, key) in clients.iter_mut().zip(["bar", "foo"]) {
+        let set = || std::future::ready(client.tell(&format!("SET {key} 1")).is_ok());
+        eventually("the Redis Cluster is up", set).await?;
+    }
+    cluster.meridian(&["import", &format!("redis://{}", second.address)])?;
+    assert_eq!(Client::of_each(cluster)[0].tell("EXISTS foo bar"), Integer(2));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_redis_is_imported() -> Result<()> {
+    let Some(source) = Reference::start_with(&["--requirepass", "s3/cret"]).await? else {
+        writeln!(
+            std::io::stderr(),
+            "skipped the import from Redis: redis-server is not installed"
+        )?;
+        return Ok(());
+    };
+    let cluster = Cluster::start("one-node").await?;
+    copies_a_database_twice(&cluster, &source)?;
+    copies_every_primary(&cluster).await
+}
