@@ -2,7 +2,7 @@
 
 import { Poll, Task, request } from "./api.js";
 import { h } from "./dom.js";
-import { percentEncode, toBytes, utf8 } from "./format.js";
+import { naturalOrder, percentEncode, toBytes, utf8 } from "./format.js";
 import { guide } from "./guide.js";
 import { OpenKey } from "./key.js";
 import { currentRoute, keyLink, tablePath } from "./route.js";
@@ -40,7 +40,11 @@ class KeyList {
 export class KeysPage {
   #cluster;
   /** @type {Poll<{ tables: Table[] }>} */
-  #tables = new Poll(10_000, () => request("v1/tables"));
+  #tables = new Poll(10_000, async () => {
+    /** @type {{ tables: Table[] }} */
+    const { tables } = await request("v1/tables");
+    return { tables: tables.sort((a, b) => naturalOrder(a.name, b.name)) };
+  });
   /** @type {{ table: Table, rights: Poll<Caller>, list?: KeyList } | undefined} */
   #open;
   /** @type {{ link: string, view: OpenKey } | undefined} */
@@ -81,8 +85,11 @@ export class KeysPage {
   #create(name, policy, key) {
     return this.#creating.run("Creating…", async () => {
       if (!/^[^.]+\.[^.]+$/.test(name)) throw new Error("A table's name has the form keyspace.table.");
-      await request("v1/keyspaces", { json: { name: name.split(".")[0], if_not_exists: true }, changes: true });
-      await request("v1/tables", { json: { name, options: { policy }, if_not_exists: key !== undefined }, changes: true });
+      // A schema change takes several rounds between all datacenters.
+      const create = (/** @type {string} */ what, /** @type {object} */ json) =>
+        request(`v1/${what}?timeout=30s`, { json, timeout: 35_000, changes: true });
+      await create("keyspaces", { name: name.split(".")[0], if_not_exists: true });
+      await create("tables", { name, options: { policy }, if_not_exists: key !== undefined });
       await this.#tables.refresh();
       this.#newTable.name = "";
       location.hash = keyLink(name, key === undefined ? undefined : utf8(key));
@@ -94,6 +101,7 @@ export class KeysPage {
     const { table } = currentRoute();
     let hint = "Select a key, or type one and open it. A key that does not exist yet can be written.";
     if (!this.#tables.value) hint = "Loading…";
+    else if (this.#creating.running) hint = "Creating the table…";
     else if (!this.#open) hint = table ? `There is no table ${table} on which you have a role.` : "You have no role on any table.";
     else if (rights && !rights.read) hint = `Reading needs the role read on ${this.#open.table.name}.`;
     const openExample = () => this.#create("app.notes", "siblings", "greeting");

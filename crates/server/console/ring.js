@@ -8,14 +8,13 @@ import { badge, card, note, problem, select, table } from "./widgets.js";
 const EVERY_MS = 5_000;
 const COLORS = 8;
 
-/** A circle of radius 1 that is dashed over the given vnodes. @param {number[]} vnodes ascending @param {number} total */
+/** Arcs of radius 100 over the given vnodes. @param {number[]} vnodes ascending @param {number} total */
 function arcs(vnodes, total) {
   const point = (/** @type {number} */ vnode) => {
     const angle = (vnode / total) * 2 * Math.PI;
-    return `${Math.sin(angle).toFixed(4)} ${(-Math.cos(angle)).toFixed(4)}`;
+    return `${(100 * Math.sin(angle)).toFixed(2)} ${(-100 * Math.cos(angle)).toFixed(2)}`;
   };
-  const steps = vnodes.map((vnode, at) => `${vnodes[at - 1] === vnode - 1 ? "" : `M${point(vnode)}`}A1 1 0 0 1 ${point(vnode + 1)}`);
-  return steps.join("");
+  return vnodes.map((vnode, at) => `${vnodes[at - 1] === vnode - 1 ? "" : `M${point(vnode)}`}A100 100 0 0 1 ${point(vnode + 1)}`).join("");
 }
 
 /** Each node's vnodes in one datacenter. @param {Ring} ring */
@@ -55,7 +54,8 @@ function migration(datacenter, move) {
 export class RingPage {
   #cluster;
   #keyspace = "";
-  #selected = "";
+  /** By datacenter. @type {Map<string, string>} */
+  #selected = new Map();
 
   /** @type {Poll<{ keyspaces: string[], keyspace: string, version: string, rings: ReturnType<typeof ownership>[] }>} */
   #rings = new Poll(EVERY_MS, async () => {
@@ -103,7 +103,7 @@ export class RingPage {
         problem(this.#rings.error),
         note(rings?.length === 0
           ? "You have no role on any keyspace."
-          : "The inner ring shows the share of vnodes that each node leads. Select a node to see the token ranges that it stores on the outer ring."),
+          : "The inner ring shows the share of vnodes that each node leads. The outer ring shows the token ranges that the selected node stores."),
         h("div", { class: "rings" }, rings?.map((ring) => this.#ring(ring)))),
     ];
   }
@@ -124,15 +124,15 @@ export class RingPage {
   /** @param {ReturnType<typeof ownership>} ring */
   #ring({ datacenter, total, width, owners }) {
     const layout = this.#layouts.value?.find((it) => it.datacenter === datacenter)?.layout;
-    const selected = owners.find((owner) => owner.name === this.#selected);
+    const selected = owners.find((owner) => owner.name === this.#selected.get(datacenter)) ?? owners[0];
     const colorOf = (/** @type {typeof owners[0]} */ owner) => `color${owners.indexOf(owner) % COLORS}`;
     let start = 0;
     const shares = owners.map((owner) => {
       const offset = -start;
       start += owner.led;
       return svg("circle", {
-        class: `share ${colorOf(owner)} ${selected && selected !== owner ? "faded" : ""}`,
-        r: 0.76,
+        class: `share ${colorOf(owner)}`,
+        r: 76,
         pathLength: total,
         "stroke-dasharray": `${owner.led} ${total}`,
         "stroke-dashoffset": offset,
@@ -141,7 +141,7 @@ export class RingPage {
     });
     const rows = owners.map((owner) => {
       const onclick = () => {
-        this.#selected = owner === selected ? "" : owner.name;
+        this.#selected.set(datacenter, owner.name);
         redraw();
       };
       return [
@@ -154,9 +154,9 @@ export class RingPage {
     });
     return h("div", { class: "ring", role: "group", "aria-label": `Ring of ${datacenter}` },
       h("div", { class: "dial" },
-        svg("svg", { viewBox: "-1.1 -1.1 2.2 2.2", "aria-hidden": "true" },
-          svg("circle", { class: "ranges track", r: 1 }),
-          selected && svg("path", { class: `ranges ${colorOf(selected)}`, d: arcs(selected.held, total) }),
+        svg("svg", { viewBox: "-110 -110 220 220", "aria-hidden": "true" },
+          svg("circle", { class: "ranges track", r: 100 }),
+          svg("path", { class: `ranges ${colorOf(selected)}`, d: arcs(selected.held, total) }),
           shares),
         h("div", {}, h("h3", {}, datacenter), note(count(total, "vnode")), note(count(width, "replica")))),
       table(["Node", ">Vnodes", ">Stores", ">Leads"], rows));

@@ -70,7 +70,7 @@ function links(cluster, datacenters) {
       h("div", { class: "label" },
         h("b", {}, `${a} ↔ ${b}`),
         badge(tone, text),
-        tone !== "bad" && roundTrip > 0 && h("span", { class: "note", title: "Round trip" }, duration(roundTrip)),
+        tone !== "bad" && roundTrip > 0 && h("span", { class: "note", title: "Round-trip time" }, `RTT ${duration(roundTrip)}`),
         linkButton(cluster, a, b)));
   });
 }
