@@ -69,7 +69,7 @@ test("keys and values with HTML stay text, and binary siblings resolve exactly",
     await cluster.api(path, { method: "PUT", body: "meanwhile" });
     await shows(eu, "The key has changed since you began to type.");
     await eu.getByLabel("Write at").selectOption("ALL");
-    await button(eu, "Resolve").click();
+    await button(eu, "Write").click();
     await showsValues(eu, ["draft", "meanwhile"]);
 
     await cluster.api(path, { method: "PUT", body: binary });

@@ -6,6 +6,11 @@ import { toBase64, utf8 } from "./format.js";
 /** Longer than the node's default timeout, so that the node's own error arrives first. */
 const TIMEOUT_MS = 8_000;
 
+/** Longer than any timeout that a node allows: only the node can tell whether a change was applied. */
+const CHANGE_TIMEOUT_MS = 125_000;
+
+let answeredAt = 0;
+
 export const connection = {
   /** Credentials stay in memory: no cookie or storage holds them. */
   authorization: "",
@@ -29,7 +34,6 @@ export const messageOf = (error) => (error instanceof Error ? error.message : St
  * @property {Uint8Array<ArrayBuffer>} [body]
  * @property {string} [context] a causal context
  * @property {string} [via] the node of a development cluster to relay to
- * @property {number} [timeout]
  * @property {boolean} [changes] whether the request changes anything
  */
 
@@ -38,11 +42,12 @@ export const messageOf = (error) => (error instanceof Error ? error.message : St
  * @param {string} path relative to the page, so that a proxy can add a prefix
  * @param {Options} [options] @returns {Promise<any>}
  */
-export async function request(path, { method, json, body, context, via, timeout = TIMEOUT_MS, changes } = {}) {
+export async function request(path, { method, json, body, context, via, changes } = {}) {
   const headers = new Headers({ Accept: "application/json", "X-Requested-With": "console" });
   if (connection.authorization) headers.set("Authorization", connection.authorization);
   if (context) headers.set("Meridian-Context", context);
   const url = via ? path.replace("v1/", `v1/dev/nodes/${encodeURIComponent(via)}/`) : path;
+  const sentAt = performance.now();
   let response, reply;
   try {
     response = await fetch(url, {
@@ -50,15 +55,16 @@ export async function request(path, { method, json, body, context, via, timeout 
       body: json ? JSON.stringify(json) : body,
       headers,
       cache: "no-store",
-      signal: AbortSignal.timeout(timeout),
+      signal: AbortSignal.timeout(changes ? CHANGE_TIMEOUT_MS : TIMEOUT_MS),
     });
     // A proxy's error page fails to parse, and so counts as no answer.
     reply = response.status === 204 ? null : await response.json();
   } catch (cause) {
-    connection.lostAt ||= Date.now();
+    // One slow request does not make a node unreachable while it answers others.
+    if (answeredAt <= sentAt) connection.lostAt ||= Date.now();
     throw new Error(`The node did not answer${changes ? "; the change may still be applied" : ""}.`, { cause });
   }
-  connection.lostAt = 0;
+  [connection.lostAt, answeredAt] = [0, performance.now()];
   if (response.status === 401 && !via) connection.needsLogin = true;
   // `/health` reports a failed check with status 503.
   if (response.ok || (path === "health" && !reply.detail)) return reply;

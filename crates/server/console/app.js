@@ -17,6 +17,9 @@ const TICK_MS = 250;
 /** @type {{ cluster: Cluster, pages: Map<string, Page> } | undefined} */
 let session;
 
+/** Where each page was left, so that its tab leads back there. @type {Map<string, string>} */
+const addresses = new Map();
+
 const login = { user: "", secret: "", task: new Task() };
 
 async function start() {
@@ -73,7 +76,8 @@ function draw() {
   const active = connection.needsLogin ? undefined : session;
   const [cluster, page] = [active?.cluster, currentPage()];
   const overview = cluster?.overview.value;
-  const tab = (/** @type {string} */ name) => h("a", { href: `#${name.toLowerCase()}`, "aria-current": name === page && "page" }, name);
+  if (currentRoute().page === page.toLowerCase()) addresses.set(page, location.hash);
+  const tab = (/** @type {string} */ name) => h("a", { href: addresses.get(name) ?? `#${name.toLowerCase()}`, "aria-current": name === page && "page" }, name);
   document.title = [active && page, overview?.node, "Meridian"].filter(Boolean).join(" · ");
   patch(document.body, [
     h("header", { class: "bar" },

@@ -5,9 +5,6 @@ import { History } from "./history.js";
 
 const EVERY_MS = 2_000;
 
-/** The supervisor waits up to two minutes for a node to start. */
-const ACTION_TIMEOUT_MS = 125_000;
-
 export class Cluster {
   history = new History();
   /** A fault that is being applied. */
@@ -60,7 +57,7 @@ export class Cluster {
   /** @param {string} what @param {object} action */
   apply(what, action) {
     return this.fault.run(what, async () => {
-      await request("v1/dev", { json: action, timeout: ACTION_TIMEOUT_MS, changes: true });
+      await request("v1/dev", { json: action, changes: true });
       await Promise.all([this.dev.refresh(), this.overview.refresh()]);
     });
   }

@@ -61,6 +61,7 @@ export class Editor {
   #edit(text) {
     this.#base = text === "" ? undefined : this.#draft === "" ? this.#read : this.#base;
     this.#draft = text;
+    this.#write.error = "";
   }
 
   #writeDraft() {
@@ -96,7 +97,6 @@ export class Editor {
   #form(read) {
     const [off, shown] = [this.#write.running !== "", read?.values?.length ?? 0];
     const isOutdated = this.#draft !== "" && JSON.stringify(this.#base?.values) !== JSON.stringify(read?.values);
-    const remove = () => confirm("Delete this key?") && this.#send("", { method: "DELETE", context: read?.context });
     const placeholder = shown > 1 ? "A value that replaces all siblings" : "New value";
     return form("stack editor", () => this.#writeDraft(),
       !read?.type && control("textarea", { "aria-label": "New value", rows: 2, required: true, placeholder }, this.#draft, (text) => this.#edit(text)),
@@ -104,8 +104,7 @@ export class Editor {
         button("Replace them too", () => (this.#base = read), { kind: "small" })),
       h("div", { class: "row tight" },
         select("Write at", LEVELS, this.#level, (level) => (this.#level = level)),
-        !read?.type && h("button", { class: "primary", "aria-disabled": off && "true" }, shown > 1 ? "Resolve" : "Write"),
-        (shown > 0 || !!read?.type) && button("Delete", remove, { off })),
+        !read?.type && h("button", { class: "primary", "aria-disabled": off && "true" }, shown > 1 && !isOutdated ? "Resolve" : "Write")),
       problem(this.#write.error));
   }
 
@@ -113,8 +112,12 @@ export class Editor {
   render(title, coordinator, canWrite) {
     const read = this.#read;
     const siblings = read?.values?.length ?? 0;
+    const remove = () => confirm("Delete this key?") && this.#send("", { method: "DELETE", context: read?.context });
     return card(title,
-      h("div", { class: "row tight" }, siblings > 1 && badge("warn", `${siblings} siblings`), note(coordinator && `via ${coordinator}`)),
+      h("div", { class: "row tight" },
+        note(coordinator && `via ${coordinator}`),
+        canWrite && (siblings > 0 || !!read?.type) && button("Delete", remove, { kind: "small", off: this.#write.running !== "" })),
+      siblings > 1 && h("div", {}, badge("warn", `${siblings} siblings`)),
       problem(this.#readError),
       h("div", {}, read ? this.#contents(read, canWrite) : !this.hasFailed && note("Loading…")),
       canWrite ? this.#form(read) : note("Writing needs the role write on this table."));

@@ -14,12 +14,12 @@ export function guide(cluster, openExample) {
       h("b", {}, `${a} ↔ ${b}`),
       cluster.isPartitioned(a, b) ? badge("bad", "partitioned") : badge("good", "connected"),
       linkButton(cluster, a, b));
+  // With only one link cut, anti-entropy would carry the first write around it before the user makes the second.
   const isolate = () => cluster.apply(`Isolating ${first}; waiting for the nodes to notice…`, { partition: { from: first, to: "*" } });
   const steps = [
     [button("Open app.notes / greeting", openExample, { kind: "small" }), " The table is created if it is missing."],
     `Write “hello” in ${first} at EACH_QUORUM.`,
-    [button(`Isolate ${first}`, isolate, { kind: "small", off: cluster.fault.running !== "" }),
-      datacenters.length > 2 ? " With only one link cut, repair carries writes around it." : " EACH_QUORUM now fails."],
+    [button(`Isolate ${first}`, isolate, { kind: "small", off: cluster.fault.running !== "" }), " Writes at EACH_QUORUM are now refused."],
     `At LOCAL_QUORUM, write “howdy” in ${first} and “good day” in ${second}.`,
     "Heal. Neither write saw the other, so both stay as siblings.",
     "Keep one sibling, or type a value that resolves both.",

@@ -18,6 +18,7 @@ export class OpenKey {
   #table;
   #key;
   #level;
+  #written;
   /** By datacenter. @type {Map<string, Editor>} */
   #editors = new Map();
   /** What the editors' values were read for. They are read again only when it changes. */
@@ -25,8 +26,12 @@ export class OpenKey {
   /** @type {Poll<Inspection | null>} */
   #state = new Poll(EVERY_MS, () => this.#load());
 
-  /** @param {import("./cluster.js").Cluster} cluster @param {Table} table @param {Uint8Array} key */
-  constructor(cluster, table, key) {
+  /** @param {import("./cluster.js").Cluster} cluster @param {Table} table @param {Uint8Array} key @param {() => unknown} written */
+  constructor(cluster, table, key, written) {
+    this.#written = () => {
+      written();
+      return this.#reload();
+    };
     this.#cluster = cluster;
     this.#table = table;
     this.#key = key;
@@ -51,7 +56,7 @@ export class OpenKey {
   /** @param {{ datacenter: string, via: string }} coordinator */
   #editorOf({ datacenter, via }) {
     const path = `${tablePath(this.#table.name)}/${percentEncode(this.#key)}`;
-    const editor = this.#editors.get(datacenter) ?? new Editor(path, this.#defaultLevel(), () => this.#reload());
+    const editor = this.#editors.get(datacenter) ?? new Editor(path, this.#defaultLevel(), this.#written);
     editor.via = via;
     this.#editors.set(datacenter, editor);
     return editor;
@@ -65,8 +70,9 @@ export class OpenKey {
     const { vnode, replicas } = await ask("");
     const isCutOff = (/** @type {string} */ datacenter) => replicas.some((it) => it.error && it.datacenter === datacenter);
     const relays = this.#coordinators().filter((it) => it.via && this.#cluster.processOf(it.via) === "running" && isCutOff(it.datacenter));
-    const answers = await Promise.allSettled(relays.map(({ via }) => ask(via)));
-    const relayed = answers.flatMap((it) => (it.status === "fulfilled" ? it.value.replicas : [])).filter((it) => !it.error);
+    const answers = await Promise.allSettled(
+      relays.map(async ({ via, datacenter }) => (await ask(via)).replicas.filter((it) => it.datacenter === datacenter)));
+    const relayed = answers.flatMap((it) => (it.status === "fulfilled" ? it.value : []));
     return { vnode, replicas: replicas.map((own) => (own.error && relayed.find((it) => it.node === own.node)) || own) };
   }
 

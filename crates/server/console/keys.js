@@ -24,6 +24,7 @@ class KeyList {
   /** @param {string} table @param {string} prefix @param {string | null} cursor */
   constructor(table, prefix, cursor) {
     this.prefix = prefix;
+    this.start = cursor;
     void this.task.run("Loading…", async () => {
       for (let requests = 0; requests < MAX_REQUESTS_PER_PAGE && this.keys.length < PAGE_KEYS; requests++) {
         const query = new URLSearchParams({ limit: String(PAGE_KEYS - this.keys.length), prefix, ...(cursor && { cursor }) });
@@ -73,11 +74,12 @@ export class KeysPage {
       this.#key = undefined;
       return;
     }
-    const { name } = this.#open.table;
-    this.#open.list ??= new KeyList(name, "", null);
+    const [open, { name }] = [this.#open, this.#open.table];
+    const relist = () => (open.list = new KeyList(name, open.list?.prefix ?? "", open.list?.start ?? null));
+    if (!open.list) relist();
     const link = keyLink(name, route.key);
     if (route.key.length === 0) this.#key = undefined;
-    else if (this.#key?.link !== link) this.#key = { link, view: new OpenKey(this.#cluster, this.#open.table, route.key) };
+    else if (this.#key?.link !== link) this.#key = { link, view: new OpenKey(this.#cluster, open.table, route.key, relist) };
     this.#key?.view.tick();
   }
 
@@ -87,7 +89,7 @@ export class KeysPage {
       if (!/^[^.]+\.[^.]+$/.test(name)) throw new Error("A table's name has the form keyspace.table.");
       // A schema change takes several rounds between all datacenters.
       const create = (/** @type {string} */ what, /** @type {object} */ json) =>
-        request(`v1/${what}?timeout=30s`, { json, timeout: 35_000, changes: true });
+        request(`v1/${what}?timeout=30s`, { json, changes: true });
       await create("keyspaces", { name: name.split(".")[0], if_not_exists: true });
       await create("tables", { name, options: { policy }, if_not_exists: key !== undefined });
       await this.#tables.refresh();
@@ -140,7 +142,7 @@ export class KeysPage {
       problem(list.task.error),
       list.keys.length > 0
         ? h("ul", { class: "keys", "aria-label": "Keys in ring order" }, list.keys.map(item))
-        : !list.task.error && note(list.task.running || (list.next ? "No keys in this part of the ring." : "The last listing found no keys.")),
+        : !list.task.error && note(list.task.running || (list.next ? "No keys in this part of the ring." : "No keys found.")),
       list.next && button("Next page", () => (open.list = new KeyList(name, list.prefix, list.next)), { off: list.task.running !== "" }),
     ];
   }

@@ -1,7 +1,7 @@
 // The table of what each replica stores for a key.
 
 import { h } from "./dom.js";
-import { count, groupBy, toBytes } from "./format.js";
+import { count, groupBy, naturalOrder, toBytes } from "./format.js";
 import { badge, card, data, note, table } from "./widgets.js";
 
 /** Equal for replicas that hold the same entries. @param {Replica} replica */
@@ -16,13 +16,15 @@ function verdict(replicas) {
   return h("div", { class: "row tight", role: "status" },
     states > 1 && badge("warn", "replicas differ"),
     states === 1 && badge("good", answered.length === 1 ? "1 replica" : `${answered.length} replicas agree`),
-    silent > 0 && badge("bad", `${silent} unreachable`));
+    silent > 0 && badge("bad", `${silent} unavailable`));
 }
 
 /** @param {Inspection} inspection */
 export function replicaTable({ vnode, replicas }) {
   const actors = groupBy(replicas.flatMap((replica) => replica.version_vector), (actor) => actor.node);
-  const nodes = replicas.map((replica) => replica.node);
+  const nodes = [...actors.keys()];
+  const datacenters = [...groupBy(replicas, (replica) => replica.datacenter).values()];
+  const sorted = datacenters.flatMap((members) => members.sort((a, b) => naturalOrder(a.node, b.node)));
   const chip = (/** @type {VectorEntry} */ { node, incarnation, counter, missing }) => {
     // A node that has crashed writes under a new incarnation, with new counters.
     const isAmbiguous = actors.get(node)?.some((other) => other.incarnation !== incarnation);
@@ -47,7 +49,7 @@ export function replicaTable({ vnode, replicas }) {
     ];
   };
   return card("Replicas", verdict(replicas),
-    table(["Node", "Datacenter", "Values and their dots", "Version vector"], replicas.map(row)),
+    table(["Node", "Datacenter", "Values and their dots", "Version vector"], sorted.map(row)),
     note(`Vnode ${vnode}, on ${count(replicas.length, "replica")}. A dot names one write by its node and a counter. `,
       "A version vector lists the writes to the vnode that a replica has seen."));
 }

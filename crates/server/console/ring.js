@@ -158,7 +158,7 @@ export class RingPage {
           svg("circle", { class: "ranges track", r: 100 }),
           svg("path", { class: `ranges ${colorOf(selected)}`, d: arcs(selected.held, total) }),
           shares),
-        h("div", {}, h("h3", {}, datacenter), note(count(total, "vnode")), note(count(width, "replica")))),
+        h("div", {}, h("h3", {}, datacenter), note(count(owners.length, "node")), note(count(total, "vnode")), note(count(width, "replica")))),
       table(["Node", ">Vnodes", ">Stores", ">Leads"], rows));
   }
 }

@@ -15,7 +15,8 @@ export function nodeState(cluster, node) {
   const process = cluster.processOf(node.name);
   if (process && process !== "running") return ["bad", process];
   if (node.stats) return node.state === "suspect" ? ["warn", "suspect"] : ["good", "up"];
-  if (node.state === "up") return ["warn", "no data"];
+  // Gossip can report a node as up although this node has no link to it.
+  if (node.state === "up") return ["warn", node.error.startsWith("unreachable") ? "unreachable" : "no data"];
   // Without a supervisor, nothing tells a dead node from one behind a partition.
   return process ? ["warn", "unreachable"] : [node.state === "down" ? "bad" : "warn", node.state];
 }
@@ -27,7 +28,7 @@ export function linkState(views) {
   const reachable = sum(views, (it) => it.reachable);
   const troubles = [
     reachable === 0 && "unreachable",
-    reachable > 0 && reachable < sum(views, (it) => it.peers) && "partly reachable",
+    reachable > 0 && reachable < sum(views, (it) => it.peers) && "partly up",
     writes > 0 && `lag ${age > 0 ? duration(age) : count(writes, "write")}`,
     hints > 0 && count(hints, "hint"),
   ].filter(Boolean);
@@ -40,11 +41,13 @@ const viewsOf = (nodes, datacenter) => nodes.flatMap((node) => node.stats?.links
 
 /** Puts each pair of columns in the first lane where it overlaps no other. @param {number} columns */
 function lanes(columns) {
+  // With many columns, the labels of neighbouring links would collide.
+  const margin = columns > 3 ? 1 : 0;
   /** @type {{ from: number, to: number, lane: number }[]} */
   const placed = [];
   for (let span = 1; span < columns; span++) {
     for (let from = 0, to = span; to < columns; from++, to++) {
-      const taken = new Set(placed.filter((it) => it.from < to && from < it.to).map((it) => it.lane));
+      const taken = new Set(placed.filter((it) => it.from < to + margin && from < it.to + margin).map((it) => it.lane));
       let lane = 0;
       while (taken.has(lane)) lane++;
       placed.push({ from, to, lane });
@@ -55,7 +58,10 @@ function lanes(columns) {
 
 /** @param {Cluster} cluster @param {[string, NodeOverview[]][]} datacenters */
 function links(cluster, datacenters) {
-  return lanes(datacenters.length).map(({ from, to, lane }) => {
+  const columns = datacenters.length;
+  /** How far from its centre a datacenter attaches its link to another. @param {number} own @param {number} other */
+  const port = (own, other) => 18 * ((other < own ? own - 1 - other : own + columns - 1 - other) - (columns - 2) / 2);
+  return lanes(columns).map(({ from, to, lane }) => {
     const [[a, nodesOfA], [b, nodesOfB]] = [datacenters[from], datacenters[to]];
     const views = [...viewsOf(nodesOfA, b), ...viewsOf(nodesOfB, a)];
     let [tone, text] = linkState(views);
@@ -65,12 +71,12 @@ function links(cluster, datacenters) {
     }
     const roundTrip = max(views, (it) => it.round_trip_ms);
     // Each datacenter has two grid columns, so that a link runs from centre to centre.
-    const style = `grid-area: 2 / ${2 * from + 2} / ${lane + 3} / ${2 * to + 2}; --span: ${to - from}`;
+    const style = `grid-area: 2 / ${2 * from + 2} / ${lane + 3} / ${2 * to + 2}; margin: 0 ${-port(to, from)}px 0 ${port(from, to)}px`;
     return h("div", { class: `link ${tone}`, style, role: "group", "aria-label": `Link between ${a} and ${b}` },
       h("div", { class: "label" },
         h("b", {}, `${a} ↔ ${b}`),
         badge(tone, text),
-        tone !== "bad" && roundTrip > 0 && h("span", { class: "note", title: "Round-trip time" }, `RTT ${duration(roundTrip)}`),
+        tone === "good" && roundTrip > 0 && h("span", { class: "note", title: "Round-trip time" }, `RTT ${duration(roundTrip)}`),
         linkButton(cluster, a, b)));
   });
 }
