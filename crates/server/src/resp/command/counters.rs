@@ -57,7 +57,7 @@ pub(super) fn edit(desk: &Desk<'_>, key: Bytes, field: Option<Bytes>, edit: Edit
 pub(super) fn incrbyfloat(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let Some(by) = float(args.get(2)) else {
         // Redis reports a key of another type before an invalid increment.
-        let string = KeyPart::Members(meridian_crdt::typed::Kind::Value, Vec::new());
+        let string = KeyPart::Members(Kind::Value, Vec::new());
         return read(desk, args.bytes(1), string, Found::NotAFloat);
     };
     edit(desk, args.bytes(1), None, Edit::Add(by))
