@@ -67,7 +67,10 @@ fn siblings_are_duplicates_only_where_the_table_keeps_one_value() {
 #[test]
 fn an_edited_line_that_a_node_would_refuse_fails_alone() {
     for (fields, cause) in [
-        (r#""type":"list","value":"v""#, "unknown type `list`"),
+        (r#""type":"stream","value":"v""#, "unknown type `stream`"),
+        (r#""type":"list","value":"v""#, "missing field `index`"),
+        (r#""type":"list","position_base64":"AA==","value":"v""#, "invalid `position_base64`"),
+        (r#""type":"list","field":"f","index":0,"value":"v""#, "cannot hold a list"),
         (r#""type":"set""#, "missing field `member`"),
         (r#""type":"set","member":"m","value":"v""#, "does not belong"),
         (r#""type":"sorted-set","member":"m","score":"nan""#, "`score` must be"),
