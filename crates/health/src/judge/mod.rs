@@ -167,8 +167,7 @@ impl Judge<'_> {
             let limit = limits.latency_p99_ms;
             let what =
                 format!("P99 latency is {ms:.1} ms, above `health.latency_p99_ms` = {limit}");
-            let help = "see `meridian hot` for hot keys, and `meridian_replica_duration_seconds` \
-                        for slow replicas";
+            let help = "look for hot keys with `meridian hot`, and for slow or suspected nodes";
             self.warn(Aspect::Performance, what, help);
         }
         if self.has_whole_window() && seen.requests_per_second < limits.min_requests_per_s as f64 {
