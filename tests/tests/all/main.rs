@@ -37,6 +37,7 @@ mod sdk;
 mod serial;
 mod serial_conversion;
 mod sessions;
+mod split;
 mod story;
 mod table_settings;
 mod tls;

@@ -100,6 +100,22 @@ async fn data_and_tokens_in_the_formats_of_protocol_3_survive_a_restart() -> Res
     survives(&Path::new(env!("CARGO_MANIFEST_DIR")).join("release/protocol-3/data.tar.gz")).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn data_and_tokens_of_the_release_survive_a_split() -> Result<()> {
+    let (mut servers, saved) = unpack("", None)?;
+    servers.start(&binary()?).await?;
+    let nodes = servers.nodes.clone();
+    let vnodes =
+        4 * rest(&nodes[0], "GET /v1/vnodes", "")?["vnodes"].as_u64().context("a count")?;
+    let request = format!(r#"{{"vnodes": {vnodes}}}"#);
+    let has_split = |node: &Node| {
+        rest(node, "POST /v1/vnodes/split", &request).is_ok_and(|it| it["vnodes_before"] == vnodes)
+    };
+    eventually("every node has split", async || nodes.iter().all(has_split)).await?;
+    check_data(&nodes, &saved).await.with_context(|| servers.logs())?;
+    use_saved_tokens(&nodes[2], &saved)
+}
+
 async fn survives(archive: &Path) -> Result<()> {
     let (mut servers, saved) = unpack_from(archive, "", None)?;
     servers.start(&binary()?).await?;

@@ -77,7 +77,7 @@ pub(crate) struct History {
     session_vnodes: usize,
 }
 
-random_history!("split");
+random_history!("split", 10);
 
 impl History {
     fn draw(seed: u64) -> Self {

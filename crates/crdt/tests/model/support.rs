@@ -156,6 +156,8 @@ pub(crate) fn report(
 pub(crate) trait RandomHistory: Sized + Debug {
     /// The model's name in the command that replays a failure.
     const MODEL: &str;
+    /// A run uses every so many seeds, for models whose histories are costly.
+    const SEED_STEP: usize = 1;
     /// The rules that can be left out.
     const RULES: &[Self::Rule];
 
@@ -171,9 +173,10 @@ pub(crate) trait RandomHistory: Sized + Debug {
 
 /// Makes a model's `History` a [`RandomHistory`]: its module has `Op`, `Mutation`, `Violation` and `run`.
 macro_rules! random_history {
-    ($model:literal) => {
+    ($model:literal $(, $step:literal)?) => {
         impl crate::support::RandomHistory for History {
             const MODEL: &str = $model;
+            $(const SEED_STEP: usize = $step;)?
             const RULES: &[Mutation] = Mutation::ALL;
 
             type Op = Op;
@@ -211,7 +214,7 @@ pub(crate) fn first_failure<H: RandomHistory>(
 /// Runs the histories that the environment asks for, and shows the smallest one that fails.
 pub(crate) fn every_history_keeps_its_promises<H: RandomHistory>() {
     let broken = broken_rule(H::RULES);
-    if let Some((seed, what)) = first_failure::<H>(seeds(), broken) {
+    if let Some((seed, what)) = first_failure::<H>(seeds().step_by(H::SEED_STEP), broken) {
         let history = H::drawn(seed);
         let fails = |ops: &[H::Op]| history.with(ops).check(broken).is_err();
         let smallest = history.with(&shrunk(history.ops().to_vec(), fails));

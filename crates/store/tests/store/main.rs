@@ -23,6 +23,7 @@ mod reservations;
 mod row_cache;
 mod sessions;
 mod settings;
+mod splits;
 mod states;
 mod sweeps;
 mod threads;

@@ -1,0 +1,132 @@
+//! A cluster grows, and its vnodes are split under load.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use meridian_client::{Watch, WatchEvent, WatchedKeys, Watcher};
+use meridian_tests::release::{rest, values};
+use meridian_tests::sockets::{Resp, http, resp};
+use meridian_tests::{Cluster, Newcomer, Node, PATIENCE, eventually};
+use serde_json::json;
+
+const TOPOLOGY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/split.toml");
+const KEYS: usize = 12;
+const SERIAL: &str = "/v1/kv/app/locks/lock?consistency=SERIAL";
+
+/// Sends a request, and returns a header of its response.
+fn header(node: &Node, request: &str, body: &str, name: &str) -> Result<String> {
+    let (status, headers, reply) = http(&node.rest, request, body)?;
+    ensure!((200..300).contains(&status), "{request}: {status} {reply}");
+    let mut fields = headers.lines().filter_map(|line| line.split_once(": "));
+    let field = fields.find(|(field, _)| field.eq_ignore_ascii_case(name));
+    Ok(field.with_context(|| format!("no {name} in {headers}"))?.1.trim().to_owned())
+}
+
+/// Increments a counter on one connection, and returns how many calls succeeded and failed.
+fn count(node: &Node, stop: &Arc<AtomicBool>) -> JoinHandle<Result<(u64, u64)>> {
+    let (node, stop) = (node.clone(), Arc::clone(stop));
+    std::thread::spawn(move || {
+        let (mut connection, mut done, mut failed) = (Resp::connect(&node.resp)?, 0, 0);
+        while !stop.load(Ordering::Relaxed) {
+            match connection.tell(&["INCR", &node.name])?.starts_with(':') {
+                true => done += 1,
+                false => failed += 1,
+            }
+        }
+        Ok((done, failed))
+    })
+}
+
+async fn see_changes(watcher: &mut Watcher, mut keys: BTreeSet<Bytes>) -> Result<()> {
+    while !keys.is_empty() {
+        if let WatchEvent::Change(change) = tokio::time::timeout(PATIENCE, watcher.next()).await?? {
+            keys.remove(&change.key);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grown_cluster_splits_under_load_and_honors_earlier_tokens() -> Result<()> {
+    let cluster = Cluster::start(TOPOLOGY).await?;
+    let nodes = cluster.nodes()?;
+    for table in ["app.notes", "app.locks"] {
+        cluster.meridian(&["table", "create", table, "--policy", "siblings"])?;
+    }
+    let new = Newcomer::start(&cluster, "local-4", "local/a/10")?;
+    let join =
+        ["layout", "join", "local-4", "--number", "10", "--rack", "a", "--links", &new.links];
+    cluster.meridian(&[&join[..], &["--commit", "--wait"]].concat())?;
+    let proposal = cluster.meridian(&["layout", "split"])?;
+    assert_eq!((&proposal["vnodes_before"], &proposal["vnodes"]), (&json!(8), &json!(1_024)));
+    for bad in [4, 24, 32_768] {
+        let body = json!({ "vnodes": bad }).to_string();
+        assert_eq!(http(&nodes[0].rest, "POST /v1/vnodes/split", &body)?.0, 400, "{bad}");
+    }
+
+    // Each context covers `old`, and not the concurrent `unseen`.
+    let path = |key: usize| format!("/v1/kv/app/notes/key-{key}");
+    let (mut contexts, mut session) = (Vec::new(), "new".to_owned());
+    for key in (0..KEYS).map(path) {
+        rest(&nodes[0], &format!("PUT {key}?consistency=ALL"), "old")?;
+        contexts.push(header(&nodes[0], &format!("GET {key}"), "", "meridian-context")?);
+        let put = format!("PUT {key}?consistency=ONE\r\nMeridian-Session: {session}");
+        session = header(&nodes[1], &put, "unseen", "meridian-session")?;
+    }
+    rest(&nodes[0], &format!("PUT {SERIAL}"), "first")?;
+    let lock = header(&nodes[0], &format!("GET {SERIAL}"), "", "meridian-context")?;
+    let page = rest(&nodes[0], "GET /v1/kv/app/notes?limit=5", "")?;
+    let client = cluster.client("local").await?;
+    let mut watch = Watch::new("app.notes".parse()?, WatchedKeys::ALL);
+    let mut running = client.watch(watch.clone()).await?;
+    let WatchEvent::Checkpoint(first) = running.next().await? else { anyhow::bail!("no cursor") };
+    watch.cursor = Some(first.cursor);
+
+    // The third node misses the split, and this write reaches it by a hint or a pull.
+    cluster.meridian(&["dev", "kill", &nodes[2].name])?;
+    let missed = async || resp(&nodes[0].resp, &["SET", "missed", "v"]).is_ok_and(|it| it == "+OK");
+    eventually("a write succeeds without the third node", missed).await?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let counters = [&nodes[0], &nodes[1]].map(|node| (node, count(node, &stop)));
+    let split = cluster.meridian(&["layout", "split", "--vnodes", "64", "--commit"]);
+    stop.store(true, Ordering::Relaxed);
+    assert_eq!(split?["unreachable"], json!([nodes[2].name]));
+    cluster.meridian(&["dev", "start", &nodes[2].name])?;
+    eventually("every node has split", async || {
+        let report = rest(&nodes[2], "GET /v1/vnodes", "").unwrap_or_default();
+        report["nodes"] == json!({ "local-1": 64, "local-2": 64, "local-3": 64, "local-4": 64 })
+    })
+    .await?;
+    cluster.wait_until_whole().await?;
+
+    for (node, counter) in counters {
+        let (done, failed) = counter.join().unwrap()?;
+        let total: u64 = resp(&nodes[2].resp, &["GET", &node.name])?.parse()?;
+        assert!(done > 0 && (done..=done + failed).contains(&total), "{done} {failed} {total}");
+    }
+    assert_eq!(resp(&nodes[2].resp, &["GET", "missed"])?, "v");
+    for (key, context) in (0..KEYS).map(path).zip(contexts) {
+        let get = format!("GET {key}?consistency=ONE\r\nMeridian-Session: {session}");
+        assert_eq!(values(&nodes[2], &get)?, "old unseen");
+        rest(&nodes[2], &format!("PUT {key}\r\nMeridian-Context: {context}"), "new")?;
+        assert_eq!(values(&nodes[0], &format!("GET {key}"))?, "new unseen");
+    }
+    let swap = format!("PUT {SERIAL}\r\nMeridian-Context: {lock}");
+    rest(&nodes[2], &swap, "second")?;
+    assert_eq!(http(&nodes[1].rest, &swap, "stale")?.0, 412);
+    assert_eq!(values(&nodes[0], &format!("GET {SERIAL}"))?, "second");
+
+    let next = page["next"].as_str().context("a cursor")?;
+    let last = rest(&nodes[1], &format!("GET /v1/kv/app/notes?cursor={next}"), "")?;
+    let rows = [&page, &last].into_iter().flat_map(|page| page["rows"].as_array().unwrap());
+    let scanned =
+        Vec::from_iter(rows.map(|row| Bytes::from(row["key"].as_str().unwrap().to_owned())));
+    let keys = BTreeSet::from_iter((0..KEYS).map(|key| Bytes::from(format!("key-{key}"))));
+    assert_eq!((scanned.len(), &BTreeSet::from_iter(scanned)), (KEYS, &keys));
+    see_changes(&mut running, keys.clone()).await?;
+    see_changes(&mut client.watch(watch).await?, keys).await
+}
