@@ -9,7 +9,7 @@ import redis.asyncio
 
 
 def flushdb(self, *_args, **_kwargs):
-    """After every test: by keys, because FLUSHDB is a change of the cluster's catalog, and FLUSHALL is refused."""
+    """After every test: by keys, because FLUSHDB is a change of the cluster's catalog."""
     keys = list(self.scan_iter(count=1000))
     return bool(self.delete(*keys)) if keys else True
 

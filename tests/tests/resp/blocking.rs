@@ -15,7 +15,7 @@ fn words(reply: &Value) -> String {
     match reply {
         Value::List(_, items) => items.iter().map(words).collect::<Vec<_>>().join(" "),
         Value::Bulk(text) | Value::Line(text) | Value::Error(text) => text.clone(),
-        Value::Integer(number) => number.to_string(),
+        Integer(number) => number.to_string(),
     }
 }
 
