@@ -371,6 +371,18 @@ mod tests {
         );
     }
 
+    #[test]
+    fn a_split_leaves_every_token_with_its_replicas() {
+        let shape = crate::Shape::parse(include_str!("../shapes/two-dc-uneven.toml")).unwrap();
+        let before = Placement::initial(shape.topology(), shape.replication()).unwrap();
+        let split = shape.topology().clone().with_splits(2);
+        let after = Placement::initial(&split, shape.replication()).unwrap();
+        assert_eq!(after.vnode_count().get(), 4 * before.vnode_count().get());
+        for child in after.vnode_count().vnodes() {
+            assert_eq!(after.replicas(child).all(), before.replicas(VnodeId(child.0 / 4)).all());
+        }
+    }
+
     proptest! {
         #[test]
         fn any_vnode_number_is_answered(number: u32, token: u128) {

@@ -30,6 +30,9 @@ const JOBS_MS: u64 = 1_000;
 /// How long the new components may take to see the links and learn the layouts.
 const READY_MS: u64 = 1_500;
 
+/// How long a starting node keeps its listeners closed for a split that it has missed.
+const STARTUP_MS: u64 = 10_000;
+
 /// The interval at which the waits above check their condition.
 const POLL_MS: u64 = 2;
 
@@ -116,6 +119,14 @@ impl Generations {
     /// Why the process must restart to complete a split, if it must.
     pub(super) fn failure(&self) -> Option<String> {
         self.failure.lock().clone()
+    }
+
+    /// Returns whether a split beyond `splits` is known, after waiting for its end.
+    pub(super) async fn finish_split_after(&self, splits: u8) -> bool {
+        let wanted = self.blueprint.ring.own().wanted;
+        let is_done = || self.store.splits() >= wanted && !self.gate.is_closed();
+        self.wait(self.host().now().plus(STARTUP_MS), is_done).await;
+        wanted > splits
     }
 
     /// Follows the cluster's splits for the node's lifetime.

@@ -19,7 +19,12 @@ impl Node {
     /// See [`Misplaced`].
     pub async fn first_contact(&self) -> Result<(), Misplaced> {
         self.subsystems.identity_check.first_contact().await?;
+        let splits = self.store().splits();
         self.subsystems.users.synchronize().await;
+        // Peers do not answer a node that has missed a split until it has followed.
+        if self.subsystems.finish_split_after(splits).await {
+            self.subsystems.users.synchronize().await;
+        }
         Ok(())
     }
 
