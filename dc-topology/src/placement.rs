@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn a_split_leaves_every_token_with_its_replicas() {
-        let shape = crate::Shape::parse(include_str!("../shapes/two-dc-uneven.toml")).unwrap();
+        let shape = Shape::parse(include_str!("../shapes/two-dc-uneven.toml")).unwrap();
         let before = Placement::initial(shape.topology(), shape.replication()).unwrap();
         let split = shape.topology().clone().with_splits(2);
         let after = Placement::initial(&split, shape.replication()).unwrap();
