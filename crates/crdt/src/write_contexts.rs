@@ -1,8 +1,8 @@
-//! The contexts of writes that replaced nothing.
+//! The contexts that the entries of a row were written with.
 //!
-//! A stripped row does not say what its entries replaced, so a replica that lost a row and then took
-//! a concurrent write looks as if that write had overwritten the row. Such a write finds nothing to
-//! replace. The row keeps its context, which shows peers that the write does not explain the gap.
+//! A stripped row does not say what its entries replaced. On a replica that silently lost the row or
+//! its newest version, the clock would then explain the gap as an overwrite. The write contexts show
+//! peers that it is not, and give a reader of that replica a context that spares the lost value.
 //!
 //! These contexts are only evidence ([`Row::may_have_replaced`]): an entry without one may have
 //! replaced anything, and they count in neither equality nor digests.
@@ -106,10 +106,9 @@ pub(crate) fn decode(
 }
 
 impl Row {
-    /// As [`Self::apply`], and keeps the delta's context if its writer cannot have read this row:
-    /// the delta replaces nothing, or only continues a series of such writes.
+    /// As [`Self::apply`], and keeps the delta's context.
     pub fn apply_keeping_context(&mut self, policy: ConflictPolicy, delta: Delta) {
-        if policy == ConflictPolicy::Lww || !self.is_unread_by(&delta.context) {
+        if policy == ConflictPolicy::Lww {
             return self.apply(policy, delta);
         }
         let dot = delta.entry.dot;
@@ -121,12 +120,13 @@ impl Row {
     /// every new member of a collection replaces nothing, and would otherwise carry a whole clock.
     pub fn apply_keeping_lineage(&mut self, policy: ConflictPolicy, delta: Delta) {
         let replaces = self.entries().iter().any(|entry| delta.context.contains(entry.dot));
-        match replaces || delta.context.is_empty() {
+        match (replaces || delta.context.is_empty()) && self.is_unread_by(&delta.context) {
             true => self.apply_keeping_context(policy, delta),
             false => self.apply(policy, delta),
         }
     }
 
+    /// Whether a write replaces nothing, or only continues a series of such writes.
     fn is_unread_by(&self, context: &Context) -> bool {
         let mut series = Context::default();
         for replaced in self.entries().iter().filter(|entry| context.contains(entry.dot)) {
@@ -212,8 +212,20 @@ mod tests {
     }
 
     #[test]
-    fn an_overwrite_after_a_read_leaves_a_plain_row() {
-        let plain = Row::new([delta(3, &[]).entry], Context::default());
-        assert_eq!(stored(&[delta(2, &[]), delta(3, &[1, 2])]).to_bytes(), plain.to_bytes());
+    fn an_overwrite_keeps_only_its_own_context() {
+        let row = stored(&[delta(2, &[]), delta(3, &[1, 2])]);
+        assert_eq!(row.to_bytes(), stored(&[delta(3, &[1, 2])]).to_bytes());
+        let seen: Context = (1..=9).map(dot).collect();
+        assert_eq!(row.lineage(&seen), Some((1..=3).map(dot).collect()));
+    }
+
+    #[test]
+    fn a_typed_overwrite_after_a_read_leaves_a_plain_row() {
+        let mut row = Row::default();
+        for delta in [delta(2, &[]), delta(3, &[1, 2])] {
+            row.apply_keeping_lineage(ConflictPolicy::Typed, delta);
+        }
+        let plain = Row::new(row.entries().to_vec(), row.context().clone());
+        assert_eq!(row.to_bytes(), plain.to_bytes());
     }
 }
