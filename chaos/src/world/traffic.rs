@@ -97,10 +97,14 @@ fn purpose(body: &PeerBody) -> &'static str {
         PeerBody::RepairReply(RepairReply::Same { .. } | RepairReply::Differs { .. }) => "compared",
         PeerBody::RepairReply(RepairReply::Page(_) | RepairReply::Pages(_)) => "page",
         PeerBody::RepairReply(RepairReply::Refused(_)) => "refused",
-        PeerBody::Repair(RepairRequest::Evidence { .. } | RepairRequest::Sweeps { .. }) => {
-            "evidence"
+        PeerBody::Repair(
+            RepairRequest::Evidence { .. }
+            | RepairRequest::Sweeps { .. }
+            | RepairRequest::PendingSince,
+        ) => "evidence",
+        PeerBody::RepairReply(RepairReply::Evidence(_) | RepairReply::PendingSince(_)) => {
+            "evidence told"
         }
-        PeerBody::RepairReply(RepairReply::Evidence(_)) => "evidence told",
         PeerBody::Repair(RepairRequest::Digest(_)) => "digest",
         PeerBody::RepairReply(RepairReply::Digested(_)) => "digested",
         PeerBody::Repair(RepairRequest::Inspect { .. } | RepairRequest::PutBack { .. })

@@ -70,6 +70,9 @@ pub enum ReplicaRequest {
     Coordinate(Request),
     /// Give out a dot for a write that the sender keeps (rule 14).
     Reserve(Reserve),
+    /// As [`Self::Reserve`], for a write that was accepted at this timestamp and keeps it. Only for
+    /// clusters in which every node is upgraded.
+    ReserveLate(Reserve, Hlc),
     /// Does the receiver still need a dot that it was given for a write that it keeps? Whoever says
     /// no has given it up, together with whatever of it is still under way.
     StillNeeded {

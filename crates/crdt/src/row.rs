@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::renewal::Renewals;
 use crate::write_contexts::WriteContexts;
-use crate::{Context, Dot, VnodeClock};
+use crate::{Context, Dot, DotSet, VnodeClock};
 
 /// One dotted value of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -194,6 +194,23 @@ impl Row {
             context.insert(entry.dot);
         }
         context
+    }
+
+    /// The [reader context](Self::reader_context) `seen`, without the entries that were written after `stamp`.
+    #[must_use]
+    pub fn context_as_of(&self, seen: &Context, stamp: Hlc) -> Context {
+        let dots = |is_later: bool| -> DotSet {
+            let entries = self.entries.iter().filter(|entry| (entry.stamp > stamp) == is_later);
+            entries.map(|entry| entry.dot).collect()
+        };
+        let later = dots(true);
+        let mut seen = seen.seen.difference(&later);
+        // A retired incarnation is covered as a whole or not at all.
+        if later.actors().any(|(actor, _)| seen.is_closed(actor)) {
+            seen = seen.counted();
+            seen.union_with(&dots(false));
+        }
+        Context { seen }
     }
 
     /// Everything that a replica with this row and clock covers for the row, as one context.

@@ -46,6 +46,8 @@ pub enum RepairRequest {
         /// The vnodes.
         vnodes: Vec<VnodeId>,
     },
+    /// Requests [`RepairReply::PendingSince`]. Only for upgraded nodes.
+    PendingSince,
     /// What has the asked of the ended lives of a node?
     Lives {
         /// The node, if it is not the asker.
@@ -211,6 +213,8 @@ pub enum RepairReply {
     },
     /// Whether the row has now what it had lost.
     PutBack(bool),
+    /// Every write that the peer still has to deliver, now or later, has a later timestamp.
+    PendingSince(meridian_types::Millis),
 }
 
 /// The digest of a part of a vnode.

@@ -1,25 +1,24 @@
 //! ANY writes that reached no replica. They stay durable on this node until the replica that
 //! reserved their dot has them durably. See [`PendingWrites`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::stream;
 use futures::stream::StreamExt;
-use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, Reserve, VnodeDot};
+use meridian_coordinator::message::{NamedWrite, ReplicaReply, Reserve, VnodeDot};
 use meridian_crdt::{Context, Delta, Entry};
 use meridian_service::{Effect, RequestError};
 use meridian_store::{HintError, HintId, HintLog, Intent, LocalWrite, Store, WriteContext};
 use meridian_transport::Class;
-use meridian_types::{Hlc, KeptAs, Mutation, RowKey, WriteId, broken};
+use meridian_types::{Hlc, KeptAs, Millis, Mutation, RowKey, WriteId, broken};
 use parking_lot::Mutex;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::pending::PendingWrites;
-use super::write_behind::{Fate, WriteBehind};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use crate::hints::Hints;
+use crate::repair::{PendingFloor, PendingLog};
 
 /// How often undelivered intents are tried.
 const TRY_EVERY_MS: u64 = 1_000;
@@ -97,7 +96,7 @@ pub(crate) struct Intents {
     cluster: Arc<ClusterView>,
     hints: Arc<Hints>,
     pending: Arc<PendingWrites>,
-    write_behind: Arc<WriteBehind>,
+    floor: Arc<PendingFloor>,
 }
 
 impl Intents {
@@ -110,9 +109,9 @@ impl Intents {
         cluster: Arc<ClusterView>,
         hints: Arc<Hints>,
         pending: Arc<PendingWrites>,
-        write_behind: Arc<WriteBehind>,
+        floor: Arc<PendingFloor>,
     ) -> Self {
-        Self { env, store, intent_calls, health, cluster, hints, pending, write_behind }
+        Self { env, store, intent_calls, health, cluster, hints, pending, floor }
     }
 
     /// Logs an intent durably, and returns its timestamp.
@@ -123,7 +122,7 @@ impl Intents {
     ) -> Result<Hlc, RequestError> {
         let now = self.env.wall();
         let failed = |why: String| RequestError::Storage { why, effect: Effect::Unknown };
-        let stamp = self.store.tick(now).map_err(|error| failed(error.to_string()))?;
+        let stamp = self.floor.begin_logging(now).map_err(|error| failed(error.to_string()))?;
         let LocalWrite { value, expires, context, write_id, .. } = write;
         let (context, over_what_is_here) = match context {
             _ if broken(Mutation::IntentWithoutContext) => (Context::default(), false),
@@ -143,7 +142,9 @@ impl Intents {
             created: now,
         };
         let kept = self.off_thread(move |this| {
-            this.hints.log().append_intent(&intent)?;
+            let appended = this.hints.log().append_intent(&intent);
+            this.floor.logged(stamp);
+            appended?;
             this.hints.log().flush()
         });
         match kept.await {
@@ -162,37 +163,44 @@ impl Intents {
     /// Delivers intents to replicas, for the node's lifetime.
     pub(crate) async fn deliver(self: Arc<Self>) {
         loop {
-            if self.hints.log().counters().intents > 0
-                && let Err(error) = self.deliver_all().await
-            {
-                tracing::error!(%error, "cannot read or update pending ANY writes");
-                self.health.note_storage_failure(&error);
+            let began = self.floor.begin_scan();
+            let oldest = match self.hints.log().counters().intents {
+                0 => Ok(began),
+                _ => self.deliver_all(began).await,
+            };
+            match oldest {
+                Ok(oldest) => self.floor.end_scan(PendingLog::Intents, oldest),
+                Err(error) => {
+                    tracing::error!(%error, "cannot read or update pending ANY writes");
+                    self.health.note_storage_failure(&error);
+                }
             }
             self.env.pause(TRY_EVERY_MS).await;
         }
     }
 
-    async fn deliver_all(self: &Arc<Self>) -> Result<(), HintError> {
+    /// Tries each intent once. Returns the time of the oldest that it found, if before `oldest`.
+    async fn deliver_all(self: &Arc<Self>, mut oldest: Millis) -> Result<Millis, HintError> {
         let mut after: Option<HintId> = None;
-        let mut held_back = BTreeSet::new();
         loop {
             let page = self.hints.log().intents(after, PAGE, PAGE_BYTES)?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
+            let Some((last, _)) = page.last() else { return Ok(oldest) };
             after = Some(*last);
+            oldest = page.iter().map(|(_, it)| it.stamp.millis()).fold(oldest, Millis::min);
             let is_gone = |(_, intent): &(HintId, Intent)| self.store.is_dropped(intent.row.table);
             let (gone, page): (Vec<_>, Vec<_>) = page.into_iter().partition(is_gone);
             if !gone.is_empty() {
                 let gone: Vec<HintId> = gone.into_iter().map(|(id, _)| id).collect();
                 self.hints.log().remove_intents(&gone)?;
             }
-            let page = self.drop_superseded(page, &mut held_back).await?;
-            let named = self.name_in_order(page, &mut held_back).await;
+            let named: Vec<_> = page.into_iter().map(|(id, it)| self.name(id, it)).collect();
+            let named: Vec<_> = stream::iter(named).buffered(PAGE).collect().await;
             // The dots must be durable before the first delta leaves, because a forgotten dot would
             // be released.
             if let Ok(flushed) = self.off_thread(|this| this.hints.log().flush()).await {
                 flushed?;
             }
-            let (ids, writes): (Vec<HintId>, Vec<NamedWrite>) = named.into_iter().unzip();
+            let (ids, writes): (Vec<HintId>, Vec<NamedWrite>) = named.into_iter().flatten().unzip();
             let delivery = self.pending.deliver(&writes).await;
             for (id, _) in ids.iter().zip(&delivery).filter(|(_, delivery)| delivery.void) {
                 // The next round asks for another dot.
@@ -208,57 +216,6 @@ impl Intents {
                 self.hints.log().remove_intents(&done)?;
             }
         }
-    }
-
-    /// Removes superseded writes from the log, and returns the rest of the page.
-    async fn drop_superseded(
-        &self,
-        page: Vec<(HintId, Intent)>,
-        held_back: &mut BTreeSet<u64>,
-    ) -> Result<Vec<(HintId, Intent)>, HintError> {
-        let fates = self.write_behind.fates(&page).await;
-        let (mut rest, mut superseded) = (Vec::new(), Vec::new());
-        for ((id, intent), fate) in page.into_iter().zip(fates) {
-            match fate {
-                Fate::Deliver => rest.push((id, intent)),
-                Fate::Superseded => superseded.push(id),
-                Fate::Undecided => {
-                    held_back.insert(row_hash(&intent));
-                }
-            }
-        }
-        if !superseded.is_empty() {
-            self.hints.log().remove_intents(&superseded)?;
-        }
-        Ok(rest)
-    }
-
-    /// Gets dots for a page of intents, one after another for each row: a replica may raise their
-    /// timestamps to one value, and their dots then decide their order. `held_back` has the hashes of
-    /// the rows whose later intents must wait for one that got no dot.
-    async fn name_in_order(
-        self: &Arc<Self>,
-        mut page: Vec<(HintId, Intent)>,
-        held_back: &mut BTreeSet<u64>,
-    ) -> Vec<(HintId, NamedWrite)> {
-        let mut named = Vec::new();
-        while !page.is_empty() {
-            page.retain(|(_, intent)| !held_back.contains(&row_hash(intent)));
-            let mut rows = BTreeSet::new();
-            let first = page.extract_if(.., |(_, intent)| rows.insert(row_hash(intent)));
-            let (rows, first): (Vec<_>, Vec<_>) =
-                first.map(|(id, intent)| (row_hash(&intent), self.name(id, intent))).unzip();
-            let first: Vec<_> = stream::iter(first).buffered(PAGE).collect().await;
-            for (row, write) in rows.into_iter().zip(first) {
-                match write {
-                    Some(write) => named.push(write),
-                    None => {
-                        held_back.insert(row);
-                    }
-                }
-            }
-        }
-        named
     }
 
     /// The intent as a write with a dot. If it has none, a replica reserves one.
@@ -280,18 +237,21 @@ impl Intents {
             (write_id, kept_as) =
                 (WriteId(self.env.fresh_uuid()), KeptAs::Intent(self.env.random()));
         }
-        let request = ReplicaRequest::Reserve(Reserve {
-            row: intent.row.clone(),
-            write_id,
-            kept_as,
-            holders: Vec::new(),
-            over_what_is_here: intent.over_what_is_here,
-            seen: None,
-        });
+        let request = self.pending.reservation(
+            intent.stamp,
+            Reserve {
+                row: intent.row.clone(),
+                write_id,
+                kept_as,
+                holders: Vec::new(),
+                over_what_is_here: intent.over_what_is_here,
+                seen: None,
+            },
+        );
         let named = match self.pending.ask_about_pending(replica, Class::Background, request).await
         {
             Ok(ReplicaReply::Reserved { dot, context, not_below }) => {
-                let stamp = self.write_behind.stamp(&intent, not_below);
+                let stamp = intent.stamp.max(not_below);
                 let context = if intent.over_what_is_here { context } else { intent.context };
                 Intent { dot: Some(dot), context, stamp, ..intent }
             }
@@ -318,10 +278,6 @@ impl Intents {
     fn intent_limit(&self) -> usize {
         usize::try_from(self.env.options().hints.intent_bytes).unwrap_or(usize::MAX)
     }
-}
-
-fn row_hash(intent: &Intent) -> u64 {
-    xxh3_64_with_seed(&intent.row.key, intent.row.table.0.into())
 }
 
 impl Spawner for Intents {

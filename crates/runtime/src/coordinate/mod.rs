@@ -17,7 +17,6 @@ mod read;
 mod running;
 mod session;
 mod staging;
-mod write_behind;
 
 pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadline};
 pub(crate) use functions::Merger;
@@ -29,4 +28,3 @@ pub(crate) use put::WriteCoordinator;
 pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
 pub(crate) use session::{MaybeSession, Need, OpenSession, read_level};
 pub(crate) use staging::{PartPlan, StagedBatches, Stager};
-pub(crate) use write_behind::WriteBehind;

@@ -304,6 +304,7 @@ impl PeerHandler {
             ReplicaRequest::Count(request) => self.replica_server.count_asked(caller, request),
             ReplicaRequest::Coordinate(request) => self.coordinate(caller, request),
             request @ (ReplicaRequest::Reserve(_)
+            | ReplicaRequest::ReserveLate(..)
             | ReplicaRequest::StillNeeded { .. }
             | ReplicaRequest::Holds(_)
             | ReplicaRequest::KeepBatch(_)) => self.pending.pending_asked(caller, request),

@@ -22,8 +22,7 @@ use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, IntentCalls, Intents, Leadership, LedVnodes, Merger,
-    PendingWrites, Prober, ReadCoordinator, SnapshotReads, StagedBatches, Stager, WriteBehind,
-    WriteCoordinator,
+    PendingWrites, Prober, ReadCoordinator, SnapshotReads, StagedBatches, Stager, WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, HandoffPause, Hints};
@@ -40,8 +39,8 @@ use crate::paxos::{
     TableModes,
 };
 use crate::repair::{
-    ActorRetirement, AntiEntropy, CatchUp, Gaps, RebuildState, Rebuilder, RepairServer,
-    TombstoneGc, Verifier,
+    ActorRetirement, AntiEntropy, CatchUp, Gaps, PendingFloor, RebuildState, Rebuilder,
+    RepairServer, TombstoneGc, Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer};
 
@@ -159,7 +158,8 @@ impl Subsystems {
             build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps);
         let catch_up = build!(CatchUp: env store replica anti_entropy);
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
-        let gc = build!(TombstoneGc: env store health cluster rpc replica);
+        let floor = build!(PendingFloor: env store);
+        let gc = build!(TombstoneGc: env store health cluster rpc replica floor);
         let retirement = build!(ActorRetirement: env store health cluster rpc);
         let verifier = build!(Verifier: env store health cluster rpc load gaps);
         let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc
@@ -189,11 +189,9 @@ impl Subsystems {
             layout_chain read_coordinator);
         let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
             replica hints);
-        let write_behind = build!(WriteBehind: env store cluster read_coordinator);
-        let intents =
-            build!(Intents: env store intent_calls health cluster hints pending write_behind);
+        let intents = build!(Intents: env store intent_calls health cluster hints pending floor);
         let batches = build!(BatchCoordinator: env batchlog health cluster rpc write_coordinator
-            pending);
+            pending floor);
         let stager = build!(Stager: env store health cluster load replica evaluator
             write_coordinator leadership pending);
         let staged = build!(StagedBatches: env store cluster rpc load leadership batches stager);

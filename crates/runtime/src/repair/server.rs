@@ -87,6 +87,7 @@ impl RepairServer {
                 RepairRequest::Evidence { keyspace, layout: _, vnodes } => {
                     this.gc.report_stability(keyspace, &vnodes)
                 }
+                RepairRequest::PendingSince => this.gc.report_pending(),
                 RepairRequest::Sweeps { keyspace, vnodes } => {
                     this.gc.report_sweeps(keyspace, &vnodes)
                 }

@@ -255,6 +255,7 @@ impl Inner {
         let parted = part.parted.iter().filter(|(life, _)| !closed.dots().is_closed(*life));
         let told: Vec<_> = [Arc::new(own)].into_iter().chain(heard).collect();
         let stable = Evidence::stable_stamp(told.iter().map(|told| &**told), parted.copied());
+        let stable = reclaiming.map_or(stable, |it| stable.min(Hlc::new(it.pending_since, 0)));
         let mut clocks = told.iter().map(|told| told.clock.dots());
         let first = clocks.next().cloned().unwrap_or_default();
         let agreed: VnodeClock = clocks.fold(first, |all, clock| all.intersection(clock)).into();

@@ -76,21 +76,41 @@ impl Store {
     /// # Errors
     /// [`StoreError::TooManyReserved`]: ask another replica, or later. Nothing was reserved.
     pub fn reserve(&self, asked: Reserving<'_>, now: Millis) -> Result<Reserved, StoreError> {
+        self.reserve_as_of(asked, None, now)
+    }
+
+    /// As [`Self::reserve`]. A write that was `accepted` earlier keeps that timestamp, and replaces
+    /// nothing that was written after it. Its holder must have kept collection below that timestamp
+    /// ([`crate::Reclaiming::pending_since`]).
+    ///
+    /// # Errors
+    /// As [`Self::reserve`].
+    pub fn reserve_as_of(
+        &self,
+        asked: Reserving<'_>,
+        accepted: Option<Hlc>,
+        now: Millis,
+    ) -> Result<Reserved, StoreError> {
         let inner = &*self.inner;
         let Reserving { row, write_id, keeper, kept_as, holders, over_what_is_here, must_win } =
             asked;
         let place = inner.locate(row)?;
-        let vnode = place.table.vnodes.lock(place.vnode);
+        let mut vnode = place.table.vnodes.lock(place.vnode);
         inner.check_open()?;
         if let Some(delta) = inner.write_ids.find(write_id, row.table, place.token, now) {
             inner.counters.retries.add();
             return Ok(Reserved::Written { delta: Delta::clone(&delta), commit: vnode.commit() });
         }
         let over = if over_what_is_here { WriteContext::WhatIsHere } else { WriteContext::None };
-        let (context, _) = inner.context_of(&place, &vnode, over)?;
+        let context = match (inner.context_of(&place, &vnode, over)?, accepted) {
+            ((seen, Some(row)), Some(accepted)) => row.context_as_of(&seen, accepted),
+            ((seen, _), _) => seen,
+        };
         let is_batch = matches!(kept_as, KeptAs::Batch(_));
-        let above_row = inner.above_future_row(&place, &vnode, is_batch, now)?;
-        let mut not_below = inner.above_promises(&place, &vnode).max(above_row);
+        let mut not_below = inner.above_future_row(&place, &vnode, is_batch, now)?;
+        if accepted.is_none() {
+            not_below = not_below.max(inner.above_promises(&place, &vnode));
+        }
         if must_win && let Some(there) = inner.top_stamp(&place)? {
             // One that is too far ahead to be followed is in the way.
             inner.stamps.observe(there, now)?;
@@ -105,6 +125,9 @@ impl Store {
             return Ok(Reserved::Dot { dot, context, not_below });
         }
         let dot = inner.next_dot(&vnode, vnode.clock())?;
+        if let Some(accepted) = accepted {
+            vnode.forgetting.admit_late_write(dot.counter, accepted);
+        }
         let at = (row.keyspace, row.vnode, dot.counter);
         match inner.reservations.insert(at, Reservation { kept, holders, since: now }) {
             true => Ok(Reserved::Dot { dot, context, not_below }),

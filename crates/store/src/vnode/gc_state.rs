@@ -72,6 +72,15 @@ impl Forgetting {
         self.said = None;
     }
 
+    /// Keeps the promises true for a write that gets this counter and keeps an earlier timestamp.
+    pub(crate) fn admit_late_write(&mut self, counter: u64, stamp: Hlc) {
+        let Some(said) = &mut self.said else { return };
+        let next = said.next_promise.as_mut().map(|(promise, _)| promise);
+        for promise in next.into_iter().chain([&mut said.promise]).filter(|it| it.stamp >= stamp) {
+            promise.counter = promise.counter.max(counter);
+        }
+    }
+
     pub(crate) fn has_debris(&self) -> bool {
         self.debris
     }

@@ -63,6 +63,7 @@ impl From<&Reserve> for v1::ReserveDot {
             holders: reserve.holders.iter().map(|node| node.0).collect(),
             over_what_is_here: reserve.over_what_is_here,
             seen: reserve.seen.as_ref().map(|seen| seen.to_bytes().into()),
+            accepted: None,
         }
     }
 }

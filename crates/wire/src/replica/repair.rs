@@ -59,6 +59,7 @@ impl From<&RepairRequest> for v1::RepairRequest {
                 layout: 0,
                 vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
             }),
+            RepairRequest::PendingSince => Request::PendingSince(v1::Nothing {}),
             RepairRequest::Digest(part) => Request::Digest(part.into()),
             RepairRequest::Inspect { keyspace, vnode, rows } => {
                 Request::Inspect(verify::inspect(*keyspace, *vnode, rows))
@@ -132,6 +133,7 @@ impl TryFrom<v1::RepairRequest> for RepairRequest {
                 keyspace: KeyspaceId(ask.keyspace),
                 vnodes: ask.vnodes.into_iter().map(VnodeId).collect(),
             },
+            Request::PendingSince(v1::Nothing {}) => Self::PendingSince,
             Request::Digest(part) => Self::Digest(part.into()),
             Request::Inspect(inspect) => inspect.into(),
             Request::PutBack(back) => back.try_into()?,
@@ -224,6 +226,7 @@ impl From<&RepairReply> for v1::RepairReply {
                 clock: clock.to_bytes().into(),
                 rows: rows.iter().map(|row| row.to_bytes().into()).collect(),
             }),
+            RepairReply::PendingSince(since) => Reply::PendingSince(since.0),
             RepairReply::PutBack(done) => Reply::PutBack(*done),
             RepairReply::Lives(lives) => Reply::Lives(lives.as_slice().into()),
         };
@@ -247,6 +250,7 @@ impl TryFrom<v1::RepairReply> for RepairReply {
             Reply::Evidence(told) => Self::Evidence(told.try_into()?),
             Reply::Digested(part) => Self::Digested(part.try_into()?),
             Reply::Inspected(inspected) => inspected.try_into()?,
+            Reply::PendingSince(since) => Self::PendingSince(meridian_types::Millis(since)),
             Reply::PutBack(done) => Self::PutBack(done),
             Reply::Lives(lives) => Self::Lives(lives.try_into()?),
         })

@@ -50,6 +50,9 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
             }
             ReplicaRequest::Coordinate(request) => Kind::Coordinate(request.clone().into()),
             ReplicaRequest::Reserve(reserve) => Kind::Reserve(reserve.into()),
+            ReplicaRequest::ReserveLate(reserve, accepted) => {
+                Kind::Reserve(v1::ReserveDot { accepted: Some(accepted.0), ..reserve.into() })
+            }
             ReplicaRequest::StillNeeded { kept_as, dot } => Kind::StillNeeded(v1::StillNeeded {
                 kept_as: Some((*kept_as).into()),
                 dot: Some((*dot).into()),
@@ -105,7 +108,12 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 select: count.select.map(TryInto::try_into).transpose()?,
             }),
             Kind::Coordinate(request) => Self::Coordinate(request.try_into()?),
-            Kind::Reserve(reserve) => Self::Reserve(reserve.try_into()?),
+            Kind::Reserve(reserve) => match reserve.accepted {
+                Some(accepted) => {
+                    Self::ReserveLate(reserve.try_into()?, meridian_types::Hlc(accepted))
+                }
+                None => Self::Reserve(reserve.try_into()?),
+            },
             Kind::StillNeeded(asked) => {
                 Self::StillNeeded { kept_as: kept_as(asked.kept_as)?, dot: vnode_dot(asked.dot)? }
             }

@@ -20,7 +20,7 @@ async fn remote_writes_invalidate_and_queued_writes_survive_in_order() -> Result
     let Some(servers) = CacheServer::start(Backend::Memcached, 1, test).await? else {
         return Ok(());
     };
-    // Frequent garbage collection makes replicas raise the timestamps of queued writes.
+    // Frequent garbage collection must not change the order of queued writes.
     let (cluster, clients) = start(TOPOLOGY, &servers, &["gc.interval_s=1"]).await?;
     cli(&cluster, "keyspace create far --replication core=2")?;
     cli(&cluster, &format!("table create far.kv {L2} --set l2_strategy=write_behind"))?;
@@ -46,8 +46,7 @@ async fn write_behind(cluster: &Cluster, clients: &[Client]) -> Result<()> {
     at(3, Any).delete("gone").await?;
     assert_eq!(read(&clients[2], &at(2, One), "gone").await, (vec![], true));
     let queued = stats(&clients[2]).await.queued_writes + stats(&clients[3]).await.queued_writes;
-    // Only the last write of each key has to stay.
-    assert!((3..=23).contains(&queued), "{queued}");
+    assert_eq!(queued, 23);
     assert!(values(&at(0, All), "k").await.is_empty());
 
     for line in ["kill edge-1", "kill edge-2", "start edge-1", "start edge-2", "heal"] {

@@ -31,6 +31,7 @@ use crate::coordinate::pending::{Delivery, PendingWrites};
 use crate::coordinate::put::WriteCoordinator;
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::net::{Rpc, RpcError, encode};
+use crate::repair::{PendingFloor, PendingLog};
 
 /// How often a coordinator checks whether its batches are complete. It exceeds the sync interval,
 /// so the check finds writes that are already durable.
@@ -82,9 +83,11 @@ pub(crate) struct BatchCoordinator {
     rpc: Arc<Rpc>,
     write_coordinator: Arc<WriteCoordinator>,
     pending: Arc<PendingWrites>,
+    floor: Arc<PendingFloor>,
 }
 
 impl BatchCoordinator {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         batchlog: Arc<Batchlog>,
@@ -93,8 +96,9 @@ impl BatchCoordinator {
         rpc: Arc<Rpc>,
         write_coordinator: Arc<WriteCoordinator>,
         pending: Arc<PendingWrites>,
+        floor: Arc<PendingFloor>,
     ) -> Self {
-        Self { env, batchlog, health, cluster, rpc, write_coordinator, pending }
+        Self { env, batchlog, health, cluster, rpc, write_coordinator, pending, floor }
     }
 
     /// Runs a batch in its own task, and waits for the result.
@@ -362,22 +366,28 @@ impl BatchCoordinator {
     pub(crate) async fn replay(self: Arc<Self>) {
         loop {
             self.env.pause(REPLAY_EVERY_MS).await;
-            if self.batchlog.log.counters().batches == 0 {
-                continue;
-            }
-            if let Err(error) = self.replay_all().await {
-                tracing::error!(%error, "cannot read the batchlog");
-                self.health.note_storage_failure(&error);
+            let began = self.floor.begin_scan();
+            let oldest = match self.batchlog.log.counters().batches {
+                0 => Ok(began),
+                _ => self.replay_all(began).await,
+            };
+            match oldest {
+                Ok(oldest) => self.floor.end_scan(PendingLog::Batches, oldest),
+                Err(error) => {
+                    tracing::error!(%error, "cannot read the batchlog");
+                    self.health.note_storage_failure(&error);
+                }
             }
         }
     }
 
-    async fn replay_all(self: &Arc<Self>) -> Result<(), BatchError> {
+    /// Returns the time of the oldest write in the log, if before `oldest`.
+    async fn replay_all(self: &Arc<Self>, mut oldest: Millis) -> Result<Millis, BatchError> {
         let mut after = None;
         loop {
             let read =
                 self.off_thread(move |this| this.batchlog.log.page(after, AT_ONCE, PAGE_BYTES));
-            let Ok(page) = read.await else { return Ok(()) };
+            let Ok(page) = read.await else { return Ok(Millis(0)) };
             let page = page?;
             let mut silent = Vec::new();
             after = None;
@@ -385,6 +395,8 @@ impl BatchCoordinator {
                 match batch {
                     Ok(batch) => {
                         after = Some(batch.id);
+                        let written = batch.writes.iter().map(|it| it.delta.entry.stamp.millis());
+                        oldest = written.fold(oldest, Millis::min);
                         if self.is_silent(&batch) {
                             silent.push(logged(batch));
                         }
@@ -402,7 +414,7 @@ impl BatchCoordinator {
                 self.forget_batches(&whole);
             }
             if after.is_none() {
-                return Ok(());
+                return Ok(oldest);
             }
         }
     }

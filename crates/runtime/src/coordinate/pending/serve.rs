@@ -8,7 +8,7 @@ use meridian_coordinator::message::{
 };
 use meridian_crdt::Delta;
 use meridian_store::{BatchError, HintError, Reserved, Reserving};
-use meridian_types::{KeptAs, NodeId, RowKey};
+use meridian_types::{Hlc, KeptAs, NodeId, RowKey};
 
 use super::PendingWrites;
 use crate::coordinate::batchlog::BatchlogError;
@@ -35,7 +35,10 @@ impl PendingWrites {
         request: ReplicaRequest,
     ) -> ReplicaReply {
         let served = match request {
-            ReplicaRequest::Reserve(reserve) => self.reserve_dot(from, reserve).await,
+            ReplicaRequest::Reserve(reserve) => self.reserve_dot(from, reserve, None).await,
+            ReplicaRequest::ReserveLate(reserve, accepted) => {
+                self.reserve_dot(from, reserve, Some(accepted)).await
+            }
             ReplicaRequest::Write(write) => self.apply_own(write, Vec::new()).await,
             ReplicaRequest::WriteGroup(group) => self.apply_own(group.last, group.earlier).await,
             ReplicaRequest::StillNeeded { kept_as, dot } => {
@@ -54,6 +57,7 @@ impl PendingWrites {
         self: &Arc<Self>,
         keeper: NodeId,
         reserve: Reserve,
+        accepted: Option<Hlc>,
     ) -> Result<ReplicaReply, Refusal> {
         let Reserve { row, write_id, kept_as, holders, over_what_is_here, seen } = reserve;
         if let Some(seen) = &seen {
@@ -65,7 +69,7 @@ impl PendingWrites {
         let (row, must_win) = (&row, seen.is_some());
         let asked =
             Reserving { row, write_id, keeper, kept_as, holders, over_what_is_here, must_win };
-        let reserved = self.store.reserve(asked, self.env.wall());
+        let reserved = self.store.reserve_as_of(asked, accepted, self.env.wall());
         match reserved.map_err(|error| self.replica.refusal(&error))? {
             Reserved::Dot { dot, context, not_below } => {
                 Ok(ReplicaReply::Reserved { dot, context, not_below })

@@ -7,15 +7,17 @@ mod typed;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use futures::future::join_all;
 use meridian_crdt::{Actor, Evidence, Promise};
 use meridian_node::forgetting::VnodeName;
 use meridian_node::{Forgetting, ForgettingAction, ForgettingEvent, ForgettingOptions};
 use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
 use meridian_store::{Collected, Collecting, PagePosition, Reclaiming, Store};
 use meridian_transport::Class;
-use meridian_types::{KeyspaceId, NodeId, VnodeId};
+use meridian_types::{ConflictPolicy, KeyspaceId, Millis, NodeId, VnodeId};
 use meridian_wire::replica::PeerBody;
 
+use super::PendingFloor;
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
 use crate::net::Rpc;
@@ -38,6 +40,7 @@ pub(crate) struct TombstoneGc {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     replica: Arc<Replica>,
+    floor: Arc<PendingFloor>,
 }
 
 impl TombstoneGc {
@@ -48,8 +51,9 @@ impl TombstoneGc {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         replica: Arc<Replica>,
+        floor: Arc<PendingFloor>,
     ) -> Self {
-        Self { env, store, health, cluster, rpc, replica }
+        Self { env, store, health, cluster, rpc, replica, floor }
     }
 
     /// Runs for as long as the node does.
@@ -66,8 +70,9 @@ impl TombstoneGc {
             seed: self.env.random(),
         };
         let machine = Forgetting::new(options, self.env.now());
-        let (others, parted, sweeps) = Default::default();
-        let mut round = Round { gc: self, machine, others, parted, sweeps, at: None };
+        let (others, parted, sweeps, floors, pending_since) = Default::default();
+        let mut round =
+            Round { gc: self, machine, others, parted, sweeps, floors, pending_since, at: None };
         let mut alarm = Alarm::new(Arc::clone(round.gc.env.host()));
         loop {
             alarm.until(round.machine.next_wakeup()).await;
@@ -92,6 +97,10 @@ struct Round {
     parted: BTreeMap<VnodeName, Vec<(Actor, Promise)>>,
     /// The sweep reports of the other replicas.
     sweeps: BTreeMap<VnodeName, Vec<Evidence>>,
+    /// The last [floor](PendingFloor) that each other node reported. It holds while the node is down.
+    floors: BTreeMap<NodeId, Millis>,
+    /// The lowest floor of all nodes before this round's stability reports were requested.
+    pending_since: Millis,
     /// The position of the scan.
     at: Option<PagePosition>,
 }
@@ -106,6 +115,7 @@ impl Round {
             let event = match action {
                 ForgettingAction::Find { after, limit } => {
                     let found = self.find(after, limit);
+                    self.ask_floors().await;
                     self.ask_parted().await;
                     found
                 }
@@ -136,6 +146,35 @@ impl Round {
         self.others = found.into_iter().filter_map(with_others).collect();
         let vnodes = self.others.iter().map(|(vnode, others)| (*vnode, others.clone())).collect();
         ForgettingEvent::Found { vnodes, next }
+    }
+
+    /// Learns since when any node holds undelivered writes, if the round includes an LWW table. Older
+    /// releases cannot tell, so LWW tombstones stay during an upgrade.
+    async fn ask_floors(&mut self) {
+        let gc = Arc::clone(&self.gc);
+        let is_due = |keyspace| self.others.keys().any(|(due, _)| *due == keyspace);
+        let catalog = gc.store.catalog();
+        let mut lww = catalog.tables().filter(|it| it.options.policy == ConflictPolicy::Lww);
+        self.pending_since = Millis(0);
+        if !lww.any(|table| is_due(table.keyspace)) || !gc.cluster.all_upgraded() {
+            return;
+        }
+        let members: Vec<NodeId> = gc.cluster.others().map(|peer| peer.id).collect();
+        let live = members.iter().filter(|node| gc.cluster.is_alive(**node));
+        let asks = live.map(|&node| {
+            let (gc, body) = (Arc::clone(&gc), PeerBody::Repair(RepairRequest::PendingSince));
+            async move {
+                match gc.rpc.ask(node, Class::Background, None, body, TELL_TIMEOUT_MS).await {
+                    Ok(PeerBody::RepairReply(RepairReply::PendingSince(at))) => Some((node, at)),
+                    Ok(_) | Err(_) => None,
+                }
+            }
+        });
+        let asks: Vec<_> = asks.collect();
+        self.floors.extend(join_all(asks).await.into_iter().flatten());
+        self.floors.retain(|node, _| members.contains(node));
+        let floors = members.iter().map(|node| self.floors.get(node).copied().unwrap_or_default());
+        self.pending_since = floors.fold(gc.floor.since(), Millis::min);
     }
 
     /// Asks the former owners that have written to these vnodes. One that does not answer blocks
@@ -202,7 +241,7 @@ impl Round {
         let max_skew_ms = millis(self.gc.env.options().forgetting.max_skew);
         let parted = self.parted.get(&(keyspace, vnode)).cloned().unwrap_or_default();
         let reports = self.sweeps.get(&(keyspace, vnode)).cloned().unwrap_or_default();
-        let rewrites = self.gc.rewrites((keyspace, vnode));
+        let (rewrites, pending_since) = (self.gc.rewrites((keyspace, vnode)), self.pending_since);
         let walk = move |this: &Arc<TombstoneGc>| {
             let part = Collecting {
                 keyspace,
@@ -215,7 +254,7 @@ impl Round {
                 max_skew_ms,
                 now: this.env.wall(),
             };
-            this.store.reclaim(&part, Reclaiming { reports: &reports, rewrites })
+            this.store.reclaim(&part, Reclaiming { reports: &reports, rewrites, pending_since })
         };
         match self.gc.off_thread(walk).await {
             Ok(Ok(done)) => {

@@ -7,6 +7,14 @@ use meridian_types::{KeyspaceId, VnodeId};
 use super::TombstoneGc;
 
 impl TombstoneGc {
+    /// Reports the time before which this node holds no undelivered write.
+    pub(crate) fn report_pending(&self) -> RepairReply {
+        match self.env.clock().is_confirmed() {
+            true => RepairReply::PendingSince(self.floor.since()),
+            false => RepairReply::Refused("the node's clock is not confirmed yet".to_owned()),
+        }
+    }
+
     /// Reports on at most as many vnodes as a peer requests at once.
     pub(crate) fn report_stability(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> RepairReply {
         if !self.env.clock().is_confirmed() {

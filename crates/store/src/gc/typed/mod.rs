@@ -26,6 +26,9 @@ pub struct Reclaiming<'a> {
     pub reports: &'a [Evidence],
     /// Whether this replica writes the tombstones and folds. One replica per vnode is enough.
     pub rewrites: bool,
+    /// No node holds an undelivered write from before this time. It was learned before the stability
+    /// reports were requested. LWW tombstones from after it stay, because they may have to win.
+    pub pending_since: meridian_types::Millis,
 }
 
 /// What a part of a pass did.

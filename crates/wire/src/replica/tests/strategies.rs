@@ -171,7 +171,10 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
                 ReplicaRequest::Count(CountRequest { head, class, epoch, seen, select })
             }),
         coordinated().prop_map(ReplicaRequest::Coordinate),
-        reserve().prop_map(ReplicaRequest::Reserve),
+        (reserve(), any::<Option<u64>>()).prop_map(|(reserve, accepted)| match accepted {
+            Some(accepted) => ReplicaRequest::ReserveLate(reserve, meridian_types::Hlc(accepted)),
+            None => ReplicaRequest::Reserve(reserve),
+        }),
         (kept_as(), vnode_dot())
             .prop_map(|(kept_as, dot)| ReplicaRequest::StillNeeded { kept_as, dot }),
         vec(vnode_dot(), 0..4).prop_map(ReplicaRequest::Holds),
