@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -11,7 +10,8 @@ use meridian_client::{Watch, WatchEvent, WatchedKeys, Watcher};
 use meridian_tests::release::{rest, values};
 use meridian_tests::sockets::{Resp, http, resp};
 use meridian_tests::{Cluster, Newcomer, Node, PATIENCE, eventually};
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
 
 const TOPOLOGY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/split.toml");
 const KEYS: usize = 12;
@@ -29,7 +29,7 @@ fn header(node: &Node, request: &str, body: &str, name: &str) -> Result<String> 
 /// Increments a counter on one connection, and returns how many calls succeeded and failed.
 fn count(node: &Node, stop: &Arc<AtomicBool>) -> JoinHandle<Result<(u64, u64)>> {
     let (node, stop) = (node.clone(), Arc::clone(stop));
-    std::thread::spawn(move || {
+    tokio::task::spawn_blocking(move || {
         let (mut connection, mut done, mut failed) = (Resp::connect(&node.resp)?, 0, 0);
         while !stop.load(Ordering::Relaxed) {
             match connection.tell(&["INCR", &node.name])?.starts_with(':') {
@@ -39,6 +39,14 @@ fn count(node: &Node, stop: &Arc<AtomicBool>) -> JoinHandle<Result<(u64, u64)>> 
         }
         Ok((done, failed))
     })
+}
+
+/// The keys of a first page and of the rest of its scan.
+fn finish_scan(node: &Node, page: &Value) -> Result<Vec<Bytes>> {
+    let next = page["next"].as_str().context("a cursor")?;
+    let last = rest(node, &format!("GET /v1/kv/app/notes?cursor={next}"), "")?;
+    let rows = [page, &last].into_iter().filter_map(|page| page["rows"].as_array()).flatten();
+    Ok(rows.filter_map(|row| row["key"].as_str()).map(|key| key.to_owned().into()).collect())
 }
 
 async fn see_changes(watcher: &mut Watcher, mut keys: BTreeSet<Bytes>) -> Result<()> {
@@ -104,7 +112,7 @@ async fn a_grown_cluster_splits_under_load_and_honors_earlier_tokens() -> Result
     cluster.wait_until_whole().await?;
 
     for (node, counter) in counters {
-        let (done, failed) = counter.join().unwrap()?;
+        let (done, failed) = counter.await??;
         let total: u64 = resp(&nodes[2].resp, &["GET", &node.name])?.parse()?;
         assert!(done > 0 && (done..=done + failed).contains(&total), "{done} {failed} {total}");
     }
@@ -120,11 +128,7 @@ async fn a_grown_cluster_splits_under_load_and_honors_earlier_tokens() -> Result
     assert_eq!(http(&nodes[1].rest, &swap, "stale")?.0, 412);
     assert_eq!(values(&nodes[0], &format!("GET {SERIAL}"))?, "second");
 
-    let next = page["next"].as_str().context("a cursor")?;
-    let last = rest(&nodes[1], &format!("GET /v1/kv/app/notes?cursor={next}"), "")?;
-    let rows = [&page, &last].into_iter().flat_map(|page| page["rows"].as_array().unwrap());
-    let scanned =
-        Vec::from_iter(rows.map(|row| Bytes::from(row["key"].as_str().unwrap().to_owned())));
+    let scanned = finish_scan(&nodes[1], &page)?;
     let keys = BTreeSet::from_iter((0..KEYS).map(|key| Bytes::from(format!("key-{key}"))));
     assert_eq!((scanned.len(), &BTreeSet::from_iter(scanned)), (KEYS, &keys));
     see_changes(&mut running, keys.clone()).await?;
