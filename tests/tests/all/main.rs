@@ -32,6 +32,7 @@ mod process_kills;
 mod redis;
 mod release_data;
 mod release_surface;
+mod replica_metrics;
 mod running;
 mod sdk;
 mod serial;

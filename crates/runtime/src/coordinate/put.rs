@@ -28,7 +28,7 @@ use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, millis};
 use crate::hints::Hints;
 use crate::load::Load;
-use crate::net::{Call, Exchange, Rpc, encode};
+use crate::net::{Awaited, Call, Exchange, Rpc, encode};
 use crate::paxos::LayoutChain;
 use crate::replica::Replica;
 
@@ -67,6 +67,10 @@ impl Exchange for PutExchange {
 
     fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
         self.coordinator.step_put_locked(call, &mut self.put, PutEvent::NodeDown { node });
+    }
+
+    fn awaited(&mut self) -> Option<&mut Awaited> {
+        Some(&mut self.put.run.awaited)
     }
 
     fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
@@ -405,8 +409,13 @@ impl WriteCoordinator {
                     PutAction::Mint | PutAction::Done => {}
                     PutAction::Send { to, write } => {
                         let is_local = put.group.is_some() && self.cluster.is_near(to);
+                        // The replicas behind a forwarder reply directly.
+                        for node in write.forward_to.iter().copied().chain([to]) {
+                            put.run.awaited.asked(&self.rpc, node);
+                        }
                         let copy = copies.of(write, put.group.as_ref(), is_local);
                         if self.rpc.send(to, Class::Foreground, copy).is_err() {
+                            put.run.awaited.forget(to);
                             put.run.machine.step(PutEvent::SendRefused { to }, now, &mut next);
                         }
                     }

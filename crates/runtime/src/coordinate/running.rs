@@ -4,6 +4,8 @@ use meridian_service::RequestError;
 use meridian_types::{ConsistencyLevel, Millis, RequestId};
 use tokio::sync::oneshot;
 
+use crate::net::Awaited;
+
 /// A running machine and the channel for its result.
 pub(crate) struct Running<M, A> {
     pub(crate) machine: M,
@@ -17,6 +19,7 @@ pub(crate) struct Running<M, A> {
     reply: Option<oneshot::Sender<A>>,
     answer: Option<A>,
     pub(crate) scheduled: Option<Millis>,
+    pub(crate) awaited: Awaited,
 }
 
 impl<M, A> Running<M, A> {
@@ -30,6 +33,7 @@ impl<M, A> Running<M, A> {
             reply: None,
             answer: None,
             scheduled: None,
+            awaited: Awaited::default(),
         }
     }
 

@@ -27,8 +27,8 @@ pub(crate) use membership::Gossiper;
 pub(crate) use pubsub::PubSub;
 pub(crate) use ring::{RingLinks, RingNetwork};
 pub(crate) use rpc::{
-    Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode, encode_by,
-    operation_failed,
+    Awaited, Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode,
+    encode_by, operation_failed,
 };
 pub(crate) use tls::tls_findings;
 pub(crate) use upgrade::UpgradeWatch;

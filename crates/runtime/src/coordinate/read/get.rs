@@ -18,7 +18,7 @@ use super::ReadCoordinator;
 use crate::cluster::TableRef;
 use crate::coordinate::running::{Running, Waiting};
 use crate::env::{Spawner, millis};
-use crate::net::{Call, Exchange, Rpc, encode, encode_by};
+use crate::net::{Awaited, Call, Exchange, Rpc, encode, encode_by};
 use crate::replica::Reading;
 
 pub(crate) type GetAnswer = Result<GetDone, RequestError>;
@@ -58,6 +58,10 @@ impl Exchange for GetExchange {
             &self.target,
             GetEvent::NodeDown { node },
         );
+    }
+
+    fn awaited(&mut self) -> Option<&mut Awaited> {
+        Some(&mut self.get.awaited)
     }
 
     fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
@@ -285,7 +289,7 @@ impl ReadCoordinator {
     fn read(
         self: &Arc<Self>,
         call: Call,
-        get: &RunningGet,
+        get: &mut RunningGet,
         target: &ReadRow,
         from: NodeId,
         kind: ReadKind,
@@ -311,8 +315,11 @@ impl ReadCoordinator {
         let (trace, body) = (Some(get.trace), PeerBody::Request(request));
         let left = get.deadline.since(self.env.now());
         let message = encode_by(call, trace, left, body);
-        let sent = self.rpc.send(from, Class::Foreground, message);
-        sent.err().map(|_| GetEvent::SendRefused { to: from })
+        if self.rpc.send(from, Class::Foreground, message).is_err() {
+            return Some(GetEvent::SendRefused { to: from });
+        }
+        get.awaited.asked(&self.rpc, from);
+        None
     }
 
     fn repair(

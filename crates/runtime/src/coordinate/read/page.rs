@@ -16,7 +16,7 @@ use super::ReadCoordinator;
 use crate::cluster::TableRef;
 use crate::coordinate::running::Running;
 use crate::env::{Spawner, millis};
-use crate::net::{Call, Exchange, Rpc, encode_by};
+use crate::net::{Awaited, Call, Exchange, Rpc, encode_by};
 
 pub(crate) type PageAnswer = Result<PageDone, RequestError>;
 
@@ -41,6 +41,10 @@ impl Exchange for PageExchange {
 
     fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
         self.coordinator.step_page_locked(call, &mut self.page, PageEvent::NodeDown { node });
+    }
+
+    fn awaited(&mut self) -> Option<&mut Awaited> {
+        Some(&mut self.page.awaited)
     }
 
     fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
@@ -160,6 +164,8 @@ impl ReadCoordinator {
                         if self.rpc.send(from, Class::Foreground, message).is_err() {
                             let event = PageEvent::SendRefused { to: from };
                             page.machine.step(event, now, &mut next);
+                        } else {
+                            page.awaited.asked(&self.rpc, from);
                         }
                     }
                     PageAction::Reply(result) => {

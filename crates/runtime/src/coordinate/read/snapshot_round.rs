@@ -15,7 +15,7 @@ use meridian_wire::replica::PeerBody;
 use super::SnapshotReads;
 use crate::coordinate::running::Running;
 use crate::env::millis;
-use crate::net::{Call, Exchange, Rpc, encode_by};
+use crate::net::{Awaited, Call, Exchange, Rpc, encode_by};
 
 type RunningRound = Running<SnapshotRound, Result<RoundResult, RequestError>>;
 
@@ -49,6 +49,10 @@ impl Exchange for SnapshotExchange {
 
     fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
         self.handle(call, SnapshotEvent::Down(node));
+    }
+
+    fn awaited(&mut self) -> Option<&mut Awaited> {
+        Some(&mut self.round.awaited)
     }
 
     fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
@@ -95,6 +99,8 @@ impl SnapshotExchange {
             let message = encode_by(call, Some(self.round.trace), left, body);
             if self.reads.rpc.send(node, Class::Foreground, message).is_err() {
                 self.step(SnapshotEvent::Down(node), now, &mut asks);
+            } else {
+                self.round.awaited.asked(&self.reads.rpc, node);
             }
         }
         let Running { machine, scheduled, .. } = &mut self.round;

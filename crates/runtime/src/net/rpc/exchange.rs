@@ -11,9 +11,9 @@ use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::Rpc;
 use super::in_flight::Call;
 use super::reply::encode_by;
+use super::{Awaited, Rpc};
 use crate::env::Alarm;
 
 /// How much longer a background request waits each time its link is found moving a large message.
@@ -38,6 +38,11 @@ pub(crate) trait Exchange: Any + Send {
 
     /// A hint that the request stored for `target` is durable.
     fn hint_stored(&mut self, _call: Call, _target: NodeId) {}
+
+    /// The replicas whose latency and timeouts count in the metrics.
+    fn awaited(&mut self) -> Option<&mut Awaited> {
+        None
+    }
 }
 
 /// A request to one node that needs no state machine: repair, catalogs and forwarded requests.
@@ -116,14 +121,27 @@ impl Rpc {
     /// Tells every waiting request that a node is gone.
     pub(crate) fn tell_node_down(&self, node: NodeId) {
         for (call, exchange) in self.in_flight.all() {
-            exchange.lock().node_down(self, call, node);
+            let mut exchange = exchange.lock();
+            if let Some(awaited) = exchange.awaited() {
+                awaited.forget(node);
+            }
+            exchange.node_down(self, call, node);
         }
     }
 
     /// Wakes a request whose timer has fired.
     fn wake(&self, call: Call) {
         let Some(exchange) = self.in_flight.get(call) else { return };
-        exchange.lock().time_passed(self, call);
+        let mut exchange = exchange.lock();
+        // A reply may have ended the request before the lock was free.
+        let was_waiting = self.in_flight.get(call).is_some();
+        exchange.time_passed(self, call);
+        if was_waiting
+            && self.in_flight.get(call).is_none()
+            && let Some(awaited) = exchange.awaited()
+        {
+            awaited.timed_out(self);
+        }
     }
 
     /// Tells a request that its hint for `target` is durable.
@@ -237,7 +255,11 @@ impl Rpc {
             };
         }
         let Some(exchange) = self.in_flight.get(call) else { return };
-        exchange.lock().replied(self, call, from, reply);
+        let mut exchange = exchange.lock();
+        if let Some(awaited) = exchange.awaited() {
+            awaited.replied(self, from);
+        }
+        exchange.replied(self, call, from, reply);
     }
 
     /// Logs a reply of a kind that the waiting request did not ask for.

@@ -1,5 +1,6 @@
 //! Requests and replies between nodes.
 
+mod awaited;
 mod exchange;
 mod forward;
 mod in_flight;
@@ -19,6 +20,7 @@ use crate::cluster::ClusterView;
 use crate::env::{Env, Network};
 use in_flight::{InFlight, MAX_BYTES_IN_FLIGHT};
 
+pub(crate) use awaited::Awaited;
 pub(crate) use exchange::{Exchange, RpcError};
 pub(crate) use forward::MAX_FORWARDED;
 pub(crate) use in_flight::{Call, MAX_IN_FLIGHT};
