@@ -81,7 +81,8 @@ async fn both_sides_of_a_cut_go_on_and_nothing_is_lost() -> Result<()> {
     us_notes.put("doomed", "to be deleted").await?;
     until_every_replica_shows(&ap_notes, "doomed", &["to be deleted"]).await?;
 
-    cluster.meridian(&["dev", "cut", "us", "eu"])?;
+    // Otherwise anti-entropy could carry the first write through ap before eu reads the key.
+    cluster.meridian(&["dev", "cut", "us", "*"])?;
     unknown_until_noticed(&cluster).await?;
     let greeting = us_notes.get("greeting").await?;
     us_notes.put_item(item("greeting", Some("howdy"), Some(&greeting))).await?;
@@ -125,17 +126,18 @@ async fn unknown_until_noticed(cluster: &Cluster) -> Result<()> {
 /// Once the keep-alive has noticed, the refusal comes at once and names the datacenter.
 async fn refused_once_noticed(cluster: &Cluster) -> Result<()> {
     let client = impatient(cluster, "us", Duration::from_secs(10)).await?;
-    eventually("us has noticed that eu is gone", async || {
+    eventually("us has noticed that eu and ap are gone", async || {
         let view = client.cluster().await;
-        view.is_ok_and(|view| view.nodes.iter().all(|n| (n.datacenter == "eu") != n.alive))
+        view.is_ok_and(|view| view.nodes.iter().all(|n| (n.datacenter == "us") == n.alive))
     })
     .await?;
     let notes = client.table("story.notes")?.at(ConsistencyLevel::EachQuorum);
     let error = refused(notes.put("refused", "never").await)?;
     assert_eq!(error.effect(), Effect::NotApplied);
     let RequestError::Unavailable { missing, .. } = &error else { bail!("not {error}") };
-    let missing: Vec<_> = missing.iter().map(|dc| (dc.datacenter.as_str(), dc.alive)).collect();
-    assert_eq!(missing, [("eu", 0)], "{error}");
+    let missing: BTreeSet<_> =
+        missing.iter().map(|dc| (dc.datacenter.as_str(), dc.alive)).collect();
+    assert_eq!(missing, BTreeSet::from([("ap", 0), ("eu", 0)]), "{error}");
     assert!(notes.at(ConsistencyLevel::LocalQuorum).get("refused").await?.values.is_empty());
     Ok(())
 }
