@@ -164,3 +164,32 @@ async fn a_push_behind_a_partition_wakes_a_waiter_when_it_arrives() -> Result<()
     assert_eq!(words(&waiter.read()), "z late 1");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pop_outlasts_replicas_that_stall_beyond_the_request_timeout() -> Result<()> {
+    let cluster = Cluster::start_with("three-node", &["internode.down_after_ms=60000"]).await?;
+    let nodes = cluster.nodes()?;
+    let mut other = Client::connect(&nodes[0].resp);
+    for push in ["RPUSH list a", "ZADD scores 1 a"] {
+        let mut is_done = || matches!(other.tell(push), Integer(_));
+        eventually("a push succeeds", || std::future::ready(is_done())).await?;
+    }
+    for node in &nodes[1..] {
+        cluster.meridian(&["dev", "pause", &node.name])?;
+    }
+    let pops = [("LPOP list", "a"), ("ZPOPMIN scores", "a 1")];
+    let clients = pops.map(|(pop, reply)| {
+        let mut client = Client::connect(&nodes[0].resp);
+        client.write(pop);
+        (client, reply)
+    });
+    // The request timeout has passed once a later command has failed.
+    assert!(matches!(other.tell("INCR later"), Value::Error(_)));
+    for node in &nodes[1..] {
+        cluster.meridian(&["dev", "resume", &node.name])?;
+    }
+    for (mut client, reply) in clients {
+        assert_eq!(words(&client.read()), reply);
+    }
+    Ok(())
+}

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_service::{
-    CallContext, Get, InSession, ListCommand, ListOutcome, Outcome, Program, Request, RequestError,
-    Results, SessionTokens, Transaction, TransactionOutcome,
+    CallContext, Get, InSession, ListCommand, ListOperation, ListOutcome, Outcome, Program,
+    Request, RequestError, Results, SessionTokens, Transaction, TransactionOutcome,
 };
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableName};
 use parking_lot::Mutex;
@@ -27,6 +27,9 @@ use crate::token::{parse_session, session_text};
 const MAX_ATTEMPTS: u64 = 100;
 /// The longest pause between two such attempts.
 const MAX_BACKOFF_MS: u64 = 64;
+/// The shortest timeout of a pop. A pop that times out may have removed elements that nobody
+/// receives, and a Redis client has no write ID with which to ask for them again.
+const POP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The session of a connection. Commands that are under way share it; one that ends after the
 /// connection has begun another does nothing to that.
@@ -134,6 +137,14 @@ pub(super) struct Caller<'a> {
 }
 
 impl Caller<'_> {
+    /// The same caller, with the timeout of a pop if `is_pop`.
+    fn popping(mut self, is_pop: bool) -> Self {
+        if is_pop {
+            self.context.timeout = self.context.timeout.max(POP_TIMEOUT);
+        }
+        self
+    }
+
     async fn call(&self, request: Request) -> Result<Outcome, RequestError> {
         match self.session {
             Some(session) if request.may_be_in_session() => {
@@ -255,7 +266,8 @@ impl<'a> Asking<'a> {
                 _ => {}
             }
         }
-        caller.call(request).await
+        let is_pop = matches!(&request, Request::Change(change) if change.pop.is_some());
+        caller.popping(is_pop).call(request).await
     }
 
     /// Runs one list command.
@@ -266,6 +278,7 @@ impl<'a> Asking<'a> {
     ) -> Result<ListOutcome, RequestError> {
         match self {
             Self::Service(caller) => {
+                let caller = caller.popping(matches!(command.operation, ListOperation::Pop { .. }));
                 let transaction = command.into_transaction(place.table.clone(), place.level);
                 Box::pin(caller.transact(transaction)).await?.try_into()
             }

@@ -110,12 +110,19 @@ impl<'a> Blocked<'a> {
         check_keys(caller.front.limits(), &keys)?;
         let deadline = pop.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let mut this = Self { setting, caller, pop, deadline, waiters: Vec::new() };
-        if let Some(result) = this.first_attempt().await.transpose() {
-            this.leave().await;
-            return result.map(|taken| pop.reply(taken));
-        }
-        clients.change(client, |client| client.blocked = Some(Arc::clone(&pop.interrupt)));
-        let result = this.wait().await;
+        let began = Instant::now();
+        let result = match this.first_attempt().await.transpose() {
+            // A client may close its side after the command and still read a prompt reply.
+            Some(result) if began.elapsed() < caller.context.timeout => {
+                this.leave().await;
+                return result.map(|taken| pop.reply(taken));
+            }
+            Some(result) => result.map(Ok),
+            None => {
+                clients.change(client, |client| client.blocked = Some(Arc::clone(&pop.interrupt)));
+                this.wait().await
+            }
+        };
         this.leave().await;
         clients.change(client, |client| client.blocked = None);
         Ok(match result? {
