@@ -20,5 +20,5 @@ def test_every_read_reports_a_failed_merge(cluster: Cluster, client: meridian.Cl
     with pytest.warns(meridian.MergeFaultWarning) as caught:
         assert len(list(table.scan())) == 2
     assert caught[0].message.fault == fault
-    with table.watch(key, initial=True) as watch:
+    with table.watch(key=key, initial=True) as watch:
         assert next(it for it in watch if isinstance(it, meridian.Change)).merge_fault == fault
