@@ -74,6 +74,8 @@ async fn a_grown_cluster_splits_under_load_and_honors_earlier_tokens() -> Result
     for bad in [4, 24, 32_768] {
         let body = json!({ "vnodes": bad }).to_string();
         assert_eq!(http(&nodes[0].rest, "POST /v1/vnodes/split", &body)?.0, 400, "{bad}");
+        let dry_run = cluster.meridian(&["layout", "split", "--vnodes", &bad.to_string()]);
+        assert!(dry_run.is_err_and(|it| it.to_string().contains("power of two")), "{bad}");
     }
 
     // Each context covers `old`, and not the concurrent `unseen`.

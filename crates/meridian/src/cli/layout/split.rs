@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use meridian_client::operations::{GetVnodesRequest, GetVnodesResponse, SplitVnodesRequest};
 use meridian_service::{ChangeLayout, LayoutEdit, LayoutStep, LayoutView};
+use meridian_topology::VnodeCount;
 use serde_json::{Value, json};
 
 use super::{LOOK_EVERY, ask, show_nodes, view_json, wait_for_end};
@@ -44,6 +45,12 @@ pub(super) async fn run(args: SplitArgs, output: Output) -> Result<(), Failure> 
         return output.answer(&json, format!("the cluster keeps its {vnodes} vnodes"));
     }
     if !args.commit {
+        let (from, most) = (before.vnodes, VnodeCount::MAX_AFTER_SPLIT);
+        if !vnodes.is_power_of_two() || vnodes < from || vnodes > most {
+            return Err(Failure::No(format!(
+                "cannot go from {from} to {vnodes} vnodes; use a larger power of two, up to {most}"
+            )));
+        }
         say(format!("split {} vnodes into {vnodes}", before.vnodes))?;
         return output.answer(&json, "dry run: nothing was changed; add --commit to apply");
     }
