@@ -56,6 +56,10 @@ impl Health {
 
     /// Records a storage error. A full disk is temporary; any other error lasts until a restart.
     pub(crate) fn note_storage_error(&self, error: &StoreError) {
+        // A job can outlast its store in a shutdown or a vnode split.
+        if matches!(error, StoreError::Closed) && self.env.is_stopping() {
+            return;
+        }
         tracing::error!(%error, "storage error");
         if error.is_for_want_of_room() {
             *self.disk_full.lock() = Some((self.env.now(), error.to_string()));
