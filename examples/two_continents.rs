@@ -32,14 +32,14 @@ async fn main() -> Result<()> {
     us.clone().at(ConsistencyLevel::EachQuorum).put(KEY, "hello").await?;
     println!("initial value:          {}", values(&ap.get(KEY).await?));
 
-    dev(&["cut", "us", "eu"])?;
-    println!("-- us and eu are partitioned --");
+    dev(&["cut", "us", "*"])?;
+    println!("-- us is partitioned from eu and ap --");
     replace(&us, "howdy").await?;
     replace(&eu, "good day").await?;
     println!("written in us, read in us: {}", values(&us.get(KEY).await?));
     println!("written in eu, read in eu: {}", values(&eu.get(KEY).await?));
     // Until the nodes detect the partition, such a write is sent and its outcome is unknown.
-    dev(&["cut", "us", "eu", "--wait"])?;
+    dev(&["cut", "us", "*", "--wait"])?;
     match us.clone().at(ConsistencyLevel::EachQuorum).put(KEY, "nobody").await {
         Ok(_) => println!("unexpected: EACH_QUORUM succeeded during the partition"),
         Err(error) => println!("at EACH_QUORUM: {error}"),
