@@ -172,10 +172,11 @@ async fn forwarded_reads_redis_replies_and_watches_report_a_failed_merge() -> Re
     };
     let text = |text: &str| redis::Value::BulkString(text.into());
     ask("SELECT", "app.last")?;
+    assert_eq!(ask("MERIDIAN.GET", "bad")?.into_sequence().unwrap().len(), 2);
+    ask("MERIDIAN.FAULTS", "ATTRIBUTE")?;
     let elements = ask("MERIDIAN.GET", "bad")?.into_sequence().unwrap();
     assert_eq!(elements[2], text(&report));
     assert_eq!(ask("MERIDIAN.GET", "good")?.into_sequence().unwrap().len(), 2);
-    ask("MERIDIAN.FAULTS", "ATTRIBUTE")?;
     let (data, attributes) = (Box::new(text("{}")), vec![(text("merge-fault"), text(&report))]);
     assert_eq!(ask("GET", "bad")?, redis::Value::Attribute { data, attributes });
 

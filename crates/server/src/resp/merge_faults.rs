@@ -1,7 +1,7 @@
 //! Tells Redis clients that a merge function failed on a read.
 //!
-//! Stock clients fail on RESP3 attributes, so by default only errors and `MERIDIAN.GET` carry the
-//! report. A connection asks for more with `MERIDIAN.FAULTS`.
+//! Stock clients fail on RESP3 attributes, so by default only errors carry the report.
+//! A connection asks for more with `MERIDIAN.FAULTS`.
 
 use bytes::{BufMut, BytesMut};
 use meridian_service::{MergeFailure, RequestError};
@@ -50,6 +50,7 @@ pub(super) enum Carrier {
 impl Carrier {
     pub(super) fn of(mode: FaultMode, protocol: Protocol, work: &Work) -> Self {
         match mode {
+            FaultMode::Default => Self::None,
             _ if matches!(work, Work::Ask(_, Shape::Siblings)) => Self::Element,
             // An error would hide that the write was applied.
             FaultMode::Error if !work.writes() => Self::Error,
