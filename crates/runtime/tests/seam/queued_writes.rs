@@ -21,7 +21,8 @@ fn name() -> TableName {
 
 impl Queue {
     fn new(policy: ConflictPolicy) -> Self {
-        let mut cluster = Cluster::of(5);
+        // Only durable writes are collected, and this world has no thread for the periodic sync.
+        let mut cluster = Cluster::synced(5, SyncPolicy::Always);
         cluster.collects = true;
         cluster.collection.every = Duration::from_secs(2);
         cluster.collection.max_skew = Duration::from_secs(1);
