@@ -214,7 +214,7 @@ pub enum RepairReply {
     /// Whether the row has now what it had lost.
     PutBack(bool),
     /// Every write that the peer still has to deliver, now or later, has a later timestamp.
-    PendingSince(meridian_types::Millis),
+    PendingSince(Millis),
 }
 
 /// The digest of a part of a vnode.

@@ -49,6 +49,16 @@ fn finish_scan(node: &Node, page: &Value) -> Result<Vec<Bytes>> {
     Ok(rows.filter_map(|row| row["key"].as_str()).map(|key| key.to_owned().into()).collect())
 }
 
+fn refuses_bad_counts(cluster: &Cluster, node: &Node) -> Result<()> {
+    for bad in [4, 24, 32_768] {
+        let body = json!({ "vnodes": bad }).to_string();
+        assert_eq!(http(&node.rest, "POST /v1/vnodes/split", &body)?.0, 400, "{bad}");
+        let dry_run = cluster.meridian(&["layout", "split", "--vnodes", &bad.to_string()]);
+        assert!(dry_run.is_err_and(|it| it.to_string().contains("power of two")), "{bad}");
+    }
+    Ok(())
+}
+
 async fn see_changes(watcher: &mut Watcher, mut keys: BTreeSet<Bytes>) -> Result<()> {
     while !keys.is_empty() {
         if let WatchEvent::Change(change) = tokio::time::timeout(PATIENCE, watcher.next()).await?? {
@@ -71,12 +81,7 @@ async fn a_grown_cluster_splits_under_load_and_honors_earlier_tokens() -> Result
     cluster.meridian(&[&join[..], &["--commit", "--wait"]].concat())?;
     let proposal = cluster.meridian(&["layout", "split"])?;
     assert_eq!((&proposal["vnodes_before"], &proposal["vnodes"]), (&json!(8), &json!(1_024)));
-    for bad in [4, 24, 32_768] {
-        let body = json!({ "vnodes": bad }).to_string();
-        assert_eq!(http(&nodes[0].rest, "POST /v1/vnodes/split", &body)?.0, 400, "{bad}");
-        let dry_run = cluster.meridian(&["layout", "split", "--vnodes", &bad.to_string()]);
-        assert!(dry_run.is_err_and(|it| it.to_string().contains("power of two")), "{bad}");
-    }
+    refuses_bad_counts(&cluster, &nodes[0])?;
 
     // Each context covers `old`, and not the concurrent `unseen`.
     let path = |key: usize| format!("/v1/kv/app/notes/key-{key}");

@@ -51,15 +51,7 @@ impl Choice {
             }
             OpKind::HashCommands => {
                 let add = Op::Add(2, by);
-                let first =
-                    any(&[set, set, set, add, add, Op::Remove(0), Op::Remove(2), Op::Delete]);
-                // Fields 0 and 1 are always written together.
-                let second = match first {
-                    Op::Assign(..) => Some(Op::Assign(1, value)),
-                    Op::Remove(0) => Some(Op::Remove(1)),
-                    _ => None,
-                };
-                [first].into_iter().chain(second).map(|op| on(0, DataType::Hash, op)).collect()
+                on_fields(any(&[set, set, set, add, add, Op::Remove(0), Op::Remove(2), Op::Delete]))
             }
             OpKind::Transaction => {
                 let op = any(&[set, set, Op::Add(0, by), Op::Add(0, by), Op::Delete]);
@@ -106,4 +98,15 @@ impl Choice {
             _ => string(any(&[set, set_nx, Op::Delete])),
         }
     }
+}
+
+/// The commands for `first` on a hash, whose fields 0 and 1 are always written together.
+fn on_fields(first: Op) -> Vec<Command> {
+    let second = match first {
+        Op::Assign(_, value) => Some(Op::Assign(1, value)),
+        Op::Remove(0) => Some(Op::Remove(1)),
+        _ => None,
+    };
+    let on_hash = |op| Command { key: 0, data: DataType::Hash, op };
+    [first].into_iter().chain(second).map(on_hash).collect()
 }

@@ -129,7 +129,10 @@ impl Replica {
     }
 
     fn name(&self, key: usize) -> SplitVnode {
-        SplitVnode { vnode: VnodeId(self.vnode(key).try_into().unwrap()), splits: self.splits }
+        SplitVnode {
+            vnode: VnodeId(self.vnode(key).try_into().expect("the model has few vnodes")),
+            splits: self.splits,
+        }
     }
 
     fn clock(&self, key: usize) -> &VnodeClock {

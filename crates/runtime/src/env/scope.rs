@@ -77,6 +77,10 @@ impl Host for Scope {
         }));
     }
 
+    fn yield_now(&self) -> BoxFuture<'static, ()> {
+        self.clock.yield_now()
+    }
+
     fn behind(&self, begin: &mut dyn FnMut()) {
         self.clock.behind(begin);
     }

@@ -78,7 +78,7 @@ impl KeyPage {
 #[serde(untagged)]
 #[schemars(rename = "PageOrCount")]
 pub(super) enum Read {
-    Page(KeyPage),
+    Page(Box<KeyPage>),
     Count { count: u64 },
 }
 
@@ -132,7 +132,7 @@ pub(super) async fn collection(State(desk): State<Desk>, call: Call, kind: Kind)
         }
         let body = match counts {
             true => Read::Count { count: read.count },
-            false => Read::Page(KeyPage::new(kind, &read, false)),
+            false => Read::Page(Box::new(KeyPage::new(kind, &read, false))),
         };
         Some(Json(body).into_response())
     })

@@ -217,7 +217,7 @@ pub(super) fn repair_reply() -> impl Strategy<Value = RepairReply> {
         (clock(), vec(row(), 0..4))
             .prop_map(|(clock, rows)| RepairReply::Inspected { clock, rows }),
         any::<bool>().prop_map(RepairReply::PutBack),
-        any::<u64>().prop_map(|since| RepairReply::PendingSince(meridian_types::Millis(since))),
+        any::<u64>().prop_map(|since| RepairReply::PendingSince(Millis(since))),
         vec(lives(), 0..4).prop_map(RepairReply::Lives),
     ]
 }

@@ -172,7 +172,7 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
             }),
         coordinated().prop_map(ReplicaRequest::Coordinate),
         (reserve(), any::<Option<u64>>()).prop_map(|(reserve, accepted)| match accepted {
-            Some(accepted) => ReplicaRequest::ReserveLate(reserve, meridian_types::Hlc(accepted)),
+            Some(accepted) => ReplicaRequest::ReserveLate(reserve, Hlc(accepted)),
             None => ReplicaRequest::Reserve(reserve),
         }),
         (kept_as(), vnode_dot())
