@@ -18,6 +18,9 @@ const (
 	flatGain    = 1.03
 )
 
+// countingScript is what a rate limiter runs.
+const countingScript = "local n = redis.call('INCR', KEYS[1]) return n <= 100 and 1 or 0"
+
 // compareNode measures one node, Kvrocks and Redis with redis-benchmark.
 func compareNode(b *bench, s *sandbox) ([]table, error) {
 	node, err := b.startMeridian(s, "one-node")
@@ -36,7 +39,7 @@ func compareNode(b *bench, s *sandbox) ([]table, error) {
 	for round := range b.rounds {
 		for _, run := range []struct{ depth, requests int }{{1, b.requests}, {16, 3 * b.requests}} {
 			log.Printf("one node: round %d, pipeline depth %d", round+1, run.depth)
-			for _, command := range []string{"SET", "GET", "INCR", "SADD", "HSET"} {
+			for _, command := range []string{"SET", "GET", "INCR", "SADD", "HSET", "LPUSH", "LPOP", "EVAL"} {
 				for column, address := range addresses {
 					rate, err := b.redisBenchmark(s, address, command, run.depth, run.requests)
 					if err != nil {
@@ -51,9 +54,19 @@ func compareNode(b *bench, s *sandbox) ([]table, error) {
 }
 
 func (b *bench) redisBenchmark(s *sandbox, address, command string, depth, requests int) (float64, error) {
+	load := []string{"-t", command}
+	if command == "EVAL" {
+		load = []string{"EVAL", countingScript, "1", "limit:__rand_int__"}
+	}
+	return b.redisLoad(s, address, depth, requests, load...)
+}
+
+// redisLoad runs redis-benchmark with these last arguments, and returns the requests per second.
+func (b *bench) redisLoad(s *sandbox, address string, depth, requests int, load ...string) (float64, error) {
 	host, port, _ := net.SplitHostPort(address)
-	text, err := s.output("redis-benchmark", "-h", host, "-p", port, "--csv", "-t", command, "-c", "50",
-		"-d", strconv.Itoa(valueBytes), "-r", strconv.Itoa(b.keys), "-P", strconv.Itoa(depth), "-n", strconv.Itoa(requests))
+	args := []string{"-h", host, "-p", port, "--csv", "-c", "50", "-d", strconv.Itoa(valueBytes),
+		"-r", strconv.Itoa(b.keys), "-P", strconv.Itoa(depth), "-n", strconv.Itoa(requests)}
+	text, err := s.output("redis-benchmark", append(args, load...)...)
 	if err != nil {
 		return 0, err
 	}
