@@ -193,3 +193,22 @@ async fn a_pop_outlasts_replicas_that_stall_beyond_the_request_timeout() -> Resu
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocking_pop_keeps_waiting_after_a_timeout_that_took_nothing() -> Result<()> {
+    let cluster = Cluster::start_with("three-node", &["internode.down_after_ms=60000"]).await?;
+    let nodes = cluster.nodes()?;
+    let mut other = Client::connect(&nodes[0].resp);
+    let mut is_done = || matches!(other.tell("RPUSH list a"), Integer(_));
+    eventually("a push succeeds", || std::future::ready(is_done())).await?;
+    for node in &nodes[1..] {
+        cluster.meridian(&["dev", "pause", &node.name])?;
+    }
+    // The client counts as blocked only once its first attempt has ended.
+    let (mut waiter, _) = blocked(&nodes[0], "BLPOP list 0").await?;
+    for node in &nodes[1..] {
+        cluster.meridian(&["dev", "resume", &node.name])?;
+    }
+    assert_eq!(words(&waiter.read()), "list a");
+    Ok(())
+}

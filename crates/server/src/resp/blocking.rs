@@ -148,8 +148,15 @@ impl<'a> Blocked<'a> {
             })?;
             let is_turn = waiter.join().await?;
             self.waiters.push(waiter);
-            if is_turn && let Some(taken) = pop.take(self.setting.by, key).await? {
-                return Ok(Some(taken));
+            if !is_turn {
+                continue;
+            }
+            match pop.take(self.setting.by, key).await {
+                Ok(None) => {}
+                // Workers treat an error as fatal, and the client has asked to wait.
+                Err(CommandError::Request(error))
+                    if is_slowness(&error) && may_keep_waiting(pop, &error) => {}
+                result => return result,
             }
         }
         Ok(None)
@@ -206,4 +213,8 @@ fn may_keep_waiting(pop: &BlockingPop, error: &RequestError) -> bool {
         RequestError::AnswerFull { .. } => false,
         _ => error.is_retryable() && error.effect() == Effect::NotApplied,
     }
+}
+
+fn is_slowness(error: &RequestError) -> bool {
+    matches!(error, RequestError::Timeout { .. } | RequestError::Overloaded { .. })
 }
