@@ -36,6 +36,10 @@ impl Verifier {
             mend: true,
         };
         let (differing, open) = self.examine(&suspects).await;
+        if open > 0 {
+            // A replica is still behind, and nothing else may notice these rows again.
+            rows.iter().for_each(|row| self.store.suspect_loss(row));
+        }
         let is_consistent = open == 0 && differing.iter().all(|row| row.mended);
         self.note_differing(
             &Part { keyspace, vnode, table: None, after: None, mend: true },
