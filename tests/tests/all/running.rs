@@ -107,7 +107,9 @@ async fn a_node_is_ready_only_while_it_reaches_a_local_quorum() {
         cluster.meridian(&["dev", "kill", node]).unwrap();
     }
     becomes(503).await.unwrap();
-    assert!(probe("ready").2.contains("too few replicas answer reads at LOCAL_QUORUM"));
+    // The data check fails first, while the last read probe is still cached.
+    let has_reason = || probe("ready").2.contains("too few replicas answer reads at LOCAL_QUORUM");
+    eventually("the read probe fails", || ready(has_reason())).await.unwrap();
     assert_eq!(probe("live").0, 200);
 
     cluster.meridian(&["dev", "start", "local-2"]).unwrap();

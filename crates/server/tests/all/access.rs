@@ -64,9 +64,8 @@ fn sample(messages: &[DescriptorProto], type_name: &str) -> Vec<u8> {
         let content = match (field.name(), field.r#type()) {
             ("table" | "name", Type::String) => b"app.t".to_vec(),
             ("keyspace", Type::String) => b"app".to_vec(),
-            ("item" | "put" | "writes" | "truncate" | "expiry", Type::Message) => {
-                sample(messages, field.type_name())
-            }
+            ("item" | "put" | "writes" | "truncate" | "expiry", Type::Message)
+            | ("command" | "length", Type::Message) => sample(messages, field.type_name()),
             ("count" | "kind", _) => {
                 uint32::encode(number, &1, &mut out);
                 continue;
