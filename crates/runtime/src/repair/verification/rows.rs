@@ -174,8 +174,12 @@ impl Verifier {
             let request = RepairRequest::PutBack { keyspace, vnode, row, clock };
             match self.ask_stored(node, request).await {
                 Ok(RepairReply::PutBack(true)) => {}
-                // The row has changed or the replica is unreachable. The next check finds it again.
-                Ok(_) | Err(_) => return false,
+                // The row has changed, the donor is behind or the replica is unreachable.
+                Ok(_) | Err(_) => {
+                    let (table, key) = name.clone();
+                    self.store.suspect_loss(&RowKey { keyspace, table, vnode, key });
+                    return false;
+                }
             }
         }
         let judged = self.judge_rows(suspects, std::slice::from_ref(name)).await;
