@@ -126,6 +126,13 @@ impl Row {
         }
     }
 
+    /// Copies the write contexts that `other` has for this row's entries.
+    pub fn copy_write_contexts(&mut self, other: &Self) {
+        let mut contexts = std::mem::take(&mut self.write_contexts);
+        contexts.join(&other.write_contexts, self.entries());
+        self.write_contexts = contexts;
+    }
+
     /// Whether a write replaces nothing, or only continues a series of such writes.
     fn is_unread_by(&self, context: &Context) -> bool {
         let mut series = Context::default();
@@ -217,6 +224,14 @@ mod tests {
         assert_eq!(row.to_bytes(), stored(&[delta(3, &[1, 2])]).to_bytes());
         let seen: Context = (1..=9).map(dot).collect();
         assert_eq!(row.lineage(&seen), Some((1..=3).map(dot).collect()));
+    }
+
+    #[test]
+    fn a_rebuilt_row_gets_the_contexts_of_its_own_entries() {
+        let (first, second) = (delta(3, &[1]), delta(4, &[2]));
+        let mut row = Row::new([second.entry.clone()], Context::default());
+        row.copy_write_contexts(&stored(&[first, second.clone()]));
+        assert_eq!(row.to_bytes(), stored(&[second]).to_bytes());
     }
 
     #[test]

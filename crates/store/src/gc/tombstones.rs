@@ -392,6 +392,7 @@ impl Inner {
             before.entries().iter().cloned().partition(|entry| is_dead(&before, entry));
         let mut after = Row::new(kept, before.context().clone());
         if policy == ConflictPolicy::Siblings {
+            after.copy_write_contexts(&before);
             // What goes stays covered until the base covers it.
             after.remember(&dead.iter().map(|entry| entry.dot).collect());
         }

@@ -160,6 +160,7 @@ impl Store {
         }
         let kept = before.entries().iter().filter(|entry| whole.entry(entry.dot).is_none());
         let mut after = Row::new(kept.cloned(), before.context().clone());
+        after.copy_write_contexts(&before);
         after.absorb(place.table.policy(), whole.clone());
         after.strip(vnode.clock());
         if after != before {

@@ -94,6 +94,8 @@ impl Inner {
         if self.is_proven(vnode) && !matches!(source, Source::FullPull(_)) {
             let entries = after.entries().iter().chain(dropped).cloned();
             *after = Row::new(entries, after.context().clone());
+            after.copy_write_contexts(before);
+            after.copy_write_contexts(other);
         }
     }
 }
