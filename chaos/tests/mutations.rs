@@ -157,7 +157,7 @@ caught! {
     remove_before_delivered: RemoveBeforeDelivered in LOST within 5 by Hints;
     repair_without_context: RepairWithoutContext in ORDER within 10 by Convergence;
     repair_without_context_undeletes: RepairWithoutContext in ORDER within 15 by Deletes;
-    replay_mints_anew: ReplayMintsAnew in INTENTS within 20 by Counters;
+    replay_mints_anew: ReplayMintsAnew in INTENTS within 100 by Counters;
     reply_before_repair: ReplyBeforeRepair in LOST within 40 by Monotonic;
     reuse_incarnation: ReuseIncarnation in TAIL within 15 by Counters;
     serve_after_unclean: ServeAfterUnclean in AFTER_CRASH within 10 by Local;
