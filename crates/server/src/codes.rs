@@ -14,7 +14,7 @@ pub(crate) const TOO_LARGE: ErrorCode = ErrorCode::new("MER-0003", "too_large", 
 /// No such path, method or command.
 pub(crate) const UNKNOWN_ROUTE: ErrorCode =
     ErrorCode::new("MER-0004", "unknown_route", 404, 12, "ERR");
-/// The door has its maximum of connections. Also written out by hand in each door's refusal.
+/// The listener has reached its connection limit. Each listener's refusal also spells out this code.
 pub(crate) const DOOR_FULL: ErrorCode = ErrorCode::new("MER-0005", "door_full", 503, 8, "ERR");
 /// The key has no value: on REST, where that is a status.
 pub(crate) const NO_VALUE: ErrorCode = ErrorCode::new("MER-0006", "no_value", 404, 5, "ERR");
