@@ -62,6 +62,13 @@ impl AllLayouts {
         Ok(Self(known))
     }
 
+    /// A copy in which the layouts of one datacenter are replaced.
+    pub(super) fn with(&self, dc: DcId, known: KnownLayouts) -> Self {
+        let mut all = self.0.clone();
+        all.insert(dc, known);
+        Self(all)
+    }
+
     /// The latest layouts of a datacenter, or `None` if this node knows no decree of it.
     pub(crate) fn of(&self, dc: DcId) -> Option<&KnownLayouts> {
         self.0.get(&dc)
@@ -105,9 +112,7 @@ impl ClusterView {
 
     /// Replaces the layouts of one datacenter. The caller must serialise its calls.
     pub(crate) fn set_layouts(&self, dc: DcId, known: KnownLayouts) {
-        let mut all = self.layouts.load().0.clone();
-        all.insert(dc, known);
-        self.layouts.store(Arc::new(AllLayouts(all)));
+        self.layouts.store(Arc::new(self.layouts.load().with(dc, known)));
     }
 
     /// A keyspace's layout in a datacenter whose latest layouts are `latest`.

@@ -9,6 +9,7 @@ mod addresses;
 mod catalog;
 mod labels;
 mod layouts;
+mod members;
 mod ownership;
 mod peers;
 mod planned;

@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::ClusterView;
 use super::addresses::AddressBook;
 use super::layouts::AllLayouts;
+use super::members::Members;
 use crate::env::{AppendOnly, ControlEvent, NodeOptions, StartError};
 
 /// The cluster as this node knows it.
@@ -22,8 +23,9 @@ pub(crate) struct KnownTopology {
     /// The initial topology, extended by the initial state of each later datacenter.
     founders: AppendOnly<Topology>,
     now: AppendOnly<Topology>,
-    /// Serialises updates of the two topologies and of the transport's list of peers.
-    showing: Mutex<()>,
+    /// [`Members::decided`] of the current topology. The lock also serialises updates of the two
+    /// topologies and of the transport's list of peers.
+    showing: Mutex<BTreeSet<NodeId>>,
     /// `None` on a host without discovery, such as the simulator.
     addresses: Option<Mutex<AddressBook>>,
     /// Whether the node has learned the current layouts from a peer. That is necessary when the
@@ -46,7 +48,8 @@ impl KnownTopology {
         let catalog = store.catalog();
         let founders = initial_topology(options, &catalog)?;
         let layouts = AllLayouts::open(registers, &founders)?;
-        let now = present(options, &founders, &catalog, &layouts, addresses.as_ref())?;
+        let Members { topology: now, decided } =
+            Members::new(options.into(), &founders, &catalog, &layouts, addresses.as_ref())?;
         // The node that added this one to a layout has informed it, or will.
         let own_dc = options.own_node().map(|node| node.dc);
         let is_named = own_dc.is_some_and(|dc| layouts.of(dc).is_some());
@@ -55,7 +58,7 @@ impl KnownTopology {
         let is_alone = now.nodes().len() == 1;
         let is_informed = AtomicBool::new(remembers && (is_as_it_was || is_alone));
         let (founders, now, showing) =
-            (AppendOnly::new(founders), AppendOnly::new(now), Mutex::default());
+            (AppendOnly::new(founders), AppendOnly::new(now), Mutex::new(decided));
         let addresses = addresses.map(Mutex::new);
         Ok((Self { founders, now, showing, addresses, is_informed, remembers }, layouts))
     }
@@ -129,7 +132,7 @@ impl ClusterView {
     /// Adds new datacenters and their new nodes. `relink` runs after a change is visible and before
     /// the control plane learns of it.
     pub(crate) fn refresh_topology(&self, relink: impl FnOnce()) {
-        let _one_at_a_time = self.topology.showing.lock();
+        let mut decided = self.topology.showing.lock();
         let catalog = self.store.catalog();
         let founders = match initial_topology(self.env.options(), &catalog) {
             Ok(founders) => founders,
@@ -143,15 +146,14 @@ impl ClusterView {
         if founders != *self.initial_topology() {
             self.topology.founders.push(founders);
         }
-        let now = present(
-            self.env.options(),
+        let now = Members::new(
+            self.env.options().into(),
             self.initial_topology(),
             &catalog,
             &self.layouts(),
             self.address_book().as_deref(),
         );
         let now = match now {
-            Ok(now) if now == *self.topology() => return,
             Ok(now) => now,
             Err(error) => {
                 return tracing::error!(
@@ -160,12 +162,15 @@ impl ClusterView {
                 );
             }
         };
+        let forgotten = now.removed_since(&decided);
+        *decided = now.decided;
+        let now = now.topology;
+        if now == *self.topology() {
+            return;
+        }
         let known = |node: &&NodeInfo| self.topology().node(node.id).is_none();
         let new: Vec<(NodeId, DcId)> =
             now.nodes().iter().filter(known).map(|node| (node.id, node.dc)).collect();
-        let is_forgotten = |node: &NodeId| now.node(*node).is_none();
-        let before = self.topology().nodes().iter().map(|node| node.id);
-        let forgotten: Vec<NodeId> = before.filter(is_forgotten).collect();
         self.peers.add(self.env.id(), &now, self.env.metrics(), self.env.now());
         self.topology.now.push(now);
         relink();
@@ -209,51 +214,4 @@ pub(crate) fn initial_topology(
     let topology =
         Topology::new(began.partitioner(), began.initial_vnode_count(), dcs, nodes, links);
     Ok(topology?.with_splits(began.splits()))
-}
-
-/// The initial topology with the layouts' added and changed nodes, and without the removed
-/// datacenters.
-fn present(
-    options: &NodeOptions,
-    founders: &Topology,
-    catalog: &Catalog,
-    layouts: &AllLayouts,
-    addresses: Option<&AddressBook>,
-) -> Result<Topology, TopologyError> {
-    let own_dc = options.own_node().map(|node| node.dc);
-    let mut nodes: BTreeMap<NodeId, NodeInfo> =
-        founders.nodes().iter().map(|node| (node.id, node.clone())).collect();
-    nodes.extend(options.newcomer.iter().map(|node| (node.id, node.clone())));
-    for dc in founders.dcs() {
-        let Some(known) = layouts.of(dc.id).filter(|known| known.version > 1) else { continue };
-        let members = known.layouts.nodes();
-        // A removed node is left out, except from its own view.
-        nodes
-            .retain(|id, node| node.dc != dc.id || *id == options.node || members.contains_key(id));
-        nodes.extend(members.values().map(|node| (node.id, node.info(dc.id))));
-    }
-    let mut dcs = founders.dcs().to_vec();
-    dcs.extend(options.new_dc.clone().filter(|new| founders.dc_name(new.id).is_none()));
-    // Until the layouts arrive, peers' reports stand in for them: the initial nodes may all have
-    // been replaced, and this node needs a link to learn that.
-    for member in addresses.into_iter().flat_map(AddressBook::members).filter(|it| it.joined) {
-        let dc = dcs.iter().find(|dc| dc.name == member.datacenter).map(|dc| dc.id);
-        let Some(dc) = dc.filter(|dc| layouts.version(*dc) <= 1) else { continue };
-        if nodes.values().all(|node| node.name != member.name) {
-            let (id, name, rack) = (NodeId(member.id), member.name.clone(), member.rack.clone());
-            nodes.entry(id).or_insert(NodeInfo { id, name, dc, rack, capacity: Capacity::ONE });
-        }
-    }
-    let removed: BTreeSet<&str> =
-        catalog.datacenters().filter(|def| def.removed).map(|def| def.name.as_str()).collect();
-    // The same for a datacenter.
-    dcs.retain(|dc| Some(dc.id) == own_dc || !removed.contains(dc.name.as_str()));
-    let is_there = |dc: DcId| dcs.iter().any(|it| it.id == dc);
-    nodes.retain(|_, node| is_there(node.dc));
-    let links = founders.links().filter(|(one, other, _)| is_there(*one) && is_there(*other));
-    let links: Vec<_> = links.map(|(one, other, link)| (one, other, *link)).collect();
-    let nodes = nodes.into_values().collect();
-    let vnodes = founders.initial_vnode_count();
-    Ok(Topology::new(founders.partitioner(), vnodes, dcs, nodes, links)?
-        .with_splits(founders.splits()))
 }
