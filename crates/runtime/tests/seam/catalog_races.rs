@@ -1,10 +1,13 @@
 //! Concurrent catalog changes take effect in one order.
 
+use std::collections::BTreeSet;
+
 use futures::future::join_all;
 use meridian_register::{KeyReply, RegisterReply, Reply};
 use meridian_service::{ChangeTable, CreateKeyspace, CreateTable, TableChange};
 use meridian_types::ConflictPolicy::{self, Lww, Siblings, Typed};
 use meridian_types::{CatalogError, OnMergeFault, TableEdit, TableMerge};
+use meridian_wire::replica::PeerMessage;
 
 use super::*;
 
@@ -138,4 +141,19 @@ fn acceptors_finish_the_change_of_a_failed_coordinator() {
     *cluster.world.lost.lock() = None;
     cluster.world.pass(30_000);
     assert_eq!(policy(&cluster, "geo.t"), Lww);
+}
+
+#[test]
+fn a_change_does_not_wait_for_a_reply_over_a_half_open_link() {
+    let cluster = Cluster::of(3);
+    cluster.world.leave_half_open(NodeId(3));
+    cluster.world.pass(10);
+    cluster.world.sent.lock().clear();
+    assert_eq!(cluster.world.run(cluster.call(1, table("geo.new", Lww))), CREATED);
+    let is_catalog = |message: &Bytes| {
+        PeerMessage::decode(message.clone()).is_ok_and(|it| matches!(it.body, PeerBody::Catalog(_)))
+    };
+    let sent = cluster.world.sent.lock();
+    let asked = sent.iter().filter(|(from, _, message)| *from == NodeId(1) && is_catalog(message));
+    assert_eq!(asked.map(|(_, to, _)| *to).collect::<BTreeSet<_>>(), [NodeId(2)].into());
 }

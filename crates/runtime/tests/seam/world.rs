@@ -52,6 +52,8 @@ pub(crate) struct World {
     pub(crate) cut: AtomicBool,
     /// Nodes that hear from each other only, and nobody from them.
     pub(crate) island: Mutex<BTreeSet<NodeId>>,
+    /// The node whose links take messages although they are down.
+    half_open: Mutex<Option<NodeId>>,
     /// Whether works are done on threads of their own.
     pub(crate) has_threads: AtomicBool,
     /// What does not arrive, whoever sends it.
@@ -119,6 +121,15 @@ impl World {
     pub(crate) fn hand(self: &Arc<Self>, from: NodeId, to: NodeId, class: Class, message: Bytes) {
         let node = Arc::clone(&self.nodes.lock()[&to]);
         self.soon(move || node.inbound.received(from, class, message));
+    }
+
+    /// Reports a node's links as down, while they still take messages and lose them.
+    pub(crate) fn leave_half_open(&self, node: NodeId) {
+        *self.half_open.lock() = Some(node);
+        self.island.lock().insert(node);
+        for (_, other) in self.nodes.lock().iter().filter(|(id, _)| **id != node) {
+            other.tell(node, LinkState::Down);
+        }
     }
 
     /// A digest of everything that was sent.
@@ -297,7 +308,8 @@ impl Network for Wires {
     }
 
     fn incarnation_of(&self, peer: NodeId) -> Option<Incarnation> {
-        self.world.nodes.lock().get(&peer).map(|other| other.incarnation)
+        let is_up = *self.world.half_open.lock() != Some(peer);
+        self.world.nodes.lock().get(&peer).filter(|_| is_up).map(|other| other.incarnation)
     }
 
     fn stats(&self) -> Vec<PeerStats> {

@@ -211,7 +211,9 @@ impl Rpc {
         });
         self.register(call, Ask { to, reply: Some(sender), deadline, extension }, 0);
         self.in_flight.timers().reschedule(call, None, Some(deadline));
-        if self.send(to, class, encode(call)).is_err() {
+        // A half-open link takes the request but cannot carry the reply, and never reports a failure.
+        let is_linked = self.cluster.is_alive(to) || self.incarnation_of(to).is_some();
+        if !is_linked || self.send(to, class, encode(call)).is_err() {
             self.with_exchange(call, |ask| self.end_ask::<T>(call, ask, Err(RpcError::NotSent)));
         }
         receiver
