@@ -87,17 +87,17 @@ impl<'a> Outputs<'a> {
 
     /// The open table; a new one if none is open.
     pub(crate) fn writer(&mut self) -> Result<&mut TableWriter, Error> {
-        let writer = match self.writer.take() {
-            Some(writer) => writer,
-            None => {
+        // A writer is several kilobytes, so it must not be moved for each entry.
+        match &mut self.writer {
+            Some(writer) => Ok(writer),
+            closed @ None => {
                 let table = self.core.next_table.fetch_add(1, Ordering::Relaxed);
                 let origin = Origin { table, ..self.origin.clone() };
                 let (fs, dir) = (&*self.core.fs, &self.core.dir);
                 let made = TableWriter::create(fs, dir, self.config, self.compression, origin)?;
-                made.with_runs(self.runs.clone())
+                Ok(closed.insert(made.with_runs(self.runs.clone())))
             }
-        };
-        Ok(self.writer.insert(writer))
+        }
     }
 
     /// Adds the next version in order: a value, or a reference to one, as `tag` says.
@@ -128,14 +128,14 @@ impl<'a> Outputs<'a> {
         if self.blob.as_ref().is_some_and(|blob| blob.bytes() >= most) {
             self.finish_blob()?;
         }
-        let blob = match self.blob.take() {
-            Some(blob) => blob,
-            None => {
+        match &mut self.blob {
+            Some(blob) => Ok(blob),
+            closed @ None => {
                 let id = self.core.next_table.fetch_add(1, Ordering::Relaxed);
-                BlobWriter::create(&*self.core.fs, &self.core.dir, id, self.config.compression)?
+                let (fs, dir) = (&*self.core.fs, &self.core.dir);
+                Ok(closed.insert(BlobWriter::create(fs, dir, id, self.config.compression)?))
             }
-        };
-        Ok(self.blob.insert(blob))
+        }
     }
 
     fn finish_blob(&mut self) -> Result<(), Error> {
