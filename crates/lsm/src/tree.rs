@@ -367,7 +367,7 @@ impl Tree {
 
     /// Seals the active memtable; under the commit lock. `last` is the last seqno numbered.
     pub(crate) fn seal(&self, last: Seqno) {
-        let fresh = Arc::new(Memtable::new(self.inner.shared.supply.clone()));
+        let fresh = Arc::new(self.view().active.successor(self.inner.shared.supply.clone()));
         self.update(|view| {
             view.active.seal(last);
             let mut sealed = Vec::with_capacity(view.sealed.len() + 1);

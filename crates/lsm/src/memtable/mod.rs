@@ -11,19 +11,25 @@ use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 mod arena;
 mod cursor;
+mod filter;
 mod skip_list;
 mod supply;
 
 pub(crate) use cursor::MemCursor;
+use filter::KeyFilter;
 use skip_list::SkipList;
 pub(crate) use supply::Supply;
 
 /// No WAL segment: the memtable is empty.
 pub(crate) const NO_SEGMENT: u64 = u64::MAX;
 
+/// A smaller skip list stays in the CPU's cache, and needs no filter.
+const MIN_FILTERED_ENTRIES: usize = 1_024;
+
 /// A memtable. Its numbers are set under the commit lock and read anywhere.
 pub(crate) struct Memtable {
     list: SkipList,
+    filter: Option<KeyFilter>,
     entries: AtomicUsize,
     /// The oldest WAL segment that may hold an entry of it.
     wal_floor: AtomicU64,
@@ -36,10 +42,19 @@ impl Memtable {
     pub(crate) fn new(supply: Arc<Supply>) -> Self {
         Self {
             list: SkipList::new(supply),
+            filter: None,
             entries: AtomicUsize::new(0),
             wal_floor: AtomicU64::new(NO_SEGMENT),
             seal: AtomicU64::new(0),
         }
+    }
+
+    /// The empty memtable that follows this one. Its filter is sized by this one's entries, so a tree
+    /// that is rarely written spends no memory on a filter.
+    pub(crate) fn successor(&self, supply: Arc<Supply>) -> Self {
+        let entries = self.entries();
+        let filter = (entries >= MIN_FILTERED_ENTRIES).then(|| KeyFilter::new(entries));
+        Self { filter, ..Self::new(supply) }
     }
 
     /// Real bytes: what was taken from the allocator.
@@ -79,6 +94,9 @@ impl Memtable {
     /// Inserts a version; returns how many merge operands of the key lie on top of each other.
     pub(crate) fn insert(&self, key: &[u8], seqno: Seqno, kind: ValueKind, value: &[u8]) -> u32 {
         self.entries.fetch_add(1, Ordering::Relaxed);
+        if let Some(filter) = &self.filter {
+            filter.add(key);
+        }
         self.list.insert(key, seqno, kind, value)
     }
 
@@ -89,6 +107,9 @@ impl Memtable {
         at: Seqno,
         visit: &mut impl FnMut(Seqno, ValueKind, &[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
+        if self.filter.as_ref().is_some_and(|filter| !filter.may_contain(key)) {
+            return ControlFlow::Continue(());
+        }
         let mut next = self.list.seek(key, seek_tag(at));
         while let Some(node) = next.filter(|node| node.key() == key) {
             visit(node.seqno(), node.kind(), node.value())?;

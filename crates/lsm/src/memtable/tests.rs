@@ -119,3 +119,25 @@ fn an_empty_one_takes_no_memory() {
     let table = Memtable::new(Arc::default());
     assert_eq!((table.bytes(), table.entries(), table.is_unused()), (0, 0, true));
 }
+
+#[test]
+fn a_filter_hides_no_key_and_rejects_most_absent_ones() {
+    let fill = |table: &Memtable, keys: u64| {
+        (1..=keys).for_each(|n| _ = table.insert(&n.to_be_bytes(), n, ValueKind::Put, b""));
+    };
+    let first = Memtable::new(Arc::default());
+    assert!(first.successor(Arc::default()).filter.is_none());
+    fill(&first, 2_000);
+    // The second memtable gets five times the expected keys.
+    for (keys, most_false_positives) in [(2_000, 40), (10_000, 1_000)] {
+        let table = first.successor(Arc::default());
+        fill(&table, keys);
+        let finds = |n: u64| {
+            table.visit(&n.to_be_bytes(), keys, &mut |_, _, _| ControlFlow::Break(())).is_break()
+        };
+        assert!((1..=keys).all(finds));
+        let filter = table.filter.as_ref().unwrap();
+        let passed = (keys + 1..=keys + 2_000).filter(|n| filter.may_contain(&n.to_be_bytes()));
+        assert!(passed.count() < most_false_positives);
+    }
+}
