@@ -50,6 +50,9 @@ const FLUSH_BYTES: usize = 256 << 10;
 const PUSH_BYTES: usize = FLUSH_BYTES / 2;
 /// How long finished answers wait for the rest of their batch.
 const FLUSH_AFTER: Duration = Duration::from_millis(1);
+/// How many commands a connection begins before it lets other tasks run. Long turns delay the
+/// node's timers, and admission control takes late timers for overload.
+const COMMANDS_PER_TURN: usize = 16;
 /// The limits of a command before the login: enough for `HELLO`.
 const BEFORE_LOGIN: FrameLimits =
     FrameLimits { args: 16, arg_bytes: 16 << 10, inline_bytes: 32 << 10, command_bytes: 64 << 10 };
@@ -203,11 +206,7 @@ impl<'a> Connection<'a> {
         let (mut reader, mut writer) = tokio::io::split(stream);
         let (mut login_by, patience) = (None, self.executor.front.limits().head_timeout);
         loop {
-            poll_fn(|cx| {
-                self.advance(cx);
-                Poll::Ready(())
-            })
-            .await;
+            poll_fn(|cx| self.advance(cx)).await;
             self.make_room();
             self.interrupt_blocked(leaves);
             if self.listener.as_ref().is_some_and(Listener::is_too_slow) {
@@ -360,8 +359,8 @@ impl<'a> Connection<'a> {
     }
 
     /// Collects finished answers and starts commands until one has to wait, or until there are as
-    /// many, or as much to write, as there may be.
-    fn advance(&mut self, cx: &mut Context<'_>) {
+    /// many, or as much to write, as there may be. `Pending` means that it has yielded before that.
+    fn advance(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.check_login();
         self.pipeline.write_answers(&mut self.output);
         if let Some(listener) = self.listener.as_ref().filter(|_| self.reading) {
@@ -370,11 +369,19 @@ impl<'a> Connection<'a> {
         if self.pipeline.is_idle() && self.blocked.take().is_some_and(|it| it.is_unanswered()) {
             self.hang_up();
         }
+        let mut begun = 0;
         while self.blocked.is_none() && self.output.len() < FLUSH_BYTES && !self.is_full() {
+            if begun == COMMANDS_PER_TURN && self.waiting.is_some() {
+                // The running commands must progress while the rest of the input is started.
+                _ = self.pipeline.poll_ended(cx);
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             if let Some(next) = self.waiting.take() {
                 if !self.begin(cx, next) {
-                    return;
+                    break;
                 }
+                begun += 1;
             } else if let Some(frame) = self.batch.frames.pop_front() {
                 self.waiting = self.understand(&frame);
                 // `RESET` has logged the connection out.
@@ -387,9 +394,10 @@ impl<'a> Connection<'a> {
                 self.pipeline.answer(self.envelope(false), reply, &mut self.output);
                 self.hang_up();
             } else if !self.parse() {
-                return;
+                break;
             }
         }
+        Poll::Ready(())
     }
 
     fn envelope(&self, silent: bool) -> Envelope {

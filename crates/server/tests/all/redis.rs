@@ -221,6 +221,39 @@ async fn a_pipeline_is_answered_in_order() {
     }
 }
 
+/// Spawns a task at the first request, which notes how many requests were served before it ran.
+#[derive(Default)]
+struct Bystander {
+    inside: Fake,
+    served: Arc<AtomicUsize>,
+    ran_after: Arc<AtomicUsize>,
+}
+
+impl Service for Bystander {
+    fn call(&self, _: CallContext, request: Request) -> Serving<'_> {
+        if matches!(request, Request::Get(_)) && self.served.fetch_add(1, Ordering::Relaxed) == 0 {
+            let (served, ran_after) = (Arc::clone(&self.served), Arc::clone(&self.ran_after));
+            tokio::spawn(async move {
+                ran_after.store(served.load(Ordering::Relaxed), Ordering::Relaxed)
+            });
+        }
+        Box::pin(std::future::ready(self.inside.serve(request)))
+    }
+}
+
+#[tokio::test]
+async fn a_long_pipeline_lets_other_tasks_run() {
+    let service = Arc::new(Bystander::default());
+    let house = open(service.clone(), everywhere()).await;
+    let mut redis = Client::connect(house.at.resp.unwrap()).await;
+    assert_eq!(redis.tell("SET a 1").await, ok());
+    redis.send(&vec![vec![&b"GET"[..], b"a"]; 500]).await;
+    for _ in 0..500 {
+        assert_eq!(redis.next().await, Some(bulk("1")));
+    }
+    assert!((1..100).contains(&service.ran_after.load(Ordering::Relaxed)));
+}
+
 /// Holds reads of the key `slow` back until it is told otherwise.
 struct Slow {
     inside: Fake,

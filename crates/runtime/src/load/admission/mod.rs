@@ -123,9 +123,10 @@ impl Admission {
         queued.saturating_add(STEPS * self.lag_ms(now))
     }
 
-    /// Whether so little waits that an idle node would clear it in a fraction of a second.
+    /// Whether the queue is well below the size from which requests may be refused. The margin is
+    /// for the one request that each connection may add regardless.
     pub(crate) fn has_short_queue(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) < FREE_BYTES
+        self.waiting.load(Ordering::Relaxed) < FREE_BYTES / 4
     }
 
     /// Records that an admitted request was answered or abandoned.

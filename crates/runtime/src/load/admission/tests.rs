@@ -165,3 +165,16 @@ fn bytes_are_bounded_whatever_the_time() {
     assert_eq!(node.admit(1, LEFT_MS, Millis(1)), Err(Overloaded::Bytes));
     assert_eq!(node.waiting(), MAX_BYTES, "who is refused weighs nothing");
 }
+
+#[test]
+fn overlapped_writes_cause_no_refusals_after_a_stall() {
+    let mut node = Driven::new();
+    while node.admission.has_short_queue() {
+        assert_eq!(node.offer(1), 1);
+    }
+    // Each of 500 connections adds the write that waits alone.
+    assert_eq!(node.offer(500), 500);
+    (0..3).for_each(|_| node.tick_late(0));
+    node.answer(1);
+    assert_eq!(node.offer(1), 1);
+}
