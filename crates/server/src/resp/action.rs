@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_service::{Get, Publication, Put, Request, Shows, Touch};
+use meridian_service::{Get, ListOperation, Publication, Put, Request, Shows, Touch};
 use meridian_types::{ConsistencyLevel, TableName};
 
 use super::info::Info;
@@ -223,7 +223,7 @@ impl Work {
             Self::Ask(Request::Touch(_) | Request::Batch(_), _) | Self::Delete { .. } => true,
             Self::Key(KeyWork::Change(change, _)) => change.shows != Shows::Before,
             Self::Key(KeyWork::List(_, command, _)) => {
-                matches!(command.operation, meridian_service::ListOperation::Push { .. })
+                matches!(command.operation, ListOperation::Push { .. })
             }
             _ => false,
         }
@@ -231,10 +231,15 @@ impl Work {
 
     /// Whether it sends exactly one request, which writes. Only such work can be sequenced.
     pub(super) fn is_one_write(&self) -> bool {
-        matches!(
-            self,
-            Self::Ask(Request::Put(_), _) | Self::Key(KeyWork::Change(..)) | Self::Series(..)
-        )
+        match self {
+            Self::Ask(Request::Put(_), _) | Self::Key(KeyWork::Change(..)) | Self::Series(..) => {
+                true
+            }
+            Self::Key(KeyWork::List(_, command, _)) => {
+                matches!(command.operation, ListOperation::Push { .. } | ListOperation::Pop { .. })
+            }
+            _ => false,
+        }
     }
 
     pub(super) fn keys(&self) -> Vec<Bytes> {

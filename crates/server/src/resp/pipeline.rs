@@ -124,7 +124,8 @@ impl<'a> Pipeline<'a> {
         }
         let (writes, mut keys, mut in_use) = (work.is_exclusive(), 0, self.alone.is_some());
         if self.is_ordered && self.sequenced > 0 {
-            let may_follow = self.sequenced == self.running.len() && work.fits_series();
+            let may_follow =
+                self.sequenced == self.running.len() && (work.fits_series() || work.is_one_write());
             return !may_follow || self.sequenced == MAX_SEQUENCED;
         }
         if self.is_ordered {

@@ -5,12 +5,14 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use futures::task::noop_waker;
-use meridian_service::{Expiry, Get, Put, PutItem, Request};
+use meridian_crdt::typed::list::Side;
+use meridian_service::{Expiry, Get, ListCommand, ListOperation, Put, PutItem, Request};
 use meridian_types::ConsistencyLevel;
 use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::super::action::Shape;
+use super::super::keys::{KeyWork, Listed, Place};
 use super::*;
 
 const ENVELOPE: Envelope = Envelope { protocol: Protocol::Resp2, silent: false };
@@ -249,6 +251,22 @@ fn by_default_only_reads_overlap() {
         assert!(pipeline.poll_ended(&mut cx).is_ready());
         assert!(!pipeline.must_wait(&put(2)));
     }
+}
+
+#[test]
+fn a_pop_follows_a_sequenced_write_and_a_move_does_not() {
+    let list = |operation| {
+        let place = Place::of(&"a.b".parse().unwrap(), ConsistencyLevel::One);
+        Work::Key(KeyWork::List(place, ListCommand::new("a".into(), operation), Listed::Value))
+    };
+    let waker = noop_waker();
+    let mut cx = Context::from_waker(&waker);
+    let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
+    let claim = Claim { keys: &[], writes: true, is_sequenced: true };
+    start(&mut pipeline, &mut cx, claim, gated(Gate::shut(1), 0, &put(0)), &mut out);
+    assert!(!pipeline.must_wait(&list(ListOperation::Pop { side: Side::Left, count: 1 })));
+    let (from, to, destination) = (Side::Left, Side::Left, "b".into());
+    assert!(pipeline.must_wait(&list(ListOperation::Move { from, destination, to })));
 }
 
 #[test]
