@@ -27,10 +27,12 @@ pub fn leaders(
 ) -> Result<SmallVec<[NodeId; 4]>, RequestError> {
     let tally = tally_for(level, Access::Write, local_dc, replicas)?;
     let living = |dc: DcId| {
-        let mut nodes: SmallVec<[NodeId; 4]> =
-            replicas.in_dc(dc).iter().copied().filter(|&node| alive(node)).collect();
-        // Stable: the preferred ones stay first.
-        nodes.sort_by_key(|&node| doubtful(node));
+        let (mut nodes, mut last) =
+            (SmallVec::<[NodeId; 4]>::new(), SmallVec::<[NodeId; 4]>::new());
+        for &node in replicas.in_dc(dc).iter().filter(|&&node| alive(node)) {
+            if doubtful(node) { last.push(node) } else { nodes.push(node) }
+        }
+        nodes.extend_from_slice(&last);
         nodes
     };
     let mut dcs = may_coordinate(level, local_dc, topology).map(living);

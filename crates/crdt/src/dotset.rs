@@ -146,9 +146,17 @@ impl DotSet {
             }
             Err(at) if self.is_closing(at, dot.actor.node) => false,
             Err(at) => {
-                self.actors.insert(at, (dot.actor, CounterSet::single(dot.counter)));
+                self.insert_actor(at, dot.actor, CounterSet::single(dot.counter));
                 true
             }
+        }
+    }
+
+    fn insert_actor(&mut self, at: usize, actor: Actor, counters: CounterSet) {
+        match self.actors.capacity() {
+            // Most sets never get a second actor, and `insert` would make room for four.
+            0 => self.actors = vec![(actor, counters)],
+            _ => self.actors.insert(at, (actor, counters)),
         }
     }
 
@@ -161,7 +169,7 @@ impl DotSet {
             Ok(at) if self.actors[at].1.is_empty() => {}
             Ok(at) => self.actors[at].1.union_with(counters),
             Err(at) if self.is_closing(at, actor.node) => {}
-            Err(at) => self.actors.insert(at, (actor, counters.clone())),
+            Err(at) => self.insert_actor(at, actor, counters.clone()),
         }
     }
 

@@ -178,7 +178,9 @@ impl FromStr for TableName {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (keyspace, table) =
             text.split_once('.').ok_or_else(|| TableNameError::NoKeyspace(text.to_owned()))?;
-        Self::new(keyspace, table)
+        check_part("keyspace", keyspace)?;
+        check_part("table", table)?;
+        Ok(Self { full: text.into(), dot: keyspace.len() })
     }
 }
 

@@ -162,6 +162,10 @@ impl<S: Snapshot> Overlay<'_, S> {
         let freed = reused.map_or(0, |at| size_of_delta(&name, &group.deltas[at].delta));
         let bytes = group.bytes - freed + size_of_delta(&name, &delta);
         check_group(bytes)?;
+        // Most programs write one row, and the default capacity of four is costly at this size.
+        if group.deltas.capacity() == 0 {
+            (group.deltas, group.undo) = (Vec::with_capacity(1), Vec::with_capacity(1));
+        }
         let position = reused.unwrap_or(group.deltas.len());
         let pending = PendingRow { row, delta: position };
         let row = state.cached_mut(&subkey).and_then(|cached| cached.pending.replace(pending));

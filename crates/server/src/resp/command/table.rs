@@ -1,5 +1,7 @@
 //! How each command is called. `COMMAND` shows this table, so it is also the documentation.
 
+use std::sync::LazyLock;
+
 use super::{
     Desk, Understood, bits, blocking, channels, clients, cluster, combined, connection, contexts,
     counters, expire, hashes, keys, lists, scan, scripts, server, sets, sorted, strings,
@@ -288,15 +290,20 @@ pub(in crate::resp) static COMMANDS: [Command; 194] = [
     row("zunionstore", -4, WRITE_COUNTED, ONE, "sorted-set", "Stores the union.", combined::zunionstore),
 ];
 
+/// The lower-case name as a number that sorts as the name does. No name exceeds 16 bytes.
+fn sort_key(name: &[u8]) -> Option<u128> {
+    let mut padded = [0; 16];
+    padded.get_mut(..name.len())?.copy_from_slice(name);
+    padded.make_ascii_lowercase();
+    Some(u128::from_be_bytes(padded))
+}
+
 /// The command with this name, in any case.
 pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
-    // The longest name has 16 bytes; a longer word is none.
-    let mut lower = [0; 16];
-    let lower = lower.get_mut(..name.len())?;
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    let at = COMMANDS
-        .binary_search_by(|command| command.name.bytes().cmp(lower.iter().copied()))
-        .ok()?;
-    Some(&COMMANDS[at])
+    static KEYS: LazyLock<Vec<u128>> = LazyLock::new(|| {
+        COMMANDS.iter().map(|it| sort_key(it.name.as_bytes()).unwrap_or(u128::MAX)).collect()
+    });
+    let command = &COMMANDS[KEYS.binary_search(&sort_key(name)?).ok()?];
+    // The padding hides trailing zero bytes.
+    (command.name.len() == name.len()).then_some(command)
 }
