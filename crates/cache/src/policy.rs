@@ -93,7 +93,10 @@ impl Policy {
         };
         let conflicts = table.options.policy;
         if conflicts == ConflictPolicy::Typed {
-            return Err("the L2 cache needs an lww, siblings or merge table".to_owned());
+            return Err(
+                "this table is typed, but the L2 cache needs an lww, siblings or merge table"
+                    .to_owned(),
+            );
         }
         // A queued delete has no causal context, so on other tables it could miss a queued put.
         if strategy == Strategy::WriteBehind && conflicts != ConflictPolicy::Lww {

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::connect::ConnectArgs;
 use super::output::{Failure, Output, table};
+use super::show::count;
 
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
@@ -30,7 +31,9 @@ pub(super) async fn doctor(args: &DoctorArgs, output: Output) -> Result<(), Fail
     let is_for_somebody = |finding: &&Finding| finding.severity > Severity::Notice;
     match diagnosis.findings.keys().filter(is_for_somebody).count() {
         0 => Ok(()),
-        n => Err(Failure::Partial(format!("{n} findings need operator action"))),
+        n => {
+            Err(Failure::Partial(format!("operator action is needed for {}", count(n, "finding"))))
+        }
     }
 }
 
@@ -45,8 +48,8 @@ fn show(diagnosis: &Diagnosis, output: Output) -> Result<(), Failure> {
         output.line(rows)?;
     }
     output.line(match diagnosis.findings.len() {
-        0 => format!("{} nodes responded; no problems found", diagnosis.nodes.len()),
-        _ => format!("{} nodes responded", diagnosis.nodes.len()),
+        0 => format!("{} responded; no problems found", count(diagnosis.nodes.len(), "node")),
+        _ => format!("{} responded", count(diagnosis.nodes.len(), "node")),
     })
 }
 

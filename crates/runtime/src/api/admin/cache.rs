@@ -175,7 +175,10 @@ impl CacheAdmin {
     fn cached_table(&self, name: &str) -> Result<(Arc<TableRef>, Policy), RequestError> {
         let name = name.parse().map_err(|why: TableNameError| invalid("table", why.to_string()))?;
         let table = self.cluster.table(&name)?;
-        let why = || format!("{name} has no L2 cache; set `l2` with `meridian table alter --set`");
+        let why = || match table.is_typed() {
+            true => format!("{name} has no L2 cache, because it is a typed table"),
+            false => format!("{name} has no L2 cache; set `l2` with `meridian table alter --set`"),
+        };
         let policy = table.l2.ok_or_else(|| invalid("table", why()))?;
         Ok((table, policy))
     }
