@@ -23,6 +23,8 @@ type bench struct {
 	requests int
 	keys     int
 	warmup   time.Duration
+	// runs counts the runs of `meridian bench`.
+	runs int
 }
 
 // A suite measures its servers, which end with its sandbox.

@@ -80,6 +80,9 @@ func (b *bench) redisLoad(s *sandbox, address string, depth, requests int, load 
 // meridianBench runs `meridian bench` and returns the successful requests per second.
 func (b *bench) meridianBench(s *sandbox, m *meridian, args ...string) (float64, error) {
 	args = append([]string{"bench", "--json", "--data", m.dir, "--duration", fmt.Sprint(b.duration.Milliseconds(), "ms")}, args...)
+	// With one seed, every run would ask for the same keys and find them in the cache.
+	b.runs++
+	args = append(args, "--seed", strconv.Itoa(b.runs))
 	// The command exits with an error if any request failed, and still prints its report.
 	text, failed := s.output(b.binary, args...)
 	var report struct {
