@@ -62,6 +62,8 @@ A node uses up to roughly the sum of the following. An idle node uses much less,
 - About 1.7 bytes per stored key for filters and indexes
 - A few KiB per client connection, plus internode messages in flight
 - 128 MiB if `SPOP`, `ZPOPMIN` or similar commands are used on large sets
+- About 70 MiB for the executable, which the nodes of one machine share
+- 100 MiB or more that the allocator holds in partly used huge pages. `MIMALLOC_ALLOW_THP=0` in the environment avoids that, at some cost in speed
 
 ## Aliases
 
