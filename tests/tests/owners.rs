@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use meridian_client::{Client, ClientError, ClientOptions, Table};
-use meridian_tests::{Cluster, Newcomer, PATIENCE};
+use meridian_tests::{Cluster, Newcomer, PATIENCE, eventually};
 use meridian_types::ConsistencyLevel::{Quorum, Serial};
 use serde_json::Value;
 
@@ -99,6 +99,15 @@ async fn table_by(doors: impl IntoIterator<Item = String>) -> Table {
     Client::builder(options).endpoints_only().connect().await.unwrap().table("owners.kv").unwrap()
 }
 
+async fn wait_until_unlisted(endpoint: &str, name: &str) {
+    let options = ClientOptions::new([endpoint.to_owned()]);
+    let client = Client::builder(options).endpoints_only().connect().await.unwrap();
+    let is_unlisted = || async {
+        client.cluster().await.is_ok_and(|view| view.nodes.iter().all(|node| node.name != name))
+    };
+    eventually("the node learns of the removal", is_unlisted).await.unwrap();
+}
+
 fn layout(cluster: &Cluster, arguments: &[&str]) -> Value {
     cluster.meridian(&[&["layout"], arguments, &["--commit", "--wait"]].concat()).unwrap()
 }
@@ -175,6 +184,10 @@ async fn a_cluster_grows_loses_and_replaces_nodes_and_forgets_nothing() {
     let asked = |of: &Value| ["writes", "micros"].iter().all(|it| of[it].as_u64().unwrap() > 0);
     assert!(hot["nodes"].as_object().unwrap().values().any(asked), "{hot}");
     cluster.meridian(&["layout", "forget", "local-3", "--commit"]).unwrap();
+    // The removal spreads by rumour, and a node that has not heard it would still admit local-3.
+    for node in new.values() {
+        wait_until_unlisted(&node.grpc, "local-3").await;
+    }
     let back = Newcomer::start(&cluster, "local-3", "local/c/13").unwrap();
     let why = back.last_words().await.unwrap();
     assert!(why.contains("local-3 was removed from the cluster"), "{why}");
