@@ -12,6 +12,7 @@ use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 mod arena;
 mod cursor;
 mod filter;
+mod fingers;
 mod skip_list;
 mod supply;
 

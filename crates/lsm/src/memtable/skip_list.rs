@@ -9,11 +9,12 @@
 
 use std::cmp::Ordering as Order;
 use std::ptr::{self, NonNull};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use meridian_base::random;
 
 use super::arena::Arena;
+use super::fingers::Fingers;
 use super::supply::Supply;
 use crate::key::{ValueKind, kind_of, pack, prefix_of, seqno_of};
 use crate::prefetch::prefetch;
@@ -21,6 +22,13 @@ use crate::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
 /// With one in four going up, 4^12 entries keep the expected search logarithmic.
 const MAX_HEIGHT: usize = 12;
+
+/// The level that fingers point to. Only one node in 64 is linked above it, and needs a full search.
+const FINGER_LEVEL: usize = 2;
+/// A finger that is more nodes than this away from the target is replaced.
+const MAX_FINGER_STEPS: usize = 8;
+/// A list gets fingers at this height, which it reaches with about a thousand entries.
+const FINGERS_FROM_HEIGHT: usize = 6;
 
 /// The fixed part of a node; `height` links, the key and the value follow.
 #[repr(C)]
@@ -100,6 +108,7 @@ pub(crate) struct SkipList {
     head: [Link; MAX_HEIGHT],
     height: AtomicUsize,
     arena: Arena,
+    fingers: OnceLock<Fingers<Node>>,
 }
 
 /// Where a new node goes: at each level the links before it and the node after it.
@@ -108,12 +117,16 @@ struct Splice {
     after: [*mut Node; MAX_HEIGHT],
 }
 
+/// What a search looks for: a key, its prefix and a tag.
+type Target<'a> = (&'a [u8], u64, u64);
+
 impl SkipList {
     pub(crate) fn new(supply: Arc<Supply>) -> Self {
         Self {
             head: std::array::from_fn(|_level| AtomicPtr::new(ptr::null_mut())),
             height: AtomicUsize::new(1),
             arena: Arena::new(supply),
+            fingers: OnceLock::new(),
         }
     }
 
@@ -131,11 +144,7 @@ impl SkipList {
         if self.height.load(Ordering::Relaxed) < height {
             self.height.fetch_max(height, Ordering::Relaxed);
         }
-        let mut splice = Splice {
-            before: [self.head.as_ptr(); MAX_HEIGHT],
-            after: [ptr::null_mut(); MAX_HEIGHT],
-        };
-        self.find(key, prefix, tag, Some(&mut splice));
+        let mut splice = self.find((key, prefix, tag), height);
         let chain =
             if kind == ValueKind::Merge { 1 + self.chain_at(splice.after[0], key) } else { 0 };
         let node = self.fill(key, value, tag, prefix, height, chain);
@@ -191,7 +200,7 @@ impl SkipList {
         raw
     }
 
-    fn link(&self, node: NonNull<Node>, level: usize, splice: &mut Splice, at: (&[u8], u64, u64)) {
+    fn link(&self, node: NonNull<Node>, level: usize, splice: &mut Splice, at: Target<'_>) {
         loop {
             let after = splice.after[level];
             // SAFETY: `node` has more than `level` links; nobody else reads them at this level
@@ -210,8 +219,7 @@ impl SkipList {
             // Somebody linked a node here. Nothing is ever removed, so the search may go on from
             // the old place.
             let nobody = ptr::null_mut();
-            let (before, after) =
-                self.advance(splice.before[level], level, at.0, at.1, at.2, nobody);
+            let (before, after) = self.advance(splice.before[level], level, at, nobody);
             splice.before[level] = before;
             splice.after[level] = after;
         }
@@ -228,9 +236,7 @@ impl SkipList {
         &self,
         mut before: *const Link,
         level: usize,
-        key: &[u8],
-        prefix: u64,
-        tag: u64,
+        (key, prefix, tag): Target<'_>,
         refused: *mut Node,
     ) -> (*const Link, *mut Node) {
         loop {
@@ -254,32 +260,37 @@ impl SkipList {
         }
     }
 
-    /// The first node at or behind the target; fills the splice if one is given.
-    fn find(&self, key: &[u8], prefix: u64, tag: u64, splice: Option<&mut Splice>) -> *mut Node {
-        let mut before = self.head.as_ptr();
-        let mut found = ptr::null_mut();
+    /// The place of the target on at least the lowest `levels` levels.
+    fn find(&self, target: Target<'_>, levels: usize) -> Splice {
+        let head = self.head.as_ptr();
+        let mut splice =
+            Splice { before: [head; MAX_HEIGHT], after: [ptr::null_mut(); MAX_HEIGHT] };
         let top = self.height.load(Ordering::Relaxed);
-        match splice {
-            Some(splice) => {
-                for level in (0..top).rev() {
-                    (before, found) = self.advance(before, level, key, prefix, tag, found);
-                    splice.before[level] = before;
-                    splice.after[level] = found;
-                }
-            }
-            None => {
-                for level in (0..top).rev() {
-                    (before, found) = self.advance(before, level, key, prefix, tag, found);
-                }
-            }
+        let fingers = (top >= FINGERS_FROM_HEIGHT && levels <= FINGER_LEVEL + 1)
+            .then(|| self.fingers.get_or_init(Fingers::new).of(target.0, target.1));
+        let near = fingers.as_ref().and_then(|fingers| {
+            // SAFETY: a finger is null or a published node that is linked on `FINGER_LEVEL`.
+            unsafe { approach(NodeRef::new(fingers.get())?, target) }
+        });
+        let (mut before, top) = near.map_or((head, top), |node| (node.links(), FINGER_LEVEL + 1));
+        let mut after = ptr::null_mut();
+        for level in (0..top).rev() {
+            (before, after) = self.advance(before, level, target, after);
+            splice.before[level] = before;
+            splice.after[level] = after;
         }
-        found
+        let tower = splice.before[FINGER_LEVEL];
+        if let Some(fingers) = fingers.filter(|_| near.is_none() && tower != head) {
+            // Every tower except the head directly follows the fixed part of its node.
+            fingers.set(tower.cast::<Node>().wrapping_sub(1).cast_mut());
+        }
+        splice
     }
 
     /// The first entry at or behind `(key, tag)` in version order.
     pub(crate) fn seek(&self, key: &[u8], tag: u64) -> Option<NodeRef<'_>> {
         // SAFETY: `find` returns null or a published node; the list outlives the borrow.
-        unsafe { NodeRef::new(self.find(key, prefix_of(key), tag, None)) }
+        unsafe { NodeRef::new(self.find((key, prefix_of(key), tag), 1).after[0]) }
     }
 
     pub(crate) fn first(&self) -> Option<NodeRef<'_>> {
@@ -340,6 +351,25 @@ impl NodeRef<'_> {
     pub(crate) const fn kind(self) -> ValueKind {
         kind_of(self.node.tag)
     }
+}
+
+/// The last node before the target on [`FINGER_LEVEL`], if it is `finger` or closely follows it.
+///
+/// # Safety
+/// `finger` is linked on that level.
+unsafe fn approach<'a>(finger: NodeRef<'a>, (key, prefix, tag): Target<'_>) -> Option<NodeRef<'a>> {
+    let is_before = |node: &NodeRef<'a>| node.compare(key, prefix, tag) == Order::Less;
+    let mut node = Some(finger).filter(is_before)?;
+    for _ in 0..MAX_FINGER_STEPS {
+        // SAFETY: `node` is linked on this level, and links hold null or published nodes.
+        let next =
+            unsafe { NodeRef::new((*node.links().add(FINGER_LEVEL)).load(Ordering::Acquire)) };
+        match next.filter(is_before) {
+            Some(next) => node = next,
+            None => return Some(node),
+        }
+    }
+    None
 }
 
 /// The height of a node from its own content: one in four goes up, no shared state, and a replay

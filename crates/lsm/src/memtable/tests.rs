@@ -141,3 +141,27 @@ fn a_filter_hides_no_key_and_rejects_most_absent_ones() {
         assert!(passed.count() < most_false_positives);
     }
 }
+
+#[test]
+fn a_list_with_fingers_keeps_spread_crowded_and_repeated_keys_in_order() {
+    let table = Arc::new(Memtable::new(Arc::default()));
+    let mut latest = BTreeMap::new();
+    let entries = if cfg!(miri) { 2_000 } else { 40_000 };
+    for seqno in 1..=entries {
+        let random = meridian_base::random::nth(seqno);
+        let (prefix, suffix) = match seqno % 4 {
+            0 => (random, 0),
+            1 => (1 << 63, random),
+            2 => (1 << 63, random % 50),
+            _ => (1 << 62, seqno),
+        };
+        let key = [prefix.to_be_bytes(), suffix.to_be_bytes()].concat();
+        let found = get(&table, &key, seqno).map(|(seqno, _)| seqno);
+        table.insert(&key, seqno, ValueKind::Put, b"");
+        assert_eq!(found, latest.insert(key, seqno));
+    }
+    let all = walk(&table);
+    assert_eq!(all.len() as u64, entries);
+    assert!(all.windows(2).all(|w| (&w[0].0, !w[0].1) < (&w[1].0, !w[1].1)));
+    assert!(latest.iter().all(|(key, seqno)| get(&table, key, entries).unwrap().0 == *seqno));
+}
