@@ -84,16 +84,7 @@ impl Router {
         }
     }
 
-    async fn serve(
-        self: &Arc<Self>,
-        context: CallContext,
-        request: Request,
-        forwarded: Forwarded,
-    ) -> Result<Outcome, RequestError> {
-        self.serve_part(context, request, forwarded, None).await
-    }
-
-    /// As [`Self::serve`], as part of a session where there is one.
+    /// Serves an admitted request, as part of a session if there is one.
     async fn serve_part(
         self: &Arc<Self>,
         context: CallContext,
@@ -164,17 +155,17 @@ impl Router {
         request: Request,
         forwarded: Forwarded,
     ) -> Result<Outcome, RequestError> {
-        if !request.is_of_data() {
-            return self.serve(context, request, forwarded).await;
+        let mut _permit = None;
+        if request.is_of_data() {
+            _permit = Some(self.load.admit(&context, &request)?);
+            if !self.env.clock().is_confirmed() {
+                context = Box::pin(self.load.await_clock(&context, forwarded)).await?;
+            }
+            if self.cluster.catalog().has_changed || !self.cluster.is_informed() {
+                return pin_with(|| self.serve_again(context, request, forwarded)).await;
+            }
         }
-        let _permit = self.load.admit(&context, &request)?;
-        if !self.env.clock().is_confirmed() {
-            context = Box::pin(self.load.await_clock(&context, forwarded)).await?;
-        }
-        if self.cluster.catalog().has_changed || !self.cluster.is_informed() {
-            return Box::pin(self.serve_again(context, request, forwarded)).await;
-        }
-        self.serve(context, request, forwarded).await
+        self.serve_part(context, request, forwarded, None).await
     }
 
     /// Retries a request that met unknown owners. By then this node has learned them, or asks all
@@ -193,7 +184,7 @@ impl Router {
         let (mut pause, mut unsure) = (OWNERS_PAUSE_MS, None);
         loop {
             let left = budget.left(self.env.now());
-            let result = self.serve(left, request.clone(), forwarded).await;
+            let result = self.serve_part(left, request.clone(), forwarded, None).await;
             let stale = match &result {
                 Err(RequestError::OwnersChanged { write, .. }) => !write || may_be_named(&request),
                 _ => false,

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_base::boxed::pin_with;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::stage::{StageRequest, Ticket};
 use meridian_node::{LinkEvent, NodeEvent};
@@ -270,8 +271,8 @@ impl PeerHandler {
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
             ReplicaRequest::Transact(forwarded) => {
                 self.serve_forwarded(caller, move |this, context| async move {
-                    let serving = this.transact.serve_forwarded(context, *forwarded);
-                    let (result, report) = with_merge_report(Box::pin(serving)).await;
+                    let serving = pin_with(|| this.transact.serve_forwarded(context, *forwarded));
+                    let (result, report) = with_merge_report(serving).await;
                     let reply = PeerBody::Reply(ReplicaReply::Transacted(Box::new(result)));
                     this.rpc.send_reporting(caller, reply, report);
                 });
@@ -335,8 +336,9 @@ impl PeerHandler {
     /// Coordinates a request that a non-replica has forwarded.
     fn coordinate(self: &Arc<Self>, caller: Caller, request: Request) {
         self.serve_forwarded(caller, move |this, context| async move {
-            let serving = this.router.admit_and_serve(context, request, Forwarded::Yes);
-            let (result, report) = with_merge_report(Box::pin(serving)).await;
+            let serving =
+                pin_with(|| this.router.admit_and_serve(context, request, Forwarded::Yes));
+            let (result, report) = with_merge_report(serving).await;
             let reply = PeerBody::Reply(ReplicaReply::Coordinated(Box::new(result)));
             this.rpc.send_reporting(caller, reply, report);
         });

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use meridian_base::boxed::pin_with;
 use meridian_coordinator::leadership::{Basis, LEASE_MS, Probe, ProbeReply, ProbeRound};
 use meridian_coordinator::{WritePlan, leaders};
 use meridian_crdt::{Context, Dot, VnodeClock};
@@ -158,8 +159,8 @@ impl Leadership {
         loop {
             let started = self.env.now();
             self.load.check_time(&budget.left(started), level)?;
-            let round = self.try_prepare(budget, table, &mut permit, (&probe, read_at), valid_ms);
-            if !Box::pin(round).await? {
+            let (probe, permit_mut) = ((&probe, read_at), &mut permit);
+            if !pin_with(|| self.try_prepare(budget, table, permit_mut, probe, valid_ms)).await? {
                 self.back_off().await;
             } else if permit.lease.is_none_or(|(_, until)| self.env.now() < until) {
                 return Ok(permit);
