@@ -2,7 +2,8 @@
 //!
 //! A refusal does not say which side is wrong, and a misconfigured node must never stop a healthy
 //! one. So a node that has had a link since it started stops only when another process holds its
-//! identity, and a configuration difference counts only when most peers report one.
+//! identity, or when it was removed before the start. A configuration difference counts only when
+//! most peers report one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -141,15 +142,18 @@ impl IdentityCheck {
 
     /// A configuration difference counts when more than half of `voters` report one.
     fn verdict(&self, peers: &[PeerState], voters: usize) -> Option<Misplaced> {
-        let verdict = if was_taken_in(peers) || self.was_ever_linked() {
+        let linked = self.ever_linked();
+        let verdict = if was_taken_in(peers) {
             self.duplicate(peers)
+        } else if !linked.is_empty() {
+            self.duplicate(peers).or_else(|| self.removed(peers, &linked))
         } else {
             let misplaced =
                 peers.iter().find_map(|peer| self.misplaced_by(peer, self.is_first_start));
             misplaced
                 .or_else(|| self.misconfigured(peers, voters))
                 .or_else(|| self.duplicate(peers))
-                .or_else(|| self.removed(peers))
+                .or_else(|| self.removed(peers, &linked))
         };
         if matches!(verdict, Some(Misplaced::Removed { .. } | Misplaced::Duplicate { .. })) {
             // The cluster has moved on without this data directory: its incarnation must not resume.
@@ -186,26 +190,22 @@ impl IdentityCheck {
         self.rpc.links().map_or_else(Vec::new, |links| links.states())
     }
 
-    fn was_ever_linked(&self) -> bool {
-        self.rpc.links().is_some_and(|links| links.stats().iter().any(|peer| peer.ups > 0))
+    fn ever_linked(&self) -> Vec<NodeId> {
+        let stats = self.rpc.links().map_or_else(Vec::new, |links| links.stats());
+        stats.iter().filter(|peer| peer.ups > 0).map(|peer| peer.id).collect()
     }
 
-    /// Most peers in the datacenter must agree: a single one may have missed that this node joined.
-    fn removed(&self, peers: &[PeerState]) -> Option<Misplaced> {
-        let near = || {
-            self.cluster.topology().nodes_in(self.env.dc()).filter(|node| node.id != self.env.id())
-        };
-        let says_so = |peer: &&PeerState| {
-            refusal_by(peer) == Some(&HandshakeRefusal::UnknownPeer)
-                && near().any(|node| node.id == peer.id)
-        };
-        let first = peers.iter().find(says_so)?;
-        let is_member = self.cluster.own_layouts().1.nodes().contains_key(&self.env.id())
-            || self.cluster.initial_topology().node(self.env.id()).is_some();
-        let is_most = 2 * peers.iter().filter(says_so).count() > near().count();
+    fn removed(&self, peers: &[PeerState], ever_linked: &[NodeId]) -> Option<Misplaced> {
+        let (me, topology) = (self.env.id(), self.cluster.topology());
+        let near: Vec<NodeId> =
+            topology.nodes_in(self.env.dc()).map(|node| node.id).filter(|id| *id != me).collect();
+        let refuses = |peer: &&PeerState| refusal_by(peer) == Some(&HandshakeRefusal::UnknownPeer);
+        let refusing: Vec<NodeId> = peers.iter().filter(refuses).map(|peer| peer.id).collect();
+        let witness = witness_of_removal(&near, &refusing, ever_linked)?;
+        let is_member = self.cluster.own_layouts().1.nodes().contains_key(&me)
+            || self.cluster.initial_topology().node(me).is_some();
         let name = |node| self.cluster.name_of(node).to_owned();
-        (is_member && is_most)
-            .then(|| Misplaced::Removed { me: name(self.env.id()), peer: name(first.id) })
+        is_member.then(|| Misplaced::Removed { me: name(me), peer: name(witness) })
     }
 
     fn misplaced_by(&self, peer: &PeerState, is_new: bool) -> Option<Misplaced> {
@@ -242,4 +242,41 @@ impl IdentityCheck {
 
 fn was_taken_in(peers: &[PeerState]) -> bool {
     peers.iter().any(|peer| peer.state != LinkState::Down)
+}
+
+/// A peer in this datacenter that shows that this node was removed before it started.
+///
+/// Most of the `near` peers must be `refusing` it as unknown, because a single one may have missed
+/// that it joined. One of them must never have linked: peers that did so may since have lost their
+/// data, or may have heard of the removal late.
+fn witness_of_removal(
+    near: &[NodeId],
+    refusing: &[NodeId],
+    ever_linked: &[NodeId],
+) -> Option<NodeId> {
+    let mut refusing = refusing.iter().copied().filter(|node| near.contains(node));
+    let is_most = 2 * refusing.clone().count() > near.len();
+    refusing.find(|node| is_most && !ever_linked.contains(node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn witness(refusing: &[u32], ever_linked: &[u32]) -> Option<u32> {
+        let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+        witness_of_removal(&ids(&[1, 2, 3]), &ids(refusing), &ids(ever_linked)).map(|node| node.0)
+    }
+
+    #[test]
+    fn a_brief_link_with_a_lagging_peer_does_not_hide_a_removal() {
+        assert_eq!(witness(&[1, 2], &[]), Some(1));
+        assert_eq!(witness(&[1, 2, 3], &[1]), Some(2));
+    }
+
+    #[test]
+    fn a_minority_or_peers_that_lost_their_data_stop_no_node() {
+        assert_eq!(witness(&[1, 7, 8], &[]), None);
+        assert_eq!(witness(&[1, 2, 3], &[1, 2, 3]), None);
+    }
 }
