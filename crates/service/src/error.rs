@@ -136,7 +136,7 @@ pub enum RequestError {
         write: bool,
     },
     /// Too many replicas returned errors to reach the consistency level.
-    #[error("{level} failed: {}{why}{}", if acks.is_empty() { String::new() } else { tallies(acks) + "; " }, if *write { "; the write may still be applied" } else { "" })]
+    #[error("{}{why}{}", failure_prefix(*level, acks), if *write { "; the write may still be applied" } else { "" })]
     Failed {
         /// The requested consistency level.
         level: ConsistencyLevel,
@@ -434,9 +434,29 @@ fn join<T>(items: &[T], one: impl Fn(&mut dyn fmt::Write, &T) -> fmt::Result) ->
     out
 }
 
+/// Operations without a consistency level, such as a compaction, fail at ONE with no responses.
+/// Their messages name no level.
+fn failure_prefix(level: ConsistencyLevel, acks: &[DcTally]) -> String {
+    match (level, acks) {
+        (ConsistencyLevel::One, []) => String::new(),
+        (_, []) => format!("{level} failed: "),
+        _ => format!("{level} failed: {}; ", tallies(acks)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_operation_names_no_consistency_level() {
+        let message = |level| {
+            let why = "the disk is full".to_owned();
+            RequestError::Failed { level, acks: Vec::new(), why, write: false }.to_string()
+        };
+        assert_eq!(message(ConsistencyLevel::One), "the disk is full");
+        assert_eq!(message(ConsistencyLevel::Quorum), "QUORUM failed: the disk is full");
+    }
 
     #[test]
     fn an_unavailable_datacenter_is_named_with_its_numbers() {
