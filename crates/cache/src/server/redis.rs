@@ -66,20 +66,23 @@ impl Redis {
 
     pub(super) async fn fetch(&self, name: &str, lease: Option<u128>) -> Result<Fetched, Fault> {
         // Unlike GET, this bounds the reply.
-        let value = self.query(cmd("GETRANGE").arg(name).arg(0).arg(self.entry_bytes - 1)).await;
-        let value: Vec<u8> = match value {
-            Err(error) if error.code() == Some("WRONGTYPE") => Vec::new(),
-            value => value?,
+        let value =
+            self.query::<Vec<u8>>(cmd("GETRANGE").arg(name).arg(0).arg(self.entry_bytes - 1)).await;
+        let value = match value {
+            Err(error) if error.code() == Some("WRONGTYPE") => Some(Bytes::new()),
+            value => Some(Bytes::from(value?)).filter(|value| !value.is_empty()),
         };
-        if value.len() >= MAC_BYTES {
-            let value = Bytes::from(value);
+        if let Some(value) = value.as_ref().filter(|value| value.len() >= MAC_BYTES) {
             let token = Some(value.slice(..MAC_BYTES));
-            return Ok(Fetched { value: (value.len() > MAC_BYTES).then_some(value), token });
+            return Ok(Fetched { value: (value.len() > MAC_BYTES).then(|| value.clone()), token });
         }
-        let Some(placeholder) = lease.map(u128::to_be_bytes) else { return Ok(Fetched::default()) };
+        // Any remaining value is damaged. The caller counts it.
+        let Some(placeholder) = lease.map(u128::to_be_bytes) else {
+            return Ok(Fetched { value, token: None });
+        };
         let mut script = script(LEASE_SCRIPT, name);
         let is_set: bool = self.query(script.arg(&placeholder[..]).arg(millis(LEASE))).await?;
-        Ok(Fetched { value: None, token: is_set.then(|| Bytes::copy_from_slice(&placeholder)) })
+        Ok(Fetched { value, token: is_set.then(|| Bytes::copy_from_slice(&placeholder)) })
     }
 
     pub(super) async fn store(

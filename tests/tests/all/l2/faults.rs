@@ -66,13 +66,16 @@ async fn failures_are_misses(backend: Backend) -> Result<()> {
     cli(&cluster, &format!("table create app.kv --policy lww {set}"))?;
     let table = client.table("app.kv")?.at(LocalOne);
     table.put("k", "a").await?;
-    eventually("a damaged entry is noticed", async || {
-        cached(client, &table, "k", &["a"]).await.unwrap();
-        server.overwrite_all(&[0xa5; 100]).unwrap();
-        assert_eq!(read(client, &table, "k").await, (vec!["a".to_owned()], false));
-        stats(client).await.damaged > 0
-    })
-    .await?;
+    for length in [100, 3] {
+        let before = stats(client).await.damaged;
+        eventually("a damaged entry is noticed", async || {
+            cached(client, &table, "k", &["a"]).await.unwrap();
+            server.overwrite_all(&vec![0xa5; length]).unwrap();
+            assert_eq!(read(client, &table, "k").await, (vec!["a".to_owned()], false));
+            stats(client).await.damaged > before
+        })
+        .await?;
+    }
     cached(client, &table, "k", &["a"]).await?;
 
     server.signal(Signal::STOP)?;
