@@ -27,11 +27,9 @@ pub fn leaders(
 ) -> Result<SmallVec<[NodeId; 4]>, RequestError> {
     let tally = tally_for(level, Access::Write, local_dc, replicas)?;
     let living = |dc: DcId| {
-        let (mut nodes, mut last) =
-            (SmallVec::<[NodeId; 4]>::new(), SmallVec::<[NodeId; 4]>::new());
-        for &node in replicas.in_dc(dc).iter().filter(|&&node| alive(node)) {
-            if doubtful(node) { last.push(node) } else { nodes.push(node) }
-        }
+        let living = replicas.in_dc(dc).iter().copied().filter(|&node| alive(node));
+        let (last, mut nodes): (SmallVec<[NodeId; 4]>, _) =
+            living.partition(|&node| doubtful(node));
         nodes.extend_from_slice(&last);
         nodes
     };

@@ -105,9 +105,14 @@ impl TableName {
     /// # Errors
     /// A part that is empty, too long, or not made of `a–z`, `0–9`, `_` and `-`.
     pub fn new(keyspace: &str, table: &str) -> Result<Self, TableNameError> {
-        check_part("keyspace", keyspace)?;
-        check_part("table", table)?;
-        Ok(Self { full: format!("{keyspace}.{table}").into(), dot: keyspace.len() })
+        Self::split_at(&format!("{keyspace}.{table}"), keyspace.len())
+    }
+
+    /// Checks the parts on both sides of the dot at `dot`.
+    fn split_at(full: &str, dot: usize) -> Result<Self, TableNameError> {
+        check_part("keyspace", &full[..dot])?;
+        check_part("table", &full[dot + 1..])?;
+        Ok(Self { full: full.into(), dot })
     }
 
     /// The keyspace's name.
@@ -176,11 +181,8 @@ impl FromStr for TableName {
     type Err = TableNameError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (keyspace, table) =
-            text.split_once('.').ok_or_else(|| TableNameError::NoKeyspace(text.to_owned()))?;
-        check_part("keyspace", keyspace)?;
-        check_part("table", table)?;
-        Ok(Self { full: text.into(), dot: keyspace.len() })
+        let dot = text.find('.').ok_or_else(|| TableNameError::NoKeyspace(text.to_owned()))?;
+        Self::split_at(text, dot)
     }
 }
 
