@@ -322,6 +322,8 @@ async fn overlapping_writes_of_a_single_node_keep_their_order() -> Result<()> {
     let replies = clients[0].pipeline("INCR a;SET b 5;INCR a;INCR b;GET a;DEL a;INCR a");
     assert_eq!([0, 2, 3, 5, 6].map(|at| &replies[at]), [1, 2, 6, 1, 1].map(Integer).each_ref());
     assert_eq!(replies[4].number(), 2);
+    let swapped = clients[0].pipeline("SET c 1;SET c 2 GET;INCR c;GETSET c 7;GETDEL c;INCR c");
+    assert_eq!(swapped[1..].iter().map(Value::number).collect::<Vec<_>>(), [1, 3, 3, 7, 1]);
     a_later_write_implies_the_earlier_ones(&mut clients);
     for table in ["0", "redis.plain"] {
         clients.iter_mut().for_each(|it| assert!(it.tell(&format!("SELECT {table}")).is_ok()));
