@@ -323,7 +323,8 @@ async fn overlapping_writes_of_a_single_node_keep_their_order() -> Result<()> {
     assert_eq!([0, 2, 3, 5, 6].map(|at| &replies[at]), [1, 2, 6, 1, 1].map(Integer).each_ref());
     assert_eq!(replies[4].number(), 2);
     let swapped = clients[0].pipeline("SET c 1;SET c 2 GET;INCR c;GETSET c 7;GETDEL c;INCR c");
-    assert_eq!(swapped[1..].iter().map(Value::number).collect::<Vec<_>>(), [1, 3, 3, 7, 1]);
+    assert_eq!([1, 3, 4].map(|at| swapped[at].number()), [1, 3, 7]);
+    assert_eq!([&swapped[2], &swapped[5]], [3, 1].map(Integer).each_ref());
     a_later_write_implies_the_earlier_ones(&mut clients);
     for table in ["0", "redis.plain"] {
         clients.iter_mut().for_each(|it| assert!(it.tell(&format!("SELECT {table}")).is_ok()));
