@@ -6,6 +6,7 @@
 mod newcomer;
 pub mod release;
 mod server;
+mod skip;
 pub mod sockets;
 
 use std::future::Future;
@@ -20,6 +21,7 @@ use tempfile::TempDir;
 
 pub use newcomer::Newcomer;
 pub use server::Server;
+pub use skip::skip;
 
 /// How long anything may take before a test gives up. Far beyond what it takes: a test that waits
 /// this long has failed, and says for what it waited.
@@ -247,6 +249,7 @@ pub fn binary() -> Result<PathBuf> {
 /// Neither is there.
 pub fn older_binary() -> Result<PathBuf> {
     let Some(older) = std::env::var_os("MERIDIAN_OLDER").map(PathBuf::from) else {
+        skip("the upgrade from a release", "MERIDIAN_OLDER is not set; this build stands in")?;
         return binary();
     };
     ensure!(older.exists(), "there is no {}", older.display());

@@ -1,7 +1,7 @@
 //! `meridian chaos check`, and the files that it and `meridian chaos sim` write.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
@@ -69,9 +69,8 @@ impl Folder {
             .stdin(Stdio::null())
             .output();
         if output.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-            // Not `eprintln`, whose output the harness hides when a test passes.
-            let note = format!("skipped rendering {name}: chromium is not installed\n");
-            io::stderr().write_all(note.as_bytes()).unwrap();
+            meridian_tests::skip(&format!("rendering {name}"), "chromium is not installed")
+                .unwrap();
             return None;
         }
         let output = output.unwrap();

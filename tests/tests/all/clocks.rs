@@ -82,8 +82,7 @@ fn every_node_serves(nodes: &[Node], stage: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_system_clock_is_reported_and_affects_no_request() -> Result<()> {
     if !Faked::library().exists() {
-        eprintln!("skipped: {} is not installed", Faked::library().display());
-        return Ok(());
+        return meridian_tests::skip("a wrong system clock", "faketime is not installed");
     }
     let cluster = Cluster::start("three-node").await?;
     cluster.meridian(&["table", "create", "clock.lww", "--policy", "lww"])?;

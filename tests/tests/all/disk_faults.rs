@@ -34,10 +34,9 @@ impl<'a> LoopDisk<'a> {
         File::create(&disk.image)?.set_len(96 << 20)?;
         let formatted = run("mkfs.ext4", &["-q", "-m0", "-b4096"], &[&disk.image]);
         if let Err(error) = formatted.and_then(|()| disk.mount()) {
-            // The test harness captures `eprintln!`, but not this.
             let thread = std::thread::current();
             let test = thread.name().unwrap_or("disk_faults");
-            writeln!(std::io::stderr(), "SKIPPED {test}: cannot mount a loop image: {error}")?;
+            meridian_tests::skip(test, &format!("cannot mount a loop image: {error}"))?;
             return Ok(None);
         }
         disk.start()?;

@@ -1,6 +1,5 @@
 //! This build opens the data directories that the release wrote (`tests/release/README.md`).
 
-use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
@@ -138,9 +137,7 @@ async fn survives(archive: &Path) -> Result<()> {
 async fn hints_of_the_release_are_delivered() -> Result<()> {
     // By the real clock, the fixture's hint window closed long ago.
     let Some(clock) = FakeClock::starting_at(FIXTURE_TIME + 600) else {
-        // The test harness would hide the output of `eprintln!`.
-        writeln!(std::io::stderr(), "SKIPPED: delivering the release's hints needs faketime")?;
-        return Ok(());
+        return meridian_tests::skip("the hints of a release", "faketime is not installed");
     };
     // With garbage collection, the nodes would retire the incarnations that made the lost writes.
     let (mut servers, saved) = unpack("forgetting.enabled = false", Some(clock))?;

@@ -2,7 +2,6 @@
 //! `MERIDIAN_SEEDS=n` runs more seeds.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 
@@ -192,9 +191,10 @@ fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Vec<Strin
 
 async fn compare(shape: &'static str, first_seed: u64) -> Result<()> {
     let Some(reference) = Reference::start().await? else {
-        // Unlike `eprintln!`, this is not captured by the test harness.
-        writeln!(std::io::stderr(), "skipped on {shape}: redis-server is not installed")?;
-        return Ok(());
+        return meridian_tests::skip(
+            &format!("replies on {shape}"),
+            "redis-server is not installed",
+        );
     };
     let cluster = Cluster::start(shape).await?;
     let seeds = std::env::var_os("MERIDIAN_SEEDS").and_then(|it| it.to_str()?.parse().ok());

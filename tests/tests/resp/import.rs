@@ -1,7 +1,5 @@
 //! `meridian import` from a `redis-server`.
 
-use std::io::Write;
-
 use anyhow::Result;
 use meridian_tests::{Cluster, eventually};
 
@@ -91,11 +89,7 @@ async fn copies_every_primary(cluster: &Cluster) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_redis_is_imported() -> Result<()> {
     let Some(source) = Reference::start_with(&["--requirepass", "s3/cret"]).await? else {
-        writeln!(
-            std::io::stderr(),
-            "skipped the import from Redis: redis-server is not installed"
-        )?;
-        return Ok(());
+        return meridian_tests::skip("the import from Redis", "redis-server is not installed");
     };
     let cluster = Cluster::start("one-node").await?;
     copies_a_database_twice(&cluster, &source)?;

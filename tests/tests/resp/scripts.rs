@@ -1,6 +1,5 @@
 //! Lua scripts on three nodes.
 
-use std::io::Write;
 use std::thread::scope;
 
 use anyhow::Result;
@@ -34,8 +33,7 @@ fn error_code(reply: Value) -> Value {
 
 async fn replies_equal_those_of_redis(nodes: &mut [Client]) -> Result<()> {
     let Some(reference) = Reference::start().await? else {
-        writeln!(std::io::stderr(), "skipped comparing scripts: redis-server is not installed")?;
-        return Ok(());
+        return meridian_tests::skip("the replies of scripts", "redis-server is not installed");
     };
     let mut redis = Client::connect(&reference.address);
     let scripts = include_str!("scripts.txt").lines().filter(|line| !line.starts_with('#'));

@@ -79,8 +79,7 @@ async fn backups_in_s3_are_created_pruned_verified_and_restored() -> Result<()> 
     let path = std::env::var_os("PATH").unwrap_or_default();
     let weed = std::env::split_paths(&path).map(|it| it.join("weed")).find(|it| it.is_file());
     let Some(weed) = weed else {
-        eprintln!("skipped: `weed` (SeaweedFS) is not on PATH");
-        return Ok(());
+        return meridian_tests::skip("backups in S3", "`weed` (SeaweedFS) is not on PATH");
     };
     let (server, cluster) = tokio::try_join!(SeaweedFs::start(weed), Cluster::start("one-node"))?;
     let (location, node) = (server.location("secret"), &cluster.nodes()?[0]);

@@ -30,9 +30,7 @@ impl CacheServer {
             let address = free_address()?;
             let process = match spawn(backend, &address) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    // Unlike `eprintln!`, this is shown for a test that passes.
-                    let program = program(backend);
-                    writeln!(std::io::stderr(), "skipped {test}: {program} is not installed")?;
+                    meridian_tests::skip(test, &format!("{} is not installed", program(backend)))?;
                     return Ok(None);
                 }
                 process => process?,
