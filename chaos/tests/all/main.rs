@@ -9,6 +9,7 @@ mod invariants;
 mod load;
 mod overload;
 mod scenarios;
+mod transport;
 
 /// Histories allocate all the time.
 #[global_allocator]

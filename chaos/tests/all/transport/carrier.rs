@@ -17,7 +17,7 @@ use meridian_transport::{Inbound, SendRefused};
 use meridian_types::NodeId;
 use parking_lot::Mutex;
 
-use crate::life::{LifeLinker, Wanted};
+use super::life::{LifeLinker, Wanted};
 
 /// How finely time passes on hosts.
 const TICK: Micros = Micros::from_millis(1);

@@ -8,7 +8,7 @@ use meridian_merge::{MergeFault, MergeFn, Strength};
 use meridian_merge_wasm::{Limits, MergeModule};
 
 /// The Rust example, as it is: compiled and checked here also where no toolchain has the target.
-#[path = "../../../examples/merge/cart.rs"]
+#[path = "../../../../examples/merge/cart.rs"]
 mod cart;
 
 fn merge_carts(siblings: &[Bytes]) -> Result<Bytes, MergeFault> {

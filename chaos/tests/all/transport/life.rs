@@ -18,7 +18,7 @@ use meridian_transport::{
 use meridian_types::{Incarnation, NodeId};
 use parking_lot::Mutex;
 
-use crate::carrier::Shared;
+use super::carrier::Shared;
 
 /// Where every node listens: each has an address of its own.
 const PORT: u16 = 7_000;

@@ -7,7 +7,6 @@
 //! partition lasts: keep-alives that notice on both sides, and links that are dialed again. There is
 //! no trace to compare: tokio's tasks inside a link are in tokio's order. Faults that lose single
 //! messages are left out.
-#![expect(clippy::unwrap_used, reason = "a test")]
 
 mod carrier;
 mod life;
@@ -23,10 +22,6 @@ use meridian_chaos::simulate::simulate_in;
 use meridian_chaos::world::World;
 
 use carrier::TurmoilLinks;
-
-/// Histories allocate all the time.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn run(name: &str, seed: u64) -> Outcome {
     let mut case = Case::whole(Arc::new(scenario::named(name).unwrap()), name, seed);

@@ -1,0 +1,4 @@
+//! Real modules in the sandbox.
+
+mod examples;
+mod modules;
