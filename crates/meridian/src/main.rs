@@ -29,6 +29,16 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// What `server` and `bench` say in a build that is not fully optimised. All such profiles have debug
+/// assertions.
+const QUICK_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
+    Some(
+        "this build is not fully optimised; for production and benchmarks use `cargo build --release`",
+    )
+} else {
+    None
+};
+
 fn main() -> ExitCode {
     cli::run()
 }

@@ -100,6 +100,9 @@ pub(crate) async fn run(
 }
 
 fn log_opened(node: &Node, options: &Options) {
+    if let Some(notice) = crate::QUICK_BUILD_NOTICE {
+        tracing::info!("{notice}");
+    }
     let opened = node.opened();
     tracing::info!(
         node = options.node.name,

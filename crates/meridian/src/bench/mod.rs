@@ -31,6 +31,9 @@ use door::Connector;
 /// Runs a benchmark and prints its figures.
 pub(crate) fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     args.check()?;
+    if let Some(notice) = crate::QUICK_BUILD_NOTICE {
+        output.note(format_args!("{notice}"));
+    }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if let Some(threads) = args.threads {
         builder.worker_threads(threads);
