@@ -5,7 +5,7 @@
 //! says nothing (`docs/chaos.md`, *Mutations*). The scenarios are aimed: small, and cheap enough to
 //! run them all at every commit. A row says within how many seeds its rule must show, a few times
 //! what it takes; which seed it is changes with every change of anybody's timing.
-#![cfg(meridian_mutations)]
+#![cfg(debug_assertions)]
 
 #[path = "all/hurt.rs"]
 mod hurt;

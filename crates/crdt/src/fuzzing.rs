@@ -1,5 +1,5 @@
 //! What is done to every decoder with bytes from anywhere: a typed error, or a value that has no other
-//! spelling and can be used. `fuzz/` gives these bodies to a fuzzer, the tests give them arbitrary
+//! spelling and can be used. `tests/fuzz` gives these bodies to a fuzzer, the tests give them arbitrary
 //! bytes and damaged sound ones.
 
 #![allow(clippy::missing_panics_doc, reason = "to panic is how a finding is told")]

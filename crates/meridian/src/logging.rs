@@ -4,8 +4,8 @@ use std::io::IsTerminal;
 
 use anyhow::{Context, Result};
 use meridian_options::LogFormat;
+use tracing::subscriber::set_global_default;
 use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 /// Changes the level of the running log.
@@ -30,8 +30,8 @@ pub(crate) fn start(level: &str, format: LogFormat) -> Result<LogLevel> {
     let lines =
         fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
     let started = match format {
-        LogFormat::Text => filtered.with(lines).try_init(),
-        LogFormat::Json => filtered.with(lines.json()).try_init(),
+        LogFormat::Text => set_global_default(filtered.with(lines)),
+        LogFormat::Json => set_global_default(filtered.with(lines.json())),
     };
     started.context("cannot initialize logging")?;
     Ok(LogLevel(handle))

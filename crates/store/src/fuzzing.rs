@@ -1,5 +1,5 @@
 //! What is done to every decoder with bytes from anywhere: a typed error, or a value that comes back
-//! from its own bytes. `fuzz/` gives these bodies to a fuzzer, the tests give them arbitrary bytes
+//! from its own bytes. `tests/fuzz` gives these bodies to a fuzzer, the tests give them arbitrary bytes
 //! and damaged sound ones. Rows and clocks have theirs in `meridian-crdt`.
 
 #![allow(clippy::missing_panics_doc, reason = "to panic is how a finding is told")]

@@ -37,7 +37,7 @@ pub use ids::{
 };
 pub use kept::KeptAs;
 pub use key::{KeyError, Limits, TableName, TableNameError};
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 pub use mutation::leave_out;
 pub use mutation::{Mutation, broken};
 pub use place::{RingPosition, RowKey};

@@ -2,9 +2,8 @@
 //!
 //! A check that nothing can break proves nothing. So each invariant of the simulator is shown
 //! to fail when the rule that it watches is broken, and the break sits where the rule is:
-//! `if broken(Mutation::X) { .. }`. In every other build [`broken`] is a constant `false` and
-//! the branch is gone. Built with `--cfg meridian_mutations` (`.ci/with-mutations`), never by a
-//! feature: features are added up over a build, and no user may get one of these by accident.
+//! `if broken(Mutation::X) { .. }`. The switch exists only with debug assertions, and only tests
+//! set it. In a release build [`broken`] is a constant `false` and the branch is gone.
 
 /// A rule that can be left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -148,7 +147,7 @@ pub enum Mutation {
     WorkPastDeadline,
 }
 
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 mod switch {
     use std::cell::Cell;
 
@@ -171,11 +170,11 @@ mod switch {
     }
 }
 
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 pub use switch::{broken, leave_out};
 
 /// Whether a rule is left out: never, in this build.
-#[cfg(not(meridian_mutations))]
+#[cfg(not(debug_assertions))]
 #[must_use]
 #[inline(always)]
 pub const fn broken(_rule: Mutation) -> bool {

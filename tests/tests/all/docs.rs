@@ -7,17 +7,8 @@ use std::path::{Path, PathBuf};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 /// A word that starts with one of these is a path from the repository root.
-const TOP_LEVEL: [&str; 9] = [
-    ".ci/",
-    "chaos/",
-    "crates/",
-    "dc-topology/",
-    "docs/",
-    "examples/",
-    "fuzz/",
-    "proto/",
-    "tests/",
-];
+const TOP_LEVEL: [&str; 8] =
+    [".ci/", "chaos/", "crates/", "dc-topology/", "docs/", "examples/", "proto/", "tests/"];
 
 /// A word that ends with one of these names a file in the repository, even without a directory.
 const SOURCE_SUFFIXES: [&str; 5] = [".rs", ".proto", ".md", ".wat", ".ts"];

@@ -35,14 +35,14 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent").to_owned()
 }
 
-fn cargo(args: &[&str]) -> String {
+pub(crate) fn cargo(args: &[&str]) -> String {
     let output = Command::new(env!("CARGO")).args(args).current_dir(root()).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "cargo {args:?}: {errors}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-struct Room {
+pub(crate) struct Room {
     name: String,
     floor: u64,
     pure: bool,
@@ -50,7 +50,7 @@ struct Room {
     folder: PathBuf,
 }
 
-fn rooms() -> BTreeMap<String, Room> {
+pub(crate) fn rooms() -> BTreeMap<String, Room> {
     let metadata: Value =
         serde_json::from_str(&cargo(&["metadata", "--no-deps", "--format-version", "1"])).unwrap();
     let room = |package: &Value| {

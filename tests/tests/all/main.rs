@@ -4,6 +4,7 @@
 
 mod api;
 mod backup;
+mod build;
 mod caches;
 mod chaos_reports;
 mod chaos_run;

@@ -1,5 +1,5 @@
 //! What is done to every decoder with bytes from anywhere: a typed error or an answer, never a
-//! panic, a hang or a huge allocation. `fuzz/` gives these bodies to a fuzzer; the tests give them
+//! panic, a hang or a huge allocation. `tests/fuzz` gives these bodies to a fuzzer; the tests give them
 //! arbitrary bytes and changed sound files.
 //!
 //! Everything stored has a checksum, behind which a fuzzer alone never comes. So most bodies also

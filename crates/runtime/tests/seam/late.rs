@@ -68,7 +68,7 @@ fn what_nobody_waits_for_is_not_done() {
     late_work_is_left_out().unwrap();
 }
 
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 #[test]
 fn a_node_that_works_past_the_deadline_is_noticed() {
     meridian_types::leave_out(Some(meridian_types::Mutation::WorkPastDeadline));

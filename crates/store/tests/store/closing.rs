@@ -325,8 +325,7 @@ fn lww_tables_forget_again_when_the_life_is_closed_that_held_them_back() {
     assert!(cluster.nodes[0].is_empty(LWW));
 }
 
-/// In a build for mutations: `RUSTFLAGS="--cfg meridian_mutations"`.
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 #[test]
 fn each_rule_that_is_left_out_is_missed() {
     use meridian_types::{Mutation, leave_out};

@@ -509,7 +509,7 @@ fn a_walk_is_done_in_parts_and_only_where_there_may_be_something() {
     assert_eq!(store.collectable(None, 10), [(keyspace, vnode)], "its marker is left");
 }
 
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 #[test]
 fn each_rule_of_forgetting_that_is_left_out_is_missed() {
     use meridian_types::Mutation;

@@ -584,7 +584,7 @@ fn a_loss_without_any_catalog_is_refused_and_an_empty_directory_is_the_way_out()
     }
 }
 
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 #[test]
 fn each_rule_of_losses_that_is_left_out_is_missed() {
     use meridian_types::Mutation;

@@ -83,7 +83,7 @@ fn options() -> StoreOptions {
 }
 
 /// With each of these rules left out its test fails. In a build for that: `docs/chaos.md`, *Mutations*.
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 fn is_missed(cases: &[(meridian_types::Mutation, fn())]) {
     for (rule, test) in cases {
         meridian_types::leave_out(Some(*rule));

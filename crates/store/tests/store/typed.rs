@@ -339,7 +339,7 @@ fn what_is_younger_than_the_end_of_a_life_outlives_it() {
     }
 }
 
-#[cfg(meridian_mutations)]
+#[cfg(debug_assertions)]
 #[test]
 fn the_rule_about_what_is_younger_is_missed() {
     let test = what_is_younger_than_the_end_of_a_life_outlives_it;
