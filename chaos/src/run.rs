@@ -10,6 +10,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::check::Coverage;
 use crate::scenario::{InvariantName, Scenario, ScenarioError};
 use crate::schedule::{Kept, Schedule};
 use crate::sim::Micros;
@@ -119,9 +120,16 @@ pub struct Checked {
     pub times: u64,
     /// Not held against the system, because a fault took what the promise rests on: how often, by excuse.
     pub excuses: BTreeMap<&'static str, u64>,
+    /// The operations that were and were not judged.
+    pub coverage: Coverage,
 }
 
 impl Checked {
+    /// Whether the invariant applied to anything in the run.
+    pub(crate) fn applies(&self) -> bool {
+        self.times > 0 || self.coverage.unjudged() > 0
+    }
+
     /// How often it was excused.
     #[must_use]
     pub fn excused(&self) -> u64 {
@@ -131,6 +139,7 @@ impl Checked {
     /// Adds what was checked elsewhere.
     pub fn join(&mut self, other: &Self) {
         self.times += other.times;
+        self.coverage.join(&other.coverage);
         for (why, times) in &other.excuses {
             *self.excuses.entry(why).or_default() += times;
         }

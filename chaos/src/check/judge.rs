@@ -1,10 +1,11 @@
 //! The verdict over a run: what its scenario asks for, all at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meridian_types::NodeId;
 
+use super::history::worst;
 use super::{Availability, Checks, Report, Vacuous};
 use crate::fault::{Fault, NodeFault};
 use crate::history::{Final, Observation, Setting};
@@ -20,6 +21,8 @@ pub struct Invariants {
     vacuous: Option<Vacuous>,
     /// Nodes that leave for good: nobody asks what they have.
     left: Vec<NodeId>,
+    /// The invariants that need not judge any operation.
+    waived: BTreeSet<InvariantName>,
 }
 
 impl Invariants {
@@ -41,6 +44,7 @@ impl Invariants {
         Self {
             checks,
             vacuous,
+            waived: scenario.expect.unjudged.clone(),
             left: schedule.planned().iter().filter_map(|planned| left(&planned.fault)).collect(),
         }
     }
@@ -55,25 +59,22 @@ impl Invariants {
 
     /// The verdict, and what it rests on, when everything had its time to heal.
     pub fn judge(&mut self, end: &Final) -> (Verdict, BTreeMap<InvariantName, Checked>) {
-        let mut verdict = Verdict::Pass;
+        let mut verdicts = Vec::new();
         let mut all: BTreeMap<InvariantName, Checked> = BTreeMap::new();
+        if let Some(vacuous) = &self.vacuous {
+            all.entry(InvariantName::Vacuous).or_default().times = vacuous.succeeded();
+            verdicts.extend(vacuous.why().map(Verdict::Unknown));
+        }
         for (name, result) in self.results(end) {
             match result {
                 Ok(report) => {
-                    let checked = Checked { times: report.checked, excuses: report.excused };
-                    all.entry(name).or_default().join(&checked);
+                    verdicts.push(report.coverage.verdict(name, &self.waived));
+                    all.entry(name).or_default().join(&report.into());
                 }
-                Err(violation) if verdict == Verdict::Pass => verdict = Verdict::Fail(violation),
-                Err(_) => {}
+                Err(violation) => verdicts.push(Verdict::Fail(violation)),
             }
         }
-        if let Some(vacuous) = &self.vacuous {
-            all.entry(InvariantName::Vacuous).or_default().times = vacuous.succeeded();
-            if let (Verdict::Pass, Some(why)) = (&verdict, vacuous.why()) {
-                verdict = Verdict::Unknown(why);
-            }
-        }
-        (verdict, all)
+        (worst(verdicts.iter()), all)
     }
 
     /// Which operations met which faults, where anybody wants to know.

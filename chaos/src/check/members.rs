@@ -52,7 +52,8 @@ impl Invariant for Members {
                 });
             }
         }
-        elements::check(NAME, (oracle, end), |key| !key.may_end())?;
+        // Unlike (a) and (b), clause (c) meets every final read.
+        report.coverage = elements::check(NAME, (oracle, end), |key| !key.may_end())?.coverage;
         Ok(report)
     }
 }

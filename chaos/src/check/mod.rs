@@ -15,6 +15,7 @@ mod commands;
 mod convergence;
 mod counters;
 mod counts;
+mod coverage;
 mod deletes;
 mod elements;
 mod ends;
@@ -40,6 +41,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::history::{Final, Key, Observation, Oracle, Setting, WriteName};
+use crate::run::Checked;
 use crate::sim::Micros;
 
 pub use acknowledged::Acknowledged;
@@ -51,6 +53,8 @@ pub use commands::{Contract, TableFacts};
 pub use convergence::Convergence;
 pub use counters::Counters;
 pub use counts::Counts;
+pub use coverage::Coverage;
+use coverage::Treatment;
 pub use deletes::Deletes;
 pub use ends::Ends;
 pub use hints::Hints;
@@ -90,6 +94,14 @@ pub struct Report {
     pub checked: u64,
     /// How many of them were excused, by excuse.
     pub excused: BTreeMap<&'static str, u64>,
+    /// The operations that were and were not judged.
+    pub coverage: Coverage,
+}
+
+impl From<Report> for Checked {
+    fn from(Report { checked, excused, coverage }: Report) -> Self {
+        Self { times: checked, excuses: excused, coverage }
+    }
 }
 
 impl Report {
@@ -135,7 +147,7 @@ impl Checks {
     /// The invariants that need no fault schedule, if `wanted` is true of their name.
     #[must_use]
     pub fn new(setting: Arc<Setting>, wanted: impl Fn(&str) -> bool) -> Self {
-        let all: Vec<Box<dyn Invariant>> = vec![
+        let mut all: Vec<Box<dyn Invariant>> = vec![
             Box::new(Acknowledged),
             Box::new(Convergence::default()),
             Box::new(Siblings),
@@ -157,12 +169,12 @@ impl Checks {
             Box::new(Merges),
             Box::new(Ends),
             Box::new(Registers::default()),
-            Box::new(Commands::new(Contract::Visibility)),
-            Box::new(Commands::new(Contract::Atomicity)),
-            Box::new(Commands::new(Contract::Order)),
-            Box::new(Commands::new(Contract::Registers)),
-            Box::new(Commands::new(Contract::Agreement)),
         ];
+        for contract in Contract::ALL {
+            for table in setting.tables.keys() {
+                all.push(Box::new(Commands::new(contract, *table)));
+            }
+        }
         let invariants = all.into_iter().filter(|one| wanted(one.name())).collect();
         Self { oracle: Oracle::new(setting), invariants }
     }

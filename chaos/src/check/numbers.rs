@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_crdt::{Actor, Dot};
 
-use super::{Invariant, Report, Violation};
+use super::{Invariant, Report, Treatment, Violation};
 use crate::history::{Final, Key, Mint, Observation, Oracle, Shown, What, Write, WriteKind};
 use crate::sim::Micros;
 
@@ -47,15 +47,21 @@ impl Invariant for Numbers {
             }
         }
         let mut known = BTreeMap::new();
-        for (key, node, shown) in oracle.shown().filter(|(key, ..)| !key.may_end()) {
+        for (key, node, shown) in oracle.shown() {
             for row in key.rows().filter(|row| row.is_number()) {
+                if key.may_end() {
+                    report.coverage.count(Treatment::Exempt, 1);
+                    continue;
+                }
                 report.checked += 1;
                 let Some(sums) = known.entry(row).or_insert_with(|| sums(oracle, row)) else {
                     report.excuse(
                         "the causal context of an update was never observed, or a clear was lost",
                     );
+                    report.coverage.count(Treatment::Unjudged("the expected sum is unknown"), 1);
                     continue;
                 };
+                report.coverage.count(Treatment::Judged, 1);
                 let number = number(shown, row);
                 if !number.is_some_and(|number| sums.contains(&number)) {
                     return Err(Violation {

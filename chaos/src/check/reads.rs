@@ -6,7 +6,7 @@ use meridian_crdt::Dot;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, Hlc, Millis, ReadClass};
 
 use crate::history::{
-    Answer, Attempt, Key, Observation, Oracle, Seen, Sure, What, Write, WriteKind,
+    Answer, Attempt, Key, Need, Observation, Oracle, Seen, Sure, What, Write, WriteKind, overlap,
 };
 use crate::sim::{Micros, NodeClock};
 
@@ -115,6 +115,16 @@ fn sight_of_sibling(oracle: &Oracle, read: &Read, write: &Write) -> Sight {
     } else {
         Sight::Missed("the read missed the write, which had not been replaced".to_owned())
     }
+}
+
+/// Whether a level reaches a majority of its datacenter's replicas, or of all.
+pub(super) fn reaches_majority(
+    (level, dc): (ConsistencyLevel, DcId),
+    replicas: &BTreeMap<DcId, usize>,
+) -> bool {
+    let need = |level| Need::of(level, dc, replicas);
+    let quorums = [ConsistencyLevel::LocalQuorum, ConsistencyLevel::Quorum];
+    quorums.into_iter().any(|quorum| overlap(&need(level), &need(quorum), replicas))
 }
 
 pub(super) fn is_at_one(level: ConsistencyLevel) -> bool {

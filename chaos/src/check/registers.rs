@@ -15,7 +15,7 @@ use std::fmt;
 use meridian_service::Effect;
 use meridian_types::{ConsistencyLevel, DcId};
 
-use super::{Invariant, Report, Violation};
+use super::{Invariant, Report, Treatment, Violation};
 use crate::history::{
     Answer, Ask, Attempt, Failure, Final, Key, Observation, OnlyIf, OpId, Oracle, RegisterAnswer,
     RegisterChange, What, WriteName,
@@ -125,14 +125,14 @@ impl<'a> Search<'a> {
     fn passes(&mut self, report: &mut Report) -> bool {
         report.checked += self.told() as u64;
         let done = vec![0; self.calls.len().div_ceil(64)];
-        if self.goes_on((&done, 0, Micros::ZERO), None) {
+        let is_linearizable = self.goes_on((&done, 0, Micros::ZERO), None);
+        if !is_linearizable && self.tried.len() >= MAX_TRIED {
+            report.excuse("too many outcomes are unknown");
+            report.coverage.count(Treatment::SEARCH_LIMIT, self.told());
             return true;
         }
-        let gave_up = self.tried.len() >= MAX_TRIED;
-        if gave_up {
-            report.excuse("too many outcomes are unknown");
-        }
-        gave_up
+        report.coverage.count(Treatment::Judged, self.told());
+        is_linearizable
     }
 
     fn told(&self) -> usize {

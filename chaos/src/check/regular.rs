@@ -10,12 +10,12 @@
 //! Excused: a write that all its holders have lost (`acknowledged` says when they may); values that
 //! end by themselves; writes whose dot nobody ever saw.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{ConsistencyLevel, DcId, Hlc};
 
-use super::reads::{Read, Reads, Sight, sight};
-use super::{Invariant, Report, Violation};
+use super::reads::{Read, Reads, Sight, reaches_majority, sight};
+use super::{Invariant, Report, Treatment, Violation};
 use crate::history::{Final, Key, Need, Observation, Oracle, WriteName, overlap};
 use crate::sim::Micros;
 
@@ -44,6 +44,33 @@ impl Overlaps {
                 let need = |(level, dc)| Need::of(level, dc, &by_dc);
                 overlap(&need(one), &need(other), &by_dc)
             })
+    }
+
+    /// Counts a read, given the levels of the `earlier` operations on its key. The scopes divide one
+    /// property between them, so the wider one counts the reads of both.
+    fn count(
+        &mut self,
+        oracle: &Oracle,
+        scope: Scope,
+        read: &Read,
+        earlier: &BTreeSet<Level>,
+        report: &mut Report,
+    ) {
+        if scope == Scope::Datacenter {
+            return;
+        }
+        let (here, replicas) = ((read.level, read.dc), oracle.setting().replicas_by_dc(read.key));
+        let mut is_bound =
+            |scope| earlier.iter().any(|it| self.has(oracle, scope, read.key, *it, here));
+        let is_weak = |level: &Level| !reaches_majority(*level, &replicas);
+        let treatment = if is_bound(Scope::Everywhere) || is_bound(Scope::Datacenter) {
+            Treatment::Judged
+        } else if is_weak(&here) || earlier.iter().any(is_weak) {
+            Treatment::BELOW_QUORUM
+        } else {
+            Treatment::Exempt
+        };
+        report.coverage.count(treatment, 1);
     }
 }
 
@@ -100,9 +127,11 @@ impl Invariant for Regular {
     fn finish(&mut self, oracle: &Oracle, _: &Final) -> Result<Report, Violation> {
         let (mut report, mut overlaps) = (Report::default(), Overlaps::default());
         for read in self.reads.done() {
+            let mut earlier = BTreeSet::new();
             for write in oracle.changes_of(read.key) {
                 let Some((ack, at, stamp)) = write.acked() else { continue };
                 let levels = ((ack.level, ack.dc), (read.level, read.dc));
+                earlier.extend((at < read.invoked).then_some(levels.0));
                 if at >= read.invoked
                     || !overlaps.has(oracle, self.scope, read.key, levels.0, levels.1)
                 {
@@ -121,6 +150,7 @@ impl Invariant for Regular {
                     }
                 }
             }
+            overlaps.count(oracle, self.scope, read, &earlier, &mut report);
         }
         Ok(report)
     }
@@ -171,9 +201,11 @@ impl Invariant for Monotonic {
         let (mut report, mut overlaps) = (Report::default(), Overlaps::default());
         let shown = self.shown();
         for read in self.reads.done() {
+            let mut earlier = BTreeSet::new();
             for ((name, stamp, level), at) in shown.get(&read.key).into_iter().flatten() {
                 let Some(write) = oracle.write(*name) else { continue };
                 let here = (read.level, read.dc);
+                earlier.extend((*at < read.invoked).then_some(*level));
                 if *at >= read.invoked || !overlaps.has(oracle, self.scope, read.key, *level, here)
                 {
                     continue;
@@ -196,6 +228,7 @@ impl Invariant for Monotonic {
                     }
                 }
             }
+            overlaps.count(oracle, self.scope, read, &earlier, &mut report);
         }
         Ok(report)
     }

@@ -198,9 +198,17 @@ impl Page<'_> {
             let CheckResult { name, table, verdict, checked, detail, .. } = check.clone();
             let (result, table) = (verdict_name(&verdict), table.unwrap_or_default());
             let (times, excused) = (checked.times.to_string(), checked.excused().to_string());
-            (result, [result.to_owned(), name, table, times, excused, detail])
+            let [judged, unjudged, exempt] = checked.coverage.cells();
+            (
+                result,
+                [result.to_owned(), name, table, times, excused, judged, unjudged, exempt, detail],
+            )
         });
-        self.table(["Result", "Check", "Table", "Checked", "Excused", "Detail"], rows)
+        let header = [
+            "Result", "Check", "Table", "Checked", "Excused", "Judged", "Unjudged", "Exempt",
+            "Detail",
+        ];
+        self.table(header, rows)
     }
 
     fn totals(&mut self, traffic: &Traffic) -> io::Result<()> {

@@ -236,6 +236,9 @@ pub struct Expect {
     pub excused_max_permille: u32,
     /// Of a hundred seeds, how many may end as unknown at most.
     pub unknown_max_percent: u32,
+    /// The invariants that may judge too few operations without making a run inconclusive.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unjudged: BTreeSet<InvariantName>,
     /// The run is one that nobody promises to survive: this is what fails, and its passing would be
     /// the surprise.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -247,7 +250,13 @@ pub struct Expect {
 
 impl Default for Expect {
     fn default() -> Self {
-        Self { excused_max_permille: 50, unknown_max_percent: 2, violation: None, that: Vec::new() }
+        Self {
+            excused_max_permille: 50,
+            unknown_max_percent: 2,
+            unjudged: BTreeSet::new(),
+            violation: None,
+            that: Vec::new(),
+        }
     }
 }
 

@@ -203,3 +203,37 @@ fn an_unmet_expectation_fails_a_simulated_run() {
     assert_eq!(code, 1, "{text}");
     assert!(text.contains("expected that QUORUM stays 99.9% available"), "{text}");
 }
+
+#[test]
+fn a_history_that_was_not_judged_is_inconclusive_in_every_output() {
+    let weak = LOST_UPDATE.replace("LOCAL_QUORUM", "ONE").replace(r#"1,"us":1"#, r#"3,"us":3"#);
+    let folder = Folder::with("h", weak);
+    let (code, text) = folder.chaos(&["check", "h", "--report", "r.html", "--junit", "j"]);
+    assert!(code == 2 && text.contains("exempt"), "{text}");
+    for output in [text, folder.read("r.html"), folder.read("j")] {
+        assert!(output.contains("`visibility` judged 0 of 1 operations"), "{output}");
+    }
+    assert!(folder.read("r.html").contains("Unjudged"));
+    let text = folder.chaos(&["check", "h", "--json"]).1;
+    let results: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
+    let coverage = &results["checks"][0]["coverage"];
+    assert!(coverage["judged"] == 0 && coverage["unjudged"] == 1, "{text}");
+}
+
+#[test]
+fn a_simulation_below_a_quorum_is_inconclusive_unless_the_scenario_expects_it() {
+    let scenario = "name = 'weak'\nabout = 'ONE'\nshape = 'three-node'\nvnodes = 4\nsim = '3s'\n\
+        heal = '30s'\ntable = [{ name = 't' }]\n\
+        [workload]\nclients = 2\nkeys = 1\npause = '60ms'\ndeadline = '1s'\n\
+        mix = { get = 1, put = 1 }\nreads = { ONE = 1 }\n";
+    let sim = |expect: &str| {
+        let folder = Folder::with("s.toml", format!("{scenario}{expect}"));
+        folder.chaos(&["sim", "--scenario", "s.toml", "--seeds", "1", "--json"])
+    };
+    let (code, text) = sim("");
+    assert!(code == 2 && text.contains("`regular` judged 0 of"), "{text}");
+    let (code, text) = sim("[expect]\nunjudged = ['regular', 'monotonic']");
+    assert_eq!(code, 0, "{text}");
+    let results: Value = serde_json::from_str(&text).unwrap();
+    assert!(results["checked"]["monotonic"]["coverage"]["unjudged"].as_u64() > Some(0), "{text}");
+}

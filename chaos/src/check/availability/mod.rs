@@ -8,7 +8,7 @@
 //!   that each other local replica is plainly down or paused. A replica that is slow, or fails in
 //!   the middle of the request, may cause a timeout.
 //!
-//! Not checked: requests after the first topology change, and sessions that have used another level
+//! Unjudged: requests after the first topology change, and sessions that have used another level
 //! than `LOCAL_QUORUM` or another datacenter, which may depend on any single replica.
 
 mod outages;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_types::{ConsistencyLevel, DcId, NodeId};
 
 use self::outages::{Impairment, Outage, Outages};
-use super::{Invariant, Report, Violation};
+use super::{Invariant, Report, Treatment, Violation};
 use crate::history::{
     Answer, Ask, Attempt, Final, Invocation, Key, Need, Observation, Oracle, SessionId, Setting,
     What, WriteAnswer,
@@ -57,6 +57,8 @@ pub struct Availability {
     sessions: BTreeMap<SessionId, Option<DcId>>,
     pending: BTreeMap<Attempt, (Micros, Invocation)>,
     answered: Vec<Request>,
+    /// The number of requests of the other sessions.
+    skipped: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -79,6 +81,7 @@ impl Availability {
             sessions: BTreeMap::new(),
             pending: BTreeMap::new(),
             answered: Vec::new(),
+            skipped: 0,
         }
     }
 
@@ -88,6 +91,7 @@ impl Availability {
             let home = self.sessions.entry(session).or_insert(here);
             *home = home.filter(|_| *home == here);
             if home.is_none() {
+                self.skipped += 1;
                 return;
             }
         }
@@ -143,13 +147,14 @@ impl Invariant for Availability {
 
     fn finish(&mut self, oracle: &Oracle, _: &Final) -> Result<Report, Violation> {
         let mut report = Report::default();
+        let roaming = Treatment::Unjudged("in a session that left LOCAL_QUORUM or its datacenter");
+        report.coverage.count(roaming, self.skipped);
         for request in &self.answered {
             let Request { invocation, began, ended, error } = request;
             let outages = self.outages.during(*began, *ended);
-            let Some(view) = View::of(oracle, invocation, outages) else { continue };
-            if !view.has_quorum(invocation) {
-                continue;
-            }
+            let view = View::of(oracle, invocation, outages);
+            report.coverage.count(view.as_ref().err().copied().unwrap_or(Treatment::Judged), 1);
+            let Ok(view) = view else { continue };
             report.checked += 1;
             let property = match error {
                 Some(code) if REFUSALS.contains(code) => "a healthy quorum is not refused",
@@ -184,15 +189,21 @@ struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// `None` if the coordinator was impaired or the replicas are unknown.
-    fn of(oracle: &'a Oracle, invocation: &Invocation, outages: Vec<Outage>) -> Option<Self> {
+    /// Fails if the replicas are unknown, or the coordinator or too many of them were impaired.
+    fn of(
+        oracle: &'a Oracle,
+        invocation: &Invocation,
+        outages: Vec<Outage>,
+    ) -> Result<Self, Treatment> {
         let (setting, coordinator) = (oracle.setting(), invocation.node);
         let mut healthy: BTreeSet<NodeId> = setting.nodes.keys().copied().collect();
         for outage in &outages {
             let impaired = match outage.what {
-                Impairment::Topology => return None,
+                Impairment::Topology => {
+                    return Err(Treatment::Unjudged("during or after a topology change"));
+                }
                 Impairment::Silent(node) | Impairment::Degraded(node) if node == coordinator => {
-                    return None;
+                    return Err(Treatment::Exempt);
                 }
                 Impairment::Silent(node)
                 | Impairment::Degraded(node)
@@ -217,7 +228,8 @@ impl<'a> View<'a> {
             // An acceptor that lost its votes stays out until its Paxos group is reconfigured.
             healthy.retain(|node| oracle.disk_changes(*node).is_empty());
         }
-        Some(Self { setting, outages, healthy })
+        let view = Self { setting, outages, healthy };
+        if view.has_quorum(invocation) { Ok(view) } else { Err(Treatment::Exempt) }
     }
 
     fn has_quorum(&self, invocation: &Invocation) -> bool {

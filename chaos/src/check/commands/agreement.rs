@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Anomaly, Report, TableFacts};
+use super::{Anomaly, Report, TableFacts, Treatment};
 use crate::history::{Call, Op};
 
 pub(super) fn check<'a>(
@@ -28,7 +28,11 @@ pub(super) fn check<'a>(
                 continue;
             };
             report.checked += 1;
-            if reply != expected && !expires_between(command.key, other, call) {
+            let may_differ = expires_between(command.key, other, call);
+            report
+                .coverage
+                .count(if may_differ { Treatment::Exempt } else { Treatment::Judged }, 1);
+            if reply != expected && !may_differ {
                 let property = "all nodes return the same after convergence";
                 return Err(Anomaly { property, call, cause: Some(other) });
             }

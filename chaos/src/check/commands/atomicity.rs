@@ -4,7 +4,7 @@
 //! converged no read does, even across slots. Excuses: none.
 
 use super::events::{Event, Events, Part};
-use super::{Anomaly, Report, TableFacts};
+use super::{Anomaly, Report, TableFacts, Treatment};
 use crate::history::{Call, Command, DataType};
 use crate::sim::Micros;
 
@@ -15,11 +15,13 @@ pub(super) fn check<'a>(
 ) -> Result<(), Anomaly<'a>> {
     let events = Events::new(calls, table);
     let is_snapshot = |call: &Call| call.is_final || !Command::cross_slots(&call.commands);
-    for &call in calls.iter().filter(|call| call.only_reads() && is_snapshot(call)) {
+    for &call in calls.iter().filter(|call| call.only_reads() && call.result.is_ok()) {
+        let mut treatment = Treatment::Exempt;
         let reads = events.all.iter().filter(|event| event.call.id == call.id);
         let reads: Vec<_> = reads.filter_map(|event| Some((event, event.read()?))).collect();
-        let writers = calls.iter().filter(|it| it.commands.len() > 1);
+        let writers = calls.iter().filter(|it| it.commands.len() > 1 && is_snapshot(call));
         for &writer in writers.filter(|it| call.is_final || it.dc == call.dc) {
+            treatment = Treatment::Judged;
             let (mut shown, mut missing) = (Vec::new(), Vec::new());
             for (write, part) in events.writes().filter(|(it, _)| it.call.id == writer.id) {
                 match reads.iter().find(|(reader, _)| reader.command.key == part.key) {
@@ -40,6 +42,7 @@ pub(super) fn check<'a>(
                 return Err(Anomaly { property, call, cause: Some(writer) });
             }
         }
+        report.coverage.count(treatment, 1);
     }
     Ok(())
 }

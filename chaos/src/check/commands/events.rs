@@ -2,7 +2,7 @@
 
 use meridian_types::ConflictPolicy;
 
-use super::TableFacts;
+use super::{TableFacts, Treatment};
 use crate::history::{Call, Command, DataType, Object, Op, Reply};
 use crate::sim::Micros;
 
@@ -151,6 +151,28 @@ impl<'a, 'b> Events<'a, 'b> {
             return later.index > earlier.index;
         }
         self.or_its_readers(earlier, |it| self.precedes(it, later))
+    }
+
+    /// A reply is judged if it must reflect a write of another call. Otherwise it passes even if it
+    /// shows nothing.
+    pub(super) fn treatment(&self, reader: &Event<'_>) -> Treatment {
+        let is_weak = |it: &Event<'_>| !self.reaches[it.origin].0 && !it.call.is_final;
+        let mut writes = self.all.iter().filter(|it| {
+            it.command.key == reader.command.key
+                && it.command.op != Op::Read
+                && it.call.id != reader.call.id
+        });
+        if writes.clone().any(|write| self.must_see(reader, write)) {
+            Treatment::Judged
+        } else if writes.any(|it| {
+            it.reply.is_some()
+                && it.call.ended < reader.call.began
+                && (is_weak(it) || is_weak(reader))
+        }) {
+            Treatment::BELOW_QUORUM
+        } else {
+            Treatment::Exempt
+        }
     }
 
     /// Whether `earlier` was acknowledged before `later` began, in its session or by its replicas.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use meridian_types::ConsistencyLevel;
 
-use super::{Anomaly, Contract, Report, TableFacts};
+use super::{Anomaly, Contract, Report, TableFacts, Treatment};
 use crate::history::{Call, Command, DataType, Op, Reply};
 
 /// The key to which clients push.
@@ -53,9 +53,7 @@ pub(super) fn check<'a>(
     table: &TableFacts,
     report: &mut Report,
 ) -> Result<(), Anomaly<'a>> {
-    if calls.iter().any(|call| !call.only_reads() && !table.is_durable(call)) {
-        return Ok(());
-    }
+    let has_weak_write = calls.iter().any(|call| !call.only_reads() && !table.is_durable(call));
     let mut events = Vec::new();
     for &call in calls {
         for (at, &Command { key, op, .. }) in call.commands.iter().enumerate() {
@@ -68,7 +66,20 @@ pub(super) fn check<'a>(
     }
     let queue = Queue { events, table };
     for event in queue.events.iter().filter(|event| event.values.is_some()) {
+        let is_weak_read = || {
+            !event.call.is_final
+                && !table.is_durable(event.call)
+                && !queue.pushes().any(|(push, _)| queue.must_see(event, push))
+        };
+        let treatment = match contract {
+            Contract::Atomicity if !event.call.is_final => Treatment::Exempt,
+            _ if has_weak_write => Treatment::BELOW_QUORUM,
+            Contract::Visibility if is_weak_read() => Treatment::BELOW_QUORUM,
+            _ => Treatment::Judged,
+        };
+        report.coverage.count(treatment, 1);
         match contract {
+            _ if has_weak_write => continue,
             Contract::Visibility => queue.check_visibility(event)?,
             Contract::Order => queue.check_order(event)?,
             _ => queue.check_copies(event)?,

@@ -16,9 +16,10 @@ mod visibility;
 
 use std::collections::BTreeMap;
 
-use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, TableId};
 
-use super::{Invariant, Report, Violation};
+use super::reads::reaches_majority;
+use super::{Invariant, Report, Treatment, Violation};
 use crate::history::{Call, Final, Need, Object, Observation, Oracle, Setting, What, overlap};
 use crate::scenario::InvariantName;
 use crate::sim::Micros;
@@ -138,9 +139,13 @@ impl TableFacts {
 
     /// Whether a call reaches a majority, so that the loss of a minority cannot undo it.
     fn is_durable(&self, call: &Call) -> bool {
-        let quorums = [ConsistencyLevel::LocalQuorum, ConsistencyLevel::Quorum];
-        quorums.into_iter().any(|level| self.overlaps(call, level, call.dc))
+        reaches_majority((call.level, call.dc), &self.replicas)
     }
+}
+
+/// The number of calls that have a reply to judge.
+fn acknowledged(calls: &[&Call]) -> usize {
+    calls.iter().filter(|call| call.result.is_ok()).count()
 }
 
 /// A reply that breaks a contract.
@@ -159,16 +164,17 @@ impl<'a> Anomaly<'a> {
     }
 }
 
-/// Checks one contract for all objects of a simulated run.
+/// Checks one contract for one table of a simulated run.
 #[derive(Debug)]
 pub(super) struct Commands {
     contract: Contract,
+    table: TableId,
     calls: BTreeMap<Object, Vec<Call>>,
 }
 
 impl Commands {
-    pub(super) fn new(contract: Contract) -> Self {
-        Self { contract, calls: BTreeMap::new() }
+    pub(super) fn new(contract: Contract, table: TableId) -> Self {
+        Self { contract, table, calls: BTreeMap::new() }
     }
 }
 
@@ -178,7 +184,9 @@ impl Invariant for Commands {
     }
 
     fn observe(&mut self, observation: &Observation) {
-        if let What::Called(call) = &observation.what {
+        if let What::Called(call) = &observation.what
+            && call.object.table == self.table
+        {
             self.calls.entry(call.object).or_default().push(call.clone());
         }
     }

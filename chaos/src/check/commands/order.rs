@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_types::{ConflictPolicy, ConsistencyLevel};
 
 use super::model::State;
-use super::{Anomaly, Report, TableFacts};
+use super::{Anomaly, Report, TableFacts, Treatment, acknowledged};
 use crate::history::{Call, Command, Op, Reply};
 
 /// Configurations of one object that are visited, at most. Most objects need under a hundred.
@@ -24,13 +24,8 @@ pub(super) fn check<'a>(
     report: &mut Report,
 ) -> Result<(), Anomaly<'a>> {
     let Some(home) = calls.iter().find(|call| !call.only_reads()).map(|call| call.dc) else {
+        report.coverage.count(Treatment::Exempt, acknowledged(calls));
         return Ok(());
-    };
-    let is_local = |call: &Call| {
-        call.dc == home
-            && !call.is_serial()
-            && !Command::cross_slots(&call.commands)
-            && table.overlaps(call, ConsistencyLevel::LocalQuorum, home)
     };
     let is_ordered = |command: &Command| match command.op {
         Op::AssignUntil(..) | Op::Expire(_) | Op::Update(_) | Op::CompareAndSet(..) => false,
@@ -38,18 +33,38 @@ pub(super) fn check<'a>(
         Op::Assign(..) => table.policy == ConflictPolicy::Typed,
         _ => true,
     };
+    let treatment = |call: &Call| {
+        let applies = call.dc == home
+            && !call.is_serial()
+            && !Command::cross_slots(&call.commands)
+            && call.commands.iter().all(is_ordered);
+        if call.is_final || applies && table.overlaps(call, ConsistencyLevel::LocalQuorum, home) {
+            Treatment::Judged
+        } else if applies && !table.is_durable(call) {
+            Treatment::BELOW_QUORUM
+        } else {
+            Treatment::Exempt
+        }
+    };
+    // One write outside the order can explain any reply.
+    for skipped in [Treatment::Exempt, Treatment::BELOW_QUORUM] {
+        if calls.iter().any(|call| !call.only_reads() && treatment(call) == skipped) {
+            report.coverage.count(skipped, acknowledged(calls));
+            return Ok(());
+        }
+    }
     let mut search = Search { policy: table.policy, acknowledged: Vec::new(), unknown: Vec::new() };
     for &call in calls {
-        let takes_part = call.is_final || is_local(call) && call.commands.iter().all(is_ordered);
-        match (&call.result, takes_part, call.only_reads()) {
-            (_, false, false) => return Ok(()),
-            (Ok(replies), true, _) => search.acknowledged.push((call, replies)),
-            (Err(_), true, false) => search.unknown.push(call),
-            (_, _, true) => {}
+        match (&call.result, treatment(call)) {
+            (Ok(replies), Treatment::Judged) => search.acknowledged.push((call, replies)),
+            (Ok(_), skipped) => report.coverage.count(skipped, 1),
+            (Err(_), _) => search.unknown.extend((!call.only_reads()).then_some(call)),
         }
     }
     report.checked += search.acknowledged.len() as u64;
-    search.run(report)
+    let result = search.run(report);
+    report.coverage.count(result.unwrap_or(Treatment::Judged), search.acknowledged.len());
+    result.map(drop)
 }
 
 struct Search<'a> {
@@ -74,13 +89,13 @@ enum Task {
 }
 
 impl<'a> Search<'a> {
-    fn run(&self, report: &mut Report) -> Result<(), Anomaly<'a>> {
+    fn run(&self, report: &mut Report) -> Result<Treatment, Anomaly<'a>> {
         let mut visited: BTreeMap<_, Vec<BTreeSet<usize>>> = BTreeMap::new();
         let mut tasks = vec![Task::Visit(Configuration::default())];
         let (mut visits, mut stuck) = (0, None::<&Call>);
         while let Some(task) = tasks.pop() {
             let (Task::Visit(at) | Task::TryUnknown(at)) = &task;
-            let Some(due) = self.due(at) else { return Ok(()) };
+            let Some(due) = self.due(at) else { return Ok(Treatment::Judged) };
             let at = match task {
                 Task::Visit(at) => at,
                 Task::TryUnknown(at) => {
@@ -97,7 +112,7 @@ impl<'a> Search<'a> {
             visits += 1;
             if visits > MAX_VISITS {
                 report.excuse("too many outcomes are unknown");
-                return Ok(());
+                return Ok(Treatment::SEARCH_LIMIT);
             }
             stuck = stuck.filter(|stuck| stuck.ended >= due.ended).or(Some(due));
             let mut next = self.after_acknowledged(&at, due);
@@ -110,7 +125,7 @@ impl<'a> Search<'a> {
             tasks.extend(next.into_iter().rev().map(|(_, next)| Task::Visit(next)));
         }
         let property = "the commands of one datacenter have one order";
-        stuck.map_or(Ok(()), |call| Err(Anomaly { property, call, cause: None }))
+        stuck.map_or(Ok(Treatment::Judged), |call| Err(Anomaly { property, call, cause: None }))
     }
 
     fn remaining<'b>(

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use meridian_types::ConsistencyLevel;
 
-use super::{Anomaly, Report};
+use super::{Anomaly, Report, Treatment, acknowledged};
 use crate::check::registers;
 use crate::history::{
     Call, Command, DataType, OnlyIf, Op, RegisterAnswer, RegisterChange, Reply, WriteName,
@@ -19,6 +19,7 @@ const IMPOSSIBLE: RegisterAnswer = RegisterAnswer::Has(Some(WriteName(u64::MAX))
 pub(super) fn check<'a>(calls: &[&'a Call], report: &mut Report) -> Result<(), Anomaly<'a>> {
     let Some(first) = calls.iter().find(|call| !call.only_reads()).filter(|it| it.is_serial())
     else {
+        report.coverage.count(Treatment::Exempt, acknowledged(calls));
         return Ok(());
     };
     let mut history = BTreeMap::new();
@@ -28,9 +29,14 @@ pub(super) fn check<'a>(calls: &[&'a Call], report: &mut Report) -> Result<(), A
         match as_register_call(call).filter(|_| is_serial || call.is_final) {
             Some(converted) => drop(history.insert(call.id, converted)),
             None if call.only_reads() => {}
-            None => return Ok(()),
+            None => {
+                report.coverage.count(Treatment::Exempt, acknowledged(calls));
+                return Ok(());
+            }
         }
     }
+    let other_reads = calls.iter().filter(|it| it.result.is_ok() && !history.contains_key(&it.id));
+    report.coverage.count(Treatment::Exempt, other_reads.count());
     let unexplained = registers::unexplained(&history, report);
     match calls.iter().find(|call| Some(call.id) == unexplained) {
         Some(call) => Err(Anomaly { property: "the history is linearizable", call, cause: None }),

@@ -39,6 +39,7 @@ pub(super) fn check<'a>(
             (Reply::Existed(false) | Reply::Sum(_), _) => view.shows_only(&[])?,
         }
         report.checked += 1;
+        report.coverage.count(events.treatment(reader), 1);
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::{CheckResult, ProofLine, failed, is_wanted};
 use crate::check::commands::Anomaly;
-use crate::check::{Contract, Report, TableFacts};
+use crate::check::{Contract, Report, TableFacts, Treatment};
 use crate::history::{Call, History};
 use crate::run::{Checked, Verdict};
 use crate::scenario::{Expect, InvariantName};
@@ -36,7 +36,13 @@ pub(super) fn check(history: &History) -> Vec<CheckResult> {
         }
         if !too_long.is_empty() {
             let count = too_long.len();
-            of_table.push(unchecked(format!("{count} objects have more than {MAX_CALLS} calls")));
+            let mut result = unchecked(format!("{count} objects have more than {MAX_CALLS} calls"));
+            let skipped = too_long.iter().map(|calls| calls.len()).sum();
+            result
+                .checked
+                .coverage
+                .count(Treatment::Unjudged("too many calls on one object"), skipped);
+            of_table.push(result);
         }
         let table = Some(history.table_name(table));
         results.extend(of_table.into_iter().map(|it| CheckResult { table: table.clone(), ..it }));
@@ -55,8 +61,9 @@ fn check_table(
         .iter()
         .filter_map(|calls| Some((contract.find(calls, facts, &mut report).err()?, *calls)))
         .collect();
-    let checked = Checked { times: report.checked, excuses: report.excused };
-    let mut result = CheckResult::new(contract.name(), 0, Verdict::Pass);
+    let checked = Checked::from(report);
+    let verdict = checked.coverage.verdict(contract.invariant(), &history.unjudged);
+    let mut result = CheckResult::new(contract.name(), 0, verdict);
     if let Some((anomaly, calls)) = anomalies.iter().min_by_key(|(it, _)| it.call.ended) {
         result.proof = proof(anomaly, calls, facts);
         result.detail = format!(
@@ -67,9 +74,11 @@ fn check_table(
         );
         let what = describe(history, anomaly, &result.proof);
         result.verdict = failed(contract.invariant(), anomaly.call.ended, what);
-    } else if checked.times == 0 {
+    } else if !checked.applies() {
         return None;
-    } else if let excused @ 1.. = checked.excused() {
+    } else if let excused @ 1.. = checked.excused()
+        && result.verdict == Verdict::Pass
+    {
         result.detail = format!("{excused} objects have too many unknown outcomes to search");
         let allowed = u64::from(Expect::default().excused_max_permille);
         if excused * 1_000 > objects.len() as u64 * allowed {

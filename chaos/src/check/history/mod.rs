@@ -91,10 +91,11 @@ impl Judgement {
     pub fn of_simulation(history: &History, outcome: &Outcome) -> Self {
         let mut checks = contracts::check(history);
         checks.extend(expectations::check(history));
-        for (invariant, checked) in outcome.checked.iter().filter(|(_, it)| it.times > 0) {
+        for (invariant, checked) in outcome.checked.iter().filter(|(_, it)| it.applies()) {
             if checks.iter().all(|check| check.name != invariant.name()) {
-                let passed = CheckResult::new(invariant, 0, Verdict::Pass);
-                checks.push(CheckResult { checked: checked.clone(), ..passed });
+                let verdict = checked.coverage.verdict(*invariant, &history.unjudged);
+                let result = CheckResult::new(invariant, 0, verdict);
+                checks.push(CheckResult { checked: checked.clone(), ..result });
             }
         }
         let is_listed = checks.iter().any(|check| match (&check.verdict, &outcome.verdict) {
@@ -151,7 +152,7 @@ pub(crate) fn unmet_expectation(history: &History) -> Verdict {
     worst(expectations::check(history).iter().map(|check| &check.verdict))
 }
 
-fn worst<'a>(verdicts: impl Iterator<Item = &'a Verdict>) -> Verdict {
+pub(super) fn worst<'a>(verdicts: impl Iterator<Item = &'a Verdict>) -> Verdict {
     let rank = |verdict: &&Verdict| match verdict {
         Verdict::Fail(_) => 0,
         Verdict::Unknown(_) => 1,

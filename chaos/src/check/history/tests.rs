@@ -315,3 +315,39 @@ fn startup_and_refusals_because_of_siblings_are_not_outages() {
     assert_eq!(run.violated(), [Availability]);
     run.with(|it| it.ready = Micros::from_secs(1)).passes();
 }
+
+#[test]
+fn a_history_below_a_quorum_is_inconclusive_unless_it_says_so() {
+    let weak = script(ConflictPolicy::Siblings).at(EU, L::One).then(Op::Assign(0, A), Done);
+    let lost = weak.gets(&[]).ends_with(&[]);
+    lost.is_inconclusive("`visibility` judged 0 of 2 operations");
+    lost.with(|it| it.unjudged = [Visibility].into()).passes();
+    let invented = weak.ends_with(&[B]).with(|it| it.unjudged = [Visibility].into());
+    assert_eq!(invented.violated(), [Visibility]);
+}
+
+#[test]
+fn every_reply_is_judged_unjudged_or_exempt() {
+    let counts = |script: &Script, name: &str| {
+        let check = script.judged().checks.into_iter().find(|it| it.name == name).unwrap();
+        let coverage = check.checked.coverage;
+        [coverage.judged, coverage.unjudged(), coverage.exempt]
+    };
+    let run = |level| {
+        let wrote = script(ConflictPolicy::Typed).at(EU, level).then(Op::Assign(0, A), Done);
+        wrote.at(EU, L::One).gets(&[]).gets(&[]).at(US, L::LocalQuorum).gets(&[]).ends_with(&[A])
+    };
+    let as_list = |level| {
+        run(level).with(|history| {
+            history.calls.iter_mut().for_each(|it| it.commands[0].data = DataType::List)
+        })
+    };
+    run(L::LocalQuorum).passes();
+    assert_eq!(counts(&run(L::LocalQuorum), "visibility"), [1, 2, 1]);
+    assert_eq!(counts(&run(L::LocalQuorum), "order"), [2, 2, 1]);
+    assert_eq!(counts(&run(L::One), "order"), [0, 5, 0]);
+    assert_eq!(counts(&run(L::Serial), "registers"), [2, 0, 3]);
+    assert_eq!(counts(&as_list(L::LocalQuorum), "visibility"), [3, 2, 0]);
+    assert_eq!(counts(&as_list(L::One), "visibility"), [0, 5, 0]);
+    assert_eq!(counts(&as_list(L::One), "atomicity"), [0, 1, 4]);
+}

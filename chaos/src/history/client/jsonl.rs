@@ -61,6 +61,8 @@ struct Header {
     tables: BTreeMap<String, TableLine>,
     #[serde(default)]
     invariants: BTreeSet<InvariantName>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unjudged: BTreeSet<InvariantName>,
     #[serde(default)]
     expect: Vec<Expectation>,
 }
@@ -213,6 +215,7 @@ impl History {
             dcs: self.dcs.iter().map(|(dc, name)| (name.clone(), nodes_in(*dc))).collect(),
             tables: self.tables.values().map(table).collect(),
             invariants: self.invariants.clone(),
+            unjudged: self.unjudged.clone(),
             expect: self.expectations.clone(),
         }
     }
@@ -318,6 +321,7 @@ impl Reader {
         let expectations = expect;
         let mut history =
             History { scenario, seed, source, invariants, expectations, ..History::default() };
+        history.unjudged = header.unjudged;
         history.ready = Micros(header.ready_us);
         if dcs.len() > usize::from(u8::MAX) {
             return Err(format!("there are more than {} datacenters", u8::MAX));

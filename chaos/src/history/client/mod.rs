@@ -43,6 +43,8 @@ pub struct History {
     pub tables: BTreeMap<TableId, (String, TableFacts)>,
     /// The invariants to check; empty means all.
     pub invariants: BTreeSet<InvariantName>,
+    /// The invariants that may judge too few operations.
+    pub unjudged: BTreeSet<InvariantName>,
     /// What the user requires besides the invariants.
     pub expectations: Vec<Expectation>,
     /// The calls whose replies are checked, in any order.
@@ -76,6 +78,7 @@ impl History {
             nodes: topology.nodes().iter().map(|it| (it.id, (it.name.clone(), it.dc))).collect(),
             dcs: topology.dcs().iter().map(|dc| (dc.id, dc.name.clone())).collect(),
             invariants: scenario.invariants.clone(),
+            unjudged: scenario.expect.unjudged.clone(),
             expectations: scenario.expect.that.clone(),
             ..Self::default()
         }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Args;
-use meridian_chaos::check::{CheckResult, Judgement, judge};
+use meridian_chaos::check::{CheckResult, Coverage, Judgement, judge};
 use meridian_chaos::history::{Expectation, History};
 use meridian_chaos::report::{verdict_name, write_html, write_junit};
 use meridian_chaos::run::{Case, Outcome, Seeds, Verdict};
@@ -191,11 +191,14 @@ pub(super) fn finish(
 }
 
 fn as_text(history: &History, judgement: &Judgement) -> String {
-    let mut rows = table(["check", "table", "checked", "result", "detail"]);
+    let mut rows =
+        table(["check", "table", "checked", "judged", "unjudged", "exempt", "result", "detail"]);
     for check in &judgement.checks {
         let CheckResult { name, table, verdict, checked, detail, .. } = check;
         let (table, times) = (table.as_deref().unwrap_or_default(), checked.times.to_string());
-        rows.add_row([name.as_str(), table, &times, verdict_name(verdict), detail]);
+        let ([judged, unjudged, exempt], result) =
+            (checked.coverage.cells(), verdict_name(verdict));
+        rows.add_row([name.as_str(), table, &times, &judged, &unjudged, &exempt, result, detail]);
     }
     let mut parts = vec![rows.to_string()];
     parts.extend(judgement.violations().map(|(_, violation)| format!("{violation}\n")));
@@ -204,6 +207,17 @@ fn as_text(history: &History, judgement: &Judgement) -> String {
         (count(history.faults.len(), "fault"), verdict_name(&judgement.verdict));
     parts.push(format!("{}: {verdict} ({operations}, {faults})", history.scenario));
     parts.join("\n")
+}
+
+pub(super) fn coverage_json(coverage: &Coverage) -> Option<Value> {
+    (!coverage.is_empty()).then(|| {
+        json!({
+            "judged": coverage.judged,
+            "unjudged": coverage.unjudged(),
+            "exempt": coverage.exempt,
+            "reasons": coverage.reasons,
+        })
+    })
 }
 
 fn as_json(history: &History, judgement: &Judgement) -> Value {
@@ -218,6 +232,7 @@ fn as_json(history: &History, judgement: &Judgement) -> Value {
             "verdict": verdict_name(&check.verdict),
             "checked": check.checked.times,
             "excused": check.checked.excused(),
+            "coverage": coverage_json(&check.checked.coverage),
             "detail": check.detail,
             "violation": violation,
         })

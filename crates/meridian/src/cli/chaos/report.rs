@@ -7,6 +7,7 @@ use meridian_chaos::scenario::Scenario;
 use meridian_chaos::shrink::Shrunk;
 use serde_json::{Value, json};
 
+use super::check::coverage_json;
 use super::tally::Tally;
 use crate::cli::output::{Failure, Output, table};
 
@@ -54,8 +55,14 @@ fn as_json(scenario: &Scenario, tally: &Tally, smallest: Option<&Shrunk>) -> Val
     });
     let unknown = tally.unknown.iter().map(|(seed, why)| json!({ "seed": seed, "why": why }));
     let checked = tally.checked.iter().map(|(name, checked)| {
-        let Checked { times, excuses } = checked;
-        (name.name(), json!({ "times": times, "excused": checked.excused(), "excuses": excuses }))
+        let Checked { times, excuses, coverage } = checked;
+        let counts = json!({
+            "times": times,
+            "excused": checked.excused(),
+            "excuses": excuses,
+            "coverage": coverage_json(coverage),
+        });
+        (name.name(), counts)
     });
     let met = tally.met.iter().map(|(fault, operation, tries)| {
         json!({
@@ -82,10 +89,11 @@ fn as_text(
     smallest: Option<&Shrunk>,
     output: Output,
 ) -> Result<(), Failure> {
-    let mut rows = table(["invariant", "checked", "excused"]);
+    let mut rows = table(["invariant", "checked", "excused", "judged", "unjudged", "exempt"]);
     for (invariant, checked) in &tally.checked {
         let (times, excused) = (checked.times.to_string(), checked.excused().to_string());
-        rows.add_row([invariant.name().to_owned(), times, excused]);
+        let [judged, unjudged, exempt] = checked.coverage.cells();
+        rows.add_row([invariant.name().to_owned(), times, excused, judged, unjudged, exempt]);
     }
     output.line(rows)?;
     let (failed, unknown) = (tally.failed.len(), tally.unknown.len());
