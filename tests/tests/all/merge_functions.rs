@@ -5,7 +5,8 @@ use std::process::Command;
 use std::sync::mpsc;
 
 use anyhow::Result;
-use meridian_client::ConsistencyLevel;
+use meridian_client::{ConsistencyLevel, Millis, Update};
+use meridian_tests::release::rest;
 use meridian_tests::sockets::{Resp, http};
 use meridian_tests::{Cluster, binary};
 use serde_json::{Value, json};
@@ -183,6 +184,26 @@ async fn forwarded_reads_redis_replies_and_watches_report_a_failed_merge() -> Re
     for (key, fault) in [("bad", json!(reason)), ("good", Value::Null)] {
         let change = cluster.meridian(&["watch", "app.last", key, "--initial", "--count", "1"])?;
         assert_eq!((&change["key"], &change["merge_fault"]["reason"]), (&json!(key), &fault));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_merged_value_and_its_update_last_as_long_as_the_last_sibling() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    cluster.meridian(&["table", "create", "app.tags", "--policy", "merge:union-json"])?;
+    let node = &cluster.nodes()?[0];
+    let table = cluster.client(&node.datacenter).await?.table("app.tags")?;
+    for (key, expiry, expected) in [
+        ("lasting", "ttl=never", None),
+        ("expiring", "expires=4102444800000", Some(Millis(4_102_444_800_000))),
+    ] {
+        rest(node, &format!("PUT /v1/kv/app/tags/{key}?{expiry}"), "[1]")?;
+        rest(node, &format!("PUT /v1/kv/app/tags/{key}?ttl=1h"), "[2]")?;
+        assert_eq!(table.get(key).await?.values[0].expires, expected);
+        table.update(key, |_| Update::Put("[1,2,3]".into())).await?;
+        let updated = table.get(key).await?.values.remove(0);
+        assert_eq!((updated.value, updated.expires), ("[1,2,3]".into(), expected));
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ impl Resolver {
             let mut expires = entry.expires;
             if expires.is_some() {
                 for equal in row.live(now).filter(|other| other.value == entry.value) {
-                    expires = expires.zip(equal.expires).map(|(one, other)| one.max(other));
+                    expires = later_deadline(expires, equal.expires);
                 }
             }
             Some(ReadValue { value: entry.value.clone()?, stamp: entry.stamp, expires })
@@ -136,6 +136,11 @@ pub(super) fn new_end(expiry: Expiry, table: &TableRef, now: Millis) -> Option<O
         Expiry::TableDefault => Some(table.def.options.default_end(now)),
         Expiry::Keep => None,
     }
+}
+
+/// The later of two deadlines, of which `None` never comes.
+pub(super) fn later_deadline(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
+    one.zip(other).map(|(one, other)| one.max(other))
 }
 
 pub(super) fn kept_expiry(before: Option<&GetOutcome>) -> Result<Option<Millis>, RequestError> {

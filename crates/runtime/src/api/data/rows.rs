@@ -17,7 +17,7 @@ use meridian_types::{ConsistencyLevel, Mutation, OnMergeFault, TableMerge, Table
 use tracing::Instrument;
 
 use super::merge_failures::MergeFailures;
-use super::resolve::Resolver;
+use super::resolve::{Resolver, later_deadline};
 use crate::cluster::TableRef;
 use crate::coordinate::{Merger, Need, OpenSession, ReadCoordinator};
 use crate::env::Env;
@@ -84,10 +84,10 @@ impl RowReader {
             Ok(value) => {
                 let (function, count) = (&merge.function, siblings.len());
                 tracing::debug!(function, siblings = count, bytes = value.len(), "merged siblings");
-                // The merged value is as new as the newest sibling and expires with the first,
-                // after which the rest merge to another value.
+                // The key lasts as long as its last sibling. Clients write this deadline back with
+                // the merged value, so an earlier one would expire the other siblings' data.
                 let stamp = siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default();
-                let expires = siblings.iter().filter_map(|sibling| sibling.expires).min();
+                let expires = siblings.iter().map(|it| it.expires).reduce(later_deadline).flatten();
                 return Ok(vec![ReadValue { value, stamp, expires }]);
             }
             Err(fault) => fault,
