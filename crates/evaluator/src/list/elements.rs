@@ -244,9 +244,9 @@ impl<'c, 'a, S: Snapshot> List<'c, 'a, S> {
         Ok(())
     }
 
-    pub(super) fn expire(&mut self, at: Option<Millis>) -> Result<(), Stop> {
+    pub(super) fn expire(&mut self, at: Option<Millis>, only: &Only) -> Result<(), Stop> {
         let mut changing = self.changing();
-        changing.expire(at, &Only::Always)?;
+        changing.expire(at, only)?;
         if changing.kind.is_none() {
             self.len = 0;
         }

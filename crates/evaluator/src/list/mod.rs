@@ -7,7 +7,7 @@ use std::ops::{ControlFlow, Range};
 use bytes::Bytes;
 use meridian_crdt::typed::Format;
 use meridian_crdt::typed::list::{Side, is_position};
-use meridian_service::{Expiry, ListCommand, ListOperation, ListOutcome, RequestError};
+use meridian_service::{Expiry, ListCommand, ListOperation, ListOutcome, Only, RequestError};
 
 use self::elements::List;
 use crate::budget::MAX_REPLY_BYTES;
@@ -50,11 +50,14 @@ pub(crate) fn run<S: Snapshot>(
         }
         _ => List::open(overlay, key, Side::Left)?,
     };
+    // Restored elements must not make those of an existing list expire earlier.
+    let joins = matches!(operation, ListOperation::Restore { .. }) && list.len() > 0;
+    let only = if joins { Only::Higher } else { Only::Always };
     let mut outcome = ListOutcome::default();
     apply(&mut list, operation, &mut outcome)?;
     match expiry {
-        Expiry::At(at) if operation.writes() => list.expire(Some(*at))?,
-        Expiry::Never if operation.writes() => list.expire(None)?,
+        Expiry::At(at) if operation.writes() => list.expire(Some(*at), &only)?,
+        Expiry::Never if operation.writes() => list.expire(None, &only)?,
         _ => {}
     }
     (outcome.length, outcome.changed) = (list.len(), list.changed());

@@ -13,11 +13,11 @@ const TOPOLOGY: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/backup/two-datacenters.toml");
 
 /// Deadlines in milliseconds that do not pass during the test.
-const FAR: u64 = 4_102_444_800_123;
+pub(super) const FAR: u64 = 4_102_444_800_123;
 const FURTHER: u64 = FAR + 1_111;
 
 /// Runs commands that are separated by commas, and returns their sorted replies.
-fn run(node: &Node, commands: &str) -> Result<Vec<String>> {
+pub(super) fn run(node: &Node, commands: &str) -> Result<Vec<String>> {
     let mut connection = Resp::connect(&node.resp)?;
     let reply = |command: &str| {
         let mut words = connection.list(&command.split_whitespace().collect::<Vec<_>>())?;
@@ -86,6 +86,12 @@ async fn each_element_keeps_its_lifetime() -> Result<()> {
     // The records also hold the deadlines that no command reports yet.
     let fingerprints = |node: &Node| location.fingerprints(&format!("--address {}", node.grpc));
     assert_eq!(fingerprints(restored)?, fingerprints(us)?);
+
+    // Uneven lifetimes do not give their deadline to a live key either.
+    run(restored, "DEL far late, SADD far new, SADD late new")?;
+    location.run(&format!("{restore} --allow-non-empty"))?;
+    let found = run(restored, "PEXPIRETIME far, PEXPIRETIME late, SMEMBERS far, SMEMBERS late")?;
+    assert_eq!(found, [":-1", ":-1", "a b new", "a b new"]);
     Ok(())
 }
 

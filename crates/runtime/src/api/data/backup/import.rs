@@ -152,6 +152,7 @@ impl Import<'_> {
             // The simple records of a key precede its timelines.
             let siblings = Box::pin(self.write_typed(&records)).await?;
             records.retain(has_timeline);
+            Box::pin(self.extend_timelines(&mut records)).await?;
             records.splice(..0, siblings);
         }
         self.write_on_replicas(records).await

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey};
 use meridian_service::{
-    Change, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request, RequestError,
-    Results, Shows, Step, Transaction,
+    Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request,
+    RequestError, Results, Shows, Step, Transaction,
 };
 use meridian_types::{ConsistencyLevel, VnodeId};
 use meridian_wire::records::Record;
@@ -24,7 +24,7 @@ const GROUP_RECORDS: usize = 256;
 const GROUP_BYTES: usize = 256 << 10;
 
 /// The number of transactions of one request that run at once.
-const AT_ONCE: usize = 32;
+pub(super) const AT_ONCE: usize = 32;
 
 /// How a record is written.
 enum Write {
@@ -160,14 +160,15 @@ impl Import<'_> {
     async fn commit(&self, group: Group<'_>) -> Result<(), RequestError> {
         let keys = group.keys.iter().map(|(record, _)| record.key.clone()).collect();
         let changes = group.keys.into_iter();
-        let changes = changes.map(|(record, steps)| self.change(record, steps, Shows::Nothing));
+        let changes =
+            changes.flat_map(|(record, steps)| self.changes(record, steps, Shows::Nothing));
         self.transact(keys, changes.collect(), self.level).await.map(drop)
     }
 
     async fn restore_list(&self, piece: ListPiece<'_>) -> Result<(), RequestError> {
         let ListPiece { first, elements, .. } = piece;
         let mut command = ListCommand::new(first.key.clone(), ListOperation::Restore { elements });
-        command.expiry = first.expires.map_or(Expiry::Keep, Expiry::At);
+        command.expiry = first.expires.map_or(Expiry::Never, Expiry::At);
         let (table, left) = (self.table.def.name.clone(), self.left());
         let transaction = command.into_transaction(table, self.level);
         let run = self.importer.transactions.run(&left, transaction, Forwarded::No, None);
@@ -227,8 +228,9 @@ impl Import<'_> {
         level: ConsistencyLevel,
     ) -> Result<Option<Element>, RequestError> {
         let last = steps.len() - 1;
-        let change = self.change(record, steps, Shows::After);
-        match self.transact(vec![record.key.clone()], vec![change], level).await?.pop() {
+        let changes = self.changes(record, steps, Shows::After);
+        let outcomes = self.transact(vec![record.key.clone()], changes, level).await?;
+        match outcomes.iter().rfind(|it| matches!(it, Outcome::Changed(done) if done.applied)) {
             Some(Outcome::Changed(done)) if last < done.steps.len() => {
                 Ok(done.steps[last].element.clone())
             }
@@ -236,27 +238,40 @@ impl Import<'_> {
         }
     }
 
-    /// Every piece of a key sets the deadline, so an interrupted restore leaves none without it.
-    fn change(&self, record: &Record, mut steps: Vec<Step>, shows: Shows) -> Request {
-        let is_string = record.subkey[..] == [Kind::Value as u8];
-        if record.expires.is_some() || is_string {
-            steps.push(Step::new(Operation::Expire(record.expires)));
+    /// The changes that write a piece of a key together with its deadline, so that an interrupted
+    /// restore leaves no key without it. The last change that applies runs `steps`.
+    ///
+    /// A string replaces the key and its deadline. Other types join the key's elements, which must
+    /// not expire any earlier for that.
+    fn changes(&self, record: &Record, mut steps: Vec<Step>, shows: Shows) -> Vec<Request> {
+        let kind = steps.first().and_then(|it| it.operation.subkey(it.field.clone()).kind());
+        let change = |condition, steps| {
+            Request::Change(Change {
+                table: self.table.def.name.clone(),
+                key: record.key.clone(),
+                kind,
+                replaces: true,
+                condition,
+                steps,
+                pop: None,
+                shows,
+                consistency: self.level,
+                write_id: None,
+            })
+        };
+        let expire = |only| Step { only, ..Step::new(Operation::Expire(record.expires)) };
+        if kind == Some(Kind::Value) || record.expires.is_none() {
+            steps.push(expire(Only::Always));
+            return vec![change(None, steps)];
         }
-        Request::Change(Change {
-            table: self.table.def.name.clone(),
-            key: record.key.clone(),
-            kind: None,
-            replaces: true,
-            condition: None,
-            steps,
-            pop: None,
-            shows,
-            consistency: self.level,
-            write_id: None,
-        })
+        // This also deletes a key of another type, which then counts as absent.
+        let extend = change(None, vec![expire(Only::Higher)]);
+        let join = change(Some(Condition::Present), steps.clone());
+        steps.push(expire(Only::Always));
+        vec![extend, join, change(Some(Condition::Absent), steps)]
     }
 
-    async fn transact(
+    pub(super) async fn transact(
         &self,
         keys: Vec<Bytes>,
         changes: Vec<Request>,
