@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::{Stream, StreamExt};
+use futures::{Stream, TryFutureExt, TryStreamExt};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{BackoffConfig, Error, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use tokio::sync::OnceCell;
 
 use crate::BackupError;
 use crate::error::Result;
@@ -19,11 +21,18 @@ use crate::object::OBJECTS;
 
 /// How long the S3 client repeats a failing request. A lock must outlast it.
 const RETRY_FOR: Duration = Duration::from_secs(60);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long the first connection is retried. A wrong endpoint is likelier then than an outage.
+const CONNECT_FOR: Duration = Duration::from_secs(3);
 
 /// The directory or S3 prefix that holds backups.
 #[derive(Clone, Debug)]
 pub struct Repository {
     store: Arc<dyn ObjectStore>,
+    /// An S3 client that gives up after [`CONNECT_FOR`].
+    probe: Option<Arc<dyn ObjectStore>>,
+    connected: OnceCell<()>,
     location: String,
 }
 
@@ -34,13 +43,17 @@ impl Repository {
     /// # Errors
     /// The location is invalid, or the directory does not exist.
     pub fn open(location: &str, s3_endpoint: Option<&str>) -> Result<Self> {
-        let store = match location.split_once("://") {
-            Some(("s3", rest)) => open_s3(rest, s3_endpoint),
-            Some(_) => Err("use a directory or s3://BUCKET/PREFIX".to_owned()),
-            None => open_directory(location),
+        let failed = |why: String| storage_error("open", location.to_owned(), why);
+        let (store, probe) = match location.split_once("://") {
+            Some(("s3", rest)) => {
+                let open = |retry_for| open_s3(rest, s3_endpoint, retry_for).map_err(failed);
+                (open(RETRY_FOR)?, Some(open(CONNECT_FOR)?))
+            }
+            Some(_) => return Err(failed("use a directory or s3://BUCKET/PREFIX".to_owned())),
+            None => (open_directory(location).map_err(failed)?, None),
         };
-        let store = store.map_err(|why| storage_error("open", location.to_owned(), why))?;
-        Ok(Self { store, location: location.trim_end_matches('/').to_owned() })
+        let location = location.trim_end_matches('/').to_owned();
+        Ok(Self { store, probe, connected: OnceCell::new(), location })
     }
 
     /// As [`Self::open`], but creates a missing directory. Only its owner can read the data.
@@ -69,16 +82,31 @@ impl Repository {
         BackupError::Damaged { file: self.describe(file), why: why.to_string() }
     }
 
+    /// The storage, once its server has accepted a connection. Any answer proves that.
+    async fn store(&self) -> Result<&dyn ObjectStore> {
+        let connect = || async {
+            let Some(probe) = &self.probe else { return Ok(()) };
+            match probe.head(&Path::from(OBJECTS)).await {
+                Err(why) if is_unreachable(&why) => {
+                    Err(storage_error("open", self.location.clone(), why))
+                }
+                _ => Ok(()),
+            }
+        };
+        Box::pin(self.connected.get_or_try_init(connect)).await?;
+        Ok(&*self.store)
+    }
+
     /// Writes a file atomically and durably.
     pub(crate) async fn write(&self, file: &str, content: Bytes) -> Result<()> {
-        let written = self.store.put(&Path::from(file), content.into()).await;
+        let written = self.store().await?.put(&Path::from(file), content.into()).await;
         written.map(drop).map_err(|why| storage_error("write", self.describe(file), why))
     }
 
     /// Reads a file of at most `max_bytes`; `None` if it does not exist.
     pub(crate) async fn read(&self, file: &str, max_bytes: u64) -> Result<Option<Bytes>> {
         let failed = |why| storage_error("read", self.describe(file), why);
-        match self.store.get(&Path::from(file)).await {
+        match self.store().await?.get(&Path::from(file)).await {
             Ok(found) if found.meta.size > max_bytes => {
                 Err(self.damaged(file, format_args!("is larger than {max_bytes} bytes")))
             }
@@ -90,7 +118,7 @@ impl Repository {
 
     /// The size of a file; `None` if it does not exist.
     pub(crate) async fn size_of(&self, file: &str) -> Result<Option<u64>> {
-        match self.store.head(&Path::from(file)).await {
+        match self.store().await?.head(&Path::from(file)).await {
             Ok(meta) => Ok(Some(meta.size)),
             Err(Error::NotFound { .. }) => Ok(None),
             Err(why) => Err(storage_error("read", self.describe(file), why)),
@@ -99,7 +127,7 @@ impl Repository {
 
     /// Deletes a file if it exists.
     pub(crate) async fn delete(&self, file: &str) -> Result<()> {
-        match self.store.delete(&Path::from(file)).await {
+        match self.store().await?.delete(&Path::from(file)).await {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(why) => Err(storage_error("delete", self.describe(file), why)),
         }
@@ -108,7 +136,16 @@ impl Repository {
     /// The files below a folder, in any order.
     pub(crate) fn list(&self, folder: &'static str) -> impl Stream<Item = Result<ObjectMeta>> {
         let failed = move |why| storage_error("list", self.describe(folder), why);
-        self.store.list(Some(&Path::from(folder))).map(move |file| file.map_err(failed))
+        let files =
+            self.store().map_ok(move |store| store.list(Some(&Path::from(folder))).map_err(failed));
+        files.try_flatten_stream()
+    }
+}
+
+fn is_unreachable(error: &(dyn std::error::Error + 'static)) -> bool {
+    match error.downcast_ref::<HttpError>() {
+        Some(error) => matches!(error.kind(), HttpErrorKind::Connect | HttpErrorKind::Timeout),
+        None => error.source().is_some_and(is_unreachable),
     }
 }
 
@@ -133,7 +170,7 @@ pub fn install_tls_provider() {
     drop(rustls::crypto::ring::default_provider().install_default());
 }
 
-fn open_s3(bucket_and_prefix: &str, endpoint: Option<&str>) -> Opened {
+fn open_s3(bucket_and_prefix: &str, endpoint: Option<&str>, retry_for: Duration) -> Opened {
     let (bucket, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
     if bucket.is_empty() || !bucket.chars().all(is_allowed) {
@@ -141,8 +178,14 @@ fn open_s3(bucket_and_prefix: &str, endpoint: Option<&str>) -> Opened {
     }
     let prefix = Path::parse(prefix).map_err(|why| why.to_string())?;
     install_tls_provider();
-    let retry = RetryConfig { retry_timeout: RETRY_FOR, ..RetryConfig::default() };
-    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+    // The client stops at whichever limit it reaches first, so the count must outlast the time.
+    let backoff = BackoffConfig { max_backoff: LONGEST_PAUSE, ..BackoffConfig::default() };
+    let retry = RetryConfig { backoff, max_retries: 1_000, retry_timeout: retry_for };
+    // Files are deleted one by one anyway, and not every server offers `DeleteObjects`.
+    let mut builder = AmazonS3Builder::from_env()
+        .with_bucket_name(bucket)
+        .with_retry(retry)
+        .with_disable_bulk_delete(true);
     if let Some(endpoint) = endpoint {
         let url = reqwest::Url::parse(endpoint).ok();
         let Some(url) = url.filter(|url| ["http", "https"].contains(&url.scheme())) else {
