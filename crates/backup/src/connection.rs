@@ -47,8 +47,3 @@ pub(crate) async fn list_tables(
         _ => Err(CallError::unexpected()),
     }
 }
-
-/// Distinguishes a table from a truncated or altered one, and from its namesake in another cluster.
-pub(crate) fn identity_of(table: &TableDef) -> String {
-    format!("{:08x}-{:016x}", table.id.0, table.version.stamp.0)
-}

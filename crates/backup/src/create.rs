@@ -5,17 +5,18 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_service::{MergeFunctions, ModuleState, Outcome, Request};
-use meridian_types::{TableDef, TableName};
+use meridian_types::{KeyspaceDef, TableDef, TableName};
 use meridian_wire::operations::{
     ExportModuleRequest, ExportRowsRequest, ExportRowsResponse, ExportUsersRequest,
-    GetTableSettingsRequest, PrepareExportRequest,
+    GetTableSettingsRequest, PrepareExportRequest, PrepareExportResponse,
 };
 use meridian_wire::records::{Records, from_base64};
 use parking_lot::Mutex;
 
 use crate::chunk::{PartWriter, undamaged};
-use crate::connection::{describe_cluster, identity_of, list_tables};
+use crate::connection::{describe_cluster, list_tables};
 use crate::error::Result;
+use crate::identity::{Incarnations, identity_of};
 use crate::job::{RETRY_FOR, compute, retry, retry_for};
 use crate::lease::{Holder, Lease};
 use crate::manifest::{Folder, Function, Manifest, Part, Source, Table, new_id, unix_millis};
@@ -63,7 +64,7 @@ pub async fn create(
     options: &CreateOptions,
     job: &Job,
 ) -> Result<Listed> {
-    let lease = Lease::acquire(repository, Holder::Backup).await?;
+    let lease = Lease::acquire(repository, Holder::Backup, job).await?;
     let backup =
         Backup { cluster, repository, options, job, lease: &lease, skipped: Mutex::default() };
     lease.hold(Box::pin(backup.run())).await
@@ -77,6 +78,22 @@ struct Backup<'a, C> {
     lease: &'a Lease<'a>,
     /// The nodes whose replicas are no longer read.
     skipped: Mutex<BTreeSet<String>>,
+}
+
+/// How a table lost its rows during the backup.
+enum Removal {
+    /// Or dropped and created again.
+    Truncated,
+    Dropped,
+}
+
+/// The keyspaces and tables to back up.
+struct Schema {
+    prepared: PrepareExportResponse,
+    keyspaces: Vec<KeyspaceDef>,
+    tables: Vec<TableDef>,
+    /// In the order of the tables.
+    settings: Vec<BTreeMap<String, String>>,
 }
 
 impl<C: Connection> Backup<'_, C> {
@@ -117,43 +134,74 @@ impl<C: Connection> Backup<'_, C> {
         }
     }
 
-    /// Reads the schema. The definitions are in the order of the manifest's tables.
-    async fn prepare(&self) -> Result<(Manifest, Vec<TableDef>)> {
-        let (started, CreateOptions { keyspace, replicas, .. }) =
-            (SystemTime::now(), self.options.clone());
+    /// Returns `None` if a table was created, truncated or dropped meanwhile.
+    async fn read_schema(&self) -> Result<Option<Schema>> {
         let prepared = self.cluster.admin(&self.prepare_request()).await?;
-        self.skip(prepared.down.iter());
-        let is_wanted = |name: &str| keyspace.as_ref().is_none_or(|wanted| wanted == name);
+        let is_wanted = |name: &str| self.options.keyspace.as_ref().is_none_or(|it| it == name);
         let (mut keyspaces, mut tables) = list_tables(self.cluster).await?;
         keyspaces.retain(|def| is_wanted(&def.name));
         tables.retain(|def| is_wanted(def.name.keyspace()));
         let ids: BTreeMap<_, _> = tables.iter().map(|it| (it.name.to_string(), it.id.0)).collect();
         if ids != prepared.tables {
-            let why = "a table was created, truncated or dropped just now; retry";
-            return Err(BackupError::Refused(why.to_owned()));
+            return Ok(None);
         }
-        let table = |def: &TableDef| Table {
+        let mut settings = Vec::new();
+        for def in &tables {
+            let request = GetTableSettingsRequest { table: def.name.to_string() };
+            match retry(|| self.cluster.admin(&request)).await {
+                Ok(found) => settings.push(found.settings),
+                Err(error) => return self.find_removal(def, error).await.map(|_| None),
+            }
+        }
+        Ok(Some(Schema { prepared, keyspaces, tables, settings }))
+    }
+
+    /// The schema change that explains why a table could not be read, or else the error itself.
+    async fn find_removal(&self, def: &TableDef, error: BackupError) -> Result<Removal> {
+        // Unlike a listing, this first updates the node's catalog from a majority.
+        if matches!(error, BackupError::Cluster(_))
+            && let Ok(current) = self.cluster.admin(&self.prepare_request()).await
+        {
+            match current.tables.get(def.name.as_str()) {
+                None => return Ok(Removal::Dropped),
+                Some(id) if *id != def.id.0 => return Ok(Removal::Truncated),
+                Some(_) => {}
+            }
+        }
+        Err(error)
+    }
+
+    /// Starts the manifest. The definitions are in the order of its tables.
+    async fn prepare(&self) -> Result<(Manifest, Vec<TableDef>)> {
+        let (started, CreateOptions { keyspace, replicas, .. }) =
+            (SystemTime::now(), self.options.clone());
+        let changing = || CallError {
+            message: "tables keep being created, truncated or dropped; retry".to_owned(),
+            is_retryable: true,
+        };
+        let read = || async { self.read_schema().await.transpose().ok_or_else(changing) };
+        let Schema { prepared, keyspaces, tables, settings } = retry(read).await??;
+        self.skip(prepared.down.iter());
+        let table = |(def, settings): (&TableDef, _)| Table {
             name: def.name.clone(),
             options: def.options.clone(),
-            settings: BTreeMap::new(),
+            settings,
             identity: identity_of(def),
             parts: vec![None; PARTS],
         };
-        let cluster = describe_cluster(self.cluster).await?.name;
+        let view = describe_cluster(self.cluster).await?;
+        let (incarnations, cluster) = (Incarnations::of(&view), view.name);
         let mut manifest = Manifest {
             id: new_id(started)?,
             started_ms: unix_millis(started),
             source: Source { cluster, datacenter: prepared.datacenter, keyspace, replicas },
+            incarnations,
             unread_nodes: prepared.down.into_iter().chain(prepared.pending).collect(),
             keyspaces: keyspaces.into_iter().map(|def| (def.name, def.replication)).collect(),
             functions: self.save_functions(&tables).await?,
             users: self.save_users().await?,
-            tables: tables.iter().map(table).collect(),
+            tables: tables.iter().zip(settings).map(table).collect(),
         };
-        for table in &mut manifest.tables {
-            let request = GetTableSettingsRequest { table: table.name.to_string() };
-            table.settings = retry(|| self.cluster.admin(&request)).await?.settings;
-        }
         if self.options.resume {
             self.resume(&mut manifest).await?;
         }
@@ -202,6 +250,10 @@ impl<C: Connection> Backup<'_, C> {
             let Some(earlier) = earlier.filter(|it| it.source == manifest.source) else { continue };
             if folder == Folder::Complete {
                 break;
+            }
+            if !earlier.incarnations.is_same_cluster(&manifest.incarnations) {
+                self.job.note(format!("not continuing {id}, which may be of another cluster"));
+                continue;
             }
             for table in &mut manifest.tables {
                 let is_same =
@@ -272,12 +324,17 @@ impl<C: Connection> Backup<'_, C> {
                 ..ExportRowsRequest::default()
             };
             let earlier = earlier.get(&def.name).and_then(|parts| parts.get(part)?.as_ref());
-            self.copy_part(request, earlier).await.map(|saved| (table, part, saved))
+            (table, part, self.copy_part(request, earlier).await)
         });
         let mut copies = copies.buffer_unordered(self.job.concurrency());
-        let mut saved_at = Instant::now();
-        while let Some((table, part, saved)) = copies.try_next().await? {
-            manifest.tables[table].parts[part] = Some(saved);
+        let (mut saved_at, mut removed) = (Instant::now(), BTreeMap::new());
+        while let Some((table, part, result)) = copies.next().await {
+            let def = &tables[table];
+            match result {
+                _ if removed.contains_key(&def.name) => {}
+                Ok(saved) => manifest.tables[table].parts[part] = Some(saved),
+                Err(error) => _ = removed.insert(&def.name, self.find_removal(def, error).await?),
+            }
             manifest.unread_nodes.extend(self.skipped.lock().iter().cloned());
             self.job.advance(1, 0);
             if saved_at.elapsed() >= SAVE_EVERY {
@@ -285,7 +342,26 @@ impl<C: Connection> Backup<'_, C> {
                 saved_at = Instant::now();
             }
         }
+        for (name, removal) in removed {
+            self.apply_removal(manifest, name, &removal);
+        }
         Ok(())
+    }
+
+    /// Discards the saved parts of a table, because they are an arbitrary fraction of deleted data.
+    fn apply_removal(&self, manifest: &mut Manifest, name: &TableName, removal: &Removal) {
+        match removal {
+            Removal::Truncated => {
+                for table in manifest.tables.iter_mut().filter(|table| table.name == *name) {
+                    table.parts.fill(Some(Part::default()));
+                }
+                self.job.note(format!("{name} was truncated meanwhile and is saved as empty"));
+            }
+            Removal::Dropped => {
+                manifest.tables.retain(|table| table.name != *name);
+                self.job.note(format!("{name} was dropped meanwhile and is not in the backup"));
+            }
+        }
     }
 
     /// Reads a page. If that keeps failing, the nodes that are down or refuse reads are skipped.

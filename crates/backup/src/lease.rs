@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::error::Result;
 use crate::manifest::new_id;
-use crate::{BackupError, Repository};
+use crate::{BackupError, Job, Repository};
 
 const LOCKS: &str = "locks";
 const RENEW_EVERY: Duration = Duration::from_secs(20);
@@ -40,16 +40,22 @@ impl Holder {
 /// A held lock.
 pub(crate) struct Lease<'a> {
     repository: &'a Repository,
+    job: &'a Job,
     file: String,
     /// By the wall clock, which also counts the time during which the machine was suspended.
     renewed: Mutex<SystemTime>,
 }
 
 impl<'a> Lease<'a> {
-    pub(crate) async fn acquire(repository: &'a Repository, holder: Holder) -> Result<Self> {
+    pub(crate) async fn acquire(
+        repository: &'a Repository,
+        holder: Holder,
+        job: &'a Job,
+    ) -> Result<Self> {
         let now = SystemTime::now();
         let file = format!("{LOCKS}/{}.{}", new_id(now)?, holder.name());
-        let lease = Self { repository, file, renewed: Mutex::new(now) };
+        let lease = Self { repository, job, file, renewed: Mutex::new(now) };
+        job.begin("preparing", 0);
         lease.write().await?;
         match lease.check_others(holder).await {
             Ok(()) => Ok(lease),
@@ -60,9 +66,9 @@ impl<'a> Lease<'a> {
         }
     }
 
+    /// The file is empty, so that a prune can take its lock on a full disk.
     async fn write(&self) -> Result<()> {
-        let content = Bytes::from(format!("process {}\n", std::process::id()));
-        self.repository.write(&self.file, content).await
+        self.repository.write(&self.file, Bytes::new()).await
     }
 
     async fn check_others(&self, holder: Holder) -> Result<()> {
@@ -124,7 +130,8 @@ impl<'a> Lease<'a> {
     }
 
     async fn release(&self) {
-        // A lock that cannot be deleted expires.
-        drop(self.repository.delete(&self.file).await);
+        if let Err(error) = self.repository.delete(&self.file).await {
+            self.job.note(format!("{error}; the lock expires in {EXPIRES_AFTER_MINUTES} minutes"));
+        }
     }
 }

@@ -9,6 +9,7 @@ mod chunk;
 mod connection;
 mod create;
 mod error;
+mod identity;
 mod job;
 mod lease;
 mod manifest;

@@ -8,6 +8,7 @@ use meridian_types::{Strength, TableName, TableOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
+use crate::identity::Incarnations;
 use crate::object::{Digest, Object};
 use crate::{BackupError, Repository};
 
@@ -43,6 +44,8 @@ pub(crate) struct Manifest {
     pub(crate) id: String,
     pub(crate) started_ms: u64,
     pub(crate) source: Source,
+    #[serde(default)]
+    pub(crate) incarnations: Incarnations,
     /// The nodes that may hold acknowledged writes which the backup lacks.
     #[serde(default)]
     pub(crate) unread_nodes: BTreeSet<String>,

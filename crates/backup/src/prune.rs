@@ -58,7 +58,7 @@ pub async fn prune(repository: &Repository, options: &PruneOptions, job: &Job) -
     if options.dry_run {
         return job.unless_stopped(run(repository, options, job, None)).await;
     }
-    let lease = Lease::acquire(repository, Holder::Prune).await?;
+    let lease = Lease::acquire(repository, Holder::Prune, job).await?;
     lease.hold(job.unless_stopped(run(repository, options, job, Some(&lease)))).await
 }
 

@@ -79,7 +79,7 @@ pub async fn restore(
     job: &Job,
 ) -> Result<Restored> {
     let mut restore = Restore { cluster, repository, options, job, is_writable: true };
-    match Lease::acquire(repository, Holder::Restore).await {
+    match Lease::acquire(repository, Holder::Restore, job).await {
         Ok(lease) => lease.hold(Box::pin(restore.run())).await,
         Err(error @ BackupError::Storage { action: "write", .. }) => {
             job.note(format!(
@@ -148,8 +148,16 @@ impl<C: Connection> Restore<'_, C> {
     async fn write(&self, plan: &Plan<'_>, earlier: Option<Checkpoint>) -> Result<Restored> {
         let resumed = earlier.is_some();
         let tables = self.job.unless_stopped(self.create_schema(plan, resumed)).await?;
-        let checkpoint = earlier.unwrap_or_else(|| Checkpoint::new(plan, &tables));
-        self.save(&checkpoint).await?;
+        let checkpoint = match earlier {
+            Some(checkpoint) => checkpoint,
+            None => Checkpoint::new(plan, &tables, self.incarnations().await?)?,
+        };
+        // A full disk has room for the lock, which is empty, but not for the checkpoint.
+        if let Err(error) = self.save(&checkpoint).await {
+            self.job.note(format!(
+                "{error}; continuing, but repeating this restore may need --allow-non-empty"
+            ));
+        }
         let is_repeat = resumed || self.options.allow_non_empty;
         let copy = async {
             let counts = self.copy_rows(plan, &tables, &checkpoint, is_repeat).await?;

@@ -16,6 +16,7 @@ use super::checkpoint::Checkpoint;
 use super::select::{Plan, Target};
 use crate::connection::{describe_cluster, list_tables};
 use crate::error::Result;
+use crate::identity::Incarnations;
 use crate::job::retry;
 use crate::manifest::Function;
 use crate::{BackupError, CallError, Connection};
@@ -55,11 +56,17 @@ impl<C: Connection> Restore<'_, C> {
         Ok(())
     }
 
+    pub(super) async fn incarnations(&self) -> Result<Incarnations> {
+        Ok(Incarnations::of(&retry(|| describe_cluster(self.cluster)).await?))
+    }
+
     /// Refuses to overwrite data. Returns the checkpoint of an interrupted restore.
     pub(super) async fn check_tables(&self, plan: &Plan<'_>) -> Result<Option<Checkpoint>> {
         let existing = self.existing_tables(plan).await?;
+        let incarnations = self.incarnations().await?;
         if existing.len() == plan.tables.len()
-            && let Some(checkpoint) = Checkpoint::find(self.repository, plan, &existing).await?
+            && let Some(checkpoint) =
+                Checkpoint::find(self.repository, plan, &existing, incarnations).await?
         {
             return Ok(Some(checkpoint));
         }

@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_backup::{CallError, Connection};
 use meridian_base::random::SplitMix64;
-use meridian_service::{ClusterView, Outcome, Request, ScanOutcome, ScanRow};
+use meridian_service::{ClusterView, NodeView, Outcome, Request, ScanOutcome, ScanRow};
 use meridian_types::catalog::Version;
-use meridian_types::{Catalog, ConsistencyLevel, NodeId, TableDef, TableOptions};
+use meridian_types::{
+    Catalog, ConsistencyLevel, Incarnation, NodeId, NodeState, TableDef, TableOptions,
+};
 use meridian_wire::operations::{
     AdminOperation, ExportRowsRequest, ExportRowsResponse, ExportUsersRequest, ImportRowsRequest,
     ImportRowsResponse, PrepareExportRequest, PrepareExportResponse,
@@ -27,6 +29,32 @@ pub(crate) struct Fake {
     pub(crate) was_repeat: Cell<bool>,
     /// The nodes that cannot be read.
     pub(crate) down: Vec<String>,
+    /// The incarnation of each node.
+    pub(crate) incarnations: [u64; 2],
+    pub(crate) event: Cell<Option<Event>>,
+}
+
+/// A change of the cluster, and the number of calls that precede it.
+pub(crate) type Event = (fn(&Fake), usize);
+
+fn node((id, incarnation): (u32, u64)) -> NodeView {
+    NodeView {
+        id: NodeId(id),
+        name: format!("dc-{id}"),
+        datacenter: "dc".to_owned(),
+        rack: String::new(),
+        alive: true,
+        state: NodeState::Up,
+        state_ms: 0,
+        phi: 0.0,
+        incarnation: Some(Incarnation(incarnation)),
+        hints: 0,
+        differing_vnodes: 0,
+        unsound_vnodes: 0,
+        behind_dots: 0,
+        behind_ms: 0,
+        resp_cluster: None,
+    }
 }
 
 fn catalog() -> Catalog {
@@ -50,6 +78,24 @@ impl Fake {
     pub(crate) fn truncate(&self) {
         self.table.borrow_mut().as_mut().unwrap().id.0 += 1;
         self.rows.borrow_mut().clear();
+    }
+
+    pub(crate) fn drop_table(&self) {
+        self.table.take();
+    }
+
+    fn run_due_event(&self) {
+        match self.event.take() {
+            Some((change, 0)) => change(self),
+            event => self.event.set(event.map(|(change, calls)| (change, calls - 1))),
+        }
+    }
+
+    fn check_table(&self, id: Option<u32>) -> Result<(), CallError> {
+        match &*self.table.borrow() {
+            Some(def) if id.is_none_or(|id| id == def.id.0) => Ok(()),
+            _ => Err(CallError { message: "no such table".to_owned(), is_retryable: false }),
+        }
     }
 
     fn spend_call(&self) -> Result<(), CallError> {
@@ -83,13 +129,14 @@ impl Fake {
 
 impl Connection for Fake {
     async fn call(&self, request: Request) -> Result<Outcome, CallError> {
+        self.run_due_event();
         Ok(match request {
             Request::Cluster => Outcome::Cluster(ClusterView {
                 name: "fake".to_owned(),
                 answered_by: NodeId(1),
                 default_consistency: ConsistencyLevel::LocalQuorum,
                 datacenters: Vec::new(),
-                nodes: Vec::new(),
+                nodes: (1..).zip(self.incarnations).map(node).collect(),
                 verified: None,
                 differing_rows: 0,
             }),
@@ -112,6 +159,7 @@ impl Connection for Fake {
     }
 
     async fn admin<O: AdminOperation>(&self, request: &O) -> Result<O::Response, CallError> {
+        self.run_due_event();
         let bytes = request.to_call(None).request;
         let response = match O::NAME {
             PrepareExportRequest::NAME => {
@@ -121,11 +169,12 @@ impl Connection for Fake {
                 let prepared = PrepareExportResponse { datacenter, tables, down, ..<_>::default() };
                 PrepareExportRequest::encode_response(&prepared)
             }
-            "GetTableSettings" => Bytes::new(),
+            "GetTableSettings" => self.check_table(None).map(|()| Bytes::new())?,
             ExportUsersRequest::NAME => Bytes::new(),
             ExportRowsRequest::NAME => {
                 self.spend_call()?;
                 let request = ExportRowsRequest::decode_request(bytes).unwrap();
+                self.check_table(Some(request.table_id))?;
                 ExportRowsRequest::encode_response(&self.export(&request))
             }
             ImportRowsRequest::NAME => {

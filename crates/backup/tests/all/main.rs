@@ -216,6 +216,9 @@ async fn a_prune_waits_for_a_running_backup_but_not_for_an_expired_lock() {
         while job.progress().bytes == 0 {
             tokio::task::yield_now().await;
         }
+        // Any content would need free space, which a prune may not have.
+        let is_lock = |file: &PathBuf| file.extension().is_some_and(|it| it == "backup");
+        assert_eq!(folder.files().into_iter().find(is_lock).unwrap().metadata().unwrap().len(), 0);
         let refused = folder.prune(|it| it.keep = Some(1)).await.unwrap_err().to_string();
         job.stop();
         refused
@@ -235,4 +238,63 @@ async fn a_prune_waits_for_a_running_backup_but_not_for_an_expired_lock() {
     let pruned = folder.prune(|it| it.keep = Some(5)).await.unwrap();
     assert_eq!(pruned.removed.len(), 1, "the interrupted backup is superseded");
     assert!(folder.files().iter().all(|file| !file.to_str().unwrap().contains("locks")));
+}
+
+fn one_row_in_each_part(seed: u64) -> Fake {
+    let (cluster, mut random) = (Fake::with_table(), SplitMix64::new(seed));
+    (0..16).for_each(|part| cluster.put(part << 60, 100, &mut random));
+    cluster
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_is_continued_only_in_the_same_cluster() {
+    let (folder, source, mut first) = (Folder::new(), one_row_in_each_part(6), Fake::with_table());
+    let (id, _) = folder.back_up(&source).await;
+    first.calls_left.set(Some(10));
+    folder.restore(&first, &id).await.unwrap_err();
+
+    let other = Fake { incarnations: [1, 1], ..one_row_in_each_part(7) };
+    let error = folder.restore(&other, &id).await.unwrap_err().to_string();
+    assert!(error.contains("is not empty"), "{error}");
+    other.rows.borrow_mut().clear();
+    assert!(!folder.restore(&other, &id).await.unwrap().resumed);
+    assert!(other.rows == source.rows);
+
+    // One node has crashed meanwhile.
+    first.incarnations[0] = 2;
+    first.calls_left.set(Some(6));
+    assert!(folder.restore(&first, &id).await.unwrap().resumed);
+    assert!(first.rows == source.rows);
+}
+
+#[tokio::test]
+async fn an_interrupted_backup_of_another_cluster_is_not_continued() {
+    let (folder, first) = (Folder::new(), one_row_in_each_part(8));
+    first.calls_left.set(Some(10));
+    folder.create(&first, false, false).await.unwrap_err();
+    let other = Fake { incarnations: [1, 1], ..one_row_in_each_part(9) };
+    let created = folder.create(&other, false, true).await.unwrap();
+    folder.assert_holds(&created.id, &other).await;
+}
+
+#[tokio::test]
+async fn a_backup_survives_a_truncate_or_drop_before_any_call() {
+    let changes = [Fake::truncate, Fake::drop_table];
+    for (change, (tables, note)) in changes.into_iter().zip([(1, "truncated"), (0, "dropped")]) {
+        for calls in 0.. {
+            let (folder, source, job) =
+                (Folder::new(), one_row_in_each_part(10), Job::new(4, None));
+            source.event.set(Some((change, calls)));
+            let created = create(&source, &folder.repository, &<_>::default(), &job).await.unwrap();
+            let summary = created.summary.unwrap();
+            if source.event.get().is_some() {
+                assert_eq!(summary.records, 16);
+                break;
+            }
+            assert_eq!((summary.tables.len(), summary.records), (tables, 0), "{note} at {calls}");
+            // The first three calls read the schema.
+            assert!(calls < 3 || job.take_notes().concat().contains(note), "{note} at {calls}");
+            folder.assert_holds(&created.id, &Fake::default()).await;
+        }
+    }
 }
