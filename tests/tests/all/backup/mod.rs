@@ -2,8 +2,10 @@
 
 mod clusters;
 pub(crate) mod data;
+mod live_data;
 mod partitions;
 mod s3;
+mod s3_faults;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,6 +24,15 @@ struct Location {
 impl Location {
     fn directory(path: &Path) -> Self {
         Self { name: path.display().to_string(), environment: Vec::new() }
+    }
+
+    fn s3(address: &str, secret: &str) -> Self {
+        let environment = vec![
+            ("MERIDIAN_S3_ENDPOINT", format!("http://{address}")),
+            ("AWS_ACCESS_KEY_ID", "key".to_owned()),
+            ("AWS_SECRET_ACCESS_KEY", secret.to_owned()),
+        ];
+        Self { name: "s3://bucket/some/prefix".to_owned(), environment }
     }
 
     /// The command `meridian WORDS --json LOCATION`. It inherits no credentials or proxy settings.

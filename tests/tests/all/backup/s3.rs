@@ -56,12 +56,7 @@ impl SeaweedFs {
 
     /// The server creates the bucket on the first write.
     fn location(&self, secret: &str) -> Location {
-        let environment = vec![
-            ("MERIDIAN_S3_ENDPOINT", format!("http://{}", self.address())),
-            ("AWS_ACCESS_KEY_ID", "key".to_owned()),
-            ("AWS_SECRET_ACCESS_KEY", secret.to_owned()),
-        ];
-        Location { name: "s3://bucket/some/prefix".to_owned(), environment }
+        Location::s3(&self.address(), secret)
     }
 }
 

@@ -1,0 +1,90 @@
+//! Restores and imports into tables that hold newer data.
+
+use std::process::Stdio;
+
+use anyhow::Result;
+use meridian_tests::{Cluster, eventually};
+
+use super::partitions::{FAR, run};
+use super::{Location, files};
+
+/// How to add an element to each type, and how to count them.
+const TYPES: [(&str, &str); 5] = [
+    ("SADD KEY ITEM", "SCARD"),
+    ("HSET KEY ITEM 1", "HLEN"),
+    ("ZADD KEY 1 ITEM", "ZCARD"),
+    ("RPUSH KEY ITEM", "LLEN"),
+    ("PFADD KEY ITEM", "PFCOUNT"),
+];
+
+/// The saved deadline, the live one, and the result.
+const DEADLINES: [[Option<u64>; 3]; 4] = [
+    [Some(FAR), None, None],
+    [None, Some(FAR), None],
+    [Some(FAR), Some(FAR + 1), Some(FAR + 1)],
+    [Some(FAR + 1), Some(FAR), Some(FAR + 1)],
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joined_collection_gets_the_later_deadline() -> Result<()> {
+    let (cluster, folder) = (Cluster::start("one-node").await?, tempfile::tempdir()?);
+    let node = &cluster.nodes()?[0];
+    let cases = TYPES.iter().flat_map(|kind| DEADLINES.map(|deadlines| (kind, deadlines)));
+    let write = |item: &str, side: usize| -> Result<()> {
+        for (key, ((add, _), deadlines)) in cases.clone().enumerate() {
+            let add = add.replace("KEY", &key.to_string()).replace("ITEM", item);
+            let expire = deadlines[side].map(|at| format!(", PEXPIREAT {key} {at}"));
+            run(node, &format!("DEL {key}, {add}{}", expire.unwrap_or_default()))?;
+        }
+        Ok(())
+    };
+    write("old", 0)?;
+    run(node, &format!("SET string old PXAT {FAR}, SADD set old, RPUSH list old"))?;
+    run(node, &format!("PEXPIREAT set {FAR}, PEXPIREAT list {FAR}"))?;
+    let [backups, export] =
+        ["backups", "db0.jsonl"].map(|name| Location::directory(&folder.path().join(name)));
+    backups.run(&format!("backup create --address {}", node.grpc))?;
+    cluster.meridian(&["export", "redis.db0", &export.name])?;
+
+    for (location, command) in [(backups, "restore --allow-non-empty"), (export, "import")] {
+        write("new", 1)?;
+        run(node, "SET string new, SET set new, SET list new")?;
+        location.run(&format!("{command} --table redis.db0 --address {}", node.grpc))?;
+        for (key, ((add, count), deadlines)) in cases.clone().enumerate() {
+            let expected = deadlines[2].map_or_else(|| ":-1".to_owned(), |at| format!(":{at}"));
+            let found = run(node, &format!("{count} {key}, PEXPIRETIME {key}"))?;
+            assert_eq!(found, [":2", &expected], "{command}, {add}, {deadlines:?}");
+        }
+        let replaced = run(node, "PEXPIRETIME string, PEXPIRETIME set, PEXPIRETIME list")?;
+        assert_eq!(replaced, vec![format!(":{FAR}"); 3], "{command}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_ignores_the_checkpoint_of_an_equally_configured_cluster() -> Result<()> {
+    let start = || Cluster::start_with("one-node", &["cluster.secret=the-same-in-both-clusters"]);
+    let ((mut first, other), folder) = (tokio::try_join!(start(), start())?, tempfile::tempdir()?);
+    let (location, node) = (Location::directory(folder.path()), &first.nodes()?[0]);
+    run(node, &format!("SET key {}", "x".repeat(500_000)))?;
+    location.run(&format!("backup create --address {}", node.grpc))?;
+    let slow = format!("restore --address {} --allow-non-empty --rate-mb 0.001", node.grpc);
+    let mut slow = location.command(&slow)?.stderr(Stdio::null()).spawn()?;
+    // A file that is being written has a suffix such as `#1`.
+    let checkpoints = folder.path().join("restores");
+    let is_saved =
+        async || files(&checkpoints).iter().any(|it| !it.to_string_lossy().contains('#'));
+    let saved = eventually("the restore has saved a checkpoint", is_saved).await;
+    slow.kill()?;
+    slow.wait()?;
+    saved?;
+
+    let live = &other.nodes()?[0];
+    run(live, "SET key live")?;
+    location.refuses(&format!("restore --address {}", live.grpc), "redis.db0 is not empty")?;
+    assert_eq!(run(live, "GET key")?, ["live"]);
+    first.restart().await?;
+    let restored = location.run(&format!("restore --address {}", first.nodes()?[0].grpc))?;
+    assert_eq!(restored["resumed"], true);
+    Ok(())
+}
