@@ -12,12 +12,13 @@ mod export;
 mod input;
 mod json;
 mod redis;
+mod size;
 mod sort;
 mod source;
 mod table;
 mod transcode;
 
-pub use self::redis::{RedisEvent, RedisServer, RedisSource, is_string};
+pub use self::redis::{RedisEvent, RedisLookup, RedisServer, RedisSource, RedisTls, is_string};
 pub use batch::{BatchWrite, Lifetime, read_batch};
 pub use encoding_rs::Encoding;
 pub use error::ReadError;

@@ -8,6 +8,7 @@ use crate::duplicates::{Names, Replaced};
 use crate::error::{NOT_UTF8, Result, at_line, quote};
 use crate::export::{self, ExportReader};
 use crate::json::{Document, Documents, Framing, key_of};
+use crate::size::check_size;
 use crate::table::{Layout, TableReader, is_total};
 use crate::{Header, Input, ReadError, TableSyntax};
 
@@ -216,13 +217,7 @@ impl Reader {
             Self::Table(reader) => reader.next()?,
             Self::Export(reader) => reader.next()?,
         };
-        let check = |record: Record| {
-            // A timeline holds values, and is larger than they are.
-            let bytes = if export::subkey_of(&record).1 { 0 } else { record.value.len() };
-            let fits = limits.check_key(&record.key).and(limits.check_value(bytes));
-            fits.map(|()| record).map_err(|error| error.to_string())
-        };
-        Ok(next.map(|(line, record)| Item { line, record: record.and_then(check) }))
+        Ok(next.map(|(line, record)| Item { line, record: record.and_then(check_size) }))
     }
 }
 

@@ -62,6 +62,69 @@ fn copies_a_database_twice(cluster: &Cluster, source: &Reference) -> Result<()> 
     Ok(())
 }
 
+fn stale_keys_are_reported_or_deleted(cluster: &Cluster, source: &Reference) -> Result<()> {
+    let (mut redis, mut ours) =
+        (Client::connect(&source.address), Client::of_each(cluster).remove(0));
+    let url = format!("redis://:s3%2Fcret@{}/4", source.address);
+    let import =
+        |more: &[&str]| cluster.meridian(&[&["import", &url, "--batch", "2"], more].concat());
+    redis.tell("AUTH s3/cret;SELECT 4;MSET kept 1 gone 1 stream 1;SADD emptied a;RPUSH list a");
+    import(&[])?;
+    redis.tell("DEL gone stream;SREM emptied a;XADD stream * a 1");
+    let report = import(&[])?;
+    assert_eq!((&report["stale"], &report["deleted"]), (&3.into(), &0.into()), "{report}");
+    assert!(report["notes"].to_string().contains("redis.db4 keeps 3 keys"), "{report}");
+    assert_eq!(ours.tell("SELECT 4;EXISTS gone stream emptied"), Integer(3));
+    assert_eq!(import(&["--delete-stale", "--consistency", "each-quorum"])?["deleted"], 3);
+    assert_eq!(ours.tell("EXISTS gone stream emptied"), Integer(0));
+    assert_eq!(import(&[])?["stale"], 0);
+
+    redis.tell("FLUSHDB");
+    let error = import(&["--delete-stale"]).unwrap_err().to_string();
+    assert!(error.contains("the source is empty"), "{error}");
+    assert_eq!(ours.tell("EXISTS kept list"), Integer(2));
+    Ok(())
+}
+
+fn an_oversized_element_fails_only_its_key(cluster: &Cluster, source: &Reference) {
+    let (long, pairs) = ("m".repeat(5_000), numbers(300, |n| format!("k{n} v")));
+    let mut redis = Client::connect(&source.address);
+    // Only the node knows that `text` is too large.
+    redis.tell(&format!(
+        "AUTH s3/cret;SELECT 5;MSET {pairs};SADD set {long};HSET hash {long} v;ZADD ranks 1 {long};\
+         SETRANGE text 200000 x"
+    ));
+    let url = format!("redis://:s3%2Fcret@{}/5", source.address);
+    let error = cluster.meridian(&["import", &url]).unwrap_err().to_string();
+    for part in ["4 keys failed", "key `set`", "key `hash`", "key `ranks`", "key `text`"] {
+        assert!(error.contains(part), "{part}: {error}");
+    }
+    assert_eq!(Client::of_each(cluster)[0].tell("SELECT 5;DBSIZE"), Integer(300));
+}
+
+async fn presents_a_client_certificate(cluster: &Cluster) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    for words in [&["ca"][..], &["node", "redis"], &["client", "me"]] {
+        let mut command = std::process::Command::new(meridian_tests::binary()?);
+        let made = command.arg("cert").args(words).arg("--dir").arg(folder.path()).output()?;
+        assert!(made.status.success(), "{made:?}");
+    }
+    let names = ["ca.crt", "node-redis.crt", "node-redis.key", "client-me.crt", "client-me.key"];
+    let [ca, cert, key, our_cert, our_key] =
+        names.map(|name| folder.path().join(name).display().to_string());
+    let address = meridian_tests::release::free_address()?;
+    let port = ["--tls-port", address.rsplit(':').next().unwrap()];
+    let files = ["--tls-ca-cert-file", &ca, "--tls-cert-file", &cert, "--tls-key-file", &key];
+    let source = Reference::start_with(&[&port[..], &files].concat()).await?.unwrap();
+    Client::connect(&source.address).tell("SELECT 6;SET secured 1");
+    let import = ["import", &format!("rediss://{address}/6"), "--redis-ca", &ca];
+    let error = cluster.meridian(&import).unwrap_err().to_string();
+    assert!(error.contains("pass --redis-cert and --redis-key"), "{error}");
+    cluster.meridian(&[import, ["--redis-cert", &our_cert, "--redis-key", &our_key]].concat())?;
+    assert_eq!(Client::of_each(cluster)[0].tell("SELECT 6;EXISTS secured"), Integer(1));
+    Ok(())
+}
+
 async fn copies_every_primary(cluster: &Cluster) -> Result<()> {
     let (mut servers, mut clients) = (Vec::new(), Vec::new());
     for slots in ["0 8191", "8192 16383"] {
@@ -83,6 +146,10 @@ async fn copies_every_primary(cluster: &Cluster) -> Result<()> {
     }
     cluster.meridian(&["import", &format!("redis://{}", second.address)])?;
     assert_eq!(Client::of_each(cluster)[0].tell("EXISTS foo bar"), Integer(2));
+    clients[0].tell("DEL bar");
+    cluster.meridian(&["import", &format!("redis://{}", second.address), "--delete-stale"])?;
+    let left = Client::of_each(cluster)[0].pipeline("EXISTS foo;EXISTS bar");
+    assert_eq!(left, [Integer(1), Integer(0)]);
     Ok(())
 }
 
@@ -91,7 +158,10 @@ async fn a_running_redis_is_imported() -> Result<()> {
     let Some(source) = Reference::start_with(&["--requirepass", "s3/cret"]).await? else {
         return meridian_tests::skip("the import from Redis", "redis-server is not installed");
     };
-    let cluster = Cluster::start("one-node").await?;
+    let cluster = Cluster::start_with("one-node", &["limits.value_bytes=100000"]).await?;
     copies_a_database_twice(&cluster, &source)?;
+    stale_keys_are_reported_or_deleted(&cluster, &source)?;
+    an_oversized_element_fails_only_its_key(&cluster, &source);
+    presents_a_client_certificate(&cluster).await?;
     copies_every_primary(&cluster).await
 }

@@ -20,6 +20,20 @@ pub(super) async fn back_off(attempt: u32) {
     }
 }
 
+/// Repeats an idempotent request until it succeeds, fails for good or has used its attempts.
+pub(super) async fn retried<T, F: Future<Output = Result<T, Failure>>>(
+    request: impl Fn() -> F,
+) -> Result<T, Failure> {
+    let mut attempt = 1;
+    loop {
+        match request().await {
+            Err(failure) if attempt < ATTEMPTS && is_retryable(&failure) => attempt += 1,
+            result => return result,
+        }
+        back_off(attempt).await;
+    }
+}
+
 pub(super) fn is_retryable(failure: &Failure) -> bool {
     !matches!(failure, Failure::Request(error) if !error.is_retryable())
 }

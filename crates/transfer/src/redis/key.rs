@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use meridian_crdt::typed::list::Positions;
 use meridian_crdt::typed::{Kind, Part, Subkey};
-use meridian_types::{Limits, Millis};
+use meridian_types::Millis;
 use meridian_wire::records::Record;
 use redis::{Cmd, FromRedisValue, Value, cmd, from_redis_value};
 
 use super::sketch;
+use crate::size::check_size;
 
 /// The size at which a page aims.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
@@ -164,7 +165,6 @@ impl Key {
         Ok(Page { records: records?, is_last: true, is_sketch })
     }
 
-    /// Checks the sizes here, because a node refuses a request as a whole.
     fn record(
         &self,
         field: Option<Bytes>,
@@ -172,9 +172,7 @@ impl Key {
         member: Bytes,
         value: Bytes,
     ) -> Result<Record, String> {
-        let name = field.as_ref().map_or(member.len(), Bytes::len);
-        Limits::DEFAULT.check_value(name + value.len()).map_err(|error| error.to_string())?;
         let subkey = Subkey { field, part: Part::Row(kind, member) }.to_bytes().into();
-        Ok(Record { key: self.name.clone(), subkey, expires: self.expires, value })
+        check_size(Record { key: self.name.clone(), subkey, expires: self.expires, value })
     }
 }

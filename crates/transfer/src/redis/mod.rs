@@ -1,6 +1,7 @@
 //! Reads the keys of a running Redis server or Redis Cluster as the records of a typed table.
 
 mod key;
+mod lookup;
 mod node;
 mod server;
 mod sketch;
@@ -12,9 +13,10 @@ use meridian_crdt::typed::Kind;
 use meridian_types::Millis;
 use meridian_wire::records::Record;
 
+pub use self::lookup::RedisLookup;
 use self::node::NodeScan;
 use self::server::Endpoint;
-pub use self::server::RedisServer;
+pub use self::server::{RedisServer, RedisTls};
 use crate::error::{ReadError, Result};
 
 /// What reading a Redis database yields.
@@ -69,10 +71,7 @@ impl RedisSource {
     pub fn open(server: RedisServer, now: fn() -> Millis) -> Result<Self> {
         let ranges = server.slot_ranges()?;
         let unread: BTreeSet<_> = ranges.iter().map(|range| range.0.clone()).collect();
-        let mut keys = 0;
-        for node in &unread {
-            keys += server.ask(node, |it| redis::cmd("DBSIZE").query::<u64>(it))?;
-        }
+        let keys = server.count_keys(&unread)?;
         let size = |(name, value): (String, String)| -> Option<(i64, u64)> {
             let keys = value.strip_prefix("keys=")?.split(',').next()?;
             Some((name.strip_prefix("db")?.parse().ok()?, keys.parse().ok()?))

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use meridian_types::crc16::SLOTS;
 use redis::{
-    Client, Connection, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, ProtocolVersion,
-    RedisError, RedisResult, TlsCertificates, Value, cmd, from_redis_value,
+    Client, ClientTlsConfig, Connection, ConnectionAddr, ConnectionInfo, IntoConnectionInfo,
+    ProtocolVersion, RedisError, RedisResult, TlsCertificates, Value, cmd, from_redis_value,
 };
 
 use crate::error::{ReadError, Result};
@@ -20,10 +20,21 @@ const URL_FORM: &str = "invalid Redis URL; use redis://[[USER]:PASSWORD@]HOST[:P
 /// A host and a port.
 pub(super) type Endpoint = (String, u16);
 
+/// The contents of the PEM files for a `rediss://` URL.
+#[derive(Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RedisTls {
+    /// Replaces the system's CAs.
+    pub ca: Option<Vec<u8>>,
+    /// The client's certificate chain and private key.
+    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+}
+
 /// A Redis server and its credentials. No message about it contains the password.
+#[derive(Clone)]
 pub struct RedisServer {
     info: ConnectionInfo,
-    ca: Option<Vec<u8>>,
+    tls: RedisTls,
 }
 
 impl RedisServer {
@@ -35,11 +46,11 @@ impl RedisServer {
             || matches!(scheme.as_deref(), Some("redis" | "rediss" | "valkey" | "valkeys"))
     }
 
-    /// Parses a URL. `password` applies if the URL has none, and `ca` replaces the system's CAs.
+    /// Parses a URL. `password` applies if the URL has none.
     ///
     /// # Errors
     /// The URL is invalid.
-    pub fn new(url: &str, password: Option<&str>, ca: Option<Vec<u8>>) -> Result<Self> {
+    pub fn new(url: &str, password: Option<&str>, tls: RedisTls) -> Result<Self> {
         let invalid = || ReadError::Invalid(URL_FORM.to_owned());
         let (_, rest) = url.split_once("://").ok_or_else(invalid)?;
         // The start of such a password would pass for the host and port.
@@ -49,9 +60,9 @@ impl RedisServer {
         let info = url.into_connection_info().ok().ok_or_else(invalid)?;
         match info.addr() {
             ConnectionAddr::TcpTls { insecure: false, .. } => {}
-            ConnectionAddr::Tcp(..) if ca.is_none() => {}
+            ConnectionAddr::Tcp(..) if tls == RedisTls::default() => {}
             ConnectionAddr::Tcp(..) => {
-                return Err(ReadError::Invalid("a CA needs a rediss:// URL".to_owned()));
+                return Err(ReadError::Invalid("certificates need a rediss:// URL".to_owned()));
             }
             _ => return Err(invalid()),
         }
@@ -59,7 +70,7 @@ impl RedisServer {
         if let (None, Some(password)) = (login.password(), password) {
             login = login.set_password(password);
         }
-        Ok(Self { info: info.set_redis_settings(login.set_skip_set_lib_name()), ca })
+        Ok(Self { info: info.set_redis_settings(login.set_skip_set_lib_name()), tls })
     }
 
     /// The number of the URL's database.
@@ -86,10 +97,12 @@ impl RedisServer {
             ConnectionAddr::Tcp(..) => ConnectionAddr::Tcp(host, port),
             _ => ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None },
         });
-        let client = match self.ca.clone() {
-            None => Client::open(info)?,
-            root_cert => {
-                Client::build_with_tls(info, TlsCertificates { client_tls: None, root_cert })?
+        let client = match self.tls.clone() {
+            RedisTls { ca: None, identity: None } => Client::open(info)?,
+            RedisTls { ca: root_cert, identity } => {
+                let client_tls = identity
+                    .map(|(client_cert, client_key)| ClientTlsConfig { client_cert, client_key });
+                Client::build_with_tls(info, TlsCertificates { client_tls, root_cert })?
             }
         };
         let connection = client.get_connection_with_timeout(CONNECT_TIMEOUT)?;
@@ -116,7 +129,18 @@ impl RedisServer {
         if error.code() == Some("NOAUTH") {
             why += " (put the password in the URL or in REDISCLI_AUTH)";
         }
+        // Redis closes the connection at once, so its TLS alert does not always arrive.
+        let is_tls = matches!(self.info.addr(), ConnectionAddr::TcpTls { .. });
+        let is_closed =
+            error.is_io_error() && !error.is_connection_refusal() && !error.is_timeout();
+        if is_tls && is_closed && self.tls.identity.is_none() && !why.contains("peer certificate") {
+            why += " (if Redis requires a client certificate, pass --redis-cert and --redis-key)";
+        }
         ReadError::Invalid(format!("cannot read from Redis at {host}:{port}: {why}"))
+    }
+
+    pub(super) fn count_keys(&self, nodes: &BTreeSet<Endpoint>) -> Result<u64> {
+        nodes.iter().map(|node| self.ask(node, |it| cmd("DBSIZE").query::<u64>(it))).sum()
     }
 
     /// A section of `INFO`, as names and values.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_client::operations::ImportRowsRequest;
 use meridian_service::{Batch, Expiry, Outcome, PutItem, Request, RequestError};
@@ -11,6 +12,7 @@ use meridian_wire::records::{Record, to_base64};
 use tokio::sync::mpsc;
 
 use super::batches::Piece;
+use super::shown_key;
 use crate::cli::connect::Session;
 use crate::cli::kv::new_write_id;
 use crate::cli::meter::Meter;
@@ -84,12 +86,14 @@ struct Stored {
 
 impl Stored {
     fn restored(&mut self, rows: &mut Vec<Sending>, expired: u64) {
-        (self.rows, self.expired) = ((rows.len() as u64).saturating_sub(expired), expired);
+        self.rows += (rows.len() as u64).saturating_sub(expired);
+        self.expired += expired;
         rows.clear();
     }
 }
 
 /// A row that is not stored yet.
+#[derive(Clone)]
 struct Sending {
     line: u64,
     record: Record,
@@ -157,6 +161,46 @@ impl Loader<'_> {
                 Err(why) => stored.failed.push((line, why)),
             }
         }
+        let result = match self.write(&mut left, piece.continues_key, &mut stored).await {
+            Err(failure) if size_error(&failure).is_some() => {
+                self.write_each(&left, piece.continues_key, &mut stored).await
+            }
+            result => result,
+        };
+        (number, Stored { stopped: result.err(), ..stored })
+    }
+
+    /// Finds the rows that exceed a limit of this cluster, and stores the others.
+    async fn write_each(
+        &self,
+        rows: &[Sending],
+        continues_key: bool,
+        stored: &mut Stored,
+    ) -> Result<(), Failure> {
+        let method = match self.method {
+            Method::Records { .. } => Method::Records { is_repeat: true },
+            other => other,
+        };
+        let (loader, by_key) = (Loader { method, ..*self }, matches!(method, Method::Keys { .. }));
+        for (at, part) in rows.chunk_by(|a, b| by_key && a.record.key == b.record.key).enumerate() {
+            let written = loader.write(&mut part.to_vec(), continues_key && at == 0, stored).await;
+            if let Err(failure) = written {
+                let (why, key) =
+                    (size_error(&failure).ok_or(failure)?, shown_key(&part[0].record.key));
+                let effect = if by_key { "; the copy is incomplete" } else { "" };
+                stored.failed.push((part[0].line, format!("key `{key}`: {why}{effect}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes rows with retries. After a failure, `left` has those that may not be stored.
+    async fn write(
+        &self,
+        left: &mut Vec<Sending>,
+        continues_key: bool,
+        stored: &mut Stored,
+    ) -> Result<(), Failure> {
         for attempt in 1..=ATTEMPTS {
             if left.is_empty() {
                 break;
@@ -164,31 +208,28 @@ impl Loader<'_> {
             back_off(attempt).await;
             let is_last = attempt == ATTEMPTS;
             let result = match self.method {
-                Method::Puts => self.put(&left).await.map(|results| {
-                    let outcomes = std::mem::take(&mut left).into_iter().zip(results);
-                    left = keep_retryable(outcomes, is_last, &mut stored);
+                Method::Puts => self.put(left).await.map(|results| {
+                    let outcomes = std::mem::take(left).into_iter().zip(results);
+                    *left = keep_retryable(outcomes, is_last, stored);
                 }),
                 Method::Records { is_repeat } => {
-                    let restored = self.restore(&left, is_repeat || attempt > 1).await;
-                    restored.map(|expired| stored.restored(&mut left, expired))
+                    let restored = self.restore(left, is_repeat || attempt > 1).await;
+                    restored.map(|expired| stored.restored(left, expired))
                 }
                 Method::Keys { may_exist } => {
-                    let replaced = self.replace(&left, piece.continues_key, may_exist).await;
+                    let replaced = self.replace(left, continues_key, may_exist).await;
                     replaced.map(|(keys, expired)| {
-                        stored.keys = keys;
-                        stored.restored(&mut left, expired);
+                        stored.keys += keys;
+                        stored.restored(left, expired);
                     })
                 }
             };
             match result {
-                Err(failure) if is_last || !is_retryable(&failure) => {
-                    stored.stopped = Some(failure);
-                    break;
-                }
+                Err(failure) if is_last || !is_retryable(&failure) => return Err(failure),
                 Ok(()) | Err(_) => {}
             }
         }
-        (number, stored)
+        Ok(())
     }
 
     async fn put(&self, rows: &[Sending]) -> Result<Vec<Result<(), RequestError>>, Failure> {
@@ -212,6 +253,16 @@ impl Loader<'_> {
         Ok(results.await?.into_iter().map(|result| result.map(drop)).collect())
     }
 
+    pub(super) async fn delete(&self, keys: &[Bytes]) -> Result<(), Failure> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let expiry = Expiry::Never;
+        let item = |key| PutItem { key, value: None, expiry, context: None, write_id: None };
+        let results = self.batch(keys.iter().cloned().map(item).collect()).await?;
+        results.into_iter().try_for_each(|result| result.map_err(Failure::Request))
+    }
+
     /// Deletes the collections that begin in these rows, so that they keep no old elements, and
     /// restores the rows. Returns the number of keys that begin, and of expired records.
     async fn replace(
@@ -223,14 +274,10 @@ impl Loader<'_> {
         let keys = rows.chunk_by(|a, b| a.record.key == b.record.key).map(|key| &key[0].record);
         let begun: Vec<_> = keys.skip(usize::from(continues_key)).collect();
         // A string replaces its key in one step.
-        let delete = |record: &&Record| {
-            let (key, expiry) = (record.key.clone(), Expiry::Never);
-            PutItem { key, value: None, expiry, context: None, write_id: None }
-        };
-        let deletes: Vec<_> = begun.iter().filter(|it| !is_string(it)).map(delete).collect();
-        if may_exist && !deletes.is_empty() {
-            let mut results = self.batch(deletes).await?.into_iter();
-            results.try_for_each(|result| result.map_err(Failure::Request))?;
+        let collections = begun.iter().filter(|it| !is_string(it)).map(|it| it.key.clone());
+        let collections: Vec<_> = collections.collect();
+        if may_exist {
+            self.delete(&collections).await?;
         }
         Ok((begun.len() as u64, self.restore(rows, true).await?))
     }
@@ -248,6 +295,18 @@ impl Loader<'_> {
             ..ImportRowsRequest::default()
         };
         Ok(self.session.admin(None, &request).await?.expired)
+    }
+}
+
+/// The reason, if a request was refused for the size of one key or value.
+fn size_error(failure: &Failure) -> Option<String> {
+    match failure {
+        Failure::Request(RequestError::Key(why)) => Some(why.to_string()),
+        // `ImportRows` keeps only the text of an error that it meets while it writes.
+        Failure::Request(RequestError::Storage { why, .. }) if why.contains("bytes; at most") => {
+            Some(why.clone())
+        }
+        _ => None,
     }
 }
 

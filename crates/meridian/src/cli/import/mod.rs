@@ -3,6 +3,7 @@
 mod batches;
 mod load;
 mod redis;
+mod stale;
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -23,6 +24,14 @@ use load::{Loader, Method, Summary};
 
 /// The number of failed rows that are printed; the rest is counted.
 const LISTED: usize = 20;
+
+/// The number of skipped keys, and of stale keys, whose names are kept.
+const KEPT_NAMES: usize = 1_000;
+
+fn shown_key(key: &[u8]) -> String {
+    const SHOWN_BYTES: usize = 200;
+    key[..key.len().min(SHOWN_BYTES)].escape_ascii().to_string()
+}
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
@@ -138,6 +147,9 @@ pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Fail
     let source = args.file.to_string_lossy();
     if RedisServer::is_url(&source) && !args.file.exists() {
         return Box::pin(redis::import(args, &source, output)).await;
+    }
+    if let Some(flag) = args.redis.first_given() {
+        return Err(Failure::Usage(format!("{flag} applies only to a Redis URL")));
     }
     let missing = || Failure::Usage("importing a file needs --table <TABLE>".to_owned());
     import_file(args, args.table.as_ref().ok_or_else(missing)?, output).await

@@ -7,23 +7,18 @@ use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
-use meridian_transfer::{Item, RedisEvent, RedisServer, RedisSource};
+use meridian_transfer::{Item, RedisEvent, RedisServer, RedisSource, RedisTls, TableSyntax};
 use meridian_types::{ConflictPolicy, TableName, TableOptions};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::load::{Loader, Method, Summary};
-use super::{ImportArgs, LISTED, batches, create, existing_table};
+use super::stale::{StaleKeys, ask_redis};
+use super::{ImportArgs, KEPT_NAMES, LISTED, batches, create, existing_table, shown_key};
 use crate::cli::meter::{Meter, rate};
 use crate::cli::output::{Failure, Output, say};
 use crate::cli::retry::BULK_TIMEOUT;
 use crate::cli::{kv, show};
-
-/// The number of skipped keys whose names are kept.
-const KEPT_SKIPPED: usize = 1_000;
-
-/// The number of bytes of a key that a message shows.
-const SHOWN_KEY_BYTES: usize = 200;
 
 #[derive(Args)]
 pub(super) struct RedisArgs {
@@ -33,6 +28,39 @@ pub(super) struct RedisArgs {
     /// Trust the CAs in this PEM file for a rediss:// URL. Default: the system's CAs.
     #[arg(long, value_name = "FILE")]
     redis_ca: Option<PathBuf>,
+    /// Present the client certificate in this PEM file to a rediss:// URL.
+    #[arg(long, value_name = "FILE", requires = "redis_key")]
+    redis_cert: Option<PathBuf>,
+    /// Private key of --redis-cert, as a PEM file.
+    #[arg(long, value_name = "FILE", requires = "redis_cert")]
+    redis_key: Option<PathBuf>,
+    /// After copying from Redis, delete every key of the table that the source does not have,
+    /// including keys that other clients wrote. Default: keep them and warn.
+    #[arg(long)]
+    pub(super) delete_stale: bool,
+}
+
+impl RedisArgs {
+    /// Leaves out the password, which may come from the environment.
+    pub(super) fn first_given(&self) -> Option<&'static str> {
+        let flags = [
+            ("--delete-stale", self.delete_stale),
+            ("--redis-ca", self.redis_ca.is_some()),
+            ("--redis-cert", self.redis_cert.is_some()),
+        ];
+        flags.into_iter().find_map(|(flag, is_given)| is_given.then_some(flag))
+    }
+
+    fn tls(&self) -> anyhow::Result<RedisTls> {
+        let read = |path: &PathBuf| {
+            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+        };
+        let [ca, cert, key] = [&self.redis_ca, &self.redis_cert, &self.redis_key]
+            .map(|path| path.as_ref().map(read).transpose());
+        let mut tls = RedisTls::default();
+        (tls.ca, tls.identity) = (ca?, cert?.zip(key?));
+        Ok(tls)
+    }
 }
 
 impl std::fmt::Debug for RedisArgs {
@@ -55,19 +83,18 @@ struct Omissions {
 impl Omissions {
     /// Notes an event, and returns its item if it has one.
     fn item(&mut self, event: RedisEvent) -> Option<Item> {
-        let shown = |key: &[u8]| key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii().to_string();
         let record = match event {
             RedisEvent::Record(record) => Ok(record),
-            RedisEvent::Failed { key, why } => Err(format!("key `{}`: {why}", shown(&key))),
+            RedisEvent::Failed { key, why } => Err(format!("key `{}`: {why}", shown_key(&key))),
             RedisEvent::ConvertedSketch => {
                 self.sketches += 1;
                 return None;
             }
             RedisEvent::Skipped { key, kind } => {
-                let kind = shown(kind.as_bytes());
+                let kind = shown_key(kind.as_bytes());
                 *self.counts.entry(kind.clone()).or_default() += 1;
-                if self.skipped.len() < KEPT_SKIPPED {
-                    self.skipped.push((shown(&key), kind));
+                if self.skipped.len() < KEPT_NAMES {
+                    self.skipped.push((shown_key(&key), kind));
                 }
                 return None;
             }
@@ -95,19 +122,16 @@ impl Omissions {
 /// Checks the arguments, and returns the source and the target table.
 fn plan(args: &ImportArgs, url: &str) -> Result<(RedisServer, TableName), Failure> {
     let usage = |why: &str| Failure::Usage(why.to_owned());
-    let has_csv_options = args.separator.is_some() || args.header_line.is_some() || args.no_quotes;
-    if args.key.is_some() || args.format.is_some() || has_csv_options {
+    let has_syntax =
+        args.read_options().table != TableSyntax::default() || args.encoding.encoding.is_some();
+    if args.key.is_some() || args.format.is_some() || has_syntax {
         return Err(usage("--key and the format options apply only to files"));
     }
     if args.create_table.is_some_and(|policy| policy != ConflictPolicy::Typed) {
         return Err(usage("Redis data needs a typed table; omit --create-table"));
     }
     args.check_level("Redis data")?;
-    let read = |path: &PathBuf| {
-        std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
-    };
-    let ca = args.redis.redis_ca.as_ref().map(read).transpose()?;
-    let server = RedisServer::new(url, args.redis.redis_password.as_deref(), ca)
+    let server = RedisServer::new(url, args.redis.redis_password.as_deref(), args.redis.tls()?)
         .map_err(|error| usage(&error.to_string()))?;
     let default = || TableName::new("redis", &format!("db{}", server.database())).ok();
     let table = args.table.clone().or_else(default);
@@ -118,13 +142,14 @@ pub(super) async fn import(args: &ImportArgs, url: &str, output: Output) -> Resu
     let (begun, (server, name)) = (Instant::now(), plan(args, url)?);
     kv::now()?;
     let now = || kv::now().unwrap_or_default();
-    let opened = tokio::task::spawn_blocking(move || RedisSource::open(server, now)).await;
-    let source = opened.context("cannot read from Redis")?.map_err(anyhow::Error::from)?;
+    let copied = server.clone();
+    let source = ask_redis(move || RedisSource::open(copied, now)).await?;
     let mut connect = args.connect.clone();
     connect.timeout = connect.timeout.max(BULK_TIMEOUT);
     let session = connect.open().await?;
     let existing = existing_table(&session, &name).await?;
-    let method = Method::Keys { may_exist: existing.is_some() };
+    let may_exist = existing.is_some();
+    let method = Method::Keys { may_exist };
     let table = match existing {
         Some(table) if table.options.policy == ConflictPolicy::Typed => table,
         Some(table) => {
@@ -148,8 +173,20 @@ pub(super) async fn import(args: &ImportArgs, url: &str, output: Output) -> Resu
     let (level, in_flight) = (args.level.consistency, usize::from(args.concurrency));
     let loader = Loader { session: &session, table: &table, method, level, in_flight };
     let pieces = batches::read_ahead(items, usize::from(args.batch))?;
-    let (summary, stopped) = loader.load(pieces, meter).await;
-    report(&name, &summary, &omissions.lock(), begun, output)?;
+    let (summary, mut stopped) = loader.load(pieces, meter).await;
+    let (mut stale, mut notes) = (StaleKeys::default(), omissions.lock().notes());
+    if may_exist && stopped.is_none() {
+        match stale.find(&loader, server, args, output).await {
+            Ok(()) => {}
+            Err(failure) if args.redis.delete_stale => stopped = Some(failure),
+            Err(failure) => notes.push(format!(
+                "warning: {name} may keep keys that the source does not have; the comparison \
+                 failed: {failure}"
+            )),
+        }
+    }
+    notes.extend(stale.note(&name));
+    report(&name, &summary, &omissions.lock(), &stale, &notes, begun, output)?;
     match (stopped, summary.failed.values().next()) {
         (Some(failure), _) => {
             output.note("the import stopped early; repeat it");
@@ -167,11 +204,13 @@ fn report(
     table: &TableName,
     summary: &Summary,
     omissions: &Omissions,
+    stale: &StaleKeys,
+    notes: &[String],
     begun: Instant,
     output: Output,
 ) -> Result<(), Failure> {
     let Summary { keys, rows, expired, errors, failed } = summary;
-    let ((seconds, rate), notes) = (rate(*rows, begun), omissions.notes());
+    let (seconds, rate) = rate(*rows, begun);
     let skipped: u64 = omissions.counts.values().sum();
     if output.json {
         let names = omissions.skipped.iter().map(|(key, kind)| json!({ "key": key, "type": kind }));
@@ -184,6 +223,9 @@ fn report(
             "expired": expired,
             "skipped": skipped,
             "skipped_keys": Vec::from_iter(names),
+            "stale": stale.found,
+            "stale_keys": stale.names,
+            "deleted": stale.deleted,
             "errors": errors,
             "failed": Vec::from_iter(failed.values().map(|why| json!({ "message": why }))),
             "notes": notes,
@@ -192,7 +234,10 @@ fn report(
     for (key, kind) in omissions.skipped.iter().take(LISTED) {
         say(format_args!("key `{key}`: skipped ({kind})"));
     }
-    failed.values().take(LISTED).chain(&notes).for_each(say);
+    for key in stale.names.iter().take(LISTED) {
+        say(format_args!("key `{key}`: not in the source"));
+    }
+    failed.values().take(LISTED).chain(notes).for_each(say);
     output.line(format_args!(
         "imported {} ({}) into {table} in {seconds:.1} s, {skipped} skipped, {}",
         show::count(keys, "key"),

@@ -1,0 +1,101 @@
+//! Finds the keys of the target table that the source Redis lacks, and deletes them on request.
+
+use anyhow::{Context, anyhow};
+use bytes::Bytes;
+use meridian_service::{Outcome, Request, Scan, ScanOutcome};
+use meridian_transfer::{ReadError, RedisLookup, RedisServer};
+use meridian_types::TableName;
+
+use super::load::Loader;
+use super::{ImportArgs, KEPT_NAMES, shown_key};
+use crate::cli::meter::Meter;
+use crate::cli::output::{Failure, Output};
+use crate::cli::retry::retried;
+use crate::cli::show;
+
+/// The keys that only the table had.
+#[derive(Default)]
+pub(super) struct StaleKeys {
+    pub(super) found: u64,
+    pub(super) deleted: u64,
+    /// The first of those that were found.
+    pub(super) names: Vec<String>,
+}
+
+impl StaleKeys {
+    /// Scans the table and asks Redis about each page, so memory does not grow with the keys.
+    pub(super) async fn find(
+        &mut self,
+        loader: &Loader<'_>,
+        server: RedisServer,
+        args: &ImportArgs,
+        output: Output,
+    ) -> Result<(), Failure> {
+        let open = || RedisLookup::open(server).and_then(|it| Ok((it.is_empty()?, it)));
+        let (is_empty, mut lookup) = ask_redis(open).await?;
+        let (mut meter, mut compared, mut cursor) = (Meter::new(None, output), 0, None);
+        loop {
+            let page = retried(|| scan(loader, cursor.clone(), usize::from(args.batch))).await?;
+            compared += page.rows.len() as u64;
+            let keys = page.rows.into_iter().map(|row| row.key).collect();
+            let missing;
+            (missing, lookup) = ask_redis(move || Ok((lookup.missing(keys)?, lookup))).await?;
+            if args.redis.delete_stale && is_empty && !missing.is_empty() {
+                return Err(anyhow!(
+                    "the source is empty, so --delete-stale would delete every key; nothing was \
+                     deleted. Check the URL, or run `meridian table truncate {}`",
+                    loader.table.name
+                )
+                .into());
+            }
+            self.found += missing.len() as u64;
+            let room = KEPT_NAMES - self.names.len();
+            self.names.extend(missing.iter().take(room).map(|key| shown_key(key)));
+            if args.redis.delete_stale {
+                retried(|| loader.delete(&missing)).await?;
+                self.deleted = self.found;
+            }
+            meter.show(compared, format!("compared {compared} keys with the source"));
+            cursor = page.next;
+            if cursor.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(super) fn note(&self, table: &TableName) -> Option<String> {
+        match (self.found - self.deleted, self.deleted) {
+            (0, 0) => None,
+            (0, deleted) => Some(format!(
+                "deleted {} that the source does not have",
+                show::count(deleted, "key")
+            )),
+            (kept, _) => Some(format!(
+                "warning: {table} keeps {} that the source does not have; to delete such keys, \
+                 repeat the import with --delete-stale",
+                show::count(kept, "key")
+            )),
+        }
+    }
+}
+
+async fn scan(
+    loader: &Loader<'_>,
+    cursor: Option<Bytes>,
+    limit: usize,
+) -> Result<ScanOutcome, Failure> {
+    let (table, consistency) = (loader.table.name.clone(), loader.level);
+    let scan = Scan { table, cursor, limit, prefix: Bytes::new(), with_values: false, consistency };
+    let page = loader.session.ask(Request::Scan(scan), |outcome| match outcome {
+        Outcome::Page(page) => Some(page),
+        _ => None,
+    });
+    page.await
+}
+
+/// Runs a call of the blocking Redis client.
+pub(super) async fn ask_redis<T: Send + 'static>(
+    call: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+) -> anyhow::Result<T> {
+    Ok(tokio::task::spawn_blocking(call).await.context("cannot read from Redis")??)
+}
