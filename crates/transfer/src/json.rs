@@ -266,18 +266,41 @@ impl<'de> Visitor<'de> for Fields<'de> {
     }
 }
 
-/// The key in a field of an object.
-pub(crate) fn key_of(text: &str, field: &str) -> std::result::Result<String, String> {
+pub(crate) fn fields_of(text: &str) -> std::result::Result<Vec<(String, &RawValue)>, String> {
     let Fields(fields) = serde_json::from_str(text).map_err(|error| match error.is_data() {
         true => format!("expected a JSON object, but found {}", quote(text)),
         false => describe(&error, text),
     })?;
-    let mut keys = fields.iter().filter(|(name, _)| name == field).map(|(_, value)| *value);
+    Ok(fields)
+}
+
+/// The values at a path such as `user.id`. A field whose name has the dots takes precedence.
+fn values_at<'a>(fields: &[(String, &'a RawValue)], path: &str) -> Vec<&'a RawValue> {
+    let exact: Vec<_> = fields.iter().filter(|it| it.0 == path).map(|it| it.1).collect();
+    if !exact.is_empty() {
+        return exact;
+    }
+    let nested = fields.iter().filter_map(|(name, value)| {
+        let rest = path.strip_prefix(name.as_str())?.strip_prefix('.')?;
+        Some(values_at(&fields_of(value.get()).ok()?, rest))
+    });
+    nested.flatten().collect()
+}
+
+/// The key in a field of an object.
+pub(crate) fn key_of(text: &str, field: &str) -> std::result::Result<String, String> {
+    let fields = fields_of(text)?;
+    let mut keys = values_at(&fields, field).into_iter();
     if let Some(value) = keys.next() {
         if keys.any(|other| other.get() != value.get()) {
             return Err(format!("the object has two different values for `{field}`"));
         }
-        return key_text(value).ok_or_else(|| format!("`{field}` must be a string or a number"));
+        return key_text(value).ok_or_else(|| {
+            let inner = fields_of(value.get()).unwrap_or_default();
+            let path = inner.first().map(|(name, _)| quote(&format!("{field}.{name}")));
+            let advice = path.map(|path| format!("; name a field inside it, such as {path}"));
+            format!("`{field}` must be a string or a number{}", advice.unwrap_or_default())
+        });
     }
     let mut why = format!("missing field `{field}`");
     if !fields.is_empty() {

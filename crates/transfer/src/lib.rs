@@ -7,6 +7,7 @@
 
 mod batch;
 mod duplicates;
+mod dynamodb;
 mod error;
 mod export;
 mod input;
@@ -25,4 +26,4 @@ pub use error::ReadError;
 pub use export::{Compression, ExportWriter, Header};
 pub use input::Input;
 pub use source::{Checked, Format, Item, Items, ReadOptions, Source};
-pub use table::TableSyntax;
+pub use table::{Backslashes, TableSyntax};

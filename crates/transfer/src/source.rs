@@ -10,10 +10,10 @@ use crate::export::{self, ExportReader};
 use crate::json::{Document, Documents, Framing, key_of};
 use crate::size::check_size;
 use crate::table::{Layout, TableReader, is_total};
-use crate::{Header, Input, ReadError, TableSyntax};
+use crate::{Header, Input, ReadError, TableSyntax, dynamodb};
 
 /// The number of records between two reports of progress.
-const REPORT_EVERY: u64 = 4_096;
+pub(crate) const REPORT_EVERY: u64 = 4_096;
 
 /// A record, or why a line has none.
 pub(crate) type Parsed = std::result::Result<Record, String>;
@@ -48,7 +48,7 @@ pub struct Item {
 }
 
 enum Content {
-    Json { framing: Framing, key: String },
+    Json { framing: Framing, key: String, is_dynamodb: bool },
     Table(Layout),
     Export(Header),
 }
@@ -81,6 +81,10 @@ impl Source {
         let text = input.text()?;
         let is_empty = text.is_short && text.head.trim_ascii().is_empty();
         let invalid = |why: &str| Err(ReadError::Invalid(why.to_owned()));
+        let implied = (options.table != TableSyntax::default()).then_some(Format::Csv);
+        if implied.is_some() && (options.key.is_none() || options.format == Some(Format::Json)) {
+            return invalid("the CSV options need a CSV file and --key");
+        }
         let content = match (Header::detect(&text.head)?, &options.key) {
             (Some(header), None) => Content::Export(header),
             (Some(_), Some(_)) => return invalid("the file is an export, which needs no --key"),
@@ -91,7 +95,6 @@ impl Source {
                 );
             }
             (None, Some(key)) => {
-                let implied = (options.table != TableSyntax::default()).then_some(Format::Csv);
                 let framing = match options.format.or(implied) {
                     _ if is_empty => Some(Framing::Lines),
                     Some(Format::Csv) => None,
@@ -99,7 +102,13 @@ impl Source {
                     None => Framing::detect(&text.head),
                 };
                 match framing {
-                    Some(framing) => Content::Json { framing, key: key.clone() },
+                    Some(framing) => {
+                        let documents = Documents::new(text, framing, Limits::DEFAULT.value_bytes);
+                        // A path through the wrapper asks for the lines as they are.
+                        let is_dynamodb =
+                            !key.starts_with("Item.") && dynamodb::is_export(documents)?;
+                        Content::Json { framing, key: key.clone(), is_dynamodb }
+                    }
                     None => Content::Table(Layout::detect(&text, key, &options.table)?),
                 }
             }
@@ -120,7 +129,14 @@ impl Source {
     ///
     /// # Errors
     /// The file is damaged or ambiguous, or all of its rows are invalid.
-    pub fn check(self, policy: ConflictPolicy, mut progress: impl FnMut(u64)) -> Result<Checked> {
+    pub fn check(
+        mut self,
+        policy: ConflictPolicy,
+        mut progress: impl FnMut(u64),
+    ) -> Result<Checked> {
+        if let Content::Table(layout) = &mut self.content {
+            layout.detect_backslashes(&self.input, &mut progress)?;
+        }
         let (mut reader, mut names) = (self.reader(policy)?, Names::default());
         let (mut count, mut valid, mut first_error, mut odd_key) = (0, 0, None, None);
         while let Some(Item { line, record }) = reader.next()? {
@@ -153,8 +169,19 @@ impl Source {
         let replaced = names.finish().map_err(ReadError::Temporary)?;
         self.input.check_unchanged()?;
         let mut notes = Vec::from_iter((count == 0).then(|| "the file has no rows".to_owned()));
-        if let Content::Table(layout) = &self.content {
-            notes.push(layout.describe());
+        match &self.content {
+            Content::Table(layout) => notes.push(layout.describe()),
+            // An export has each item once, so the last one must not replace the others.
+            Content::Json { is_dynamodb: true, key, .. } if replaced.count > 0 => {
+                return Err(ReadError::Invalid(format!(
+                    "several DynamoDB items have the same `{key}`; if the table has a sort key, \
+                     combine both keys in one attribute first"
+                )));
+            }
+            Content::Json { is_dynamodb: true, .. } => {
+                notes.push("reading a DynamoDB export; items are stored as plain JSON".to_owned());
+            }
+            Content::Json { .. } | Content::Export(_) => {}
         }
         notes.extend(odd_key);
         let (duplicates, reader) = (replaced.count, Some(self.reader(policy)?));
@@ -165,9 +192,9 @@ impl Source {
     fn reader(&self, policy: ConflictPolicy) -> Result<Reader> {
         let text = self.input.text()?;
         Ok(match &self.content {
-            Content::Json { framing, key } => {
+            Content::Json { framing, key, is_dynamodb } => {
                 let documents = Documents::new(text, *framing, Limits::DEFAULT.value_bytes);
-                Reader::Json(documents, key.clone())
+                Reader::Json { documents, key: key.clone(), is_dynamodb: *is_dynamodb }
             }
             Content::Table(layout) => Reader::Table(TableReader::new(text, layout.clone())?),
             Content::Export(_) => Reader::Export(ExportReader::new(text, policy)?),
@@ -201,7 +228,7 @@ pub(crate) fn text_of(text: Option<Vec<u8>>, limit: usize) -> std::result::Resul
 }
 
 enum Reader {
-    Json(Documents, String),
+    Json { documents: Documents, key: String, is_dynamodb: bool },
     Table(TableReader),
     Export(ExportReader),
 }
@@ -210,10 +237,15 @@ impl Reader {
     fn next(&mut self) -> Result<Option<Item>> {
         let limits = Limits::DEFAULT;
         let next = match self {
-            Self::Json(documents, field) => documents.next()?.map(|Document { line, text }| {
-                let text = text_of(text, limits.value_bytes);
-                (line, text.and_then(|text| Ok(row(key_of(&text, field)?, text))))
-            }),
+            Self::Json { documents, key, is_dynamodb } => {
+                documents.next()?.map(|Document { line, text }| {
+                    let mut text = text_of(text, limits.value_bytes);
+                    if *is_dynamodb {
+                        text = text.and_then(|text| dynamodb::plain_item(&text));
+                    }
+                    (line, text.and_then(|text| Ok(row(key_of(&text, key)?, text))))
+                })
+            }
             Self::Table(reader) => reader.next()?,
             Self::Export(reader) => reader.next()?,
         };

@@ -6,16 +6,18 @@ use std::io::BufRead;
 use csv_core::{ReadFieldResult, ReaderBuilder};
 use meridian_types::Limits;
 
+use super::escapes::{Backslashes, unescape};
 use crate::error::{Result, at_line};
 
 const MAX_COLUMNS: usize = 100_000;
 
-const QUOTE_ADVICE: &str = "double the quotes inside a quoted field, or pass --no-quotes";
+const QUOTE_ADVICE: &str =
+    "double the quotes inside a quoted field, or pass --no-quotes or --backslashes";
 
 pub(super) struct Row {
     /// The line on which it starts.
     pub(super) line: u64,
-    /// Without the spaces around each, unless those are quoted.
+    /// Without the spaces around each, unless those are quoted or the file uses escapes.
     pub(super) fields: Vec<Vec<u8>>,
     /// Why the fields cannot be trusted.
     pub(super) fault: Option<String>,
@@ -37,6 +39,7 @@ pub(super) struct Rows<R> {
     parser: Box<csv_core::Reader>,
     separator: u8,
     has_quotes: bool,
+    backslashes: Backslashes,
     line: u64,
     /// The current field as it is written, and without its quoting.
     raw: Vec<u8>,
@@ -44,10 +47,22 @@ pub(super) struct Rows<R> {
 }
 
 impl<R: BufRead> Rows<R> {
-    pub(super) fn new(input: R, separator: u8, has_quotes: bool) -> Self {
+    pub(super) fn new(input: R, separator: u8, has_quotes: bool, backslashes: Backslashes) -> Self {
+        let escape = (backslashes != Backslashes::Literal).then_some(b'\\');
+        let mut builder = ReaderBuilder::new();
         let parser =
-            Box::new(ReaderBuilder::new().delimiter(separator).quoting(has_quotes).build());
-        Self { input, parser, separator, has_quotes, line: 1, raw: Vec::new(), content: Vec::new() }
+            Box::new(builder.delimiter(separator).quoting(has_quotes).escape(escape).build());
+        let (raw, content) = (Vec::new(), Vec::new());
+        Self { input, parser, separator, has_quotes, backslashes, line: 1, raw, content }
+    }
+
+    pub(super) const fn line(&self) -> u64 {
+        self.line
+    }
+
+    /// A program that writes escapes adds no padding, so its spaces are data.
+    fn has_escapes(&self) -> bool {
+        self.backslashes != Backslashes::Literal
     }
 
     /// Skips the lines before `line` without parsing them.
@@ -73,7 +88,10 @@ impl<R: BufRead> Rows<R> {
     /// Skips these bytes, and returns whether another follows.
     fn skip(&mut self, bytes: &[u8]) -> Result<bool> {
         while let Some(&byte) = self.input.fill_buf()?.first() {
-            if byte == self.separator || !bytes.contains(&byte) {
+            if byte == self.separator
+                || !bytes.contains(&byte)
+                || byte == b' ' && self.has_escapes()
+            {
                 return Ok(true);
             }
             self.line += u64::from(byte == b'\n');
@@ -91,15 +109,22 @@ impl<R: BufRead> Rows<R> {
             let line = self.line;
             let is_last = self.read_field(room)?;
             room = room.saturating_sub(self.raw.len());
-            match self.unquoted() {
-                Some(field) => row.fields.push(field.to_vec()),
+            let field = match self.has_escapes() {
+                true => self.unescaped(),
+                false => self.unquoted().map(<[u8]>::to_vec),
+            };
+            match field {
+                Some(field) => row.fields.push(field),
                 None if self.raw.contains(&b'\n') => {
                     return Err(at_line(line, format!("a quote is not closed; {QUOTE_ADVICE}")));
                 }
                 None => {
                     row.fields.push(self.raw.clone());
                     let column = row.fields.len();
-                    row.fault = Some(format!("stray quote in column {column}; {QUOTE_ADVICE}"));
+                    row.fault = Some(match self.has_escapes() {
+                        true => format!("invalid escape or stray quote in column {column}"),
+                        false => format!("stray quote in column {column}; {QUOTE_ADVICE}"),
+                    });
                 }
             }
             if is_last {
@@ -137,6 +162,20 @@ impl<R: BufRead> Rows<R> {
                 }
                 ReadFieldResult::End => return Ok(true),
             }
+        }
+    }
+
+    /// Starts from the raw field, because the parser knows escapes only inside quotes.
+    fn unescaped(&self) -> Option<Vec<u8>> {
+        let inner = match self.raw.strip_prefix(b"\"").filter(|_| self.has_quotes) {
+            Some(rest) => rest.strip_suffix(b"\"")?,
+            None => &self.raw,
+        };
+        let once = unescape(inner, !self.has_quotes)?;
+        if self.backslashes == Backslashes::EscapedTwice {
+            unescape(&once, true)
+        } else {
+            Some(once)
         }
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::TableSyntax;
 use super::fields::{Row, Rows};
+use super::{Backslashes, TableSyntax};
 use crate::ReadError;
 use crate::error::{NOT_UTF8, Result, at_line, list, quote};
 use crate::input::Text;
@@ -17,6 +17,7 @@ const SAMPLE_ROWS: usize = 100;
 pub(crate) struct Layout {
     pub(super) separator: u8,
     pub(super) has_quotes: bool,
+    pub(super) backslashes: Option<Backslashes>,
     pub(super) header_line: u64,
     /// Whether the user named that line, so that no other row can be a header.
     pub(super) is_header_given: bool,
@@ -38,8 +39,9 @@ pub(super) fn is_named(field: &[u8], key: &str) -> bool {
 }
 
 impl Sample {
-    fn read(text: &Text, separator: u8, has_quotes: bool, first_line: u64) -> Result<Self> {
-        let mut reader = Rows::new(&text.head[..], separator, has_quotes);
+    fn read(text: &Text, separator: u8, syntax: &TableSyntax, first_line: u64) -> Result<Self> {
+        let backslashes = syntax.backslashes.unwrap_or(Backslashes::Literal);
+        let mut reader = Rows::new(&text.head[..], separator, !syntax.no_quotes, backslashes);
         reader.skip_to(first_line)?;
         let mut sample = Self { separator, rows: Vec::new(), error: None };
         while sample.rows.len() < SAMPLE_ROWS {
@@ -80,8 +82,7 @@ impl Layout {
         };
         let first_line = syntax.header_line.unwrap_or(1 + u64::from(declared.is_some()));
         let separators = syntax.separator.or(declared).map_or(SEPARATORS.to_vec(), |it| vec![it]);
-        let has_quotes = !syntax.no_quotes;
-        let read = |separator| Sample::read(text, separator, has_quotes, first_line);
+        let read = |separator| Sample::read(text, separator, syntax, first_line);
         let samples = separators.into_iter().map(read).collect::<Result<Vec<_>>>()?;
         let is_first = syntax.header_line.is_some();
         let mut found: Vec<_> =
@@ -153,6 +154,7 @@ impl Layout {
         Ok(Self {
             separator: sample.separator,
             has_quotes: !syntax.no_quotes,
+            backslashes: syntax.backslashes,
             header_line: line,
             is_header_given: syntax.header_line.is_some(),
             names,
@@ -163,8 +165,13 @@ impl Layout {
     /// Tells the user what was detected.
     pub(crate) fn describe(&self) -> String {
         let separator = quote(&char::from(self.separator).to_string());
+        let backslashes = match self.backslashes {
+            None => "",
+            Some(Backslashes::Literal) => "; backslashes are kept (see --backslashes)",
+            Some(_) => "; backslashes are escapes",
+        };
         format!(
-            "reading CSV with the separator {separator} and the header on line {}",
+            "reading CSV with the separator {separator} and the header on line {}{backslashes}",
             self.header_line
         )
     }

@@ -1,5 +1,7 @@
 //! Reads CSV and TSV. Each row becomes a JSON object of strings, so no value is reinterpreted.
 
+mod dialect;
+mod escapes;
 mod fields;
 mod layout;
 
@@ -13,6 +15,7 @@ use crate::source::Parsed;
 use fields::{Row, Rows};
 use layout::{is_named, names_of};
 
+pub use escapes::Backslashes;
 pub(crate) use layout::Layout;
 
 /// Whether a key is the label of a spreadsheet's summary row.
@@ -40,6 +43,8 @@ pub struct TableSyntax {
     pub header_line: Option<u64>,
     /// Whether quotes are ordinary characters.
     pub no_quotes: bool,
+    /// What a backslash means.
+    pub backslashes: Option<Backslashes>,
 }
 
 pub(crate) struct TableReader {
@@ -51,7 +56,8 @@ pub(crate) struct TableReader {
 
 impl TableReader {
     pub(crate) fn new(text: Text, layout: Layout) -> Result<Self> {
-        let mut rows = Rows::new(text.reader, layout.separator, layout.has_quotes);
+        let backslashes = layout.backslashes.unwrap_or(Backslashes::Literal);
+        let mut rows = Rows::new(text.reader, layout.separator, layout.has_quotes, backslashes);
         rows.skip_to(layout.header_line)?;
         rows.next()?;
         Ok(Self { rows, layout, has_numeric_keys: None })

@@ -1,5 +1,6 @@
 //! JSON Lines, arrays and indented objects.
 
+use meridian_transfer::ReadOptions;
 use meridian_types::Limits;
 
 use crate::{assert_refused, by_id, check, input, rows, show};
@@ -75,4 +76,40 @@ fn a_file_without_usable_structure_gets_one_message() {
 fn an_object_with_two_keys_fails() {
     let found = rows("{\"id\":6,\"id\":7}\n{\"id\":8,\"id\":8}");
     assert_eq!(found, ["1: the object has two different values for `id`", r#"8 {"id":8,"id":8}"#]);
+}
+
+#[test]
+fn a_key_can_be_nested() {
+    for (path, text) in [
+        ("_id.$oid", r#"{"_id":{"$oid":"7"}}"#),
+        ("a.b", r#"{"a":{"b":1},"a.b":7}"#),
+        ("a.b.c", r#"{"a":1,"a.b":{"c":7}}"#),
+        ("Item.id.N", r#"{"Item":{"id":{"N":"7"}}}"#),
+    ] {
+        let options = ReadOptions { key: Some(path.to_owned()), ..by_id() };
+        assert_eq!(
+            show(check(input(text.as_bytes(), None), &options).unwrap()),
+            [format!("7 {text}")]
+        );
+    }
+    assert_refused(r#"{"id":{"n":1}}"#, "such as `id.n`");
+}
+
+#[test]
+fn dynamodb_items_become_plain_json() {
+    let item =
+        |id: &str, value: &str| format!(r#"{{"Item":{{"id":{{"S":"{id}"}},"v":{value}}}}}"#) + "\n";
+    for (tagged, plain) in [
+        (r#"{"N":"-12345678901234567890123.40"}"#, "-12345678901234567890123.40"),
+        (r#"{"L":[{"NULL":true},{"BOOL":false},{"B":"AQ=="}]}"#, r#"[null,false,"AQ=="]"#),
+        (r#"{"M":{"S":{"SS":["1"]},"N":{"NS":["1","2E+9"]}}}"#, r#"{"S":["1"],"N":[1,2E+9]}"#),
+    ] {
+        assert_eq!(rows(item("a", tagged)), [format!(r#"a {{"id":"a","v":{plain}}}"#)]);
+    }
+    let (valid, deep) = (item("b", r#"{"S":""}"#), r#"{"L":["#.repeat(999) + &"]}".repeat(999));
+    for invalid in [r#"{"N":"true"}"#, r#"{"N":"1,2"}"#, r#"{"X":"1"}"#, "{}", "1", &deep] {
+        let found = rows(item("a", invalid) + &valid);
+        assert!(found[0].starts_with("1: ") && found[1].starts_with("b {"), "{found:?}");
+    }
+    assert_refused(valid.repeat(2), "if the table has a sort key");
 }

@@ -1,6 +1,6 @@
 //! CSV and TSV.
 
-use meridian_transfer::{ReadOptions, TableSyntax};
+use meridian_transfer::{Backslashes, ReadOptions, TableSyntax};
 
 use crate::{assert_refused, by_id, check, input, rows, show};
 
@@ -90,5 +90,46 @@ fn a_second_table_is_not_read_with_the_first_header() {
     assert_eq!(rows_with("id,a\n1,x\nid,b\n", given)[1], r#"id {"id":"id","a":"b"}"#);
     for text in ["id,name\nFR,France\nID,Indonesia\n", "id,a,b\n1,x,y\n2,id,a\n"] {
         assert_eq!(rows(text).len(), 2);
+    }
+}
+
+#[test]
+fn escapes_are_detected_anywhere_in_the_file() {
+    let filler = format!("0,{}", "x".repeat(300_000));
+    let text = ["id,t", r"1,D:\\logs", &filler, r#"2,"a \"b\", c""#, r#"3, 5\"\n"#].join("\r\n");
+    let found = rows(text);
+    assert_eq!(found[0], r#"1 {"id":"1","t":"D:\\logs"}"#);
+    assert_eq!(found[2..], [r#"2 {"id":"2","t":"a \"b\", c"}"#, r#"3 {"id":"3","t":" 5\"\n"}"#]);
+}
+
+#[test]
+fn ordinary_backslashes_are_kept() {
+    for (field, json) in [
+        (r"D:\temp\new", r"D:\\temp\\new"),
+        (r"\\host\share", r"\\\\host\\share"),
+        (r#""D:\""#, r"D:\\"),
+        (r#""[""a\""b""]""#, r#"[\"a\\\"b\"]"#),
+        (r#"["a\"b"]"#, r#"[\"a\\\"b\"]"#),
+    ] {
+        assert_eq!(
+            rows(format!("id,t\n1,{field}\n2,x\n"))[0],
+            format!(r#"1 {{"id":"1","t":"{json}"}}"#)
+        );
+    }
+}
+
+#[test]
+fn ambiguous_backslashes_need_an_option() {
+    let text = ["id,t", r"1,a\\\\b\\n\\xa0"].join("\n");
+    assert_refused(&text, "line 2: cannot tell whether backslashes are escapes");
+    assert_refused(format!("{text}\n2,\\\""), "line 2: cannot tell");
+    assert_refused("id,t\n1,\\\"\n2,\\q\n", "line 3: cannot tell");
+    for (mode, json) in [
+        (Backslashes::Literal, r"a\\\\\\\\b\\\\n\\\\xa0"),
+        (Backslashes::Escaped, r"a\\\\b\\n\\xa0"),
+        (Backslashes::EscapedTwice, "a\\\\b\\n\u{a0}"),
+    ] {
+        let syntax = TableSyntax { backslashes: Some(mode), ..TableSyntax::default() };
+        assert_eq!(rows_with(&text, syntax), [format!(r#"1 {{"id":"1","t":"{json}"}}"#)]);
     }
 }

@@ -10,7 +10,9 @@ use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
-use meridian_transfer::{Checked, Format, Header, ReadOptions, RedisServer, Source, TableSyntax};
+use meridian_transfer::{
+    Backslashes, Checked, Format, Header, ReadOptions, RedisServer, Source, TableSyntax,
+};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableOptions};
 use serde_json::json;
 
@@ -42,7 +44,8 @@ pub(super) struct ImportArgs {
     /// for a file. Default for a Redis URL: redis.dbN, after the URL's database.
     #[arg(long)]
     table: Option<TableName>,
-    /// Field or column to use as the key. The whole row becomes the value. Omit it for an export.
+    /// Field or column to use as the key, or a path such as user.id in JSON. The whole row becomes
+    /// the value. Omit it for a file from `meridian export`.
     #[arg(long, value_name = "FIELD")]
     key: Option<String>,
     /// Conflict policy if the table is created: lww, siblings or typed. Default: lww, or the
@@ -62,6 +65,10 @@ pub(super) struct ImportArgs {
     /// Treat quotes in CSV as ordinary characters.
     #[arg(long)]
     no_quotes: bool,
+    /// What backslashes mean in CSV. cqlsh escapes twice on Python 3.10 or later, and once before.
+    /// Default: detected.
+    #[arg(long, value_enum, value_name = "MODE")]
+    backslashes: Option<BackslashMode>,
     #[command(flatten)]
     encoding: EncodingArgs,
     #[command(flatten)]
@@ -86,6 +93,13 @@ enum FormatName {
     Csv,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum BackslashMode {
+    Literal,
+    Escaped,
+    EscapedTwice,
+}
+
 fn separator(text: &str) -> Result<u8, &'static str> {
     match text.as_bytes() {
         name if name == b"\\t" || name.eq_ignore_ascii_case(b"tab") => Ok(b'\t'),
@@ -101,7 +115,12 @@ impl ImportArgs {
             FormatName::Json => Format::Json,
             FormatName::Csv => Format::Csv,
         });
-        let table = TableSyntax { separator, header_line, no_quotes };
+        let backslashes = self.backslashes.map(|mode| match mode {
+            BackslashMode::Literal => Backslashes::Literal,
+            BackslashMode::Escaped => Backslashes::Escaped,
+            BackslashMode::EscapedTwice => Backslashes::EscapedTwice,
+        });
+        let table = TableSyntax { separator, header_line, no_quotes, backslashes };
         ReadOptions { key: self.key.clone(), format, table }
     }
 
