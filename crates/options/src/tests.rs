@@ -267,6 +267,13 @@ fn paths_in_a_file_are_seen_from_the_file() {
 }
 
 #[test]
+fn the_extension_of_a_topology_file_matches_in_any_case() {
+    let (_folder, sources) = file(&with_secret("topology = \"MINE.TOML\"\n"));
+    let missing = Options::load(&sources).unwrap_err().to_string();
+    assert!(missing.contains("cannot read the topology file"), "{missing}");
+}
+
+#[test]
 fn a_shape_may_stand_in_the_file_itself() {
     let text = with_secret(
         "topology = \"\"\"\nname = \"mine\"\nabout = \"\"\n[replication]\na = 1\n[[datacenters]]\n\

@@ -100,7 +100,8 @@ impl<'a> Validation<'a> {
     pub(crate) fn shape(&self, given: Option<&str>) -> Result<(Shape, String), OptionsError> {
         let key = "cluster.topology";
         let text = given.unwrap_or("one-node");
-        let is_path = !text.contains('\n') && Path::new(text).extension() == Some("toml".as_ref());
+        let extension = Path::new(text).extension().unwrap_or_default();
+        let is_path = !text.contains('\n') && extension.eq_ignore_ascii_case("toml");
         let (source, file) = if is_path {
             let path = self.relative(key, text);
             (read_text("the topology file", &path)? + "\n", format!(" ({})", path.display()))

@@ -216,7 +216,7 @@ pub(crate) fn client_tls(folder: &Path, addresses: &[String]) -> Option<TlsOptio
 }
 
 fn is_path(shape: &str) -> bool {
-    Path::new(shape).extension().is_some_and(|ending| ending == "toml")
+    Path::new(shape).extension().is_some_and(|ending| ending.eq_ignore_ascii_case("toml"))
 }
 
 fn memory(folder: &Path, shape: Option<&str>) -> Result<Memory> {

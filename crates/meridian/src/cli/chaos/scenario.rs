@@ -15,7 +15,7 @@ use crate::cli::output::Failure;
 /// Reads a built-in scenario or a file. `shape` replaces the topology that it names.
 pub(super) fn read(named: &str, mode: &Mode, shape: Option<Shape>) -> Result<Scenario, Failure> {
     let path = Path::new(named);
-    let text = if path.extension().is_some_and(|extension| extension == "toml") {
+    let text = if path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")) {
         std::fs::read_to_string(path).with_context(|| format!("cannot read {named}"))?
     } else {
         scenario::source(named).map_err(anyhow::Error::new)?.to_owned()
