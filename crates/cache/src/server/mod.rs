@@ -28,6 +28,9 @@ const MAX_IN_FLIGHT: usize = 1_024;
 /// How long a placeholder stays. A read that takes longer does not fill the slot.
 const LEASE: Duration = Duration::from_secs(10);
 
+/// The key that a check deletes. No entry has this name.
+const PROBE: &str = "meridian:probe";
+
 /// A cache server is down, slow or busy, or has refused a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cache server is unavailable")]
@@ -78,6 +81,17 @@ enum Fault {
 enum Connection {
     Redis(Redis),
     Memcached(Memcached),
+}
+
+impl Connection {
+    /// A server that refuses this, as a read-only replica does, would keep serving stale entries.
+    async fn remove(&self, name: &str) -> Result<(), Fault> {
+        let removed = match self {
+            Self::Redis(redis) => redis.remove(name).await,
+            Self::Memcached(memcached) => memcached.remove(name).await,
+        };
+        removed.map_err(|(Fault::Refused(why) | Fault::Broken(why))| Fault::Broken(why))
+    }
 }
 
 #[derive(Default)]
@@ -190,13 +204,7 @@ impl Server {
 
     pub(crate) async fn remove(&self, name: &str) -> Result<(), Unavailable> {
         let connection = self.connection()?;
-        let remove = async {
-            match &*connection {
-                Connection::Redis(redis) => redis.remove(name).await,
-                Connection::Memcached(memcached) => memcached.remove(name).await,
-            }
-        };
-        self.run(&connection, remove).await
+        self.run(&connection, connection.remove(name)).await
     }
 
     /// Bytes that no other lease has.
@@ -248,12 +256,13 @@ impl Server {
         }
     }
 
-    /// Asks the server for its size. A new connection is used only after it has answered in time.
+    /// Tries an invalidation and asks for the size. A new connection is used only after it passes.
     async fn check(&self, current: &Option<Arc<Connection>>) -> Result<(), Fault> {
         let connection = match current {
             Some(connection) => Arc::clone(connection),
             None => Arc::new(within(CONNECT_TIMEOUT, self.connect()).await?),
         };
+        within(self.options.timeout, connection.remove(PROBE)).await?;
         let used_bytes = async {
             match &*connection {
                 Connection::Redis(redis) => redis.used_bytes().await,

@@ -106,3 +106,24 @@ async fn redis_failures_are_misses() -> Result<()> {
 async fn memcached_failures_are_misses() -> Result<()> {
     failures_are_misses(Backend::Memcached).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redis_that_refuses_invalidations_counts_as_down() -> Result<()> {
+    let Some(servers) = CacheServer::start(Backend::Redis, 1, "read-only L2").await? else {
+        return Ok(());
+    };
+    let (cluster, clients) = start("one-node", &servers, &[]).await?;
+    cli(&cluster, "table create app.kv --policy lww --set l2=redis --set l2_max_stale=10m")?;
+    let (client, table) = (&clients[0], clients[0].table("app.kv")?.at(LocalOne));
+    table.put("k", "old").await?;
+    cached(client, &table, "k", &["old"]).await?;
+    // This primary never answers, so the replica keeps its entries.
+    let primary = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let mut cache = servers[0].redis()?;
+    redis::cmd("REPLICAOF").arg("127.0.0.1").arg(primary.local_addr()?.port()).exec(&mut cache)?;
+    until(client, "the replica counts as down", |it| !it.servers[0].up).await?;
+    table.put("k", "new").await?;
+    assert_eq!(read(client, &table, "k").await, (vec!["new".to_owned()], false));
+    redis::cmd("REPLICAOF").arg("NO").arg("ONE").exec(&mut cache)?;
+    cached(client, &table, "k", &["new"]).await
+}
