@@ -160,6 +160,12 @@ function globals.unpack(t, first, last)
   return unpack(t, first, last)
 end
 
+-- C shifts elements much faster, but each hole can make it rehash the whole table. Looking for
+-- holes pays only if a good part of the table moves.
+local function shifts_in_c(t, position)
+  return position >= 1 and (#t - position) * 16 > #t and native.is_dense(t)
+end
+
 function table.insert(t, ...)
   if is_read_only[t] then
     error(READ_ONLY, 2)
@@ -169,6 +175,9 @@ function table.insert(t, ...)
   expect(t, "table", 1, "insert")
   local position, value = ...
   position = floor(position)
+  if shifts_in_c(t, position) then
+    return insert(t, position, value)
+  end
   for n = #t, position, -1 do
     rawset(t, n + 1, rawget(t, n))
   end
@@ -181,6 +190,9 @@ function table.remove(t, position)
   end
   expect(t, "table", 1, "remove")
   position = floor(position)
+  if shifts_in_c(t, position) then
+    return remove(t, position)
+  end
   local last, removed = #t, rawget(t, position)
   if position >= 1 and position <= last then
     for n = position, last - 1 do

@@ -87,6 +87,7 @@ fn no_loop_escapes_the_budget() {
         "table.insert({}, -2^31 + 1, 1)",
         "table.insert(sparse, 1, 1)",
         "table.remove(sparse, 1)",
+        "local t = {1, 2, 3} while true do table.insert(t, 1, 1) end",
         "table.sort(sparse, rawequal)",
         "while true do loadstring('return ' .. ('x or '):rep(5e4) .. 'x') end",
         "local t = {} for _ = 1, 60 do t = {t, t} end return t",
@@ -155,4 +156,11 @@ fn a_command_can_have_thousands_of_arguments() {
     let text = "local t = {} for n = 1, 7900 do t[n] = ':' .. n .. '\\r\\n' end \
                 return redis.call(unpack(t))";
     assert_eq!(run(text).unwrap(), ":7900\r\n");
+}
+
+#[test]
+fn a_table_can_serve_as_a_queue_of_thousands() {
+    let text = "local t = {} for n = 1, 3000 do table.insert(t, 1, n) end \
+                for n = 3000, 1, -1 do assert(table.remove(t, 1) == n) end return #t";
+    assert_eq!(run(text).unwrap(), ":0\r\n");
 }

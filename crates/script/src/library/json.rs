@@ -171,12 +171,13 @@ impl Decoder<'_> {
                 fail(format!("Found too many nested data structures ({depth}) at character {at}"))
             }
             Some(b'"') => self.string(),
-            Some(b'-' | b'0'..=b'9') => self.number(),
+            Some(b'+' | b'-' | b'0'..=b'9') => self.number(),
             _ if self.take("{") => self.object(depth + 1).map(Value::Table),
             _ if self.take("[") => self.array(depth + 1).map(Value::Table),
             _ if self.take("true") => Ok(Value::Boolean(true)),
             _ if self.take("false") => Ok(Value::Boolean(false)),
             _ if self.take("null") => Ok(Value::NULL),
+            _ if non_finite(&self.text[self.at..]).is_some() => self.number(),
             _ => self.unexpected("value"),
         }
     }
@@ -215,10 +216,21 @@ impl Decoder<'_> {
         Ok(table)
     }
 
+    /// Like `cjson`, accepts the forms of C's `strtod` that JSON lacks: `+1`, `0x1f`, `NaN`, `Inf`.
     fn number(&mut self) -> Result<Value> {
         let rest = &self.text[self.at..];
-        let length = rest.iter().take_while(|byte| b"0123456789+-.eE".contains(*byte)).count();
-        let Ok(n) = String::from_utf8_lossy(&rest[..length]).parse() else {
+        let sign = usize::from(matches!(rest, [b'+' | b'-', ..]));
+        let is_hex = matches!(rest[sign..], [b'0', b'x' | b'X', ..]);
+        let letters: &[u8] = if is_hex { b"+-.abcdefpx" } else { b"+-.e" };
+        let is_part = |it: &&u8| it.is_ascii_digit() || letters.contains(&it.to_ascii_lowercase());
+        let digits = || rest[sign..].iter().take_while(is_part).count();
+        let length = sign + non_finite(&rest[sign..]).unwrap_or_else(digits);
+        let token = &rest[..length];
+        let parsed = match is_hex {
+            true => self.lua.coerce_number(Value::String(self.lua.create_string(token)?))?,
+            false => String::from_utf8_lossy(token).parse().ok(),
+        };
+        let Some(n) = parsed else {
             return self.invalid("value", "invalid number");
         };
         self.at += length;
@@ -255,6 +267,13 @@ impl Decoder<'_> {
             }
         }
     }
+}
+
+/// The length of the word for infinity or NaN that starts the text.
+fn non_finite(text: &[u8]) -> Option<usize> {
+    let starts =
+        |word: &&[u8]| text.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    [&b"infinity"[..], b"inf", b"nan"].into_iter().find(starts).map(<[u8]>::len)
 }
 
 /// Reads `\uXXXX`, or two of them for a surrogate pair.

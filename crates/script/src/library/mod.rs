@@ -82,6 +82,7 @@ pub(crate) fn install(root: &Library<'_>) -> Result<()> {
     redis::install(&root.child("redis")?)?;
     standard::install_math(&root.child("math")?)?;
     standard::install_string(&root.child("string")?)?;
+    standard::install_shift_check(root)?;
     structs::install(&root.child("struct")?)
 }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use meridian_base::random::SplitMix64;
-use mlua::{IntoLua, Lua, LuaString, MultiValue, Result, Value};
+use mlua::{IntoLua, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::{Library, Shared};
 use crate::error::fail;
@@ -13,6 +13,22 @@ use crate::pattern::{self, Capture};
 
 /// A pattern without these bytes is a plain text.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
+
+/// Lua's C functions move this many elements in about the time of one metered instruction.
+const MOVES_PER_INSTRUCTION: u64 = 4;
+
+/// Adds `is_dense`, which tells whether a table has no holes, and charges for shifting it.
+pub(super) fn install_shift_check(library: &Library<'_>) -> Result<()> {
+    library.add("is_dense", |_, shared, table: Table| {
+        let mut count = 0;
+        table.for_each_value(|_: bool| {
+            count += 1;
+            Ok(())
+        })?;
+        shared.meter.charge(count / MOVES_PER_INSTRUCTION)?;
+        Ok(count >= table.raw_len() as u64)
+    })
+}
 
 pub(super) fn install_math(library: &Library<'_>) -> Result<()> {
     library.add("random", |_, shared, (first, second): (Option<f64>, Option<f64>)| {
