@@ -22,7 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::connect::{ConnectArgs, Session};
 use super::meter::{Meter, rate};
 use super::output::{Failure, Output, say};
-use super::retry::{ATTEMPTS, BULK_TIMEOUT, back_off, is_retryable};
+use super::retry::{BULK_TIMEOUT, retried};
 use super::spelling::OneOf;
 use super::{schema, show};
 
@@ -212,12 +212,5 @@ fn partial_file(path: &Path, permissions: Permissions) -> io::Result<NamedTempFi
 }
 
 async fn read<O: AdminOperation>(session: &Session, request: &O) -> Result<O::Response, Failure> {
-    let mut attempt = 1;
-    loop {
-        match Box::pin(session.admin(None, request)).await {
-            Err(failure) if attempt < ATTEMPTS && is_retryable(&failure) => attempt += 1,
-            result => return result,
-        }
-        back_off(attempt).await;
-    }
+    retried(|| Box::pin(session.admin(None, request))).await
 }
