@@ -60,6 +60,10 @@ impl NodeScan {
         let (next, names): (u64, Vec<Vec<u8>>) =
             cmd("SCAN").arg(cursor).arg("COUNT").arg(SCAN_KEYS).query(&mut self.connection)?;
         self.cursor = (next != 0).then_some(next);
+        // Any page can be empty, and the client refuses an empty pipeline.
+        if names.is_empty() {
+            return Ok(());
+        }
         let mut commands = pipe();
         for name in &names {
             commands.cmd("TYPE").arg(name).cmd("PTTL").arg(name);
