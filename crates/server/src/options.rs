@@ -88,8 +88,7 @@ pub struct DoorLimits {
     pub request_bytes: usize,
     /// Bytes of an inline RESP command, as Redis has it.
     pub inline_bytes: usize,
-    /// Commands of one RESP connection that are not answered yet. What comes behind waits in the
-    /// socket.
+    /// Commands of one RESP connection that are not answered yet. Later ones wait unparsed.
     pub pipeline: usize,
     /// Streams of one HTTP/2 connection, and so requests of it that run at the same time.
     pub streams: u32,
@@ -100,7 +99,7 @@ pub struct DoorLimits {
     /// The longest timeout that a request may name; a longer one is cut to it.
     pub max_timeout: Duration,
     /// How long a client may take for its TLS handshake, for its first login, and to send the head
-    /// of an HTTP request.
+    /// of an HTTP request. A RESP client whose backlog is full must read a reply within this time.
     pub head_timeout: Duration,
     /// How long closing waits for requests that run.
     pub drain: Duration,

@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ use super::keys::Place;
 use super::linger::linger;
 use super::listener::{Listen, Listener};
 use super::login::{self, Login};
-use super::pipeline::{Claim, Envelope, KEYS_BESIDE_OTHERS, Pipeline};
+use super::pipeline::{Claim, Envelope, FLUSH_BYTES, KEYS_BESIDE_OTHERS, Pipeline};
+use super::read_ahead::ReadAhead;
 use super::reply::Reply;
 use super::series::Series;
 use super::session::{Answers, Session};
@@ -44,8 +46,6 @@ use crate::listener::{Hall, Stream};
 const READ_BYTES: usize = 16 << 10;
 /// An empty buffer larger than this is given back while the client is silent.
 const KEEP_BYTES: usize = 64 << 10;
-/// Bytes of answers from which on they are written before another command is started.
-const FLUSH_BYTES: usize = 256 << 10;
 /// Bytes of output from which on messages of channels wait, so that they leave room for answers.
 const PUSH_BYTES: usize = FLUSH_BYTES / 2;
 /// How long finished answers wait for the rest of their batch.
@@ -203,6 +203,8 @@ impl<'a> Connection<'a> {
         hall: &Hall,
         leaves: &CancellationToken,
     ) -> io::Result<()> {
+        let is_logged_in = AtomicBool::new(false);
+        let stream = ReadAhead::new(stream, self.executor.front.limits(), &is_logged_in);
         let (mut reader, mut writer) = tokio::io::split(stream);
         let (mut login_by, patience) = (None, self.executor.front.limits().head_timeout);
         loop {
@@ -216,9 +218,10 @@ impl<'a> Connection<'a> {
             let is_logging_in = matches!(self.waiting, Some(Next::Login(..)));
             if self.pipeline.is_idle() && self.output.is_empty() && !self.reading && !is_logging_in
             {
-                // Also sends the last TLS records.
-                return writer.shutdown().await;
+                self.broken |= reader.unsplit(writer).close().await?;
+                return Ok(());
             }
+            is_logged_in.store(self.session.principal.is_some(), Ordering::Relaxed);
             if self.session.principal.is_some() {
                 login_by = None;
                 self.wait(&mut reader, &mut writer, leaves).await?;

@@ -34,6 +34,7 @@ mod merge_faults;
 mod perform;
 mod pipeline;
 mod program;
+mod read_ahead;
 mod reply;
 mod script;
 mod series;

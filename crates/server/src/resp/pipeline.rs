@@ -24,6 +24,8 @@ use crate::PipelineOrder;
 /// Keys up to which a command runs beside others. One with more waits until it is alone, so that
 /// what is compared for each command stays short.
 pub(super) const KEYS_BESIDE_OTHERS: usize = 16;
+/// The output at which it is sent before another reply is encoded or another command starts.
+pub(super) const FLUSH_BYTES: usize = 256 << 10;
 /// The most sequenced writes that wait for their replies at a time.
 const MAX_SEQUENCED: usize = 64;
 
@@ -186,9 +188,11 @@ impl<'a> Pipeline<'a> {
         if ended { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Writes the answers whose turn it is.
+    /// Writes the answers whose turn it is, until the output is full.
     pub(super) fn write_answers(&mut self, out: &mut BytesMut) {
-        while let Some(Slot { envelope, reply: Some(reply) }) = self.slots.front() {
+        while out.len() < FLUSH_BYTES
+            && let Some(Slot { envelope, reply: Some(reply) }) = self.slots.front()
+        {
             envelope.put(reply, out);
             self.slots.pop_front();
             self.first += 1;

@@ -13,6 +13,7 @@ mod cluster;
 mod common;
 mod conformance;
 mod doors;
+mod long_pipelines;
 mod operations;
 mod redis;
 mod silent;
