@@ -2,9 +2,11 @@
 
 use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span, Subkey};
 use meridian_service::{
-    ChangeOutcome, Condition, End, Mistyped, Only, Pop, Shows, Step, StepOutcome, WriteCondition,
+    ChangeOutcome, Condition, End, Mistyped, Only, Pop, RequestError, Shows, Step, StepOutcome,
+    WriteCondition,
 };
 
+use crate::budget::MAX_REPLY_BYTES;
 use crate::overlay::{KeyId, Overlay, encode, single_row};
 use crate::{Snapshot, Stop};
 
@@ -64,9 +66,17 @@ impl<S: Snapshot> Overlay<'_, S> {
         let steps = match pop {
             Some((kind, selection)) => changing.pop(kind, &selection)?,
             None => {
+                let mut bytes = 0;
                 let steps = plan.steps.iter().enumerate().map(|(at, step)| {
                     changing.next = plan.steps.get(at + 1);
-                    changing.step(step)
+                    let done = changing.step(step)?;
+                    bytes += done.element.as_ref().map_or(0, value_bytes);
+                    if bytes > MAX_REPLY_BYTES {
+                        return Err(Stop::Failed(RequestError::AnswerFull {
+                            limit: MAX_REPLY_BYTES,
+                        }));
+                    }
+                    Ok(done)
                 });
                 steps.collect::<Result<_, _>>()?
             }
@@ -80,6 +90,15 @@ impl<S: Snapshot> Overlay<'_, S> {
             End::Lowest | End::Highest => Span::All,
         };
         Selection { span, reversed: end == End::Highest, skip: 0, count: count as u64 }
+    }
+}
+
+/// The size of the stored values in a step's result. A member only repeats the request.
+fn value_bytes(element: &Element) -> usize {
+    match element {
+        Element::Value(value) => value.len(),
+        Element::Versions(versions) => versions.iter().map(|it| it.len()).sum(),
+        _ => 0,
     }
 }
 

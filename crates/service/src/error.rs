@@ -158,10 +158,9 @@ pub enum RequestError {
         /// The value of the limit.
         limit: usize,
     },
-    /// This key of a multi-get was not read because earlier values filled the response.
+    /// The response would be too large. In a multi-get, earlier values filled it before this key.
     #[error(
-        "the response reached its limit of {limit} bytes before this key was read; request the \
-         key again"
+        "the response reached its limit of {limit} bytes; request fewer keys or elements at a time"
     )]
     AnswerFull {
         /// The maximum response size in bytes.

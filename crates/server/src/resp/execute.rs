@@ -24,9 +24,10 @@ use super::glob;
 use super::info::Tally;
 use super::interpreter::RedisInterpreter;
 use super::key_scan::{KeyScan, Scope};
-use super::keys::{MAX_COLLECTION_BYTES, Place};
+use super::keys::Place;
 use super::merge_faults::{Carrier, FaultMode};
 use super::reply::{Protocol, Reply};
+use super::reply_budget::ReplyBudget;
 use super::script::ScriptCache;
 use super::slow::{SLOWER_THAN, Said, SlowLog};
 use crate::PipelineOrder;
@@ -304,19 +305,15 @@ impl Executor {
     /// A scan from page to page, as far as one answer goes.
     async fn keys(&self, by: &Asking<'_>, scan: KeyScan, pattern: &[u8]) -> Replied {
         let (scope, mut scan) = (Scope::of(by, &scan), scan.request);
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let (mut keys, mut budget) = (Vec::new(), ReplyBudget::default());
         loop {
             let page = scope.page(by, &scan).await?;
             let found = page.rows.into_iter().map(|row| row.key);
             for key in found.filter(|key| glob::matches(pattern, key)) {
-                bytes += key.len();
-                keys.push(Reply::Bulk(key));
+                keys.push(budget.admit(Reply::Bulk(key))?);
             }
             if page.next.is_none() {
                 return Ok(Reply::Array(keys));
-            }
-            if bytes > MAX_COLLECTION_BYTES {
-                return Err(RequestError::AnswerFull { limit: MAX_COLLECTION_BYTES }.into());
             }
             scan.cursor = page.next;
         }

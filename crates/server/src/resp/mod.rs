@@ -36,6 +36,7 @@ mod pipeline;
 mod program;
 mod read_ahead;
 mod reply;
+mod reply_budget;
 mod script;
 mod series;
 mod session;

@@ -11,6 +11,7 @@ use super::keys::Place;
 use super::many::existed;
 use super::program::{self, Job, Writer};
 use super::reply::{Protocol, Reply};
+use super::reply_budget::ReplyBudget;
 use super::shape::{single, value};
 use super::slow::Said;
 
@@ -67,7 +68,12 @@ impl Asking<'_> {
                 shape.reply(Box::pin(self.put_many(batch)).await?)
             }
             Work::Ask(request, shape) => shape.reply(self.call(request).await?),
-            Work::Key(work) => pin_with(|| work.run(self)).await,
+            Work::Key(work) => {
+                // A pop limits what it takes. Refusing its reply would lose the elements.
+                let writes = work.writes();
+                let reply = pin_with(|| work.run(self)).await?;
+                if writes { Ok(reply) } else { ReplyBudget::default().admit(reply) }
+            }
             Work::Swap(put) => Box::pin(self.swap(put)).await,
             Work::Delete { table, keys, consistency } => {
                 Box::pin(self.delete(&Place::of(&table, consistency), keys)).await

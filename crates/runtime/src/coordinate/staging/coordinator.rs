@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::stream::{self, StreamExt};
 use meridian_coordinator::BatchDone;
 use meridian_coordinator::message::{NamedWrite, Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::stage::{StageRequest, StagedPart, Ticket};
 use meridian_crdt::Context;
-use meridian_service::{CallContext, Effect, RequestError, Transaction};
+use meridian_service::{CallContext, Effect, RequestError, Results, Transaction};
 use meridian_store::Store;
 use meridian_transport::{Class, together};
 use meridian_types::{ConsistencyLevel, NodeId};
@@ -31,6 +32,9 @@ const PARTS_AT_ONCE: usize = 256;
 /// The limits for the deltas of all parts, which are logged in one message.
 const MAX_DELTAS: usize = 50_000;
 const MAX_DELTA_BYTES: usize = 16 << 20;
+
+/// The limit for the replies of all parts.
+const MAX_REPLY_BYTES: usize = 32 << 20;
 
 /// The pause before a part is staged again after its owners have changed, in milliseconds.
 const OWNERS_PAUSE_MS: u64 = 10;
@@ -52,6 +56,15 @@ struct Held {
     leader: NodeId,
     ticket: Ticket,
     part: StagedPart,
+}
+
+impl Held {
+    fn reply_bytes(&self) -> usize {
+        match &self.part.outcome.results {
+            Some(Results::Replies(replies)) => replies.len(),
+            _ => 0,
+        }
+    }
 }
 
 /// Runs transactions across slots.
@@ -160,7 +173,15 @@ impl StagedBatches {
         while held.len() < parts.len() {
             self.load.check_time(&budget.left(self.env.now()), batch.level)?;
             let next = parts[held.len()..].iter().take(if may_wait { 1 } else { PARTS_AT_ONCE });
-            let next: Vec<_> = next.map(|part| self.stage(budget, batch, part, may_wait)).collect();
+            let replied = &AtomicUsize::new(held.iter().map(Held::reply_bytes).sum());
+            let stage = |part| async move {
+                check_replies(replied, 0)?;
+                let staged = self.stage(budget, batch, part, may_wait).await?;
+                let bytes = staged.as_ref().map_or(0, Held::reply_bytes);
+                check_replies(replied, bytes).inspect_err(|_| self.abort(&staged))?;
+                Ok::<_, RequestError>(staged)
+            };
+            let next: Vec<_> = next.map(stage).collect();
             let (mut later, mut failure, start) = (Vec::new(), None, held.len());
             may_wait = false;
             for result in all(next).await {
@@ -322,6 +343,14 @@ fn named_writes<'a>(
     let mut write_id = plan.transaction.write_id;
     let group = held.part.group.iter().cloned();
     group.map(move |(row, delta)| NamedWrite { row, delta, write_id: write_id.take() })
+}
+
+/// Adds to the size of the replies, and fails if it exceeds the limit.
+fn check_replies(total: &AtomicUsize, bytes: usize) -> Result<(), RequestError> {
+    if total.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_REPLY_BYTES {
+        return Err(RequestError::AnswerFull { limit: MAX_REPLY_BYTES });
+    }
+    Ok(())
 }
 
 fn check_size(held: &[Held]) -> Result<(), RequestError> {

@@ -71,7 +71,11 @@ pub(super) fn hstrlen(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
 
 pub(super) fn hmget(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let names: Vec<Bytes> = args.from(2).collect();
-    read(desk, args.bytes(1), KeyPart::Members(Kind::Map, names.clone()), Found::Each(names))
+    // A repeated field would return the members of a nested collection twice.
+    let mut distinct = names.clone();
+    distinct.sort_unstable();
+    distinct.dedup();
+    read(desk, args.bytes(1), KeyPart::Members(Kind::Map, distinct), Found::Each(names))
 }
 
 pub(super) fn hlen(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {

@@ -5,6 +5,7 @@ use crate::resp::action::{Action, Work};
 use crate::resp::args::Args;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
+use crate::resp::reply_budget::ReplyBudget;
 use crate::resp::transaction::{Exec, Queued, Transaction};
 use crate::resp::watch::Watches;
 
@@ -31,6 +32,7 @@ pub(super) fn exec(desk: &mut Desk<'_>, _: Args<'_>) -> Understood {
     let open = desk.transaction.take().ok_or_else(|| refused("EXEC without MULTI"))?;
     let watched = std::mem::take(&mut desk.session.watched);
     let (mut commands, mut replies) = (Vec::new(), Vec::new());
+    let mut budget = ReplyBudget::default();
     for (at, words) in open.into_commands()?.into_iter().enumerate() {
         let args = Args::Words(&words);
         let command = table::find(args.get(0)).ok_or(CommandError::NoTransaction)?;
@@ -39,7 +41,7 @@ pub(super) fn exec(desk: &mut Desk<'_>, _: Args<'_>) -> Understood {
                 commands.push(Queued { at, words, work });
                 Reply::Null
             }
-            Ok(Action::Reply(reply)) => reply,
+            Ok(Action::Reply(reply)) => budget.admit(reply)?,
             Ok(Action::Listen(_) | Action::Login(_) | Action::Quit) => {
                 return Err(CommandError::NoTransaction);
             }

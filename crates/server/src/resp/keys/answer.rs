@@ -12,6 +12,7 @@ use meridian_types::Millis;
 use crate::resp::action::ExpiryShape;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
+use crate::resp::reply_budget::ReplyBudget;
 
 /// How the outcome of a change becomes a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,8 +126,9 @@ impl Found {
             }
             Self::Each(names) => {
                 let found = by_name(key.elements);
-                let one = |name| found.get(name).cloned().unwrap_or(Reply::Null);
-                Reply::Array(names.iter().map(one).collect())
+                let mut budget = ReplyBudget::default();
+                let one = |name| budget.admit(found.get(name).cloned().unwrap_or(Reply::Null));
+                Reply::Array(names.iter().map(one).collect::<Result<_, _>>()?)
             }
         })
     }

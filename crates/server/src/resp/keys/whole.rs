@@ -5,19 +5,25 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use meridian_crdt::typed::{Element, Kind, Operation};
-use meridian_service::{KeyElement, Step};
+use meridian_service::{KeyElement, RequestError, Step};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::Place;
 use super::answer::{name_of, named, shown};
 use super::range::{Range, Scored, Span, order};
 use super::select::{in_range, selected};
-use super::{KEYS_AT_ONCE, Place};
 use crate::resp::asking::Asking;
 use crate::resp::error::CommandError;
 use crate::resp::reply::Reply;
+use crate::resp::reply_budget::ReplyBudget;
 
 /// Bytes of names and values of one collection that a command may look at: as much as one answer has.
 pub(in crate::resp) const MAX_COLLECTION_BYTES: usize = 32 << 20;
+
+/// The memory that all collections of one command may take.
+const MAX_SOURCE_BYTES: usize = 256 << 20;
+/// Reads in flight are not yet counted, so they get the same allowance.
+const SOURCES_AT_ONCE: usize = MAX_SOURCE_BYTES / MAX_COLLECTION_BYTES;
 
 /// Collections, and what is made of them.
 #[derive(Debug)]
@@ -80,7 +86,7 @@ impl Whole {
         {
             return Ok(reply);
         }
-        Ok(then.of(by.wholes(&place, &keys, &[kind]).await?, seed))
+        then.of(by.wholes(&place, &keys, &[kind]).await?, seed)
     }
 }
 
@@ -99,7 +105,17 @@ impl Asking<'_> {
         kinds: &[Kind],
     ) -> Result<Vec<Vec<KeyElement>>, CommandError> {
         let reads: Vec<_> = keys.iter().map(|key| self.whole(place, key.clone(), kinds)).collect();
-        futures::stream::iter(reads).buffered(KEYS_AT_ONCE).try_collect().await
+        let mut reads = futures::stream::iter(reads).buffered(SOURCES_AT_ONCE);
+        let (mut all, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        while let Some(elements) = reads.try_next().await? {
+            bytes +=
+                size_of_val(&elements[..]) + elements.iter().map(KeyElement::bytes).sum::<usize>();
+            if bytes > MAX_SOURCE_BYTES {
+                return Err(RequestError::AnswerFull { limit: MAX_SOURCE_BYTES }.into());
+            }
+            all.push(elements);
+        }
+        Ok(all)
     }
 
     /// Replaces a key with what `steps` makes of the sources, and counts its new members.
@@ -163,18 +179,18 @@ pub(super) fn members(members: Vec<Scored>, with_scores: bool) -> Reply {
 }
 
 impl Then {
-    fn of(self, mut all: Vec<Vec<KeyElement>>, seed: u64) -> Reply {
-        match self {
+    fn of(self, mut all: Vec<Vec<KeyElement>>, seed: u64) -> Result<Reply, CommandError> {
+        Ok(match self {
             Self::Union | Self::Intersection | Self::Difference => {
                 Reply::Set(combined(&self, all).into_iter().map(Reply::Bulk).collect())
             }
             Self::Common(most) => Reply::count(combined(&self, all).len().min(most)),
-            one => one.of_one(all.pop().unwrap_or_default(), seed),
-        }
+            one => one.of_one(all.pop().unwrap_or_default(), seed)?,
+        })
     }
 
-    fn of_one(self, elements: Vec<KeyElement>, seed: u64) -> Reply {
-        match self {
+    fn of_one(self, elements: Vec<KeyElement>, seed: u64) -> Result<Reply, CommandError> {
+        Ok(match self {
             Self::Pairs => Reply::Map(pairs(elements)),
             Self::Names => {
                 Reply::Array(pairs(elements).into_iter().map(|(name, _)| name).collect())
@@ -182,7 +198,7 @@ impl Then {
             Self::Values => {
                 Reply::Array(pairs(elements).into_iter().map(|(_, value)| value).collect())
             }
-            Self::Random(count, with_values) => random(named(elements), count, with_values, seed),
+            Self::Random(count, with_values) => random(named(elements), count, with_values, seed)?,
             Self::Range(range, with_scores) => members(range.of(scored(elements)), with_scores),
             Self::CountIn(span) => Reply::count(Range::all(span).of(scored(elements)).len()),
             Self::Rank(member, reversed, with_score) => {
@@ -200,7 +216,7 @@ impl Then {
                 }
             }
             _ => Reply::Null,
-        }
+        })
     }
 }
 
@@ -216,24 +232,31 @@ pub(super) fn flat(elements: Vec<KeyElement>) -> Vec<Reply> {
 
 /// Some of what a collection has, in an order that nobody can foresee: that of the hashes of names, under a
 /// seed.
-fn random(mut all: Vec<(Bytes, Reply)>, count: Option<i64>, with_values: bool, seed: u64) -> Reply {
+fn random(
+    mut all: Vec<(Bytes, Reply)>,
+    count: Option<i64>,
+    with_values: bool,
+    seed: u64,
+) -> Result<Reply, CommandError> {
     all.sort_by_cached_key(|(name, _)| xxh3_64_with_seed(name, seed));
     let Some(count) = count else {
-        return all.into_iter().next().map_or(Reply::Null, |(name, _)| Reply::Bulk(name));
+        return Ok(all.into_iter().next().map_or(Reply::Null, |(name, _)| Reply::Bulk(name)));
     };
     let many = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-    if count >= 0 {
-        all.truncate(many);
-    } else if !all.is_empty() {
-        let place = |n: usize| xxh3_64_with_seed(&n.to_be_bytes(), seed) % all.len() as u64;
-        let chosen = (0..many).map(|n| all[usize::try_from(place(n)).unwrap_or(0)].clone());
-        all = chosen.collect();
-    }
-    let all = all.into_iter().map(|(name, value)| (Reply::Bulk(name), value));
+    let repeats = count < 0 && !all.is_empty();
+    let place = |n: usize| xxh3_64_with_seed(&n.to_be_bytes(), seed) % all.len() as u64;
+    let chosen = (0..many)
+        .map_while(|n| all.get(if repeats { usize::try_from(place(n)).ok()? } else { n }));
+    let mut budget = ReplyBudget::default();
+    let pairs = chosen.map(|(name, value)| {
+        let value = if with_values { budget.admit(value.clone())? } else { Reply::Null };
+        Ok((budget.admit(Reply::Bulk(name.clone()))?, value))
+    });
+    let pairs: Vec<_> = pairs.collect::<Result<_, CommandError>>()?;
     if with_values {
-        return Reply::Pairs(all.collect());
+        return Ok(Reply::Pairs(pairs));
     }
-    Reply::Array(all.map(|(name, _)| name).collect())
+    Ok(Reply::Array(pairs.into_iter().map(|(name, _)| name).collect()))
 }
 
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`.

@@ -14,6 +14,7 @@ use super::asking::Support;
 use super::error::CommandError;
 use super::execute::{Executor, Setting};
 use super::reply::Reply;
+use super::reply_budget::ReplyBudget;
 use super::script::{self, ScriptWork};
 use super::slow::Said;
 use super::watch::Watches;
@@ -71,6 +72,16 @@ pub(super) struct Queued {
     pub(super) at: usize,
     pub(super) words: Vec<Bytes>,
     pub(super) work: Work,
+}
+
+impl Queued {
+    /// Whether the command sends messages that belong to the block's writes.
+    fn completes_commit(&self) -> bool {
+        match &self.work {
+            Work::Script(script) => matches!(**script, ScriptWork::Finished(_)),
+            work => matches!(work, Work::Publish(_)),
+        }
+    }
 }
 
 /// A block that is ready to run.
@@ -161,7 +172,8 @@ fn deferred(setting: Setting<'_>, commands: &[Queued]) -> BTreeSet<usize> {
     commands.iter().filter(can_wait).map(|command| command.at).collect()
 }
 
-/// Runs commands without atomicity. Those on different keys overlap.
+/// Runs commands without atomicity. Those on different keys overlap. Once the replies exceed their
+/// limit, further commands fail without running.
 async fn one_by_one(
     executor: &Executor,
     setting: Setting<'_>,
@@ -169,7 +181,14 @@ async fn one_by_one(
 ) -> Vec<(usize, Reply)> {
     let mut replies = Vec::with_capacity(commands.len());
     let mut commands = commands.into_iter().peekable();
+    let mut budget = ReplyBudget::default();
     while let Some(first) = commands.next() {
+        if let Err(full) = budget.check()
+            && !first.completes_commit()
+        {
+            replies.push((first.at, CommandError::from(full).into()));
+            continue;
+        }
         let mut used: BTreeSet<_> = first.work.keys().into_iter().collect();
         let mut group = vec![first];
         // A command without keys runs alone.
@@ -183,10 +202,18 @@ async fn one_by_one(
             used.extend(next.work.keys());
             group.push(next);
         }
-        let positions: Vec<_> = group.iter().map(|command| command.at).collect();
+        let positions: Vec<_> =
+            group.iter().map(|it| (it.at, it.work.writes() || it.completes_commit())).collect();
         let run = |it: Queued| executor.alone(setting, it.work, Said::Words(it.words));
         let runs: Vec<_> = group.into_iter().map(run).collect();
-        replies.extend(positions.into_iter().zip(join_all(runs).await));
+        for ((at, has_effect), reply) in positions.into_iter().zip(join_all(runs).await) {
+            let reply = match budget.check() {
+                Err(full) if !has_effect => CommandError::from(full).into(),
+                _ => reply,
+            };
+            budget.count(&reply);
+            replies.push((at, reply));
+        }
     }
     replies
 }

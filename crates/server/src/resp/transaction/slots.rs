@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use meridian_service::{
-    KeyVersion, Program, Request, RequestError, Transaction, TransactionOutcome,
+    KeyVersion, Program, Request, RequestError, Results, Transaction, TransactionOutcome,
 };
 use meridian_types::TableName;
 
@@ -19,6 +19,7 @@ use crate::resp::guard::Guard;
 use crate::resp::keys::{KeyWork, Place};
 use crate::resp::program::{self, Job, Writer};
 use crate::resp::reply::Reply;
+use crate::resp::reply_budget::ReplyBudget;
 use crate::resp::watch::Watches;
 
 /// How the replies to the pieces of a command make its reply.
@@ -205,8 +206,22 @@ async fn commit(
     if parts.len() > 1 && parts.iter().any(|part| !part.read_only) {
         return by.transact_all(parts).await;
     }
-    let runs: Vec<_> = parts.into_iter().map(|part| by.transact(part)).collect();
-    futures::stream::iter(runs).buffered(AT_ONCE).try_collect().await
+    let mut outcomes = vec![TransactionOutcome::default(); parts.len()];
+    let run = |(at, part)| async move { by.transact(part).await.map(|outcome| (at, outcome)) };
+    let runs: Vec<_> = parts.into_iter().enumerate().map(run).collect();
+    let mut runs = futures::stream::iter(runs).buffer_unordered(AT_ONCE);
+    let mut budget = ReplyBudget::default();
+    while let Some((at, outcome)) = runs.try_next().await? {
+        // A single part may have written, and its leader has applied the limit.
+        if outcomes.len() > 1
+            && let Some(Results::Replies(replies)) = &outcome.results
+        {
+            budget.count(&Reply::Encoded(replies.clone()));
+            budget.check()?;
+        }
+        outcomes[at] = outcome;
+    }
+    Ok(outcomes)
 }
 
 fn refusal(command: &Queued) -> CommandError {
