@@ -125,8 +125,11 @@ impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
         match (&step.operation, &step.field) {
             (Operation::Clear, None) => {
                 let existed = self.kind.is_some();
-                self.delete()?;
-                Ok(StepOutcome { applied: true, existed, changed: existed, element: None })
+                let applied = holds(&step.only, existed.then_some(&Element::On), &step.operation);
+                if applied {
+                    self.delete()?;
+                }
+                Ok(StepOutcome { applied, existed, changed: applied && existed, element: None })
             }
             (Operation::Expire(at), _) => self.expire(*at, &step.only),
             (Operation::Clear, Some(field)) => self.clear_field(field, &step.only),

@@ -1,8 +1,8 @@
 //! Checks of requests that need no data.
 
-use meridian_crdt::typed::{Kind, Operation, Selection};
-use meridian_service::{Change, End, KeyPart, Pop, ReadKey, RequestError};
-use meridian_types::Limits;
+use meridian_crdt::typed::{Kind, Operation, Part, Selection, Subkey};
+use meridian_service::{Change, End, KeyPart, Only, Pop, ReadKey, RequestError, Step};
+use meridian_types::{KeyError, Limits};
 
 fn invalid<T>(what: &'static str, why: impl Into<String>) -> Result<T, RequestError> {
     Err(RequestError::InvalidArgument { what, why: why.into() })
@@ -26,12 +26,45 @@ pub fn check_change(change: &Change, limits: &Limits) -> Result<Option<Kind>, Re
         if step.field.is_some() && matches!(step.operation, Operation::Expire(_)) {
             return invalid("steps", "a map field cannot have its own expiry; set it on the map");
         }
+        check_condition(step)?;
         let Some(kind) = step.operation.subkey(step.field.clone()).kind() else { continue };
         if *wanted.get_or_insert(kind) != kind {
             return invalid("steps", "the steps apply to different data types");
         }
     }
     Ok(wanted)
+}
+
+/// Refuses a condition that has nothing to compare.
+fn check_condition(step: &Step) -> Result<(), RequestError> {
+    match (&step.only, &step.operation) {
+        (Only::Value(_), Operation::Clear | Operation::Expire(_)) => {
+            invalid("only", "a clear or an expiry cannot depend on a value")
+        }
+        (Only::Always | Only::Absent | Only::Present | Only::Value(_), _)
+        | (_, Operation::Score(..) | Operation::Raise(..) | Operation::Expire(_)) => Ok(()),
+        _ => invalid("only", "only a score or an expiry can be higher or lower"),
+    }
+}
+
+/// Checks the sizes of a written element as the client counts them, without their encoding.
+pub(crate) fn check_element(
+    key: &[u8],
+    subkey: &Subkey,
+    operation: &Operation,
+    limits: &Limits,
+) -> Result<(), KeyError> {
+    let member = match &subkey.part {
+        Part::Row(Kind::Set | Kind::GSet | Kind::SortedSet, member) => member.len(),
+        _ => 0,
+    };
+    let bytes = key.len() + subkey.field.as_ref().map_or(0, |field| field.len()) + member;
+    let limit = Limits::DEFAULT.key_bytes;
+    match operation {
+        _ if bytes > limit => Err(KeyError::KeyTooLarge { bytes, limit }),
+        Operation::Set(value) | Operation::Assign(value) => limits.check_value(value.len()),
+        _ => Ok(()),
+    }
 }
 
 fn check_pop(change: &Change, Pop { end, count }: Pop) -> Result<(), RequestError> {

@@ -27,6 +27,8 @@ pub struct Settings<'a> {
     pub default_expiry: Option<Millis>,
     /// The limits for each request.
     pub limits: Limits,
+    /// The limits for an encoded row that every node can store.
+    pub row_limits: Limits,
     /// Whether writes are refused.
     pub read_only: bool,
     /// See [`Slot::is_trial`].
@@ -49,6 +51,7 @@ impl<'a> Settings<'a> {
             now,
             default_expiry: None,
             limits: Limits::DEFAULT,
+            row_limits: Limits::TYPED_ROW,
             read_only: false,
             is_trial: false,
             is_unconfirmed: false,

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_service::{
-    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyPart, KeyWait,
-    MergeFailure, Outcome, Program, Publication, PutItem, Reporting, Request, RequestError,
-    Service, SessionOutcome, Shard, Step, Transaction, TransactionOutcome, UserObserver, Waiter,
-    Watch,
+    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyWait, MergeFailure,
+    Outcome, Publication, Reporting, Request, RequestError, Service, SessionOutcome, Shard,
+    Transaction, TransactionOutcome, UserObserver, Waiter, Watch,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, KeyError, Millis, RequestId, TableName};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RequestId, TableName};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
@@ -20,17 +19,9 @@ use uuid::Uuid;
 
 use crate::access::{Audit, Authenticator, Principal, permissions};
 use crate::trace::{RequestSpan, TRACEPARENT};
+use crate::validate::{check, check_count, check_transaction};
 use crate::watch::ClientWatch;
 use crate::{DoorLimits, DoorsOptions};
-
-/// Longest causal context, in bytes: one of a key with a hundred siblings has a few kilobytes.
-const MAX_CONTEXT_BYTES: usize = 64 << 10;
-/// Longest session token, in bytes: nodes give shorter ones.
-const MAX_SESSION_BYTES: usize = 16 << 10;
-/// Longest cursor, in bytes: a cursor names a position and perhaps a key.
-const MAX_CURSOR_BYTES: usize = 8 << 10;
-/// Most vnodes and keys that are shown as hot ones: nodes count little more.
-const MAX_SHOWN: u32 = 100;
 
 /// The service with its limits.
 #[derive(Clone)]
@@ -451,143 +442,4 @@ fn span_of(
         span.record(span::KEY_HASH, tracing::field::display(format_args!("{hash:016x}")));
     }
     span
-}
-
-fn invalid(what: &'static str, why: String) -> RequestError {
-    RequestError::InvalidArgument { what, why }
-}
-
-/// Refuses what no table could hold, the same at every door, before anything is sent anywhere.
-pub(crate) fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError> {
-    let data = &limits.data;
-    match request {
-        Request::Get(get) | Request::Replicas(get) => data.check_key(&get.key)?,
-        Request::Put(put) => check_item(limits, &put.item)?,
-        Request::Delete(delete) => {
-            data.check_key(&delete.key)?;
-            check_context(delete.context.as_deref())?;
-        }
-        Request::Touch(touch) => data.check_key(&touch.key)?,
-        Request::MultiGet(get) => check_keys(limits, &get.keys)?,
-        Request::Batch(batch) => {
-            check_count(data.batch_keys, batch.items.len())?;
-            batch.items.iter().try_for_each(|item| check_item(limits, item))?;
-        }
-        Request::AtomicBatch(batch) => {
-            check_count(data.batch_keys, batch.writes.len())?;
-            batch.writes.iter().try_for_each(|write| check_item(limits, &write.item))?;
-        }
-        Request::Change(change) => {
-            data.check_key(&change.key)?;
-            if change.pop.is_none() {
-                check_count(data.batch_keys, change.steps.len())?;
-            }
-            data.check_value(change.steps.iter().map(Step::bytes).max().unwrap_or(0))?;
-        }
-        Request::ReadKey(read) => {
-            data.check_key(&read.key)?;
-            if let KeyPart::Members(_, names) = &read.part {
-                check_count(data.batch_keys, names.len().max(1))?;
-            }
-        }
-        Request::Scan(scan) => {
-            if scan.limit == 0 || scan.limit > data.page_rows {
-                let why =
-                    format!("invalid page size {}; use 1 to {} rows", scan.limit, data.page_rows);
-                return Err(invalid("limit", why));
-            }
-            if scan.prefix.len() > data.key_bytes {
-                let (bytes, limit) = (scan.prefix.len(), data.key_bytes);
-                return Err(KeyError::KeyTooLarge { bytes, limit }.into());
-            }
-            check_cursor(scan.cursor.as_ref())?;
-        }
-        Request::InSession(InSession { tokens, request }) => {
-            if tokens.iter().any(|token| token.len() > MAX_SESSION_BYTES) {
-                let why = format!("a token exceeds the limit of {MAX_SESSION_BYTES} bytes");
-                return Err(invalid("session", why));
-            }
-            // One in another is refused by the service.
-            if !matches!(**request, Request::InSession(_)) {
-                check(limits, request)?;
-            }
-        }
-        Request::Verify(verify) => check_cursor(verify.cursor.as_ref())?,
-        Request::Hot(hot) => check_shown(hot.limit)?,
-        Request::CreateKeyspace(_)
-        | Request::CreateTable(_)
-        | Request::ChangeTable(_)
-        | Request::DescribeTable(_)
-        | Request::ListTables
-        | Request::Cluster
-        | Request::Diagnose(_)
-        | Request::ChangeLayout(_)
-        | Request::MergeFunctions(_)
-        | Request::AcceptLoss(_) => {}
-    }
-    Ok(())
-}
-
-/// Refuses all keys of a request if there are too many or one is invalid.
-pub(crate) fn check_keys(limits: &DoorLimits, keys: &[Bytes]) -> Result<(), RequestError> {
-    check_count(limits.data.batch_keys, keys.len())?;
-    Ok(keys.iter().try_for_each(|key| limits.data.check_key(key))?)
-}
-
-fn check_transaction(limits: &DoorLimits, transaction: &Transaction) -> Result<(), RequestError> {
-    check_keys(limits, &transaction.keys)?;
-    match &transaction.program {
-        Program::Requests(requests) => requests.iter().try_for_each(|it| check(limits, it)),
-        // The interpreter checks each request that the commands make.
-        Program::Commands(_) => Ok(()),
-        Program::List(command) => check_list(limits, command),
-    }
-}
-
-pub(crate) fn check_list(
-    limits: &DoorLimits,
-    command: &meridian_service::ListCommand,
-) -> Result<(), RequestError> {
-    let values = || command.operation.values();
-    check_count(limits.data.batch_keys, values().count().max(1))?;
-    Ok(limits.data.check_value(values().map(Bytes::len).max().unwrap_or(0))?)
-}
-
-fn check_cursor(cursor: Option<&Bytes>) -> Result<(), RequestError> {
-    if cursor.is_some_and(|cursor| cursor.len() > MAX_CURSOR_BYTES) {
-        return Err(invalid("cursor", format!("longer than {MAX_CURSOR_BYTES} bytes")));
-    }
-    Ok(())
-}
-
-fn check_shown(limit: u32) -> Result<(), RequestError> {
-    if (1..=MAX_SHOWN).contains(&limit) {
-        return Ok(());
-    }
-    Err(invalid("limit", format!("{limit} is out of range; use 1 to {MAX_SHOWN}")))
-}
-
-fn check_count(limit: usize, count: usize) -> Result<(), RequestError> {
-    if count == 0 || count > limit {
-        return Err(invalid("keys", format!("{count} in one request; 1 to {limit} are allowed")));
-    }
-    Ok(())
-}
-
-fn check_item(limits: &DoorLimits, item: &PutItem) -> Result<(), RequestError> {
-    limits.data.check_key(&item.key)?;
-    if let Some(value) = &item.value {
-        limits.data.check_value(value.len())?;
-    }
-    check_context(item.context.as_deref())
-}
-
-fn check_context(context: Option<&[u8]>) -> Result<(), RequestError> {
-    match context {
-        Some(context) if context.len() > MAX_CONTEXT_BYTES => {
-            let why = format!("{} bytes; at most {MAX_CONTEXT_BYTES} are allowed", context.len());
-            Err(invalid("context", why))
-        }
-        _ => Ok(()),
-    }
 }

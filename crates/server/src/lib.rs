@@ -36,12 +36,14 @@ mod handshake;
 mod health;
 mod http;
 mod listener;
+mod option_headers;
 mod options;
 mod password;
 mod resp;
 mod rest;
 mod token;
 mod trace;
+mod validate;
 mod watch;
 
 pub use dev::{DevAction, DevCluster, DevLink, DevNode, DevReply, DevStatus};

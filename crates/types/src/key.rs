@@ -24,6 +24,15 @@ impl Limits {
     pub const DEFAULT: Self =
         Self { key_bytes: 4 << 10, value_bytes: 8 << 20, batch_keys: 10_000, page_rows: 10_000 };
 
+    /// The limits of a typed table's stored rows, which leave room to encode the largest key and
+    /// value. Escaping can double a key, and a string is stored with its counter state.
+    #[doc(hidden)]
+    pub const TYPED_ROW: Self = Self {
+        key_bytes: 3 * Self::DEFAULT.key_bytes,
+        value_bytes: Self::DEFAULT.value_bytes + (64 << 10),
+        ..Self::DEFAULT
+    };
+
     /// Checks a key.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ mod client;
 mod databases;
 mod differential;
 mod import;
+mod limits;
 mod lists;
 mod many_keys;
 mod races;

@@ -8,6 +8,7 @@ use meridian_crdt::typed::{Format, Kind, Operation, Subkey};
 use meridian_types::Millis;
 
 use super::{KeyId, Overlay, Range, single_row};
+use crate::check::check_element;
 use crate::{Snapshot, Stop};
 
 impl<S: Snapshot> Overlay<'_, S> {
@@ -69,6 +70,8 @@ impl<S: Snapshot> Overlay<'_, S> {
         operation: &Operation,
         deadline: Option<Millis>,
     ) -> Result<(), Stop> {
+        check_element(&self.keys[key].name, subkey, operation, &self.settings.limits)
+            .map_err(|error| Stop::Failed(error.into()))?;
         let format = self.settings.format;
         self.write_with(key, subkey, &DotSet::default(), |seen, expiry| {
             expiry.delta((operation, subkey), seen, format, deadline)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use meridian_crdt::{Delta, Dot, DotSet, Row, VnodeClock};
-use meridian_types::{Hlc, Limits, RowName};
+use meridian_types::{Hlc, RowName};
 
 use super::{KeyId, Memo, Overlay, PendingRow};
 use crate::budget::{check_group, size_of_delta};
@@ -157,7 +157,8 @@ impl<S: Snapshot> Overlay<'_, S> {
         let (state, group) = (&mut self.keys[key], &mut self.group);
         let name = RowName::join(&state.name, &subkey);
         let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
-        let fits = Limits::DEFAULT.check_key(&name).and(Limits::DEFAULT.check_value(value_bytes));
+        let limits = &self.settings.row_limits;
+        let fits = limits.check_key(&name).and(limits.check_value(value_bytes));
         fits.map_err(|error| Stop::Failed(error.into()))?;
         let freed = reused.map_or(0, |at| size_of_delta(&name, &group.deltas[at].delta));
         let bytes = group.bytes - freed + size_of_delta(&name, &delta);

@@ -5,8 +5,8 @@ use meridian_crdt::typed::Operation::{Add, Clear, Insert, Score, Set};
 use meridian_crdt::typed::{Kind, Span};
 use meridian_evaluator::{MAX_GROUP_BYTES, replay};
 use meridian_service::{
-    Change, End, Get, Interpreter, KeyPart, Mistyped, Outcome, Program, Request, RequestError,
-    Results, Shows, Slot, Step,
+    Change, End, Get, Interpreter, KeyPart, Mistyped, Only, Outcome, Program, Request,
+    RequestError, Results, Shows, Slot, Step,
 };
 use meridian_types::{KeyError, TableName};
 
@@ -135,4 +135,28 @@ fn the_reply_to_a_retry_is_derived_only_if_the_deltas_determine_it() {
     assert_eq!(replayed(Request::Change(Change { shows: Shows::Before, ..get_set })), None);
     let Some(Outcome::Changed(deleted)) = replayed(change("n", [Clear])) else { panic!() };
     assert!(deleted.steps[0].existed && deleted.kind.is_some());
+}
+
+#[test]
+fn the_condition_of_a_clear_is_obeyed_or_refused() {
+    let replica = Replica::new(1);
+    replica.one(&change("k", [Set("v".into())])).unwrap();
+    let clear = |only| {
+        let done =
+            replica.one(&Request::Change(change_of("k", vec![Step { only, ..Step::new(Clear) }])));
+        (done.is_ok(), found(&replica.one(&read("k", KeyPart::Kind)).unwrap()).kind)
+    };
+    assert_eq!(clear(Only::Value("other".into())), (false, Some(Kind::Value)));
+    assert_eq!(clear(Only::Higher), (false, Some(Kind::Value)));
+    assert_eq!(clear(Only::Absent), (true, Some(Kind::Value)));
+    assert_eq!(clear(Only::Present), (true, None));
+}
+
+#[test]
+fn the_results_of_steps_share_the_reply_limit() {
+    let replica = Replica::new(1);
+    replica.one(&change("k", [Set(vec![b'x'; 1 << 20].into())])).unwrap();
+    let steps = vec![Step { only: Only::Absent, ..Step::new(Set("v".into())) }; 33];
+    let change = Change { shows: Shows::Before, ..change_of("k", steps) };
+    assert!(matches!(replica.one(&Request::Change(change)), Err(RequestError::AnswerFull { .. })));
 }

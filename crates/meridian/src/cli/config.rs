@@ -24,7 +24,10 @@ enum ConfigCommand {
 pub(super) fn run(args: &ConfigArgs, output: Output) -> Result<(), Failure> {
     match &args.command {
         ConfigCommand::Check(sources) => check(sources, output),
-        ConfigCommand::Reference => output.line(meridian_options::reference().trim_end()),
+        ConfigCommand::Reference => {
+            let text = meridian_options::reference();
+            output.answer(&json!({ "reference": text }), text.trim_end())
+        }
     }
 }
 

@@ -118,6 +118,9 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
             if_not_exists,
             connect,
         } => {
+            if policy.merge.is_none() && on_merge_fault != OnMergeFault::default() {
+                return Err(Failure::Usage("--on-merge-error requires --policy merge:NAME".into()));
+            }
             let session = connect.open().await?;
             let merge = |function| TableMerge { function, on_fault: on_merge_fault };
             let options = TableOptions {

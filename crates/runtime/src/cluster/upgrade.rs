@@ -1,14 +1,19 @@
-//! The progress of a rolling upgrade: which peers know internode protocol 3.
+//! The progress of a rolling upgrade: which internode protocols the peers know.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
-use meridian_types::{Millis, NodeId};
-use meridian_wire::replica::PROTOCOL;
+use meridian_types::{Limits, Millis, NodeId};
 
 use super::ClusterView;
+
+/// The protocol from which a node counts as upgraded: it has transactions and the current formats.
+pub(crate) const TRANSACTIONS_PROTOCOL: u32 = 3;
+
+/// The protocol from which a node stores typed rows up to [`Limits::TYPED_ROW`].
+const FULL_SIZE_PROTOCOL: u32 = 4;
 
 /// How long after its start an existing node waits to learn the versions of its peers.
 const FIRST_LINKS_MS: u64 = 3_000;
@@ -29,10 +34,10 @@ pub(super) struct Upgrade {
 }
 
 impl ClusterView {
-    /// Whether a node understands the messages of the current protocol.
+    /// Whether a node understands the messages of protocol 3.
     pub(crate) fn is_upgraded(&self, node: NodeId) -> bool {
         match self.upgrade.protocols.load().get(&node) {
-            Some(protocol) => *protocol >= PROTOCOL,
+            Some(protocol) => *protocol >= TRANSACTIONS_PROTOCOL,
             None => node == self.env.id() || self.upgrade.finished.load(Ordering::Relaxed),
         }
     }
@@ -45,8 +50,19 @@ impl ClusterView {
 
     /// Whether a member is known to run an older version, rather than not yet known at all.
     pub(crate) fn has_old_peer(&self) -> bool {
+        self.has_peer_before(TRANSACTIONS_PROTOCOL)
+    }
+
+    /// The size limits of a typed row. Older replicas count a row's encoding towards the limits
+    /// of its key and value, and would refuse a larger one until they are upgraded.
+    pub(crate) fn typed_row_limits(&self) -> Limits {
+        if self.has_peer_before(FULL_SIZE_PROTOCOL) { Limits::DEFAULT } else { Limits::TYPED_ROW }
+    }
+
+    fn has_peer_before(&self, protocol: u32) -> bool {
         let protocols = self.upgrade.protocols.load();
-        self.others().any(|peer| protocols.get(&peer.id).is_some_and(|it| *it < PROTOCOL))
+        let mut older = protocols.iter().filter(|(_, theirs)| **theirs < protocol);
+        older.any(|(node, _)| self.others().any(|peer| peer.id == *node))
     }
 
     /// Whether this node probably belongs to a new cluster whose nodes have not all met yet. There

@@ -8,7 +8,7 @@ use meridian_types::NodeId;
 use meridian_wire::replica::PROTOCOL;
 
 use super::rpc::Rpc;
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, TRANSACTIONS_PROTOCOL};
 use crate::env::{ControlEvent, Env, Host, Spawner};
 
 /// The gossip key of nodes that know that every member supports protocol 3. A node that joins
@@ -37,7 +37,7 @@ impl UpgradeWatch {
         }
         this.cluster.set_new_member(is_first_start || this.store.is_new_member().unwrap_or(false));
         // If the record cannot be read, the links and gossip supply the same knowledge.
-        if this.store.has_cluster_protocol(PROTOCOL).unwrap_or(false) {
+        if this.store.has_cluster_protocol(TRANSACTIONS_PROTOCOL).unwrap_or(false) {
             this.announce();
         }
         this
@@ -73,7 +73,7 @@ impl UpgradeWatch {
     fn finish(self: &Arc<Self>) {
         if self.announce() {
             self.block(|this| {
-                if let Err(error) = this.store.record_cluster_protocol(PROTOCOL) {
+                if let Err(error) = this.store.record_cluster_protocol(TRANSACTIONS_PROTOCOL) {
                     tracing::warn!(%error, "cannot record that every node is upgraded");
                 }
             });

@@ -10,11 +10,11 @@ use meridian_store::Opened;
 use meridian_telemetry::Metrics;
 use meridian_transport::Inbound;
 use meridian_types::KeyspaceId;
-use meridian_wire::replica::PROTOCOL;
 use parking_lot::Mutex;
 
 use super::peer_handler::WeakPeerHandler;
 use super::wiring::{Storage, Subsystems};
+use crate::cluster::TRANSACTIONS_PROTOCOL;
 use crate::env::{
     Clock, ControlReceiver, Env, Network, NodeOptions, StartError, Tasks, control_queue,
 };
@@ -66,9 +66,9 @@ impl Generation {
         let Storage { store, hints, batches, .. } = &storage;
         hints.follow_ring(store);
         batches.follow_ring(store);
-        if store.splits() > 0 && !store.has_cluster_protocol(PROTOCOL)? {
+        if store.splits() > 0 && !store.has_cluster_protocol(TRANSACTIONS_PROTOCOL)? {
             // A split starts only when every node is upgraded.
-            store.record_cluster_protocol(PROTOCOL)?;
+            store.record_cluster_protocol(TRANSACTIONS_PROTOCOL)?;
         }
         let topology = options.topology.clone().with_splits(store.splits());
         let options = NodeOptions { topology, ..options.clone() };

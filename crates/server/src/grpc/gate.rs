@@ -8,13 +8,15 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use meridian_auth::Permission;
-use meridian_wire::client::status_of;
+use meridian_wire::client::{SESSION, status_of};
+use meridian_wire::operations::NODE;
 use tonic::{Code, Status};
 
 use super::elements::Schema;
+use super::{CONDITIONAL, KV, LISTS, OPERATIONS};
 use crate::access::http::{Gate, Refusal};
-use crate::codes;
 use crate::front::Front;
+use crate::{codes, option_headers};
 
 /// A load balancer has no credentials.
 const PUBLIC: &str = "/grpc.health.v1.Health/";
@@ -29,6 +31,15 @@ pub(super) fn protect(router: Router, front: Front) -> Router {
     let address = front.options.grpc;
     let checks = Checks { gate: Gate::new(front, address), schema: Schema::load() };
     router.layer(from_fn_with_state(Arc::new(checks), check))
+}
+
+/// The metadata that a method obeys. All other options are fields of its request.
+fn metadata_of(path: &str) -> &'static [&'static str] {
+    match path.split('/').nth(1) {
+        Some(KV | CONDITIONAL | LISTS) => &[SESSION],
+        Some(OPERATIONS) => &[NODE],
+        _ => &[],
+    }
 }
 
 /// Whether tonic refused to decode the request because of its size, so that no handler has run.
@@ -46,6 +57,7 @@ async fn check(State(checks): State<Arc<Checks>>, mut request: Request, next: Ne
     let serve = async {
         if !request.uri().path().starts_with(PUBLIC) {
             request = checks.gate.admit(request, Permission::Login).await?;
+            option_headers::check(request.headers(), metadata_of(request.uri().path()))?;
             request = checks.schema.limit_elements(request, limits).await?;
         }
         let response = next.run(request).await;

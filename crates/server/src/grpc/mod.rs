@@ -43,11 +43,11 @@ const SMALL_MESSAGE_BYTES: usize = 4 << 10;
 pub(crate) struct HealthReporter(tonic_health::server::HealthReporter);
 
 const HEALTH: &str = "grpc.health.v1.Health";
+const KV: &str = "meridian.v1.Kv";
 const CONDITIONAL: &str = "meridian.v1.Conditional";
 const WATCHER: &str = "meridian.v1.Watcher";
 const LISTS: &str = "meridian.v1.Lists";
-const SERVICES: [&str; 7] =
-    ["", "meridian.v1.Kv", "meridian.v1.Admin", CONDITIONAL, LISTS, OPERATIONS, WATCHER];
+const SERVICES: [&str; 7] = ["", KV, "meridian.v1.Admin", CONDITIONAL, LISTS, OPERATIONS, WATCHER];
 
 impl HealthReporter {
     pub(crate) async fn not_serving(&self) {

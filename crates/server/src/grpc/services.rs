@@ -169,6 +169,7 @@ impl Lists for Desk {
     async fn run(&self, request: Request<v1::ListRequest>) -> Answer<v1::ListResponse> {
         let (id, timeout) = (request_id(request.metadata())?, timeout(request.metadata())?);
         let (context, session) = (self.front.context(id, timeout), session(request.metadata())?);
+        self.front.continue_trace(&context, |name| Some(request.metadata().get(name)?.as_bytes()));
         let caller = caller(&self.front, &request)?;
         let failed = |error: RequestError| with_id(status_of(&error), context.id);
         let mut list = request.into_inner().into_transaction(&self.defaults()).map_err(failed)?;

@@ -19,7 +19,7 @@ use super::error::CommandError;
 use super::execute::Setting;
 use super::keys::{BlockingPop, Taken};
 use super::reply::Reply;
-use crate::front::check_keys;
+use crate::validate::check_keys;
 
 /// The longest pause after turns that yielded nothing.
 const MAX_PAUSE: Duration = Duration::from_millis(200);

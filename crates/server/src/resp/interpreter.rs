@@ -30,7 +30,7 @@ use super::reply::{Protocol, Reply};
 use super::script::{self, ScriptHost};
 use super::session::Session;
 use super::slow::SlowLog;
-use crate::front::{check, check_list};
+use crate::validate::{check, check_list};
 use crate::{DoorLimits, DoorsOptions};
 
 /// Polls in a row without a request after which a command counts as stuck. Stream combinators yield

@@ -15,7 +15,7 @@ use super::error::CommandError;
 use super::keys::{MAX_COLLECTION_BYTES, Place};
 use super::reply::Reply;
 use super::shape::whole;
-use crate::front::{check, check_keys};
+use crate::validate::{check, check_keys};
 
 /// Slots of one command that are in flight at the same time.
 const SLOTS_AT_ONCE: usize = 64;

@@ -10,24 +10,28 @@ use meridian_auth::Permission;
 use meridian_service::RequestError;
 
 use super::Desk;
-use super::extract::{CONTEXT, Call, Refusal};
+use super::extract::{Call, Refusal};
 use super::problem::invalid;
 use super::route::{Access, Content, Route};
 use crate::access::Audit;
+use crate::option_headers::is_option;
 use crate::{DevAction, DevCluster, DevStatus};
 
 const NODES: &str = "/v1/dev/nodes/";
 
-/// The headers that cross the relay. The other node checks the client's own credentials.
+/// The headers that cross the relay besides options. The other node checks the client's own credentials.
 const RELAYED: [HeaderName; 4] =
-    [header::AUTHORIZATION, header::ACCEPT, header::CONTENT_TYPE, CONTEXT];
+    [header::AUTHORIZATION, header::ACCEPT, header::CONTENT_TYPE, header::ETAG];
 
 pub(super) fn routes() -> Vec<Route> {
     let relayed = |method, name| {
         let summary = "Relays a `kv` or `inspect-key` request to another node of `meridian dev`.";
-        Route::new(method, "/v1/dev/nodes/{node}/{*path}", relay, name, summary)
-            .local(Access::PerRequest)
-            .reply(200, "The other node's response", Some(Content::opaque("*/*")))
+        let route = Route::new(method, "/v1/dev/nodes/{node}/{*path}", relay, name, summary);
+        Route { is_relay: true, ..route }.local(Access::PerRequest).reply(
+            200,
+            "The other node's response",
+            Some(Content::opaque("*/*")),
+        )
     };
     let shows = "Shows the processes and partitions of `meridian dev`.";
     let applies = "Partitions, heals, kills or starts a part of `meridian dev`.";
@@ -101,5 +105,6 @@ fn target(uri: &Uri) -> Result<(&str, Uri), RequestError> {
 }
 
 fn relayed_headers(all: &HeaderMap) -> HeaderMap {
-    RELAYED.into_iter().filter_map(|name| all.get(&name).cloned().map(|it| (name, it))).collect()
+    let relayed = all.iter().filter(|(name, _)| RELAYED.contains(name) || is_option(name.as_str()));
+    relayed.map(|(name, value)| (name.clone(), value.clone())).collect()
 }

@@ -40,7 +40,6 @@ pub(super) struct Query {
     pub(super) expires: Option<u64>,
     pub(super) cursor: Option<String>,
     pub(super) limit: Option<usize>,
-    pub(super) prefix: Option<String>,
     pub(super) values: Option<bool>,
     pub(super) if_exists: Option<bool>,
     #[serde(rename = "as")]

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
     Delete, Expiry, Get, GetOutcome, MergeFailure, Mistyped, Outcome, Precondition, Put, PutItem,
-    PutOutcome, ReadValue, ReplicaRow, Request, RequestError, ValueVersion,
+    PutOutcome, ReadValue, ReplicaRow, Request, RequestError, ValueVersion, Versions,
 };
 use meridian_types::RequestId;
 use meridian_wire::client::{MERGE_FAULT, encode_merge_failure};
@@ -228,6 +228,9 @@ async fn read_collection(desk: &Desk, call: &Call) -> Result<Response, Refusal> 
     let is_first = after.is_none();
     let limit = call.query.limit.unwrap_or(desk.front.limits().default_page_rows);
     let page = first_page(desk, call, call.key()?, (after, limit), &mut session).await?;
+    if let Some(response) = unmet_in_json(&precondition(&call.headers)?, page.kind.is_some(), &[]) {
+        return Ok(response);
+    }
     let found = match page.kind {
         Some(kind) => Found::Collection(KeyPage::new(kind, &page, is_first)),
         None => Found::Values((&GetOutcome::default()).into()),
@@ -235,11 +238,31 @@ async fn read_collection(desk: &Desk, call: &Call) -> Result<Response, Refusal> 
     Ok(with_session(Json(found).into_response(), session.and_then(|mut it| it.pop())))
 }
 
-/// Preconditions apply only where the response would be a single value (RFC 9110, section 13.2.1).
+/// The response to a JSON read whose precondition fails. Entity tags belong to the plain values, so
+/// none of them validates a cached JSON response.
+fn unmet_in_json(
+    precondition: &Precondition,
+    exists: bool,
+    values: &[ReadValue],
+) -> Option<Response> {
+    let matches = |versions: &Versions| {
+        exists
+            && (*versions == Versions::Any
+                || !values.is_empty() && values.iter().all(|it| versions.contains(it)))
+    };
+    if !precondition.if_match.as_ref().is_none_or(matches) {
+        return Some(precondition_failed());
+    }
+    (exists && precondition.if_none_match == Some(Versions::Any))
+        .then(|| StatusCode::NOT_MODIFIED.into_response())
+}
+
+/// Preconditions apply only where the status would be 200 (RFC 9110, section 13.2.1).
 fn show(call: &Call, precondition: &Precondition, got: &GetOutcome) -> Response {
     let Precondition { if_match, if_none_match, .. } = precondition;
     let mut response = match got.values.as_slice() {
-        _ if call.wants_json() => Json(Found::Values(got.into())).into_response(),
+        values if call.wants_json() => unmet_in_json(precondition, !values.is_empty(), values)
+            .unwrap_or_else(|| Json(Found::Values(got.into())).into_response()),
         [] => Problem::door(codes::NO_VALUE, "the key has no value".to_owned()).into_response(),
         [value] if if_match.as_ref().is_some_and(|it| !it.contains(value)) => precondition_failed(),
         [value] if if_none_match.as_ref().is_some_and(|it| it.contains(value)) => {

@@ -136,6 +136,10 @@ impl Item {
     }
 
     fn into_item(self, now: Millis) -> Result<PutItem, RequestError> {
+        if self.value.is_none() && self.ttl_ms.or(self.expires).is_some() {
+            let why = "an item without a value deletes its key; to set an expiry, use :touch";
+            return Err(invalid("items", why.to_owned()));
+        }
         let parse = |text: String| {
             text.parse().map_err(|why| invalid("write_id", format!("not a valid UUID: {why}")))
         };

@@ -4,6 +4,7 @@
 //! them in an envelope. The causal context travels in `Meridian-Context` both ways. Errors are
 //! `application/problem+json` from the catalogue that all doors share.
 
+mod accepted;
 mod catalog;
 mod collections;
 mod console;
@@ -31,10 +32,10 @@ mod verify;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
@@ -47,6 +48,7 @@ use crate::access::http::{Gate, Refusal};
 use crate::front::Front;
 use crate::listener::Hall;
 use crate::{DevCluster, HealthSource, codes, http};
+use accepted::Accepted;
 pub use collections::KeyContents;
 use parameters::Declared;
 use problem::Problem;
@@ -60,28 +62,45 @@ struct Desk {
     metrics: Arc<Metrics>,
     health: Arc<dyn HealthSource>,
     dev: Option<Arc<dyn DevCluster>>,
+    /// The OpenAPI document, built on first use.
+    openapi: Arc<OnceLock<String>>,
+}
+
+/// The checks in front of one handler.
+struct Checks {
+    gate: Arc<Gate>,
+    access: Access,
+    /// One entry for each action of the handler.
+    accepted: Vec<Accepted>,
 }
 
 fn router(desk: Desk) -> Router {
     let gate = Arc::new(Gate::new(desk.front.clone(), desk.front.options.rest));
-    let checked = |access| from_fn_with_state((Arc::clone(&gate), access), check);
+    let checked = |access, accepted| {
+        from_fn_with_state(Arc::new(Checks { gate: Arc::clone(&gate), access, accepted }), check)
+    };
     let (mut paths, mut served) = (BTreeMap::<_, MethodRouter<Desk>>::new(), Vec::new());
-    for route in routes() {
+    let routes = routes();
+    for route in &routes {
         let (pattern, access) = (route.pattern(), route.access);
         if served.contains(&(pattern, route.method.clone())) {
             continue;
         }
-        served.push((pattern, route.method));
+        served.push((pattern, route.method.clone()));
+        let actions =
+            routes.iter().filter(|it| it.pattern() == pattern && it.method == route.method);
+        let accepted =
+            actions.filter(|it| !it.is_relay).map(|it| Accepted::new(it, &routes)).collect();
         let handler = match Declared::of(&route.parameters) {
-            Some(declared) => route.handler.route_layer(Extension(declared)),
-            None => route.handler,
+            Some(declared) => route.handler.clone().route_layer(Extension(declared)),
+            None => route.handler.clone(),
         };
-        let others = paths
-            .remove(pattern)
-            .unwrap_or_else(|| MethodRouter::new().fallback(wrong_method).layer(checked(access)));
-        paths.insert(pattern, others.merge(handler.route_layer(checked(access))));
+        let others = paths.remove(pattern).unwrap_or_else(|| {
+            MethodRouter::new().fallback(wrong_method).layer(checked(access, Vec::new()))
+        });
+        paths.insert(pattern, others.merge(handler.route_layer(checked(access, accepted))));
     }
-    let router = Router::new().fallback(unknown).layer(checked(Access::PerRequest));
+    let router = Router::new().fallback(unknown).layer(checked(Access::PerRequest, Vec::new()));
     let router = paths.into_iter().fold(router, |router, (path, all)| router.route(path, all));
     router.layer(DefaultBodyLimit::max(desk.front.limits().request_bytes)).with_state(desk)
 }
@@ -98,24 +117,20 @@ async fn wrong_method(uri: Uri) -> Response {
         .into_response()
 }
 
-async fn check(
-    State((gate, access)): State<(Arc<Gate>, Access)>,
-    request: Request,
-    next: Next,
-) -> Response {
+async fn check(State(checks): State<Arc<Checks>>, request: Request, next: Next) -> Response {
+    let Checks { gate, access, accepted } = &*checks;
     // A Basic challenge would make the browser cover the console's login form with its own.
     let schemes = if request.headers().contains_key("x-requested-with") { 1 } else { 2 };
     let serve = async {
-        let request = match access {
+        let mut request = match access {
             Access::Public => request,
             Access::Monitor => gate.admit(request, Permission::Monitor).await?,
             Access::PerRequest => gate.admit(request, Permission::Login).await?,
         };
-        // Storing the body would replace the whole value with a part (RFC 9110, section 14.5).
-        if request.method() == Method::PUT && request.headers().contains_key(header::CONTENT_RANGE)
-        {
-            let why = "partial writes are not supported; send the whole value".to_owned();
-            return Err(problem::invalid("Content-Range", why).into());
+        // The handler refuses an unknown action.
+        let path = request.uri().path();
+        if let Some(accepted) = accepted.iter().find(|it| path.ends_with(it.action)) {
+            request = accepted.check(request).await?;
         }
         Ok::<_, Refusal>(next.run(request).await)
     };
@@ -151,7 +166,7 @@ pub(crate) fn open(
     dev: Option<Arc<dyn DevCluster>>,
 ) {
     let limits = *front.limits();
-    let router = router(Desk { front, metrics, health, dev });
+    let router = router(Desk { front, metrics, health, dev, openapi: Arc::default() });
     let inside = hall.clone();
     let hall = hall.with_overflow(overflow::handler(router.clone(), hall.clone(), limits));
     let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);

@@ -19,8 +19,9 @@ use crate::codes;
 use crate::front::{apart, in_session};
 use crate::token::token;
 
+const PREFIX: Parameter = Parameter::own::<String>("prefix", "List only keys with this prefix.");
+
 pub(super) fn routes() -> Vec<Route> {
-    let prefix = Parameter::query::<String>("prefix", "List only keys with this prefix.");
     let values = Parameter::query::<bool>("values", "Include values and collections.");
     vec![
         Route::new(
@@ -31,7 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
             "Lists keys in ring order.",
         )
         .of_data()
-        .with(&[LIMIT, CURSOR, prefix, values])
+        .with(&[LIMIT, CURSOR, PREFIX, values])
         .returns::<Page>()
         .returns_headers(&[MERGE_FAULT]),
     ]
@@ -65,7 +66,7 @@ async fn page(desk: &Desk, call: &Call) -> Result<Response, Refusal> {
         table: call.table()?,
         cursor: call.cursor()?,
         limit: call.query.limit.unwrap_or(desk.front.limits().default_page_rows),
-        prefix: call.query.prefix.clone().unwrap_or_default().into(),
+        prefix: call.own(&PREFIX)?.unwrap_or_default(),
         with_values,
         consistency: call.consistency,
     });

@@ -16,9 +16,9 @@ use super::text::percent_decode;
 /// Where a parameter is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// In the query, as a field of [`super::extract::Query`], which every route parses.
+    /// In the query, as a field of [`super::extract::Query`].
     Query,
-    /// In the query of only the routes that list it; see [`super::extract::Call::own`].
+    /// In the query, as any bytes; see [`super::extract::Call::own`].
     OwnQuery,
     Header,
 }
@@ -51,39 +51,34 @@ impl Parameter {
 /// The decoded values of a route's own query parameters, which may be any bytes and may repeat.
 pub(super) type OwnValues = Vec<(&'static str, Bytes)>;
 
-/// The query parameters of a route that has its own. Such a route refuses all others.
+/// A route's own query parameters.
 #[derive(Clone)]
 pub(super) struct Declared(Arc<[Parameter]>);
 
 impl Declared {
     pub(super) fn of(parameters: &[Parameter]) -> Option<Self> {
-        let in_query = parameters.iter().filter(|it| it.place != Place::Header);
-        let has_own = parameters.iter().any(|it| it.place == Place::OwnQuery);
-        has_own.then(|| Self(in_query.copied().collect()))
+        let own = parameters.iter().filter(|it| it.place == Place::OwnQuery);
+        Some(Self(own.copied().collect())).filter(|own| !own.0.is_empty())
     }
 
     /// Returns a URI with the shared parameters of a request, and the values of the others.
     pub(super) fn split(&self, uri: &Uri) -> Result<(Uri, OwnValues), RequestError> {
         let (mut shared, mut own) = (Vec::new(), Vec::new());
-        for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        for (name, value) in pairs(uri) {
             match self.0.iter().find(|it| it.name == name) {
-                Some(Parameter { name, place: Place::OwnQuery, .. }) => {
-                    own.push((*name, percent_decode("query", &value.replace('+', " "))?));
-                }
-                Some(_) => shared.push(pair),
-                None => {
-                    let known = Vec::from_iter(self.0.iter().map(|it| it.name)).join(", ");
-                    return Err(invalid(
-                        "query",
-                        format!("unknown parameter `{name}`; use {known}"),
-                    ));
-                }
+                Some(it) => own.push((it.name, percent_decode("query", &value.replace('+', " "))?)),
+                None => shared.push(format!("{name}={value}")),
             }
         }
         let shared = format!("/?{}", shared.join("&")).parse::<Uri>();
         Ok((shared.map_err(|why| invalid("query", why.to_string()))?, own))
     }
+}
+
+/// The names and encoded values of a query.
+pub(super) fn pairs(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
 }
 
 fn level(_: &mut SchemaGenerator) -> Schema {
@@ -111,11 +106,11 @@ pub(super) const CONSISTENCY: Parameter = Parameter {
     ..Parameter::query::<String>("consistency", "How many replicas must answer.")
 };
 pub(super) const TIMEOUT: Parameter = Parameter {
-    schema: |_| matching("^[0-9]+(ms|s|m|h|d)$"),
+    schema: |_| matching("^0*[1-9][0-9]*(ms|s|m|h|d)$"),
     ..Parameter::query::<String>("timeout", "A duration with a unit, such as `500ms` or `2s`.")
 };
 pub(super) const TTL: Parameter = Parameter {
-    schema: |_| matching("^([0-9]+(ms|s|m|h|d)|never|keep)$"),
+    schema: |_| matching("^(0*[1-9][0-9]*(ms|s|m|h|d)|never|keep)$"),
     ..Parameter::query::<String>("ttl", "Time to live: a duration such as `7d`, `never` or `keep`.")
 };
 pub(super) const EXPIRES: Parameter =

@@ -65,6 +65,9 @@ pub(super) struct Route {
     pub(super) summary: &'static str,
     /// Whether [`Self::name`] is an admin RPC, whose descriptor supplies the summary and bodies.
     pub(super) is_rpc: bool,
+    /// Whether another node checks the options and serves the request.
+    pub(super) is_relay: bool,
+    /// The options that the handler obeys. The router refuses all others.
     pub(super) parameters: Vec<Parameter>,
     pub(super) body: Option<Content>,
     pub(super) replies: Vec<Reply>,
@@ -89,6 +92,7 @@ impl Route {
             name,
             summary,
             is_rpc: false,
+            is_relay: false,
             parameters: vec![parameters::TIMEOUT, parameters::REQUEST_ID],
             body: None,
             replies: Vec::new(),

@@ -1,4 +1,5 @@
 use axum::body::Body;
+use meridian_types::Limits;
 use tonic::codegen::Service;
 
 use super::*;
@@ -22,6 +23,7 @@ async fn every_route_checks_a_permission() {
         metrics: Arc::new(Metrics::new()),
         health: Arc::new(Healthy),
         dev: None,
+        openapi: Arc::default(),
     });
     for route::Route { path: pattern, access, .. } in routes() {
         let holds_no_data =
@@ -50,7 +52,7 @@ async fn every_route_checks_a_permission() {
 #[test]
 fn every_route_is_described() {
     let routes = routes();
-    let document = openapi::document(&routes);
+    let document = openapi::document(&routes, &Limits::DEFAULT);
     let mut names = std::collections::BTreeSet::new();
     for route in &routes {
         let (path, method) = (route.path.replace('*', ""), route.method.as_str().to_lowercase());
@@ -69,7 +71,7 @@ fn every_route_is_described() {
 
 #[test]
 fn proto_comments_and_types_reach_the_document() {
-    let document = openapi::document(&routes());
+    let document = openapi::document(&routes(), &Limits::DEFAULT);
     let summary = &document["paths"]["/v1/flush"]["post"]["summary"];
     assert_eq!(summary, "Writes all memtables of one node to SSTables.");
     let schemas = &document["components"]["schemas"];

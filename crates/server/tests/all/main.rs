@@ -13,6 +13,7 @@ mod cluster;
 mod common;
 mod conformance;
 mod doors;
+mod grpc_options;
 mod long_pipelines;
 mod operations;
 mod redis;

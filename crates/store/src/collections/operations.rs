@@ -117,7 +117,7 @@ impl Store {
             let (keyspace, vnode) = (row.keyspace, row.vnode);
             return Err(StoreError::ForgottenDot { keyspace, vnode, dot }.into());
         }
-        Limits::DEFAULT
+        Limits::TYPED_ROW
             .check_value(delta.entry.value.as_ref().map_or(0, Bytes::len))
             .map_err(StoreError::from)?;
         let commit = inner.store_delta(&place, &mut vnode, &delta, Some(found), carried)?;

@@ -239,8 +239,8 @@ impl SlotTransaction<'_> {
         let mut staged = StagedGroup::new(self.store);
         let mut group = Vec::with_capacity(writes.len());
         for SlotWrite { key, name, delta, stored } in writes {
-            Limits::DEFAULT.check_key(&name)?;
-            Limits::DEFAULT.check_value(delta.entry.value.as_ref().map_or(0, Bytes::len))?;
+            Limits::TYPED_ROW.check_key(&name)?;
+            Limits::TYPED_ROW.check_value(delta.entry.value.as_ref().map_or(0, Bytes::len))?;
             let dot = delta.entry.dot;
             if delta.context.contains(dot) || self.vnode.clock().contains(dot) {
                 return Err(StoreError::ForgottenDot { keyspace, vnode, dot });
@@ -262,7 +262,7 @@ impl SlotTransaction<'_> {
     /// No dot is held.
     pub fn propose(&self, writes: Vec<SlotWrite>) -> Result<Vec<(Bytes, Delta)>, StoreError> {
         for SlotWrite { name, .. } in &writes {
-            Limits::DEFAULT.check_key(name)?;
+            Limits::TYPED_ROW.check_key(name)?;
         }
         self.store.hold_dots(&self.vnode, writes.iter().map(|write| &write.delta))?;
         Ok(writes.into_iter().map(|write| (write.name, write.delta)).collect())

@@ -83,7 +83,7 @@ impl Inner {
     ) -> Result<(), StoreError> {
         let ((keyspace, vnode), mut places) = (locked.id(), Vec::new());
         for Delta { entry, context } in deltas {
-            Limits::DEFAULT.check_value(entry.value.as_ref().map_or(0, Bytes::len))?;
+            Limits::TYPED_ROW.check_value(entry.value.as_ref().map_or(0, Bytes::len))?;
             if context.contains(entry.dot) {
                 return Err(StoreError::ForgottenDot { keyspace, vnode, dot: entry.dot });
             }

@@ -61,7 +61,9 @@ impl Inner {
             let (given, actual) = (row.keyspace, table.def.keyspace);
             return Err(StoreError::WrongKeyspace { table: row.table, given, actual });
         }
-        Limits::DEFAULT.check_key(&row.key)?;
+        let is_typed = table.def.options.policy == ConflictPolicy::Typed;
+        let limits = if is_typed { Limits::TYPED_ROW } else { Limits::DEFAULT };
+        limits.check_key(&row.key)?;
         let token = self.token_of(&table.def, &row.key)?;
         let vnode = self.count.vnode_of(token);
         if vnode != row.vnode {

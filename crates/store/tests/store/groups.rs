@@ -70,7 +70,8 @@ fn a_power_cut_keeps_all_of_a_group_or_nothing() {
 #[test]
 fn a_refused_row_leaves_the_other_rows_unwritten() {
     let (leader, follower) = (Node::new(1), Node::new(2));
-    let refused = add(&leader, &["a".to_owned(), "x".repeat(5_000)]);
+    let refused =
+        add(&leader, &["a".to_owned(), "x".repeat(meridian_types::Limits::TYPED_ROW.key_bytes)]);
     assert!(matches!(refused, Err(StoreError::Key(_))), "{refused:?}");
     assert!(shown(&leader, "k", 10).is_empty());
 

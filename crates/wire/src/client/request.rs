@@ -65,6 +65,9 @@ pub(super) fn expiry_at(expiry: Option<v1::Expiry>, now: Millis) -> Result<Expir
         return Ok(Expiry::TableDefault);
     };
     match Kind::try_from(kind) {
+        Ok(Kind::TableDefault | Kind::Never | Kind::Keep) if millis != 0 => {
+            Err(invalid("expiry", "`millis` needs KIND_AT or KIND_AFTER"))
+        }
         Ok(Kind::TableDefault) => Ok(Expiry::TableDefault),
         Ok(Kind::Never) => Ok(Expiry::Never),
         Ok(Kind::At) => Ok(Expiry::At(Millis(millis))),

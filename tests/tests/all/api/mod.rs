@@ -3,6 +3,7 @@
 
 mod cli;
 mod collections;
+mod options;
 mod routes;
 mod schema;
 

@@ -229,6 +229,7 @@ impl Evaluator {
         let mut settings = Settings::new(name, now);
         settings.is_unconfirmed = ReadClass::of(level) == ReadClass::One;
         settings.limits = self.env.options().limits;
+        settings.row_limits = self.replica.cluster.typed_row_limits();
         let uncached_rows = self.env.options().store.counted_anew;
         settings.uncached_rows = usize::try_from(uncached_rows).unwrap_or(usize::MAX);
         if !self.replica.cluster.all_upgraded() {

@@ -98,7 +98,9 @@ pub(super) fn pubsub(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         () if args.is(1, "SHARDCHANNELS") && args.len() <= 3 => names(Kind::Sharded),
         () if args.is(1, "NUMSUB") => counts(Kind::Channel),
         () if args.is(1, "SHARDNUMSUB") => counts(Kind::Sharded),
-        () if args.is(1, "NUMPAT") => Reply::count(desk.channels.names(Kind::Pattern, b"*").len()),
+        () if args.is(1, "NUMPAT") && args.len() == 2 => {
+            Reply::count(desk.channels.names(Kind::Pattern, b"*").len())
+        }
         () => return Err(unknown_part("PUBSUB", args)),
     }))
 }

@@ -16,6 +16,9 @@ pub(super) fn client(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
         let part = || format!("client|{}", args.text(1).to_lowercase());
         if ok { Ok(()) } else { Err(CommandError::Arity(part())) }
     };
+    arity(
+        args.len() == 2 || !["ID", "GETNAME", "INFO", "GETREDIR"].iter().any(|it| args.is(1, it)),
+    )?;
     if args.is(1, "ID") {
         Ok(Action::Reply(Reply::Integer(id.cast_signed())))
     } else if args.is(1, "GETNAME") {

@@ -23,6 +23,11 @@ pub(super) fn cluster(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     if args.is(1, "KEYSLOT") && args.len() == 3 {
         return Ok(Action::Reply(Reply::Integer(crc16::slot(args.get(2)).into())));
     }
+    if args.len() > 2
+        && ["MYID", "INFO", "SLOTS", "SHARDS", "NODES"].iter().any(|it| args.is(1, it))
+    {
+        return Err(CommandError::Arity(format!("cluster|{}", args.text(1).to_lowercase())));
+    }
     if args.is(1, "MYID") {
         return Ok(Action::Run(Work::Ask(Request::Cluster, Shape::NodeId)));
     }

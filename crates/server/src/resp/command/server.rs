@@ -123,7 +123,7 @@ pub(super) fn command(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
     let named = || (2..args.len()).map(|n| table::find(args.get(n)));
     let reply = if args.len() == 1 {
         Reply::Array(COMMANDS.iter().map(description).collect())
-    } else if args.is(1, "COUNT") {
+    } else if args.is(1, "COUNT") && args.len() == 2 {
         Reply::count(COMMANDS.len())
     } else if args.is(1, "LIST") {
         Reply::Array(listed(args)?)
@@ -273,7 +273,11 @@ pub(super) fn slowlog(desk: &mut Desk<'_>, args: Args<'_>) -> Understood {
 /// The node's metrics have what took how long.
 pub(super) fn latency(_: &mut Desk<'_>, args: Args<'_>) -> Understood {
     Ok(Action::Reply(match () {
-        () if args.is(1, "LATEST") || args.is(1, "HISTORY") => Reply::Array(Vec::new()),
+        () if args.is(1, "LATEST") && args.len() == 2
+            || args.is(1, "HISTORY") && args.len() == 3 =>
+        {
+            Reply::Array(Vec::new())
+        }
         () if args.is(1, "HISTOGRAM") => Reply::Map(Vec::new()),
         () if args.is(1, "RESET") => Reply::Integer(0),
         () => return Err(unknown_part("LATENCY", args)),

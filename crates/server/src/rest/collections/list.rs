@@ -10,7 +10,6 @@ use meridian_service::{ListCommand, ListOperation, ListOutcome, RequestError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::update::refuse_preconditions;
 use super::{START, STOP};
 use crate::rest::Desk;
 use crate::rest::extract::{Call, Refusal};
@@ -118,10 +117,9 @@ pub(super) async fn update(
     call: Call,
     body: Result<Body, BytesRejection>,
 ) -> Response {
-    let operation = body.map_err(Refusal::from).and_then(|body| {
-        refuse_preconditions(&call)?;
-        Ok(call.json::<ListUpdate>(&body)?.operation()?)
-    });
+    let operation = body
+        .map_err(Refusal::from)
+        .and_then(|body| Ok(call.json::<ListUpdate>(&body)?.operation()?));
     respond(&call, run(&desk, &call, operation).await)
 }
 

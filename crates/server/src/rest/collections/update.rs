@@ -8,7 +8,6 @@ use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
-use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Operation};
@@ -72,15 +71,7 @@ pub(super) async fn update<U: Update>(
     .await
 }
 
-pub(super) fn refuse_preconditions(call: &Call) -> Result<(), RequestError> {
-    if [header::IF_MATCH, header::IF_NONE_MATCH].iter().any(|it| call.headers.contains_key(it)) {
-        return Err(invalid("headers", "collection updates take no preconditions".to_owned()));
-    }
-    Ok(())
-}
-
 fn change(call: &Call, mut steps: Vec<Step>, pop: Option<Pop>) -> Result<Change, RequestError> {
-    refuse_preconditions(call)?;
     if steps.is_empty() && pop.is_none() {
         return Err(invalid("body", "the update is empty".to_owned()));
     }

@@ -1,16 +1,18 @@
 //! `/openapi.json`: the route table as an OpenAPI 3.1 document.
 
+mod constraints;
 pub(super) mod foreign;
 mod proto;
 
-use std::sync::LazyLock;
-
+use axum::extract::State;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
+use meridian_types::Limits;
 use schemars::SchemaGenerator;
 use schemars::r#gen::SchemaSettings;
 use serde_json::{Map, Value, json};
 
+use super::Desk;
 use super::parameters::{Parameter, Place};
 use super::problem::Problem;
 use super::route::{Access, Content, JSON, Route};
@@ -29,22 +31,28 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn serve() -> Response {
-    static TEXT: LazyLock<String> =
-        LazyLock::new(|| format!("{:#}", document(&super::routes::routes())));
-    ([(header::CONTENT_TYPE, JSON)], TEXT.as_str()).into_response()
+async fn serve(State(desk): State<Desk>) -> Response {
+    let build = || format!("{:#}", document(&super::routes::routes(), &desk.front.limits().data));
+    ([(header::CONTENT_TYPE, JSON)], desk.openapi.get_or_init(build).clone()).into_response()
 }
 
-pub(super) fn document(routes: &[Route]) -> Value {
+pub(super) fn document(routes: &[Route], limits: &Limits) -> Value {
     let settings = SchemaSettings::draft2019_09().with(|it| it.definitions_path = SCHEMAS.into());
     let mut writer = Writer { types: settings.into_generator(), messages: Messages::load() };
     let mut paths = json!({});
     for route in routes {
         let (path, method) = (route.path.replace("{*", "{"), route.method.as_str().to_lowercase());
-        paths[path][method] = writer.operation(route);
+        paths[path][method] = writer.operation(route, limits);
     }
     let mut schemas = writer.messages.into_schemas();
     schemas.extend(writer.types.take_definitions().into_iter().map(|(name, it)| (name, json!(it))));
+    let mut schemas = Value::Object(schemas);
+    constraints::constrain_schemas(&mut schemas, limits);
+    // An admin operation reads a missing body as `{}`.
+    for route in routes.iter().filter(|it| it.is_rpc && it.method == Method::POST) {
+        let is_required = schemas[format!("v1.{}Request", route.name)]["required"].is_array();
+        paths[route.path]["post"]["requestBody"]["required"] = is_required.into();
+    }
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -72,7 +80,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn operation(&mut self, route: &Route) -> Value {
+    fn operation(&mut self, route: &Route, limits: &Limits) -> Value {
         let mut parameters = path_parameters(route.pattern());
         for parameter in &route.parameters {
             let mut described = self.parameter(parameter);
@@ -81,6 +89,9 @@ impl Writer {
                 json!(if parameter.place == Place::Header { "header" } else { "query" });
             parameters.push(described);
         }
+        parameters
+            .iter_mut()
+            .for_each(|it| constraints::constrain_parameter(it, route.path, limits));
         let tag = route.path.strip_prefix("/v1/").and_then(|rest| rest.split('/').next());
         let mut operation = json!({
             "operationId": route.name,
