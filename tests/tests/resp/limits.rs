@@ -6,7 +6,7 @@ use meridian_tests::Cluster;
 use crate::client::Value::Integer;
 use crate::client::{Client, Value};
 
-async fn start(topology: &str) -> Result<Cluster> {
+async fn start(topology: &'static str) -> Result<Cluster> {
     Cluster::start_with(topology, &["replication.request_timeout_ms=60000"]).await
 }
 

@@ -9,8 +9,8 @@ use super::problem::invalid;
 use super::route::Route;
 use crate::option_headers::{self, unsupported};
 
-/// Room for `{}` or `null`, which some clients send in place of no body.
-const EMPTY_BODY_BYTES: usize = 16;
+/// The size limit of a body that the route has no use for.
+const UNUSED_BODY_BYTES: usize = 64 << 10;
 
 /// What one route declares.
 pub(super) struct Accepted {
@@ -27,6 +27,12 @@ pub(super) struct Accepted {
 fn names(route: &Route, of_headers: bool) -> impl Iterator<Item = &'static str> {
     let parameters = route.parameters.iter();
     parameters.filter(move |it| (it.place == Place::Header) == of_headers).map(|it| it.name)
+}
+
+/// Whether a body looks like options in JSON or in a form. Some clients send a placeholder with
+/// every method, which asks for nothing.
+fn has_fields(body: &[u8]) -> bool {
+    body.contains(if body.trim_ascii().starts_with(b"{") { &b':' } else { &b'=' })
 }
 
 impl Accepted {
@@ -52,8 +58,8 @@ impl Accepted {
         }
         if !self.has_body && self.reserved.is_none() && !request.body().is_end_stream() {
             let body: Body = std::mem::take(request.body_mut());
-            let body = to_bytes(body, EMPTY_BODY_BYTES).await;
-            if !body.is_ok_and(|it| matches!(it.trim_ascii(), b"" | b"{}" | b"null")) {
+            let body = to_bytes(body, UNUSED_BODY_BYTES).await;
+            if body.ok().is_none_or(|it| has_fields(&it)) {
                 return Err(invalid("body", "this request takes no body".to_owned()));
             }
         }

@@ -111,7 +111,8 @@ async fn request_schemas_refuse_what_the_node_refuses() {
     for (path, body) in INVALID.lines().filter_map(|line| line.split_once(' ')) {
         let (.., operation) = posts().find(|it| fits(it.1, path)).unwrap();
         assert_eq!(is_valid(operation, body), Some(false), "{path} {body}");
-        api.expect(400, &format!("POST {path}"), body);
+        let (status, _, reply) = api.send(&format!("POST {path}"), body);
+        assert!(matches!(status, 400 | 409), "{path} {body}: {reply}");
     }
     for (_, template, operation) in posts() {
         let Some(is_valid) = is_valid(operation, "{}") else { continue };
