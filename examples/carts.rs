@@ -1,9 +1,9 @@
 //! A shopping cart in three datacenters that keeps working through a network partition.
 //!
-//! In one terminal `cargo run --release -- dev`, in another:
+//! In one terminal `cargo run -- dev`, in another:
 //!
 //! ```sh
-//! cargo run --release -p meridian-examples --bin carts
+//! cargo run -p meridian-examples --bin carts
 //! ```
 #![allow(clippy::print_stdout, reason = "an example talks to people")]
 

@@ -1,9 +1,9 @@
 //! Stores the types of the `crdts` crate in tables whose built-in merge functions join them.
 //!
-//! In one terminal `cargo run --release -- dev`, in another:
+//! In one terminal `cargo run -- dev`, in another:
 //!
 //! ```sh
-//! cargo run --release -p meridian-examples --bin crdt-types [GRPC_ADDRESS]
+//! cargo run -p meridian-examples --bin crdt-types [GRPC_ADDRESS]
 //! ```
 #![allow(clippy::print_stdout, reason = "an example talks to people")]
 
@@ -49,7 +49,7 @@ async fn main() -> Result<()> {
     let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:9001".to_owned());
     let client = Client::connect(ClientOptions::new([address]))
         .await
-        .context("start the cluster first: cargo run --release -- dev")?;
+        .context("start the cluster first: cargo run -- dev")?;
     run(client).await
 }
 

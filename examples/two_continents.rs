@@ -1,9 +1,9 @@
 //! Writes on both sides of a network partition, heals it and resolves the siblings.
 //!
-//! In one terminal `cargo run --release -- dev`, in another:
+//! In one terminal `cargo run -- dev`, in another:
 //!
 //! ```sh
-//! cargo run --release -p meridian-examples --bin two-continents
+//! cargo run -p meridian-examples --bin two-continents
 //! ```
 #![allow(clippy::print_stdout, reason = "an example talks to people")]
 
@@ -58,7 +58,7 @@ async fn main() -> Result<()> {
 async fn connect(ports: [u16; 3]) -> Result<Client> {
     let endpoints = ports.map(|port| format!("127.0.0.1:{port}"));
     let options = ClientOptions { attempts: 1, ..ClientOptions::new(endpoints) };
-    Client::connect(options).await.context("start the cluster first: cargo run --release -- dev")
+    Client::connect(options).await.context("start the cluster first: cargo run -- dev")
 }
 
 async fn create_table(client: &Client) -> Result<String> {
