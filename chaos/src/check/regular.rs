@@ -63,9 +63,10 @@ impl Overlaps {
         let mut is_bound =
             |scope| earlier.iter().any(|it| self.has(oracle, scope, read.key, *it, here));
         let is_weak = |level: &Level| !reaches_majority(*level, &replicas);
+        let is_written = !earlier.is_empty() || !read.seen.values.is_empty();
         let treatment = if is_bound(Scope::Everywhere) || is_bound(Scope::Datacenter) {
             Treatment::Judged
-        } else if is_weak(&here) || earlier.iter().any(is_weak) {
+        } else if is_written && is_weak(&here) || earlier.iter().any(is_weak) {
             Treatment::BELOW_QUORUM
         } else {
             Treatment::Exempt
