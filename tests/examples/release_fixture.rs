@@ -1,4 +1,4 @@
-//! Generates a release's data fixture: `release_fixture BINARY OUTPUT.tar.gz`.
+//! Generates a release's archives: `release_fixture BINARY DIRECTORY`.
 //! `tests/release/README.md` describes the contents.
 
 use std::path::{Path, PathBuf};
@@ -6,42 +6,143 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use meridian_tests::release::items::{ITEMS, Target, create_schema, register_function};
-use meridian_tests::release::{FIXTURE_TIME, FakeClock, PENDING_KEYS, Servers, metric, rest};
+use meridian_tests::release::items::{
+    Item, Target, create_schema, enable_blob_files, register_function,
+};
+use meridian_tests::release::{
+    FIXTURE_TIME, FakeClock, PENDING_KEYS, Release, Servers, metric, rest,
+};
 use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Node, eventually};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
+const ITEMS: &[Item] = Release::LATEST.items();
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments: Vec<PathBuf> = std::env::args_os().skip(1).map(Into::into).collect();
-    let [binary, output] = &arguments[..] else {
-        bail!("usage: release_fixture BINARY OUTPUT.tar.gz")
-    };
+    let [binary, output] = &arguments[..] else { bail!("usage: release_fixture BINARY DIRECTORY") };
+    for (name, splits) in [("data.tar.gz", false), ("split.tar.gz", true)] {
+        let mut servers = start(binary).await?;
+        let saved = populate(&mut servers, binary, splits).await.with_context(|| servers.logs())?;
+        pack(&servers, &saved, &["data", "before-hints"], &output.join(name))?;
+    }
+
+    // Users have their own cluster, because they make every request need a login.
+    let mut servers = start(binary).await?;
+    let saved = create_users(&mut servers, binary)?;
+    servers.kill();
+    pack(&servers, &saved, &["data"], &output.join("users.tar.gz"))?;
+
+    let mut servers = start(binary).await?;
+    let saved = back_up_and_export(&mut servers, binary).await.with_context(|| servers.logs())?;
+    pack(&servers, &saved, &["backup", "export"], &output.join("backup.tar.gz"))
+}
+
+async fn start(binary: &Path) -> Result<Servers> {
     let clock = FakeClock::starting_at(FIXTURE_TIME).context("faketime is not installed")?;
     // `interrupt_batch` pauses a node that must not be marked down.
     let mut servers = Servers::configure("links.down_after_ms = 30000", Some(clock))?;
-    let saved = populate(&mut servers, binary).await.with_context(|| servers.logs())?;
+    servers.start(binary).await?;
+    Ok(servers)
+}
+
+fn pack(servers: &Servers, saved: &Value, folders: &[&str], output: &Path) -> Result<()> {
     std::fs::write(servers.folder().join("saved.json"), format!("{saved:#}\n"))?;
     let status = Command::new("tar")
         .args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner"])
         .args([&format!("--mtime=@{FIXTURE_TIME}"), "-czf"])
         .args([output, Path::new("-C"), servers.folder()])
-        .args(["data", "before-hints", "saved.json"])
+        .args(folders)
+        .arg("saved.json")
         .status()?;
     ensure!(status.success(), "tar failed");
     Ok(())
 }
 
+/// Returns the credentials, including those that have ended.
+fn create_users(servers: &mut Servers, binary: &Path) -> Result<Value> {
+    let admin = servers.run(binary, "user create admin --role admin:*")?;
+    let password = admin["password"].as_str().context("no password")?;
+    let token =
+        servers.run(binary, &format!("token create admin --user admin --password={password}"))?;
+    servers.token = token["token"].as_str().map(Into::into);
+    let run = |words: &str| servers.run(binary, words);
+    let reader = run("user create reader --role read:redis.db0,write:redis")?;
+    run("user revoke reader write:redis")?;
+    let revoked = run("token create reader")?;
+    run(&format!("token revoke {}", revoked["id"].as_str().context("no token id")?))?;
+    let dropped = run("user create dropped --role read:redis")?;
+    run("user drop dropped")?;
+    Ok(json!({
+        "token": servers.token,
+        "reader_password": reader["password"],
+        "revoked_token": revoked["token"],
+        "dropped_password": dropped["password"],
+    }))
+}
+
+async fn back_up_and_export(servers: &mut Servers, binary: &Path) -> Result<Value> {
+    let node = &servers.nodes[0].clone();
+    register_function(binary, node)?;
+    create_schema(&servers.nodes, "rf3", 3).await?;
+    enable_blob_files(node, "rf3")?;
+    let target = Target { node, keyspace: "rf3", prefix: "saved" };
+    for item in ITEMS {
+        item.prepare(target).await?;
+    }
+    // The second backup is incremental.
+    servers.run(binary, "backup create backup")?;
+    for item in ITEMS {
+        item.write(target).await?;
+    }
+    std::fs::create_dir(servers.folder().join("export"))?;
+    let mut options = json!({});
+    let listed = rest(node, "GET /v1/tables", "")?;
+    let tables = listed["tables"].as_array().context("no tables")?;
+    for (table, suffix) in tables.iter().zip(["", ".gz", ".zst"].iter().cycle()) {
+        let Some(name) = table["name"].as_str().filter(|it| it.starts_with("rf3.")) else {
+            continue;
+        };
+        servers
+            .run(binary, &format!("export {name} export/{name}.jsonl{suffix} --replicas all"))?;
+        options[name] = table["options"].clone();
+    }
+    let mut saved = create_users(servers, binary)?;
+    servers.run(binary, "backup create backup")?;
+    saved["options"] = options;
+    Ok(saved)
+}
+
+/// Saves the cursors of a table, a prefix and a key, and then changes keys in their ranges.
+async fn watch_cursors(servers: &Servers, binary: &Path) -> Result<Value> {
+    let run = |words: &str| servers.run(binary, words);
+    run("table create rf3.watched --policy lww")?;
+    run("put rf3.watched key-deleted old --consistency all")?;
+    let mut cursors = json!({});
+    for (name, keys) in [("table", ""), ("prefix", " --prefix key-"), ("key", " key-written")] {
+        let words = format!("watch rf3.watched{keys} --cursor-file {name}");
+        let (mut watch, file) =
+            (servers.command(binary, &words)?.spawn()?, servers.folder().join(name));
+        let waited = eventually("the cursor is saved", async || file.exists()).await;
+        watch.kill().and_then(|()| watch.wait())?;
+        waited?;
+        cursors[name] = std::fs::read_to_string(file)?.trim().into();
+    }
+    run("put rf3.watched key-written new --consistency all")?;
+    run("del rf3.watched key-deleted --consistency all")?;
+    Ok(cursors)
+}
+
 /// Writes the data and returns what a client would have saved.
-async fn populate(servers: &mut Servers, binary: &Path) -> Result<Value> {
-    servers.start(binary).await?;
+async fn populate(servers: &mut Servers, binary: &Path, splits: bool) -> Result<Value> {
     let nodes = servers.nodes.clone();
     let node = &nodes[0];
     register_function(binary, node)?;
     create_schema(&nodes, "rf3", 3).await?;
     create_schema(&nodes, "rf1", 1).await?;
+    enable_blob_files(node, "rf3")?;
     let flushed = Target { node, keyspace: "rf3", prefix: "flushed" };
     let wal = Target { node, keyspace: "rf1", prefix: "wal" };
     let hinted = Target { node, keyspace: "rf3", prefix: "hinted" };
@@ -53,6 +154,9 @@ async fn populate(servers: &mut Servers, binary: &Path) -> Result<Value> {
     }
     remove_tables(node)?;
     ensure!(resp(&node.resp, &["SET", "greeting", "hello"])? == "+OK");
+    if splits {
+        servers.split(2).await?;
+    }
     // A clean shutdown flushes the memtables.
     for index in 0..nodes.len() {
         servers.stop(index).await?;
@@ -62,7 +166,9 @@ async fn populate(servers: &mut Servers, binary: &Path) -> Result<Value> {
     for item in ITEMS {
         item.write(wal).await?;
     }
+    let cursors = watch_cursors(servers, binary).await?;
     let mut saved = client_state(node)?;
+    saved["watch_cursors"] = cursors;
     interrupt_batch(servers).await?;
     wait_for_timers().await;
     let copy = "cd data && mkdir ../before-hints && cp --parents */data/wal-* ../before-hints";

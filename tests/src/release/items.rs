@@ -1,13 +1,13 @@
 //! One write for every table policy, data type and write path, with the read that verifies it.
 //!
-//! The release fixture contains these items, so a change to one needs a new fixture.
+//! The release fixtures contain these items, so never change one. Append those of a new release.
 
 use anyhow::{Context, Result, bail, ensure};
 use meridian_client::{self as sdk, Client, ClientOptions, Element, Operation};
 use serde_json::json;
 
 use self::Request::{AtomicBatch, Change, Delete, Elements, Get, GetBatch, Put, PutLarge, Redis};
-use super::{rest, values};
+use super::{Release, rest, values};
 use crate::sockets::Resp;
 use crate::{Node, PATIENCE, eventually};
 
@@ -55,9 +55,12 @@ const fn item(
     Item { name, table, before, write, read, expected }
 }
 
-/// All items. The tables `any`, `serial` and `local_serial` are written at those levels.
+/// The items that every release supports.
+pub static ITEMS: &[Item] = Release::FIRST.items();
+
+/// All items, in the order of their releases. The tables `any`, `serial` and `local_serial` are written at those levels.
 #[rustfmt::skip]
-pub static ITEMS: &[Item] = &[
+pub(super) const ALL_ITEMS: &[Item] = &[
     item("put", "lww", None, Put("a"), Get, "a"),
     item("overwrite", "lww", Some(Put("a")), Put("b"), Get, "b"),
     item("delete", "lww", Some(Put("a")), Delete, Get, ""),
@@ -87,6 +90,15 @@ pub static ITEMS: &[Item] = &[
     item("flag", "typed", None, Change(|| Operation::Switch(true)), Elements, "on"),
     item("g-counter", "typed", None, Change(|| Operation::Grow(7)), Elements, "value 7"),
     item("g-set", "typed", None, Change(|| Operation::InsertForGood("a".into())), Elements, "member a"),
+    // Since 0bb8e917.
+    item("blob", "siblings", None, PutLarge, Get, "<large>"),
+    item("list", "typed", Some(Redis("RPUSH K b c")), Redis("LPUSH K a"), Redis("LRANGE K 0 -1"), "a b c"),
+    item("list-pop", "typed", Some(Redis("RPUSH K a b c")), Redis("BLPOP K 30"), Redis("LRANGE K 0 -1"), "b c"),
+    item("list-insert", "typed", Some(Redis("RPUSH K a c")), Redis("LINSERT K AFTER a b"), Redis("LRANGE K 0 -1"), "a b c"),
+    item("list-move", "typed", Some(Redis("RPUSH K a b c")), Redis("LMOVE K K LEFT RIGHT"), Redis("LRANGE K 0 -1"), "b c a"),
+    item("bitmap", "typed", Some(Redis("SET K a")), Redis("SETBIT K 6 1"), Redis("GET K"), "c"),
+    item("persist", "typed", Some(Redis("SET K a EXAT 4102444800")), Redis("PERSIST K"), Redis("TTL K"), ":-1"),
+    item("script", "typed", Some(Redis("INCR K")), Redis("EVAL return(redis.call('INCRBYFLOAT',KEYS[1],'0.5')) 1 K"), Redis("GET K"), "1.5"),
 ];
 
 /// Where an item is written or read.
@@ -239,6 +251,15 @@ pub fn register_function(binary: &std::path::Path, node: &Node) -> Result<()> {
         .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
+}
+
+/// Makes the table of the `blob` item use blob files. The first release has no table settings.
+///
+/// # Errors
+/// The cluster refuses the setting.
+pub fn enable_blob_files(node: &Node, keyspace: &str) -> Result<()> {
+    let body = json!({"table": format!("{keyspace}.siblings"), "set": {"blob_threshold": "4KiB"}});
+    rest(node, "POST /v1/table-settings/alter", &body.to_string()).map(drop)
 }
 
 /// Creates a keyspace with the items' tables, which cover every compression and compaction setting,

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tokio::task::JoinHandle;
 
-use super::items::{ITEMS, Target};
+use super::Release;
+use super::items::{Item, Target, create_schema, enable_blob_files};
 use crate::{Node, eventually};
 
 /// The minimum time between two writes of a client, which limits how much must be read back.
@@ -36,6 +37,7 @@ struct History {
 struct Shared {
     nodes: Vec<Node>,
     keyspace: &'static str,
+    items: &'static [Item],
     history: Mutex<History>,
 }
 
@@ -47,18 +49,26 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts writing to a keyspace from [`super::items::create_schema`].
-    #[must_use]
-    pub fn start(nodes: &[Node], keyspace: &'static str) -> Self {
+    /// Starts writing to a new keyspace all the items that the nodes' version supports.
+    ///
+    /// # Errors
+    /// The cluster refuses the schema.
+    pub async fn start(nodes: &[Node], keyspace: &'static str) -> Result<Self> {
+        create_schema(nodes, keyspace, 3).await?;
+        let release = Release::supported_by(&nodes[0])?;
+        if release != Release::FIRST {
+            enable_blob_files(&nodes[0], keyspace)?;
+        }
+        let items = release.items();
         let shared =
-            Arc::new(Shared { nodes: nodes.to_vec(), keyspace, history: Mutex::default() });
+            Arc::new(Shared { nodes: nodes.to_vec(), keyspace, items, history: Mutex::default() });
         let client = |node| {
             let (shared, runtime) = (Arc::clone(&shared), tokio::runtime::Handle::current());
             // The REST and Redis clients block.
             tokio::task::spawn_blocking(move || runtime.block_on(shared.write_through(node)))
         };
         let clients = (0..nodes.len()).map(client).collect();
-        Self { shared, clients, checked: 0 }
+        Ok(Self { shared, clients, checked: 0 })
     }
 
     /// Waits until every node has acknowledged a new write of every item.
@@ -68,7 +78,7 @@ impl Load {
     pub async fn wait_for_every_item(&self) -> Result<()> {
         self.wait_for("every node acknowledges every item", |writes| {
             let pairs: BTreeSet<_> = writes.iter().map(|write| (write.node, write.item)).collect();
-            pairs.len() == self.shared.nodes.len() * ITEMS.len()
+            pairs.len() == self.shared.nodes.len() * self.shared.items.len()
         })
         .await
     }
@@ -80,7 +90,8 @@ impl Load {
     pub async fn wait_for_writes_without(&self, stopped: usize) -> Result<()> {
         self.wait_for("the running nodes acknowledge writes", |writes| {
             let count = |node| writes.iter().filter(|write| write.node == node).count();
-            (0..self.shared.nodes.len()).all(|node| node == stopped || count(node) >= ITEMS.len())
+            (0..self.shared.nodes.len())
+                .all(|node| node == stopped || count(node) >= self.shared.items.len())
         })
         .await
     }
@@ -133,10 +144,10 @@ impl Shared {
     }
 
     async fn write_through(&self, node: usize) {
-        let mut prepared = vec![VecDeque::new(); ITEMS.len()];
+        let mut prepared = vec![VecDeque::new(); self.items.len()];
         let mut pace = tokio::time::interval(WRITE_INTERVAL);
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for (step, item) in (0..ITEMS.len()).cycle().enumerate() {
+        for (step, item) in (0..self.items.len()).cycle().enumerate() {
             pace.tick().await;
             match *self.history() {
                 History { stopping: true, .. } => return,
@@ -145,7 +156,7 @@ impl Shared {
             }
             let written = self.write(node, item, step, &mut prepared[item]).await;
             let mut history = self.history();
-            let source = (self.nodes[node].name.clone(), ITEMS[item].name);
+            let source = (self.nodes[node].name.clone(), self.items[item].name);
             match written {
                 Ok(prefix) => {
                     history.errors.remove(&source);
@@ -166,14 +177,14 @@ impl Shared {
     ) -> Result<String> {
         while prepared.len() < PREPARED_KEYS {
             let prefix = format!("{node}-{step}-{}", prepared.len());
-            match ITEMS[item].prepare(self.target(node, &prefix)).await {
+            match self.items[item].prepare(self.target(node, &prefix)).await {
                 Ok(()) => prepared.push_back(prefix),
                 Err(error) if prepared.is_empty() => return Err(error),
                 Err(_) => break,
             }
         }
         let prefix = prepared.pop_front().context("no key is prepared")?;
-        ITEMS[item].write(self.target(node, &prefix)).await?;
+        self.items[item].write(self.target(node, &prefix)).await?;
         Ok(prefix)
     }
 
@@ -181,7 +192,7 @@ impl Shared {
     async fn check(&self, from: usize, offset: usize) -> Result<usize> {
         let writes = self.history().acknowledged[from..].to_vec();
         for Acknowledged { node, item, prefix } in &writes {
-            let item = &ITEMS[*item];
+            let item = &self.items[*item];
             // Only the coordinator, which is a replica here, is certain to have an ANY write.
             let level = if item.name == "any" { "ALL" } else { "LOCAL_QUORUM" };
             item.check(self.target(node + offset, prefix), level).await?;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::rest;
@@ -37,6 +38,8 @@ impl FakeClock {
 pub struct Servers {
     /// The nodes, whether they are running or not.
     pub nodes: Vec<Node>,
+    /// The login for commands and readiness checks, if the cluster has users.
+    pub token: Option<String>,
     processes: [Option<Child>; 3],
     clock: Option<FakeClock>,
     folder: TempDir,
@@ -68,7 +71,7 @@ impl Servers {
             fs::write(folder.path().join(format!("{name}.toml")), config)?;
             nodes.push(Node { name, datacenter: "local".to_owned(), resp, rest, grpc });
         }
-        Ok(Self { nodes, processes: Default::default(), clock, folder })
+        Ok(Self { nodes, token: None, processes: Default::default(), clock, folder })
     }
 
     /// The temporary directory with the configuration files, logs and data.
@@ -91,7 +94,9 @@ impl Servers {
         let mut exited = false;
         let ready = eventually("the cluster is ready", || {
             exited = self.processes.iter_mut().flatten().any(has_exited);
-            std::future::ready(exited || self.nodes.iter().all(is_ready))
+            std::future::ready(
+                exited || self.nodes.iter().all(|it| is_ready(it, self.token.as_deref())),
+            )
         });
         ready.await.with_context(|| self.logs())?;
         ensure!(!exited, "a node exited:\n{}", self.logs());
@@ -101,14 +106,50 @@ impl Servers {
     fn spawn(&self, binary: &Path, name: &str) -> Result<Child> {
         let log = self.folder().join(format!("{name}.log"));
         let log = File::options().create(true).append(true).open(log)?;
+        let mut command =
+            self.command(binary, &format!("server --stop-with-input --config {name}.toml"))?;
+        Ok(command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?)
+    }
+
+    /// A command that runs in [`Self::folder`] by the cluster's clock, and contacts the first node.
+    ///
+    /// # Errors
+    /// The binary does not exist.
+    pub fn command(&self, binary: &Path, words: &str) -> Result<Command> {
         let mut command = Command::new(fs::canonicalize(binary)?);
-        command.args(["server", "--stop-with-input", "--config", &format!("{name}.toml")]);
+        command.args(words.split(' ')).current_dir(self.folder());
+        command.env("MERIDIAN_ADDRESS", &self.nodes[0].grpc).env("MERIDIAN_TIMEOUT", "1m");
+        command.envs(self.token.iter().map(|token| ("MERIDIAN_TOKEN", token)));
         if let Some(FakeClock { library, offset_seconds }) = &self.clock {
             command.env("LD_PRELOAD", library).env("FAKETIME", format!("{offset_seconds:+}"));
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("NO_FAKE_STAT", "1");
         }
-        command.current_dir(self.folder()).stdin(Stdio::piped());
-        Ok(command.stdout(log.try_clone()?).stderr(log).spawn()?)
+        Ok(command)
+    }
+
+    /// Runs a [`Self::command`] and parses its JSON output.
+    ///
+    /// # Errors
+    /// The command fails.
+    pub fn run(&self, binary: &Path, words: &str) -> Result<Value> {
+        let output = self.command(binary, words)?.arg("--json").output()?;
+        ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        serde_json::from_slice(&output.stdout).with_context(|| format!("the output of {words}"))
+    }
+
+    /// Splits every vnode into `parts`, and waits until all nodes have done so.
+    ///
+    /// # Errors
+    /// A node does not split.
+    pub async fn split(&self, parts: u64) -> Result<()> {
+        let before = rest(&self.nodes[0], "GET /v1/vnodes", "")?["vnodes"].as_u64();
+        let vnodes = parts * before.context("no vnode count")?;
+        let request = format!(r#"{{"vnodes": {vnodes}}}"#);
+        let has_split = |node: &Node| {
+            rest(node, "POST /v1/vnodes/split", &request)
+                .is_ok_and(|it| it["vnodes_before"] == vnodes)
+        };
+        eventually("every node has split", async || self.nodes.iter().all(has_split)).await
     }
 
     /// Shuts a node down cleanly.
@@ -166,8 +207,9 @@ fn has_exited(process: &mut Child) -> bool {
     !matches!(process.try_wait(), Ok(None))
 }
 
-fn is_ready(node: &Node) -> bool {
-    let view = rest(node, "GET /v1/cluster", "").unwrap_or_default();
+fn is_ready(node: &Node, token: Option<&str>) -> bool {
+    let login = token.map(|it| format!("\r\nAuthorization: Bearer {it}")).unwrap_or_default();
+    let view = rest(node, &format!("GET /v1/cluster{login}"), "").unwrap_or_default();
     view["nodes"].as_array().is_some_and(|nodes| {
         nodes.iter().all(|node| node["alive"] == true && node["unsound_vnodes"] == 0)
     })

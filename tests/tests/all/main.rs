@@ -31,6 +31,7 @@ mod merge_functions;
 mod operations;
 mod process_kills;
 mod redis;
+mod release_backup;
 mod release_data;
 mod release_surface;
 mod replica_metrics;

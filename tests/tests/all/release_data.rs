@@ -1,23 +1,62 @@
-//! This build opens the data directories that the release wrote (`tests/release/README.md`).
+//! This build opens the data directories that the releases wrote (`tests/release/README.md`).
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use meridian_tests::release::items::{ITEMS, Target};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use meridian_client::{Watch, WatchEvent, WatchedKeys, WatchedState, Watcher};
+use meridian_tests::release::items::Target;
 use meridian_tests::release::{
-    FIXTURE_TIME, FakeClock, PENDING_KEYS, Servers, frozen, metric, rest, values,
+    FIXTURE_TIME, FakeClock, PENDING_KEYS, Release, Servers, frozen, metric, rest, values,
 };
 use meridian_tests::sockets::http;
-use meridian_tests::{Node, binary, eventually};
+use meridian_tests::{Node, PATIENCE, binary, eventually};
 use serde_json::Value;
+use tokio::time::{Instant, timeout_at};
 
-/// Unpacks the fixture; also returns what the generator's client saved.
+use crate::operations::connect;
+
+/// A release and one of its archives.
+type Fixture = (Release, &'static str);
+
+macro_rules! fixtures {
+    ($($name:ident: $fixture:expr,)*) => {$(
+        mod $name {
+            use super::*;
+
+            #[tokio::test(flavor = "multi_thread")]
+            async fn data_and_tokens_survive_an_upgrade_and_a_restart() -> Result<()> {
+                survives_a_restart($fixture).await
+            }
+
+            #[tokio::test(flavor = "multi_thread")]
+            async fn data_and_tokens_survive_a_split() -> Result<()> {
+                survives_a_split($fixture).await
+            }
+
+            #[tokio::test(flavor = "multi_thread")]
+            async fn hints_are_delivered() -> Result<()> {
+                delivers_hints($fixture).await
+            }
+        }
+    )*};
+}
+
+fixtures! {
+    of_1497e2f: (Release::FIRST, "data.tar.gz"),
+    of_0bb8e917: (Release::LATEST, "data.tar.gz"),
+    of_0bb8e917_after_a_split: (Release::LATEST, "split.tar.gz"),
+}
+
+/// Unpacks the data of the first release.
 pub(crate) fn unpack(settings: &str, clock: Option<FakeClock>) -> Result<(Servers, Value)> {
     unpack_from(&frozen("data.tar.gz"), settings, clock)
 }
 
-fn unpack_from(
+/// Unpacks an archive; also returns what the generator's client saved.
+pub(crate) fn unpack_from(
     archive: &Path,
     settings: &str,
     clock: Option<FakeClock>,
@@ -31,7 +70,7 @@ fn unpack_from(
 }
 
 /// Whether `new` equals `old` except for added object fields.
-fn extends(new: &Value, old: &Value) -> bool {
+pub(crate) fn extends(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (_, Value::Object(old)) => old.iter().all(|(key, old)| extends(&new[key], old)),
         (Value::Array(new), Value::Array(old)) => {
@@ -41,7 +80,7 @@ fn extends(new: &Value, old: &Value) -> bool {
     }
 }
 
-async fn check_data(nodes: &[Node], saved: &Value) -> Result<()> {
+async fn check_data(release: Release, nodes: &[Node], saved: &Value) -> Result<()> {
     for node in nodes {
         for (route, old) in saved["catalog"].as_object().unwrap() {
             let new = rest(node, &format!("GET /v1/{route}"), "")?;
@@ -53,7 +92,7 @@ async fn check_data(nodes: &[Node], saved: &Value) -> Result<()> {
         for (keyspace, prefix, level) in
             [("rf3", "flushed", "ONE"), ("rf1", "wal", "ONE"), ("rf3", "hinted", "QUORUM")]
         {
-            for item in ITEMS {
+            for item in release.items() {
                 item.check(Target { node, keyspace, prefix }, level).await?;
             }
         }
@@ -89,37 +128,63 @@ fn use_saved_tokens(node: &Node, saved: &Value) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_and_tokens_of_the_release_survive_an_upgrade_and_a_restart() -> Result<()> {
-    survives(&frozen("data.tar.gz")).await
+/// Each saved cursor yields the changes that the release made after it.
+async fn resume_watches(release: Release, node: &Node, saved: &Value) -> Result<()> {
+    if release == Release::FIRST {
+        return Ok(());
+    }
+    let changes = [("key-written", Some("new")), ("key-deleted", None)];
+    for (name, keys, changes) in [
+        ("table", WatchedKeys::ALL, &changes[..]),
+        ("prefix", WatchedKeys::Prefix("key-".into()), &changes[..]),
+        ("key", WatchedKeys::Key("key-written".into()), &changes[..1]),
+    ] {
+        let mut watch = Watch::new("rf3.watched".parse()?, keys);
+        let cursor = saved["watch_cursors"][name].as_str().unwrap();
+        watch.cursor = Some(URL_SAFE_NO_PAD.decode(cursor)?.into());
+        let mut watcher = connect(node).await?.watch(watch).await?;
+        expect_changes(&mut watcher, changes).await.context(name)?;
+    }
+    Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_and_tokens_in_the_formats_of_protocol_3_survive_a_restart() -> Result<()> {
-    survives(&Path::new(env!("CARGO_MANIFEST_DIR")).join("release/protocol-3/data.tar.gz")).await
+/// Waits until the watcher has reported each key with its value, or as deleted.
+pub(crate) async fn expect_changes(
+    watcher: &mut Watcher,
+    changes: &[(&str, Option<&str>)],
+) -> Result<()> {
+    let (mut missing, deadline) = (changes.to_vec(), Instant::now() + PATIENCE);
+    while !missing.is_empty() {
+        let event = timeout_at(deadline, watcher.next()).await;
+        if let WatchEvent::Change(change) =
+            event.with_context(|| format!("missing {missing:?}"))??
+        {
+            let shown = match &change.state {
+                WatchedState::Plain(values) => Some(std::str::from_utf8(&values[0].value)?),
+                WatchedState::Deleted => None,
+                WatchedState::Typed(_) => continue,
+            };
+            missing.retain(|(key, value)| change.key != key.as_bytes() || shown != *value);
+        }
+    }
+    Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_and_tokens_of_the_release_survive_a_split() -> Result<()> {
-    let (mut servers, saved) = unpack("", None)?;
+async fn survives_a_split((release, archive): Fixture) -> Result<()> {
+    let (mut servers, saved) = unpack_from(&release.file(archive), "", None)?;
     servers.start(&binary()?).await?;
     let nodes = servers.nodes.clone();
-    let vnodes =
-        4 * rest(&nodes[0], "GET /v1/vnodes", "")?["vnodes"].as_u64().context("a count")?;
-    let request = format!(r#"{{"vnodes": {vnodes}}}"#);
-    let has_split = |node: &Node| {
-        rest(node, "POST /v1/vnodes/split", &request).is_ok_and(|it| it["vnodes_before"] == vnodes)
-    };
-    eventually("every node has split", async || nodes.iter().all(has_split)).await?;
-    check_data(&nodes, &saved).await.with_context(|| servers.logs())?;
+    servers.split(4).await?;
+    check_data(release, &nodes, &saved).await.with_context(|| servers.logs())?;
     use_saved_tokens(&nodes[2], &saved)
 }
 
-async fn survives(archive: &Path) -> Result<()> {
-    let (mut servers, saved) = unpack_from(archive, "", None)?;
+async fn survives_a_restart((release, archive): Fixture) -> Result<()> {
+    let (mut servers, saved) = unpack_from(&release.file(archive), "", None)?;
     servers.start(&binary()?).await?;
     let nodes = servers.nodes.clone();
-    check_data(&nodes, &saved).await.with_context(|| servers.logs())?;
+    resume_watches(release, &nodes[1], &saved).await?;
+    check_data(release, &nodes, &saved).await.with_context(|| servers.logs())?;
     use_saved_tokens(&nodes[2], &saved)?;
 
     // A migration must be durable, and must not run again over newer writes.
@@ -127,20 +192,20 @@ async fn survives(archive: &Path) -> Result<()> {
         servers.stop(index).await?;
     }
     servers.start(&binary()?).await?;
-    check_data(&nodes, &saved).await.with_context(|| servers.logs())?;
+    check_data(release, &nodes, &saved).await.with_context(|| servers.logs())?;
     assert_eq!(values(&nodes[0], &format!("GET {SIBLINGS_KEY}"))?, "new unseen");
     assert_eq!(values(&nodes[0], &format!("GET {SERIAL_KEY}"))?, "new");
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn hints_of_the_release_are_delivered() -> Result<()> {
+async fn delivers_hints((release, archive): Fixture) -> Result<()> {
     // By the real clock, the fixture's hint window closed long ago.
     let Some(clock) = FakeClock::starting_at(FIXTURE_TIME + 600) else {
         return meridian_tests::skip("the hints of a release", "faketime is not installed");
     };
     // With garbage collection, the nodes would retire the incarnations that made the lost writes.
-    let (mut servers, saved) = unpack("forgetting.enabled = false", Some(clock))?;
+    let (mut servers, saved) =
+        unpack_from(&release.file(archive), "forgetting.enabled = false", Some(clock))?;
     // Roll the WALs back, as a power cut could. The hints are then the only copy of their writes, so
     // anti-entropy cannot hide a failed delivery.
     let mut copy = Command::new("cp");
@@ -158,7 +223,7 @@ async fn hints_of_the_release_are_delivered() -> Result<()> {
     }
     // At ONE a replica answers from its own data.
     let target = Target { node: &servers.nodes[2], keyspace: "rf3", prefix: "hinted" };
-    for item in ITEMS {
+    for item in release.items() {
         item.check(target, "ONE").await?;
     }
     Ok(())

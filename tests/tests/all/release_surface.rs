@@ -1,11 +1,11 @@
-//! Every name that the release offers to users still works (`tests/release/README.md`).
+//! Every name that a release offers to users still works (`tests/release/README.md`).
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use meridian_service::ErrorCode;
-use meridian_tests::release::{Servers, frozen};
+use meridian_tests::release::{Release, Servers};
 use meridian_tests::sockets::{Resp, http};
 use meridian_tests::{Node, binary, eventually};
 use prost::Message;
@@ -13,11 +13,16 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 use serde_json::Value;
 
 /// The entries of a recorded list, without its comments.
-fn entries(file: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(frozen(file)).unwrap();
+fn entries(release: Release, file: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(release.file(file)).unwrap();
     let lines: Vec<_> = text.lines().filter(|it| !it.starts_with('#')).map(Into::into).collect();
     assert!(!lines.is_empty(), "{file} is empty");
     lines
+}
+
+/// The distinct entries of all releases, for a list whose order does not matter.
+fn all_entries(file: &str) -> BTreeSet<String> {
+    Release::ALL.into_iter().flat_map(|release| entries(release, file)).collect()
 }
 
 fn meridian() -> Command {
@@ -39,7 +44,7 @@ fn commands_flags_and_their_values_are_accepted() -> Result<()> {
     for wrong in ["dev missing", "dev --missing", "dev --ports missing", "completions missing"] {
         ensure!(parse(wrong).is_err(), "`--help` hides the mistake in `{wrong}`");
     }
-    entries("commands.txt").iter().try_for_each(|line| parse(line).map(drop))
+    all_entries("commands.txt").iter().try_for_each(|line| parse(line).map(drop))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +76,21 @@ fn effective(settings: &[(&str, &str)], source: Source) -> Result<Vec<Value>> {
 
 #[test]
 fn configuration_keys_take_effect_from_every_source() -> Result<()> {
-    let lines = entries("config.txt");
+    let folder = tempfile::tempdir()?;
+    let dir = folder.path().to_str().unwrap();
+    std::fs::write(folder.path().join("secret"), "0123456789abcdef")?;
+    for words in ["cert ca --dir", "cert node local-4 --host localhost --dir"] {
+        stdout(meridian().args(words.split(' ')).arg(dir))?;
+    }
+    for release in Release::ALL {
+        let lines =
+            Vec::from_iter(entries(release, "config.txt").iter().map(|it| it.replace("$DIR", dir)));
+        lines.split(String::is_empty).try_for_each(check_configuration)?;
+    }
+    Ok(())
+}
+
+fn check_configuration(lines: &[String]) -> Result<()> {
     let keys: Vec<Vec<_>> = lines.iter().map(|line| line.split(' ').collect()).collect();
     let settings: Vec<_> = keys.iter().map(|words| (words[0], words[1])).collect();
     let all = effective(&settings, Source::File)?;
@@ -95,11 +114,12 @@ fn configuration_keys_take_effect_from_every_source() -> Result<()> {
 fn error_codes_keep_their_names_and_statuses() {
     let line =
         |ErrorCode { id, name, http, grpc, resp }| format!("{id} {name} {http} {grpc} {resp}");
-    let service = ErrorCode::EVERY.map(line);
+    let service =
+        Vec::from_iter(ErrorCode::EVERY.into_iter().chain([ErrorCode::CURSOR_EXPIRED]).map(line));
     // The listeners' codes are private. A test in `meridian-server` compares them with this page.
     let page =
         include_str!("../../../docs/reference/errors.md").replace(" | ", " ").replace('`', "");
-    for code in entries("errors.txt") {
+    for code in all_entries("errors.txt") {
         let kept =
             if code.starts_with("MER-0") { page.contains(&code) } else { service.contains(&code) };
         assert!(kept, "{code} was changed or removed");
@@ -141,7 +161,7 @@ fn rpcs_and_messages_keep_their_names_numbers_and_types() -> Result<()> {
             }
         }
     }
-    let mut missing = entries("grpc.txt");
+    let mut missing = all_entries("grpc.txt");
     missing.retain(|line| !current.contains(line));
     ensure!(missing.is_empty(), "changed or removed: {missing:#?}");
     Ok(())
@@ -149,19 +169,26 @@ fn rpcs_and_messages_keep_their_names_numbers_and_types() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_the_routes_rpcs_redis_commands_and_metrics() -> Result<()> {
+    for release in Release::ALL {
+        check_node(release).await.with_context(|| format!("{release:?}"))?;
+    }
+    Ok(())
+}
+
+async fn check_node(release: Release) -> Result<()> {
     let mut servers = Servers::configure("", None)?;
     servers.start(&binary()?).await?;
     let node = &servers.nodes[0];
-    check_redis_commands(node)?;
-    check_routes(node)?;
-    check_rpcs(node).await?;
-    let exported = async || missing_metrics(node).is_ok_and(|missing| missing.is_empty());
+    check_redis_commands(release, node)?;
+    check_routes(release, node)?;
+    check_rpcs(release, node).await?;
+    let exported = async || missing_metrics(release, node).is_ok_and(|missing| missing.is_empty());
     let waited = eventually("all metrics are exported", exported).await;
-    waited.with_context(|| format!("missing: {:#?}", missing_metrics(node)))
+    waited.with_context(|| format!("missing: {:#?}", missing_metrics(release, node)))
 }
 
-fn check_routes(node: &Node) -> Result<()> {
-    for line in entries("routes.txt") {
+fn check_routes(release: Release, node: &Node) -> Result<()> {
+    for line in entries(release, "routes.txt") {
         let words: Vec<_> = line.splitn(4, ' ').collect();
         let body = words.get(3).copied().unwrap_or_default();
         let (status, _, reply) = http(&node.rest, &words[1..3].join(" "), body)?;
@@ -172,8 +199,8 @@ fn check_routes(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn check_redis_commands(node: &Node) -> Result<()> {
-    for line in entries("redis.txt") {
+fn check_redis_commands(release: Release, node: &Node) -> Result<()> {
+    for line in entries(release, "redis.txt") {
         let (commands, expected) = line.split_once(" => ").context("an entry has no reply")?;
         let (mut connection, mut reply) = (Resp::connect(&node.resp)?, String::new());
         for command in commands.split("; ") {
@@ -192,10 +219,10 @@ fn check_redis_commands(node: &Node) -> Result<()> {
 }
 
 /// Sends an empty request to each RPC, which must answer it or reject its arguments.
-async fn check_rpcs(node: &Node) -> Result<()> {
+async fn check_rpcs(release: Release, node: &Node) -> Result<()> {
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", node.grpc))?;
     let mut client = tonic::client::Grpc::new(endpoint.connect().await?);
-    let lines = entries("grpc.txt");
+    let lines = entries(release, "grpc.txt");
     let paths = lines.iter().filter_map(|line| line.strip_prefix("rpc ")?.split(' ').next());
     for path in paths.chain(["/grpc.health.v1.Health/Check"]) {
         client.ready().await?;
@@ -211,9 +238,9 @@ async fn check_rpcs(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn missing_metrics(node: &Node) -> Result<Vec<String>> {
+fn missing_metrics(release: Release, node: &Node) -> Result<Vec<String>> {
     let (_, _, page) = http(&node.rest, "GET /metrics", "")?;
-    let mut missing = entries("metrics.txt");
+    let mut missing = entries(release, "metrics.txt");
     missing.retain(|entry| {
         let words: Vec<_> = entry.split(' ').collect();
         !page.lines().any(|line| {

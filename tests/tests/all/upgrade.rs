@@ -6,14 +6,15 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use meridian_client::operations::FlushRequest;
-use meridian_client::{Client, ClientOptions, Effect, Table};
+use meridian_client::{Client, ClientOptions, Effect, Table, Watch, WatchedKeys};
 use meridian_tests::release::items::{create_schema, register_function};
-use meridian_tests::release::{Load, Servers};
-use meridian_tests::sockets::resp;
+use meridian_tests::release::{Load, Release, Servers, rest, values};
+use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
 use meridian_types::ConsistencyLevel::Quorum;
 
 use crate::operations::connect;
+use crate::release_data::expect_changes;
 
 /// A node that the program that is tested runs in the place of the older one.
 struct Upgraded(Child);
@@ -102,8 +103,7 @@ async fn upgrade_under_load(servers: &mut Servers) -> Result<()> {
     let (older, newer, nodes) = (older_binary()?, binary()?, servers.nodes.clone());
     servers.start(&older).await?;
     register_function(&older, &nodes[0])?;
-    create_schema(&nodes, "load", 3).await?;
-    let mut load = Load::start(&nodes, "load");
+    let mut load = Load::start(&nodes, "load").await?;
     load.wait_for_every_item().await?;
     for (index, node) in nodes.iter().enumerate() {
         servers.stop(index).await?;
@@ -144,18 +144,89 @@ async fn an_older_node_runs_an_admin_operation_or_refuses_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_are_refused_while_a_node_cannot_parse_them() -> Result<()> {
+async fn features_work_between_versions_that_have_them_and_are_otherwise_refused() -> Result<()> {
     let mut servers = Servers::configure("", None)?;
     servers.start(&older_binary()?).await?;
+    let result = match Release::supported_by(&servers.nodes[0])? {
+        Release::FIRST => lists_are_refused_until_the_end(&mut servers).await,
+        _ => features_span_versions(&mut servers).await,
+    };
+    result.with_context(|| servers.logs())
+}
+
+/// Covers what involves several requests or nodes, and so is no item of the load.
+async fn features_span_versions(servers: &mut Servers) -> Result<()> {
+    let (older, newer, nodes) = (older_binary()?, binary()?, servers.nodes.clone());
+    servers.run(&older, "table create app.watched --policy lww")?;
+    let watch = Watch::new("app.watched".parse()?, WatchedKeys::ALL);
+    let mut watchers = Vec::new();
+    for node in [&nodes[0], &nodes[2]] {
+        let mut watcher = connect(node).await?.watch(watch.clone()).await?;
+        // A watch begins with its first checkpoint.
+        watcher.next().await?;
+        watchers.push(watcher);
+    }
+    // The last node keeps the older version.
+    for index in 0..2 {
+        servers.stop(index).await?;
+        servers.start(&newer).await?;
+        for (from, to) in [(&nodes[0], &nodes[2]), (&nodes[2], &nodes[0])] {
+            let key = format!("{}-{index}", from.name);
+            rest(from, &format!("PUT /v1/kv/app/watched/{key}"), "new")?;
+            for watcher in &mut watchers {
+                expect_changes(watcher, &[(&key, Some("new"))]).await?;
+            }
+            // The queues have different leading replicas.
+            for queue in 0..4 {
+                transaction_wakes_a_consumer(from, to, &format!("{key}-{queue}")).await?;
+            }
+        }
+    }
+    servers.split(2).await?;
+    // Each version's CLI works with the other's node, and continues its backups.
+    servers.run(&older, "backup create backup --keyspace app")?;
+    let through_older = format!("--address {}", nodes[2].grpc);
+    servers.run(&newer, &format!("backup create backup --keyspace app {through_older}"))?;
+    servers.run(
+        &newer,
+        &format!("restore backup --table app.watched --as app.copy {through_older}"),
+    )?;
+    assert_eq!(values(&nodes[0], "GET /v1/kv/app/copy/local-3-0")?, "new");
+
+    let user = servers.run(&newer, &format!("user create admin --role admin:* {through_older}"))?;
+    let password = user["password"].as_str().unwrap();
+    let token =
+        servers.run(&older, &format!("token create admin --user admin --password={password}"))?;
+    assert_eq!(resp(&nodes[2].resp, &["AUTH", token["token"].as_str().unwrap()])?, "+OK");
+    Ok(())
+}
+
+async fn transaction_wakes_a_consumer(from: &Node, to: &Node, queue: &str) -> Result<()> {
+    let (mut consumer, key) = (Resp::connect(&to.resp)?, queue.to_owned());
+    let popped = tokio::task::spawn_blocking(move || consumer.list(&["BLPOP", &key, "120"]));
+    let waits = async || {
+        resp(&to.resp, &["INFO", "clients"]).is_ok_and(|it| it.contains("blocked_clients:1"))
+    };
+    eventually("the consumer waits", waits).await?;
+    let mut producer = Resp::connect(&from.resp)?;
+    for command in [&["MULTI"][..], &["RPUSH", queue, "second"], &["LPUSH", queue, "first"]] {
+        producer.tell(command)?;
+    }
+    assert_eq!(producer.list(&["EXEC"])?, [":1", ":2"]);
+    assert_eq!(popped.await??, [queue, "first"]);
+    assert_eq!(producer.list(&["LRANGE", queue, "0", "-1"])?, ["second"]);
+    Ok(())
+}
+
+async fn lists_are_refused_until_the_end(servers: &mut Servers) -> Result<()> {
     let nodes = servers.nodes.clone();
     let redis =
         |at: usize, command: &str| resp(&nodes[at].resp, &command.split(' ').collect::<Vec<_>>());
-    let has_lists = redis(2, "LLEN queue")? == ":0";
     for index in 0..nodes.len() {
         servers.stop(index).await?;
         servers.start(&binary()?).await?;
         // The keys have different leading replicas.
-        for key in (0..8).filter(|_| !has_lists && index < 2) {
+        for key in (0..8).filter(|_| index < 2) {
             let pushed = redis(0, &format!("RPUSH queue{key} job"))?;
             ensure!(pushed.starts_with('-') && pushed.contains("upgrade"), "{pushed}");
             ensure!(redis(2, &format!("EXISTS queue{key}"))? == ":0");
