@@ -211,10 +211,15 @@ impl Peers {
         vnode: VnodeId,
         class: ReadClass,
     ) -> bool {
-        let Some(peer) = self.get(id) else { return false };
+        !self.served_reads(id, keyspace, vnode).has(class)
+    }
+
+    /// The classes of reads that a peer serves, as far as it has reported.
+    pub(crate) fn served_reads(&self, id: NodeId, keyspace: KeyspaceId, vnode: VnodeId) -> Goods {
+        let Some(peer) = self.get(id) else { return Goods::EVERY };
         let unsound = peer.unsound.load();
         let goods = unsound.as_ref().and_then(|unsound| unsound.get(&keyspace)?.get(&vnode));
-        goods.is_some_and(|goods| !goods.has(class))
+        goods.copied().unwrap_or(Goods::EVERY)
     }
 
     /// Counts a clock comparison with a peer.

@@ -4,15 +4,22 @@ use std::sync::Arc;
 
 use meridian_health::{Replica, Replication, replication};
 use meridian_store::Store;
-use meridian_types::{DcId, Goods, KeyspaceId, Millis, NodeId, ReadClass, VnodeId};
+use meridian_types::{DcId, Goods, KeyspaceId, Millis, NodeId, VnodeId};
 use parking_lot::Mutex;
 
 use crate::cluster::{ClusterView, KeyspaceView};
 use crate::env::Env;
 use crate::repair::RebuildState;
 
-/// How long a summary is reused during a rebuild, whose progress is not among the [`Inputs`].
+/// The least time for which a summary is reused during a rebuild, whose progress is not among
+/// the [`Inputs`].
 const REBUILD_REFRESH_MS: u64 = 1_000;
+
+/// When a summary expires. Surveys block request threads, so on a slow machine they get only a
+/// small share of the time.
+fn expiry(began: Millis, ended: Millis) -> Millis {
+    Millis(ended.0 + REBUILD_REFRESH_MS.max(20 * ended.since(began)))
+}
 
 /// What a summary depends on.
 #[derive(PartialEq)]
@@ -56,15 +63,15 @@ impl ReplicaSurvey {
             unreachable: self.cluster.down().into_iter().collect(),
             is_rebuilding: is_rebuilding_here || self.cluster.others().any(|it| it.unsound() > 0),
         };
-        if let Some((known, at, summary)) = &*last
+        if let Some((known, expires, summary)) = &*last
             && *known == inputs
-            && (!inputs.is_rebuilding || now.since(*at) < REBUILD_REFRESH_MS)
+            && (!inputs.is_rebuilding || now < *expires)
         {
             return summary.clone();
         }
         let of_keyspace = |it: &Arc<KeyspaceView>| self.survey(it, &inputs, is_rebuilding_here);
         let summary: Vec<_> = catalog.keyspaces().flat_map(of_keyspace).collect();
-        *last = Some((inputs, now, summary.clone()));
+        *last = Some((inputs, expiry(now, self.env.now()), summary.clone()));
         summary
     }
 
@@ -82,8 +89,7 @@ impl ReplicaSurvey {
             if !inputs.is_rebuilding {
                 return Goods::EVERY;
             }
-            let serves = |class: &_| !self.cluster.peers().is_doubtful(node, id, vnode, *class);
-            ReadClass::EVERY.into_iter().filter(serves).collect()
+            self.cluster.peers().served_reads(node, id, vnode)
         };
         let replicas = |vnode: VnodeId| {
             let mut all = Vec::new();
@@ -98,5 +104,16 @@ impl ReplicaSurvey {
         let names = inputs.datacenters.iter().map(|dc| topology.dc_name(*dc).unwrap_or_default());
         let vnodes = keyspace.placement.vnode_count().vnodes().map(replicas);
         replication(&keyspace.def.name, &names.collect::<Vec<_>>(), vnodes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_survey_is_not_repeated_at_once() {
+        assert_eq!(expiry(Millis(100), Millis(105)), Millis(1_105));
+        assert_eq!(expiry(Millis(100), Millis(2_100)), Millis(42_100));
     }
 }
