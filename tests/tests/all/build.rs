@@ -14,20 +14,26 @@ fn compiled(selection: &[&str]) -> BTreeSet<String> {
     crates.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
+/// The crates that a selection links, which leaves out those that only macros and build scripts use.
+fn linked(selection: &[&str]) -> BTreeSet<String> {
+    compiled(&[selection, &["-e", "no-build,no-proc-macro"]].concat())
+}
+
 #[test]
 fn every_package_builds_with_the_same_features() {
     let (workspace, packages) = (compiled(&["--workspace"]), rooms());
+    let linked_somewhere = linked(&["--workspace"]);
     let tests = packages.keys().filter(|name| *name != STANDALONE).map(|name| vec!["-p", name]);
     let programs = ["meridian", "meridian-examples"].map(|name| vec!["-p", name, "-e", "no-dev"]);
+    let mut needed = BTreeSet::new();
     for selection in tests.chain(programs) {
         let own = compiled(&selection);
-        let rebuilt: Vec<_> =
-            own.difference(&workspace).filter_map(|it| it.split('[').next()).collect();
-        let needed = workspace.iter().filter(|it| rebuilt.iter().any(|name| it.starts_with(name)));
-        assert!(
-            rebuilt.is_empty(),
-            "{selection:?} compiles crates again; add to crates/features/Cargo.toml: {:#?}",
-            Vec::from_iter(needed)
-        );
+        // A crate that only macros and build scripts use is compiled with other flags.
+        let other_flags = &(&own - &linked(&selection)) & &linked_somewhere;
+        for rebuilt in own.difference(&workspace).chain(&other_flags) {
+            let name = rebuilt.split('[').next().unwrap();
+            needed.extend(workspace.iter().filter(|it| it.starts_with(name)));
+        }
     }
+    assert!(needed.is_empty(), "compiled twice; add to crates/features/Cargo.toml: {needed:#?}");
 }
