@@ -10,7 +10,8 @@ const STANDALONE: &str = "meridian-merge-guest";
 /// The crates that a selection of packages compiles, each with its features.
 fn compiled(selection: &[&str]) -> BTreeSet<String> {
     let tree = ["tree", "--locked", "--offline", "--prefix", "none", "--format", "{p} [{f}]"];
-    let crates = cargo(&[&tree, selection].concat());
+    // Without a target, the tree merges a build dependency with its linked twin.
+    let crates = cargo(&[&tree[..], &["--target", "host-tuple"], selection].concat());
     crates.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
