@@ -1,4 +1,4 @@
-//! Who leads changes of a key whose answer depends on what is there.
+//! The replicas that may execute a write.
 
 use meridian_service::RequestError;
 use meridian_topology::{Replicas, Topology};
@@ -6,17 +6,15 @@ use meridian_types::{ConsistencyLevel, DcId, NodeId};
 use smallvec::SmallVec;
 
 use crate::required::{Access, tally_for};
-use crate::route::{may_coordinate, none_alive};
+use crate::tally::Tally;
 
-/// The replicas that may lead a change of a typed key, in the order in which they are asked: the next
-/// one only where nothing was sent to the one before.
+/// The live replicas of the nearest datacenter that has any, with the `doubtful` ones last.
 ///
-/// The order is the same for every coordinator of a datacenter, so that changes of a key meet on one
-/// replica as long as it runs: two clients of a datacenter are given two numbers by `INCR`, and never
-/// the same member by `SPOP`. That costs a hop more than [`crate::route`], which plain writes take.
+/// The order is the same for every coordinator of a datacenter, so that the commands on a key meet
+/// on one replica.
 ///
 /// # Errors
-/// As [`crate::route`]. Nothing was written.
+/// The level does not fit, or no replica that it allows is alive. Nothing was written.
 pub fn leaders(
     level: ConsistencyLevel,
     local_dc: DcId,
@@ -36,6 +34,34 @@ pub fn leaders(
     let mut dcs = may_coordinate(level, local_dc, topology).map(living);
     dcs.find(|nodes| !nodes.is_empty())
         .ok_or_else(|| none_alive(level, tally, replicas, alive, topology))
+}
+
+/// The datacenters whose replicas may take a write over, nearest first: at a local level this one alone.
+pub fn may_coordinate(
+    level: ConsistencyLevel,
+    local_dc: DcId,
+    topology: &Topology,
+) -> impl Iterator<Item = DcId> {
+    let local_only = matches!(level, ConsistencyLevel::LocalOne | ConsistencyLevel::LocalQuorum);
+    let further: &[DcId] = if local_only { &[] } else { topology.nearest_dcs(local_dc) };
+    std::iter::once(local_dc).chain(further.iter().copied())
+}
+
+/// Says where replicas are missing.
+fn none_alive(
+    level: ConsistencyLevel,
+    mut tally: Tally,
+    replicas: Replicas<'_>,
+    alive: impl Fn(NodeId) -> bool,
+    topology: &Topology,
+) -> RequestError {
+    for (at, (_, nodes)) in replicas.per_dc().enumerate() {
+        for _ in nodes.iter().filter(|&&node| !alive(node)) {
+            tally.fail(at);
+        }
+    }
+    let (missing, rebuilding) = (tally.shortfalls(topology), Vec::new());
+    RequestError::Unavailable { level, missing, rebuilding }
 }
 
 #[cfg(test)]

@@ -49,9 +49,7 @@
 //! Reading ──as many pages as the level names──▶ merge: rows that agree, keys that differ ─▶ Done
 //! ```
 //!
-//! A [`count::CountRound`] collects the counts of a level's replicas, and [`count::together`] says what
-//! they add up to, or what must be asked again. Pages and counts replace failed replicas and hedge as
-//! a get does.
+//! Pages replace failed replicas and hedge as a get does.
 //!
 //! The rounds of a read of a typed key are in [`snapshot`].
 //!
@@ -68,7 +66,6 @@
 #![deny(missing_docs)]
 
 pub mod batch;
-pub mod count;
 mod failure;
 pub mod get;
 mod joint;
@@ -81,7 +78,6 @@ pub mod plan;
 pub mod put;
 mod read_set;
 mod required;
-mod route;
 mod silence;
 pub mod snapshot;
 pub mod stage;
@@ -94,11 +90,10 @@ pub use batch::{
 };
 pub use failure::{Cause, Failure};
 pub use get::{GetAction, GetActions, GetDone, GetEvent, GetMachine, GetOptions, HedgeBudget};
-pub use lead::leaders;
+pub use lead::{leaders, may_coordinate};
 pub use page::{PageAction, PageActions, PageDone, PageEvent, PageItem, PageMachine, PageTiming};
 pub use plan::{ReadPlan, Segment, Segments, WritePlan};
 pub use put::{PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite};
 pub use required::Access;
-pub use route::{Route, route};
 pub use silence::PeerSilence;
 pub use tally::{Tally, Verdict};

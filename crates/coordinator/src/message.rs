@@ -1,10 +1,7 @@
 //! What replicas say to each other while they serve requests.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use meridian_crdt::typed::{Kind, Selected, Selection, Tally};
-use meridian_crdt::{Context, Delta, Dot, Row, RowVersion, VnodeClock};
+use meridian_crdt::{Context, Delta, Dot, Row, RowVersion};
 use meridian_service::{Outcome, Request, RequestError, TransactionOutcome};
 use meridian_types::{
     BatchId, Epoch, Hlc, KeptAs, KeyspaceId, Millis, NodeId, ReadClass, RingPosition, RowKey,
@@ -56,8 +53,6 @@ pub enum ReplicaRequest {
     },
     /// Read a page of a table.
     Page(PageRequest),
-    /// Count the elements of a key of a typed table.
-    Count(CountRequest),
     /// Reads a typed key from one snapshot. Needs internode protocol 3.
     Snapshot(Box<SnapshotRequest>),
     /// Stages a part of a transaction across slots. Needs protocol 3, like the next two.
@@ -215,36 +210,6 @@ pub struct PageRequest {
     pub epoch: Epoch,
 }
 
-/// Asks how many elements a key of a typed table has, and for some of them.
-#[derive(Clone, Debug, PartialEq)]
-pub struct CountRequest {
-    /// The key's head row.
-    pub head: RowKey,
-    /// What the reader waits for, as for reads of one row.
-    pub class: ReadClass,
-    /// The layout that the request was planned with.
-    pub epoch: Epoch,
-    /// What must be among it: who lacks some of it waits a little, and then refuses.
-    pub seen: Option<Context>,
-    /// Which members the answer has, if the key is this.
-    pub select: Option<(Kind, Selection)>,
-}
-
-/// What a replica counts of a key.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct KeyCount {
-    /// What the key is; `None` where nothing is shown.
-    pub kind: Option<Kind>,
-    /// When it ends.
-    pub expires: Option<Millis>,
-    /// How many elements it has, and which, as a digest.
-    pub elements: Tally,
-    /// The clock of that moment: everything in it is counted.
-    pub clock: Arc<VnodeClock>,
-    /// The members that were asked for; `None` where they are too many to be kept in their order.
-    pub selected: Option<Selected>,
-}
-
 /// From a replica to a coordinator.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReplicaReply {
@@ -262,8 +227,6 @@ pub enum ReplicaReply {
     Joined,
     /// The page.
     Page(PageReply),
-    /// The count.
-    Counted(KeyCount),
     /// The result of a snapshot read.
     Snapshot(Box<KeySnapshot>),
     /// The staged part, or `None` if another part holds one of its keys.

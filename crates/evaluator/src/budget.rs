@@ -15,7 +15,7 @@ pub const MAX_ROWS_EXAMINED: usize = 1_000_000;
 pub const MAX_READ_BYTES: usize = 256 << 20;
 
 /// The maximum size of the elements in the reply to one read.
-pub(crate) const MAX_REPLY_BYTES: usize = 32 << 20;
+pub const MAX_REPLY_BYTES: usize = 32 << 20;
 
 /// What a program has used so far.
 #[derive(Debug, Default)]

@@ -116,7 +116,11 @@ pub fn check_read(read: &ReadKey, limits: &Limits) -> Result<(), RequestError> {
     }
 }
 
-pub(crate) fn check_count(keys: usize, limits: &Limits) -> Result<(), RequestError> {
+/// Checks the number of keys of a request.
+///
+/// # Errors
+/// There are too many.
+pub fn check_count(keys: usize, limits: &Limits) -> Result<(), RequestError> {
     let limit = limits.batch_keys;
     if keys > limit {
         return invalid("keys", format!("{keys} keys exceed the limit of {limit} per request"));

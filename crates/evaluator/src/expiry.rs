@@ -1,11 +1,22 @@
 //! Steps that set a key's expiry, and the deadline that other writes inherit.
 
 use meridian_crdt::typed::{Kind, Operation};
-use meridian_service::{Only, Step, StepOutcome};
+use meridian_service::{Expiry, Only, Step, StepOutcome};
 use meridian_types::{Millis, Mutation, broken};
 
 use crate::change::Changing;
 use crate::{Snapshot, Stop};
+
+/// The deadline that a write gives its key, if any. The outer `None` keeps the current one.
+#[must_use]
+pub const fn new_deadline(expiry: Expiry, default: Option<Millis>) -> Option<Option<Millis>> {
+    match expiry {
+        Expiry::At(at) => Some(Some(at)),
+        Expiry::Never => Some(None),
+        Expiry::TableDefault => Some(default),
+        Expiry::Keep => None,
+    }
+}
 
 impl<S: Snapshot> Changing<'_, '_, S> {
     /// Brings the head row into the state that a write which adds something needs.

@@ -29,8 +29,9 @@ mod retry;
 mod snapshot;
 mod stop;
 
-pub use budget::{MAX_GROUP_BYTES, MAX_READ_BYTES, MAX_ROWS_EXAMINED};
-pub use check::{check_change, check_read};
+pub use budget::{MAX_GROUP_BYTES, MAX_READ_BYTES, MAX_REPLY_BYTES, MAX_ROWS_EXAMINED};
+pub use check::{check_change, check_count, check_read};
+pub use expiry::new_deadline;
 pub use overlay::Write;
 pub use program::{Evaluation, Settings};
 pub use retry::{may_run_twice, replay, saved_results};

@@ -13,7 +13,7 @@ use crate::budget::MAX_REPLY_BYTES;
 use crate::change::Plan;
 use crate::check::{check_change, check_count, check_read};
 use crate::overlay::{Overlay, Write};
-use crate::{Snapshot, Stop, list};
+use crate::{Snapshot, Stop, list, new_deadline};
 
 /// The inputs of an evaluation besides its snapshot and program.
 #[derive(Clone, Copy, Debug)]
@@ -264,12 +264,10 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         let set = |value: &Bytes| Step::new(Operation::Set(value.clone()));
         let expire = |at| Step::new(Operation::Expire(at));
         let default = self.overlay.settings.default_expiry;
-        let steps: &[Step] = match value {
+        let steps: &[Step] = match value.map(|(value, it)| (value, new_deadline(it, default))) {
             None => &[Step::new(Operation::Clear)],
-            Some((value, Expiry::Keep)) => &[set(value)],
-            Some((value, Expiry::Never)) => &[set(value), expire(None)],
-            Some((value, Expiry::At(at))) => &[set(value), expire(Some(at))],
-            Some((value, Expiry::TableDefault)) => &[set(value), expire(default)],
+            Some((value, None)) => &[set(value)],
+            Some((value, Some(at))) => &[set(value), expire(at)],
         };
         let kind = value.map(|_| Kind::Value);
         let done = self.apply(key, Plan { kind, replaces: true, condition, ..plan_of(steps) })?;
@@ -279,10 +277,7 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
 
     fn touch(&mut self, touch: &Touch) -> Result<TouchOutcome, Stop> {
         self.check_write(&touch.table)?;
-        let at = match touch.expiry {
-            Expiry::At(at) => Some(at),
-            Expiry::Never | Expiry::TableDefault | Expiry::Keep => None,
-        };
+        let at = new_deadline(touch.expiry, None).flatten();
         let done = self.apply(&touch.key, plan_of(&[Step::new(Operation::Expire(at))]))?;
         let step = done.steps.into_iter().next().unwrap_or_default();
         Ok(TouchOutcome { existed: step.existed, changed: step.changed })

@@ -218,3 +218,32 @@ async fn a_node_starts_repeatedly_and_serves_reads_on_a_full_disk() -> Result<()
     }
     disk.free_and_recover("app.later").await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_full_disk_fails_no_request_through_any_node() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    let Some(disk) = LoopDisk::attach(&cluster).await? else { return Ok(()) };
+    create_table(&cluster, "app.kv")?;
+    eventually("all replicas know the table", async || disk.put("key", "ALL", "x").is_ok()).await?;
+    disk.fill()?;
+    let large = "x".repeat(1 << 20);
+    eventually("the WAL is full", async || disk.put("large", "ALL", &large).is_err()).await?;
+    for (node, number) in cluster.nodes()?.iter().cycle().zip(0..18) {
+        for table in ["app/kv", "redis/db0"] {
+            for level in ["LOCAL_QUORUM", "LOCAL_SERIAL"] {
+                for (method, sent, expected) in
+                    [("PUT", "value", ""), ("GET", "", "value"), ("DELETE", "", "")]
+                {
+                    let request = format!("{method} /v1/kv/{table}/{number}?consistency={level}");
+                    let (status, _, body) = http(&node.rest, &request, sent)?;
+                    ensure!(
+                        status < 300 && body.starts_with(expected),
+                        "{request} at {}: {status} {body}",
+                        node.name
+                    );
+                }
+            }
+        }
+    }
+    Ok(())
+}

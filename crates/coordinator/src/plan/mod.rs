@@ -53,7 +53,7 @@ impl WritePlan {
     ///
     /// # Errors
     /// A level that does not fit, or that the replicas alive cannot meet; or `self_id` is no
-    /// replica (see [`crate::route`]). Nothing was written.
+    /// replica (see [`crate::leaders`]). Nothing was written.
     pub fn new(
         level: ConsistencyLevel,
         local_dc: DcId,

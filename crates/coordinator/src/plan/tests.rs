@@ -5,8 +5,8 @@ use meridian_topology::{KeyspaceMap, Placement, Shape};
 use meridian_types::ConsistencyLevel as L;
 
 use super::*;
+use crate::leaders;
 use crate::message::Refusal;
-use crate::route::{Route, route};
 use crate::testing::{Cluster, HOME, LEVELS};
 use crate::{Cause, Failure};
 
@@ -123,8 +123,8 @@ fn a_bystander_reads_from_the_nearest_datacenter() {
         let asked: Vec<NodeId> = plan.contacts().iter().map(|replica| replica.node).collect();
         assert_eq!(asked, replicas.in_dc(nearest)[..2]);
         let (all, none) = (|_| true, |_| false);
-        let to = route(L::One, us, me, replicas, all, none, topology).unwrap();
-        assert_eq!(to, Route::HandTo(replicas.in_dc(nearest)[0]));
+        let to = leaders(L::One, us, replicas, all, none, topology).unwrap()[0];
+        assert_eq!(to, replicas.in_dc(nearest)[0]);
     }
 }
 
@@ -151,11 +151,10 @@ fn a_replica_that_is_likely_to_refuse_is_asked_last_and_counts_all_the_same() {
     assert_eq!(plan(L::All, &all).contacts, all.len());
 }
 
-fn routed(cluster: &Cluster, level: L, me: u32, down: &[u32]) -> Result<Route, RequestError> {
+fn routed(cluster: &Cluster, level: L, me: u32, down: &[u32]) -> Result<NodeId, RequestError> {
     let alive = |node: NodeId| !down.contains(&node.0);
-    let (me, home) = (NodeId(me), cluster.dc_of(NodeId(me)));
-    let (replicas, topology) = (cluster.replicas(), &cluster.topology);
-    route(level, home, me, replicas, alive, |_| false, topology)
+    let home = cluster.dc_of(NodeId(me));
+    Ok(leaders(level, home, cluster.replicas(), alive, |_| false, &cluster.topology)?[0])
 }
 
 #[test]
@@ -165,9 +164,8 @@ fn writes_are_handed_to_a_replica_that_is_alive() {
     let me = (1..=3).find(|node| !home.contains(node)).unwrap();
     let abroad: Vec<u32> = cluster.replicas().in_dc(DcId(1)).iter().map(|node| node.0).collect();
     let [first, second] = home[..] else { panic!() };
-    let hand = |node: u32| Ok(Route::HandTo(NodeId(node)));
+    let hand = |node: u32| Ok(NodeId(node));
     for level in LEVELS {
-        assert_eq!(routed(&cluster, level, first, &[]), Ok(Route::Here));
         assert_eq!(routed(&cluster, level, me, &[]), hand(first));
         assert_eq!(routed(&cluster, level, me, &[first]), hand(second));
         let local = matches!(level, L::LocalOne | L::LocalQuorum);
@@ -179,14 +177,9 @@ fn writes_are_handed_to_a_replica_that_is_alive() {
         }
         let everybody: Vec<u32> = home.iter().chain(&abroad).copied().collect();
         let nobody = routed(&cluster, level, me, &everybody);
-        if level == L::Any {
-            assert_eq!(nobody, Ok(Route::StoreIntent));
-        } else {
-            let Err(RequestError::Unavailable { missing, .. }) = &nobody else {
-                panic!("{nobody:?}")
-            };
-            assert!(!missing.is_empty() && missing.iter().all(|dc| dc.alive == 0));
-        }
+
+        let Err(RequestError::Unavailable { missing, .. }) = &nobody else { panic!("{nobody:?}") };
+        assert!(!missing.is_empty() && missing.iter().all(|dc| dc.alive == 0));
     }
 }
 
@@ -194,15 +187,14 @@ fn writes_are_handed_to_a_replica_that_is_alive() {
 fn writes_are_handed_to_a_doubtful_replica_if_there_is_no_other_near() {
     let cluster = Cluster::with_replicas(&[3, 2], &[2, 2]);
     let home = cluster.replicas().in_dc(HOME);
-    let me = (1..=3).map(NodeId).find(|node| !home.contains(node)).unwrap();
     let to = |doubted: &[NodeId]| {
         let doubtful = |node: NodeId| doubted.contains(&node);
         let (replicas, topology) = (cluster.replicas(), &cluster.topology);
-        route(L::One, HOME, me, replicas, |_| true, doubtful, topology)
+        leaders(L::One, HOME, replicas, |_| true, doubtful, topology).map(|nodes| nodes[0])
     };
-    assert_eq!(to(&[]), Ok(Route::HandTo(home[0])));
-    assert_eq!(to(&home[..1]), Ok(Route::HandTo(home[1])));
-    assert_eq!(to(home), Ok(Route::HandTo(home[0])));
+    assert_eq!(to(&[]), Ok(home[0]));
+    assert_eq!(to(&home[..1]), Ok(home[1]));
+    assert_eq!(to(home), Ok(home[0]));
 }
 
 #[test]

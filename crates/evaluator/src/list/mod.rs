@@ -5,7 +5,6 @@ mod elements;
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
-use meridian_crdt::typed::Format;
 use meridian_crdt::typed::list::{Side, is_position};
 use meridian_service::{Expiry, ListCommand, ListOperation, ListOutcome, Only, RequestError};
 
@@ -25,12 +24,6 @@ pub(crate) fn check(command: &ListCommand, settings: &Settings<'_>) -> Result<()
     match operation {
         ListOperation::Restore { elements } if elements.iter().any(|it| !is_position(&it.0)) => {
             Err(Stop::invalid("elements", "a list position is malformed"))
-        }
-        // The first release cannot parse the rows of a list.
-        ListOperation::Push { .. } | ListOperation::Restore { .. }
-            if settings.format == Format::Release =>
-        {
-            Err(Stop::invalid("list", "lists need all nodes upgraded"))
         }
         _ => Ok(()),
     }

@@ -8,9 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{
-    Boundary, Format, Kind, Refused, Seen, Subkey, needs_reset, reset_cleared,
-};
+use meridian_crdt::typed::{Boundary, Kind, Refused, Seen, Subkey, needs_reset, reset_cleared};
 use meridian_crdt::{Delta, DotSet, Row};
 
 use super::{KeyId, Overlay, encode, single_row, value_bytes};
@@ -29,7 +27,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         field: Option<&Bytes>,
         kind: Kind,
     ) -> Result<(), Stop> {
-        if !has_counters(kind) || self.settings.format == Format::Release {
+        if !has_counters(kind) {
             return Ok(());
         }
         let rows = self.rows_where(key, field, needs_reset)?;

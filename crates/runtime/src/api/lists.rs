@@ -1,4 +1,4 @@
-//! Serves list commands, including moves between slots.
+//! Moves list elements between slots.
 //!
 //! Such a move reads the source's end, and then commits two parts through the batchlog: a pop that
 //! expects this value, and the push. Both are applied or neither, even if a node crashes.
@@ -15,8 +15,8 @@ use meridian_service::{
 use meridian_store::Store;
 use tokio::sync::Mutex;
 
-use super::data::Resolver;
-use super::{Router, TransactApi};
+use super::adapter::{transact, transact_all};
+use super::data::{Origin, RequestPath};
 use crate::env::{Env, millis};
 use crate::load::Budget;
 
@@ -26,52 +26,37 @@ const TURNS: usize = 256;
 /// The longest pause after another node has taken the element.
 const MAX_PAUSE_MS: u64 = 8;
 
-/// The entry point for transactions with a [`Program::List`].
-pub(crate) struct ListApi {
+/// A move's command, the side that it pops, and the key and side to which it pushes.
+type Move<'t> = (&'t ListCommand, Side, &'t Bytes, Side);
+
+/// Runs a move between slots as several batches.
+pub(crate) struct ListMoves {
     env: Arc<Env>,
     store: Store,
-    resolver: Arc<Resolver>,
-    transact: Arc<TransactApi>,
-    router: Arc<Router>,
+    path: Arc<RequestPath>,
     /// Concurrent moves from one list would all read the same element, so they take turns.
     turns: Vec<Mutex<()>>,
 }
 
-impl ListApi {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        resolver: Arc<Resolver>,
-        transact: Arc<TransactApi>,
-        router: Arc<Router>,
-    ) -> Self {
+impl ListMoves {
+    pub(crate) fn new(env: Arc<Env>, store: Store, path: Arc<RequestPath>) -> Self {
         let turns = (0..TURNS).map(|_| Mutex::new(())).collect();
-        Self { env, store, resolver, transact, router, turns }
+        Self { env, store, path, turns }
     }
 
-    pub(crate) async fn serve(
-        &self,
-        context: CallContext,
-        transaction: Transaction,
-    ) -> Result<TransactionOutcome, RequestError> {
-        self.resolver.typed_table(&transaction.table, transaction.consistency)?;
-        if let Program::List(command) = &transaction.program
-            && let ListOperation::Move { from, destination, to } = &command.operation
-            && self.store.vnode_of(&command.key) != self.store.vnode_of(destination)
-        {
-            let moving =
-                self.move_across(context, &transaction, command, (*from, destination, *to));
-            return Box::pin(moving).await;
-        }
-        self.transact.serve(context, transaction).await
+    /// The move that a transaction makes, if its lists are on different vnodes.
+    pub(crate) fn across_slots<'t>(&self, transaction: &'t Transaction) -> Option<Move<'t>> {
+        let Program::List(source) = &transaction.program else { return None };
+        let ListOperation::Move { from, destination, to } = &source.operation else { return None };
+        let is_across = self.store.vnode_of(&source.key) != self.store.vnode_of(destination);
+        is_across.then_some((source, *from, destination, *to))
     }
 
-    async fn move_across(
+    pub(crate) async fn run(
         &self,
         context: CallContext,
         request: &Transaction,
-        source: &ListCommand,
-        (from, destination, to): (Side, &Bytes, Side),
+        (source, from, destination, to): Move<'_>,
     ) -> Result<TransactionOutcome, RequestError> {
         // A retry would read another element, and could not tell whether the first one was moved.
         if request.write_id.is_some() || !request.watched.is_empty() {
@@ -94,7 +79,8 @@ impl ListApi {
         loop {
             let end = ListOperation::Range { start: index, stop: index };
             let read = part(ListCommand::new(source.key.clone(), end));
-            let read = self.transact.serve(budget.left(self.env.now()), read).await?;
+            let read =
+                transact(&self.path, budget.left(self.env.now()), read, Origin::CLIENT).await?;
             let Some(value) = ListOutcome::try_from(read.clone())?.values.pop() else {
                 return Ok(read);
             };
@@ -102,7 +88,7 @@ impl ListApi {
             pop.operation = ListOperation::PopExpected { side: from, value: value.clone() };
             let push = ListOperation::Push { side: to, values: vec![value], only_existing: false };
             let parts = vec![part(pop), part(ListCommand::new(destination.clone(), push))];
-            match self.router.transact_all(budget.left(self.env.now()), parts).await {
+            match transact_all(&self.path, budget.left(self.env.now()), parts).await {
                 Err(error) if error == RequestError::list_changed() => {
                     self.env.pause(self.env.random() % MAX_PAUSE_MS).await;
                 }

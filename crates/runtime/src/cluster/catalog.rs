@@ -232,6 +232,10 @@ fn place(
 }
 
 impl TableRef {
+    pub(crate) fn is_write_behind(&self) -> bool {
+        self.l2.as_ref().is_some_and(|it| it.strategy == meridian_cache::Strategy::WriteBehind)
+    }
+
     pub(crate) fn is_typed(&self) -> bool {
         self.def.options.policy == ConflictPolicy::Typed
     }

@@ -30,7 +30,6 @@ use layouts::AllLayouts;
 use ownership::Sealed;
 use planned::Planned;
 use shards::RespListeners;
-pub(crate) use upgrade::TRANSACTIONS_PROTOCOL;
 use upgrade::Upgrade;
 
 pub(crate) use addresses::{AddressBook, is_well_formed};

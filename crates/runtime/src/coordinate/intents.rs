@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::stream;
 use futures::stream::StreamExt;
-use meridian_coordinator::message::{NamedWrite, ReplicaReply, Reserve, VnodeDot};
+use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, Reserve, VnodeDot};
 use meridian_crdt::{Context, Delta, Entry};
 use meridian_service::{Effect, RequestError};
 use meridian_store::{HintError, HintId, HintLog, Intent, LocalWrite, Store, WriteContext};
@@ -237,8 +237,7 @@ impl Intents {
             (write_id, kept_as) =
                 (WriteId(self.env.fresh_uuid()), KeptAs::Intent(self.env.random()));
         }
-        let request = self.pending.reservation(
-            intent.stamp,
+        let request = ReplicaRequest::ReserveLate(
             Reserve {
                 row: intent.row.clone(),
                 write_id,
@@ -247,6 +246,7 @@ impl Intents {
                 over_what_is_here: intent.over_what_is_here,
                 seen: None,
             },
+            intent.stamp,
         );
         let named = match self.pending.ask_about_pending(replica, Class::Background, request).await
         {

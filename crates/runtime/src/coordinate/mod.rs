@@ -7,6 +7,7 @@
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `repair` and `paxos`.
 
 mod batchlog;
+mod failover;
 mod functions;
 mod group;
 mod intents;
@@ -19,12 +20,13 @@ mod session;
 mod staging;
 
 pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadline};
+pub(crate) use failover::{Candidates, Failover, Retry, another_may_accept};
 pub(crate) use functions::Merger;
 pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};
-pub(crate) use leadership::{Follower, LeaderPermit, Leadership, LedVnodes, Prober};
+pub(crate) use leadership::{Follower, LeaderPermit, Leadership, LedVnodes, Prober, Turn};
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::WriteCoordinator;
 pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
-pub(crate) use session::{MaybeSession, Need, OpenSession, read_level};
+pub(crate) use session::{MaybeSession, Need, OpenSession, raised_read_error, read_level};
 pub(crate) use staging::{PartPlan, StagedBatches, Stager};

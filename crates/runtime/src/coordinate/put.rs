@@ -17,8 +17,7 @@ use meridian_service::{CallContext, RequestError};
 use meridian_store::{Commit, LocalWrite, Minted, Store};
 use meridian_transport::Class;
 use meridian_types::{
-    ConflictPolicy, ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, RowName,
-    broken,
+    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, broken,
 };
 use meridian_wire::replica::PeerBody;
 
@@ -117,11 +116,10 @@ impl WriteCoordinator {
         self: &Arc<Self>,
         call: &CallContext,
         table: &TableRef,
-        key: Bytes,
+        row: RowKey,
         write: LocalWrite,
         level: ConsistencyLevel,
     ) -> Result<Waiting<PutAnswer>, RequestError> {
-        let row = self.store.row_key(&table.def, key);
         let write_id = write.write_id;
         let replicas = table.keyspace.placement.replicas(row.vnode);
         let alive = |node| self.cluster.is_alive(node);
@@ -135,13 +133,10 @@ impl WriteCoordinator {
         )?;
         self.load.check_time(call, level)?;
         let write = LocalWrite { epoch: Some(plan.epochs.of(self.env.dc())), ..write };
-        self.begin_put(call, plan, PutWrite { row, write_id }, |row| {
-            let minted = self.replica.timed(row, |store| store.mint(row, write, self.env.wall()));
-            let Minted { delta, commit, .. } =
-                minted.map_err(|error| self.replica.refusal(&error))?;
-            self.load.note_stored(table);
-            Ok((delta, Some(commit)))
-        })
+        self.rpc.check_room()?;
+        let Minted { delta, commit, .. } = self.replica.mint(&row, write, level)?;
+        self.load.note_stored(table);
+        Ok(self.replicate(call, plan, PutWrite { row, write_id }, Ok((delta, Some(commit))), None))
     }
 
     /// Writes one row whose dot is already reserved. This node need not be a replica.
@@ -165,7 +160,8 @@ impl WriteCoordinator {
         )?;
         let is_replica = replicas.contains(self.env.id());
         let epoch = plan.epochs.of(self.env.dc());
-        self.begin_put(call, plan, PutWrite { row, write_id }, |row| {
+        self.rpc.check_room()?;
+        let store = |row: &RowKey| {
             if !is_replica {
                 return Ok((delta, None));
             }
@@ -174,7 +170,9 @@ impl WriteCoordinator {
             let applied = applied.map_err(|error| self.replica.refusal(&error))?;
             self.replica.check_epoch(row.keyspace, row.vnode, epoch)?;
             Ok((delta, Some(applied.commit)))
-        })
+        };
+        let stored = store(&row);
+        Ok(self.replicate(call, plan, PutWrite { row, write_id }, stored, None))
     }
 
     /// Stores a group whose dots exist, if this node is a replica, and replicates it.
@@ -206,8 +204,7 @@ impl WriteCoordinator {
         self.replicate_group(call, plan, group, commit).await
     }
 
-    /// Replicates a group once `commit` has settled, and waits for the plan's level. Until every
-    /// node is upgraded, each delta is a write of its own.
+    /// Replicates a group once `commit` has settled, and waits for the plan's level.
     pub(crate) async fn replicate_group(
         self: &Arc<Self>,
         call: &CallContext,
@@ -221,30 +218,11 @@ impl WriteCoordinator {
         {
             return self.settle_alone(call, &plan, commit).await;
         }
-        let (level, mut what) =
-            (plan.level, PutWrite { row: row.clone(), write_id: group.write_id });
-        let (mut others, mut attachment) = (Vec::new(), None);
-        if self.cluster.all_upgraded() {
-            let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone()));
-            attachment =
-                Some(Attachment { earlier: earlier.collect(), basis: group.basis.clone() });
-        } else {
-            // In a retry, an old node takes the delta with the ID for that of the first step.
-            let is_typed = self
-                .store
-                .table(row.table)
-                .is_some_and(|it| it.options.policy == ConflictPolicy::Typed);
-            what.write_id.take_if(|_| is_typed && !(earlier.is_empty() && is_element(row, last)));
-            for (row, delta) in earlier {
-                let what = PutWrite { row: row.clone(), write_id: None };
-                others.push(self.replicate(call, plan.clone(), what, Ok((delta.clone(), commit))));
-            }
-        }
-        let last = self.replicate_with(call, plan, what, Ok((last.clone(), commit)), attachment);
-        for write in others.into_iter().chain([last]) {
-            write.written(level).await?;
-        }
-        Ok(())
+        let (level, what) = (plan.level, PutWrite { row: row.clone(), write_id: group.write_id });
+        let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone())).collect();
+        let attachment = Some(Attachment { earlier, basis: group.basis.clone() });
+        let stored = Ok((last.clone(), commit));
+        self.replicate(call, plan, what, stored, attachment).written(level).await.map(drop)
     }
 
     /// Waits for a commit on the only replica. It fails as a put machine would.
@@ -264,32 +242,8 @@ impl WriteCoordinator {
         Err(failure.into_error(self.cluster.topology()))
     }
 
-    /// Starts a put. `mint` returns the delta, and the commit that must settle before the delta is
-    /// sent.
-    fn begin_put(
-        self: &Arc<Self>,
-        call: &CallContext,
-        plan: WritePlan,
-        what: PutWrite,
-        mint: impl FnOnce(&RowKey) -> Result<(Delta, Option<Commit>), Refusal>,
-    ) -> Result<Waiting<PutAnswer>, RequestError> {
-        self.rpc.check_room()?;
-        let minted = mint(&what.row);
-        Ok(self.replicate(call, plan, what, minted))
-    }
-
-    /// Replicates a write that has its dot. A minted write is always replicated.
-    pub(crate) fn replicate(
-        self: &Arc<Self>,
-        call: &CallContext,
-        plan: WritePlan,
-        what: PutWrite,
-        minted: Result<(Delta, Option<Commit>), Refusal>,
-    ) -> Waiting<PutAnswer> {
-        self.replicate_with(call, plan, what, minted, None)
-    }
-
-    fn replicate_with(
+    /// Replicates a write that has its dot, once its commit has settled.
+    fn replicate(
         self: &Arc<Self>,
         call: &CallContext,
         plan: WritePlan,
@@ -445,12 +399,6 @@ impl WriteCoordinator {
         })?;
         Ok(Written { done, context: machine.written_context().unwrap_or_default() })
     }
-}
-
-/// Whether a delta of a typed table stores a value in a row other than the key's head row.
-fn is_element(row: &RowKey, delta: &Delta) -> bool {
-    delta.entry.value.is_some()
-        && RowName::split(&row.key).is_some_and(|(_, subkey)| !subkey.is_empty())
 }
 
 /// The replica writes of one put differ only in their forwarding lists, epochs and whether they stay

@@ -5,14 +5,16 @@
 //! briefly and then leaves the request to others. See `docs/consistency.md`.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{
-    Context, Dot, Quorums, Session, SessionLimits, SessionToken, SessionTokenError, TokenKey,
-    VnodeClock,
+    Context, Delta, Dot, Quorums, Session, SessionLimits, SessionToken, SessionTokenError,
+    TokenKey, VnodeClock,
 };
-use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Mutation, SplitVnode, VnodeId, broken};
+use meridian_service::{InSession, RequestError};
+use meridian_types::{
+    ConsistencyLevel, DcId, KeyspaceId, Mutation, RowKey, SplitVnode, VnodeId, broken,
+};
 use parking_lot::Mutex;
 
 use crate::env::Env;
@@ -31,21 +33,20 @@ pub(crate) struct OpenSession {
 }
 
 /// What a read or write of a vnode must observe.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
-    Nothing,
-    /// The answering replica must have these dots.
-    Dots(Arc<Context>),
-    /// The token no longer lists the vnode's dots: read at [`OpenSession::level_for_folded`].
-    Folded,
+pub(crate) struct Need {
+    /// The level at which to read. It is raised if the token no longer lists the vnode's dots.
+    pub(crate) level: ConsistencyLevel,
+    /// The dots that the answering replica must have, if the token lists them.
+    pub(crate) dots: Option<Context>,
 }
 
 impl OpenSession {
-    pub(crate) fn open(
-        key: &TokenKey,
-        tokens: &[Bytes],
-        env: &Env,
-    ) -> Result<Self, SessionTokenError> {
+    pub(crate) fn open(key: &TokenKey, tokens: &[Bytes], env: &Env) -> Result<Self, RequestError> {
+        if tokens.len() > InSession::MAX_TOKENS {
+            let why =
+                format!("{} tokens; at most {} are allowed", tokens.len(), InSession::MAX_TOKENS);
+            return Err(RequestError::InvalidArgument { what: "session", why });
+        }
         let mut seen = Session::default();
         for token in tokens {
             seen.join(&SessionToken::open(key, token)?);
@@ -72,12 +73,14 @@ impl OpenSession {
         Ok(())
     }
 
-    pub(crate) fn need(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Need {
-        match self.seen.lock().seen_across_splits(keyspace, self.name(vnode)) {
-            Some(seen) if seen.is_empty() => Need::Nothing,
-            Some(seen) => Need::Dots(Arc::new(seen)),
-            None => Need::Folded,
-        }
+    pub(crate) fn need(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Need {
+        let dots = self.seen.lock().seen_across_splits(keyspace, self.name(vnode));
+        Need { level: if dots.is_some() { level } else { self.level_for_folded(level) }, dots }
     }
 
     /// The level that satisfies `level` and finds what the session has seen of folded vnodes.
@@ -143,6 +146,22 @@ impl OpenSession {
         }
     }
 
+    /// Notes the writes of a transaction or, if it has none, the clock at which it read.
+    pub(crate) fn note_transaction(
+        &self,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        group: &[(RowKey, Delta)],
+        clock: &VnodeClock,
+        level: ConsistencyLevel,
+    ) {
+        if group.is_empty() {
+            self.note_clock(keyspace, vnode, clock, read_level(level));
+        }
+        for (_, delta) in group {
+            self.note_written(keyspace, vnode, delta.entry.dot, level);
+        }
+    }
+
     /// Notes what the session read or wrote at `level`. `known`: see [`Session::note`].
     pub(crate) fn note(
         &self,
@@ -184,6 +203,24 @@ impl OpenSession {
 pub(crate) fn read_level(level: ConsistencyLevel) -> ConsistencyLevel {
     match level {
         ConsistencyLevel::Any => ConsistencyLevel::One,
+        other => other,
+    }
+}
+
+/// The error of a request at `level` whose read ran at `asked`. If the session raised the level, the
+/// error names the session as the cause.
+pub(crate) fn raised_read_error(
+    level: ConsistencyLevel,
+    asked: ConsistencyLevel,
+    error: RequestError,
+) -> RequestError {
+    if asked == level {
+        return error;
+    }
+    match error {
+        RequestError::Unavailable { .. }
+        | RequestError::Timeout { .. }
+        | RequestError::Failed { .. } => RequestError::SessionBehind { level },
         other => other,
     }
 }

@@ -1,6 +1,6 @@
 //! Checks before a request starts: capacity, remaining time and a usable clock.
 
-use meridian_service::{CallContext, Request, RequestError};
+use meridian_service::{CallContext, RequestError};
 use meridian_types::{ConsistencyLevel, Mutation, broken};
 
 use super::Load;
@@ -41,16 +41,8 @@ impl Load {
         Ok(budget.left(self.env.now()))
     }
 
-    pub(crate) fn admit(
-        &self,
-        context: &CallContext,
-        request: &Request,
-    ) -> Result<Permit<'_>, RequestError> {
-        self.admit_sized(context, request.keys(), request.bytes())
-    }
-
     /// Admits a request with this many keys and bytes.
-    pub(crate) fn admit_sized(
+    pub(crate) fn admit(
         &self,
         context: &CallContext,
         keys: usize,

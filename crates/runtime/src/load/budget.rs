@@ -15,6 +15,7 @@ pub(crate) enum Forwarded {
 }
 
 /// Shares one timeout among the steps of a request.
+#[derive(Clone, Copy)]
 pub(crate) struct Budget {
     context: CallContext,
     until: Millis,
@@ -23,6 +24,11 @@ pub(crate) struct Budget {
 impl Budget {
     pub(crate) fn new(context: &CallContext, now: Millis) -> Self {
         Self { context: *context, until: now.plus(millis(context.timeout)) }
+    }
+
+    /// The budget of a step that must leave half of the remaining time to others.
+    pub(crate) fn half(&self, now: Millis) -> Self {
+        Self { until: now.plus(self.until.since(now) / 2), ..*self }
     }
 
     /// The request's context with the time that is left.

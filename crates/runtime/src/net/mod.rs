@@ -15,7 +15,6 @@ mod pubsub;
 mod ring;
 mod rpc;
 mod tls;
-mod upgrade;
 
 pub(crate) use clock_poll::ClockPoller;
 pub(crate) use discovery::Discovery;
@@ -31,4 +30,3 @@ pub(crate) use rpc::{
     encode_by, operation_failed,
 };
 pub(crate) use tls::tls_findings;
-pub(crate) use upgrade::UpgradeWatch;

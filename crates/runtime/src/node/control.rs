@@ -17,7 +17,7 @@ use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Host, Spawner, milli
 use crate::hints::{Handoff, Hints};
 use crate::load::Load;
 use crate::migration::VnodeMigration;
-use crate::net::{Gossiper, Rpc, UpgradeWatch};
+use crate::net::{Gossiper, Rpc};
 use crate::paxos::{Reconfiguration, TableModes};
 use crate::repair::{AntiEntropy, Lacks, RebuildState, Rebuilder};
 
@@ -48,7 +48,6 @@ pub(crate) struct ControlPlane {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     gossiper: Arc<Gossiper>,
-    upgrade: Arc<UpgradeWatch>,
     load: Arc<Load>,
     hints: Arc<Hints>,
     handoff: Arc<Handoff>,
@@ -62,6 +61,14 @@ pub(crate) struct ControlPlane {
 }
 
 impl ControlPlane {
+    /// Records the protocol of a peer, before the peer is published as reachable.
+    fn note_protocol(&self, node: NodeId) {
+        let states = self.rpc.links().map(|links| links.states()).unwrap_or_default();
+        if let Some(protocol) = states.iter().find(|it| it.id == node).and_then(|it| it.protocol) {
+            self.cluster.note_protocol(node, protocol);
+        }
+    }
+
     #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
@@ -69,7 +76,6 @@ impl ControlPlane {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         gossiper: Arc<Gossiper>,
-        upgrade: Arc<UpgradeWatch>,
         load: Arc<Load>,
         hints: Arc<Hints>,
         handoff: Arc<Handoff>,
@@ -87,7 +93,6 @@ impl ControlPlane {
             cluster,
             rpc,
             gossiper,
-            upgrade,
             load,
             hints,
             handoff,
@@ -221,7 +226,7 @@ impl ControlLoop {
         };
         self.rebuild_changed |= matches!(event, NodeEvent::Rebuild(RebuildEvent::Judged { .. }));
         if let NodeEvent::Link(LinkEvent::Up { peer, .. }) = &event {
-            self.plane.upgrade.peer_connected(*peer);
+            self.plane.note_protocol(*peer);
         }
         let is_gossip = matches!(event, NodeEvent::Gossiped { .. });
         let mut regrouped = matches!(event, NodeEvent::Link(_));
@@ -287,7 +292,6 @@ impl ControlLoop {
         let round = self.node.gossip().next_wakeup();
         if regrouped || round != self.round {
             self.round = round;
-            self.plane.upgrade.gossip_changed(self.node.gossip());
             self.plane.gossiper.publish_members(&self.node);
         }
     }

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 
 use super::peer_handler::WeakPeerHandler;
 use super::wiring::{Storage, Subsystems};
-use crate::cluster::TRANSACTIONS_PROTOCOL;
 use crate::env::{
     Clock, ControlReceiver, Env, Network, NodeOptions, StartError, Tasks, control_queue,
 };
@@ -66,10 +65,7 @@ impl Generation {
         let Storage { store, hints, batches, .. } = &storage;
         hints.follow_ring(store);
         batches.follow_ring(store);
-        if store.splits() > 0 && !store.has_cluster_protocol(TRANSACTIONS_PROTOCOL)? {
-            // A split starts only when every node is upgraded.
-            store.record_cluster_protocol(TRANSACTIONS_PROTOCOL)?;
-        }
+        store.allow_current_formats();
         let topology = options.topology.clone().with_splits(store.splits());
         let options = NodeOptions { topology, ..options.clone() };
         let (control, events) = control_queue();

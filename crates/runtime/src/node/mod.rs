@@ -214,7 +214,7 @@ impl Node {
         self.announce_stop();
         let _no_split = self.subsystems.splitting.lock().await;
         self.subsystems.stager.drain().await;
-        self.subsystems.executor.drain().await;
+        self.subsystems.drain.wait().await;
         drop(std::mem::take(&mut *self.tasks.lock()));
         self.subsystems.disconnect().await;
         Arc::clone(&self.subsystems.transport).close().await;

@@ -16,12 +16,12 @@ use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMess
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
 use crate::api::admin::Operations;
-use crate::api::data::{WaitLineHost, WatchSource};
-use crate::api::{Router, TransactApi};
+use crate::api::data::{Origin, RequestPath, WaitLineHost, WatchSource};
+use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads, Stager};
 use crate::env::{ControlEvent, Env, Host, Spawner, with_merge_report};
-use crate::load::{Forwarded, Load};
+use crate::load::Load;
 use crate::migration::{CatalogServer, VnodeMigration};
 use crate::net::{Caller, Discovery, PubSub, Rpc, handshake_profile};
 use crate::paxos::{Acceptor, CatalogSync};
@@ -100,7 +100,6 @@ fn table_of(request: &ReplicaRequest) -> Option<TableId> {
         ReplicaRequest::Read { row, .. } | ReplicaRequest::Join { row, .. } => Some(row.table),
         ReplicaRequest::Snapshot(read) => Some(read.table),
         ReplicaRequest::Page(page) => Some(page.table),
-        ReplicaRequest::Count(count) => Some(count.head.table),
         _ => None,
     }
 }
@@ -127,7 +126,7 @@ pub(crate) struct PeerHandler {
     catalog_server: Arc<CatalogServer>,
     operations: Arc<Operations>,
     router: Arc<Router>,
-    transact: Arc<TransactApi>,
+    path: Arc<RequestPath>,
     watch_source: Arc<WatchSource>,
     wait_line_host: Arc<WaitLineHost>,
 }
@@ -155,7 +154,7 @@ impl PeerHandler {
         catalog_server: Arc<CatalogServer>,
         operations: Arc<Operations>,
         router: Arc<Router>,
-        transact: Arc<TransactApi>,
+        path: Arc<RequestPath>,
         watch_source: Arc<WatchSource>,
         wait_line_host: Arc<WaitLineHost>,
     ) -> Self {
@@ -180,7 +179,7 @@ impl PeerHandler {
             catalog_server,
             operations,
             router,
-            transact,
+            path,
             watch_source,
             wait_line_host,
         }
@@ -271,7 +270,8 @@ impl PeerHandler {
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
             ReplicaRequest::Transact(forwarded) => {
                 self.serve_forwarded(caller, move |this, context| async move {
-                    let serving = pin_with(|| this.transact.serve_forwarded(context, *forwarded));
+                    let serving =
+                        pin_with(|| adapter::transact_forwarded(&this.path, context, *forwarded));
                     let (result, report) = with_merge_report(serving).await;
                     let reply = PeerBody::Reply(ReplicaReply::Transacted(Box::new(result)));
                     this.rpc.send_reporting(caller, reply, report);
@@ -297,12 +297,6 @@ impl PeerHandler {
             ReplicaRequest::CommitStaged(ticket) => self.commit_staged(caller, ticket),
             ReplicaRequest::AbortStaged(tickets) => self.stager.abort(&tickets),
             ReplicaRequest::ReadClock => self.rpc.answer(caller, self.env.clock().reply()),
-            ReplicaRequest::Count(request) if !self.env.clock().is_confirmed() => {
-                self.once_clock_is_usable(caller, move |this| {
-                    this.replica_server.count_asked(caller, request)
-                });
-            }
-            ReplicaRequest::Count(request) => self.replica_server.count_asked(caller, request),
             ReplicaRequest::Coordinate(request) => self.coordinate(caller, request),
             request @ (ReplicaRequest::Reserve(_)
             | ReplicaRequest::ReserveLate(..)
@@ -315,29 +309,10 @@ impl PeerHandler {
         }
     }
 
-    /// Defers a request for which this replica, and not the coordinator, decides what has expired.
-    fn once_clock_is_usable(
-        self: &Arc<Self>,
-        caller: Caller,
-        serve: impl FnOnce(&Arc<Self>) + Send + 'static,
-    ) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned() else {
-            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
-        };
-        self.spawn(move |this| async move {
-            match this.env.clock().usable(true, this.env.options().request_timeout).await {
-                Ok(()) => serve(&this),
-                Err(_) => this.rpc.answer(caller, ReplicaReply::Refused(Refusal::Rebuilding)),
-            }
-            drop(permit);
-        });
-    }
-
     /// Coordinates a request that a non-replica has forwarded.
     fn coordinate(self: &Arc<Self>, caller: Caller, request: Request) {
         self.serve_forwarded(caller, move |this, context| async move {
-            let serving =
-                pin_with(|| this.router.admit_and_serve(context, request, Forwarded::Yes));
+            let serving = pin_with(|| this.router.serve(context, request, Origin::PEER));
             let (result, report) = with_merge_report(serving).await;
             let reply = PeerBody::Reply(ReplicaReply::Coordinated(Box::new(result)));
             this.rpc.send_reporting(caller, reply, report);

@@ -12,8 +12,10 @@ use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
 
 use super::Node;
 use super::resume::{ResumingWaiter, ResumingWatch};
+use crate::api::adapter;
+use crate::api::data::Origin;
 use crate::env::with_merge_report;
-use crate::load::{Forwarded, sequences_write};
+use crate::load::sequences_write;
 
 /// Whether a request that fails halfway may have changed something.
 fn may_write(request: &Request) -> bool {
@@ -30,7 +32,7 @@ impl Service for Node {
             let (admitted, may_write) =
                 (self.subsystems.admit(context).await?, may_write(&request));
             let router = &admitted.generation.router;
-            let result = router.admit_and_serve(admitted.context, request, Forwarded::No).await;
+            let result = router.serve(admitted.context, request, Origin::CLIENT).await;
             admitted.finish(result, may_write)
         })
     }
@@ -58,16 +60,13 @@ impl Service for Node {
     }
 
     fn transact(&self, context: CallContext, transaction: Transaction) -> Transacting<'_> {
-        if matches!(transaction.program, meridian_service::Program::List(_)) {
-            return Box::pin(async move {
-                let admitted = self.subsystems.admit(context).await?;
-                let result = admitted.generation.lists.serve(admitted.context, transaction).await;
-                admitted.finish(result, true)
-            });
-        }
         pin_with(|| async move {
             let admitted = self.subsystems.admit(context).await?;
-            let result = admitted.generation.transact.serve(admitted.context, transaction).await;
+            let (node, call) = (admitted.generation, admitted.context);
+            let result = match node.lists.across_slots(&transaction) {
+                Some(across) => Box::pin(node.lists.run(call, &transaction, across)).await,
+                None => adapter::transact(&node.path, call, transaction, Origin::CLIENT).await,
+            };
             admitted.finish(result, true)
         })
     }
@@ -79,7 +78,8 @@ impl Service for Node {
     ) -> Transacting<'_, Vec<TransactionOutcome>> {
         Box::pin(async move {
             let admitted = self.subsystems.admit(context).await?;
-            let result = admitted.generation.router.transact_all(admitted.context, parts).await;
+            let result =
+                adapter::transact_all(&admitted.generation.path, admitted.context, parts).await;
             admitted.finish(result, true)
         })
     }

@@ -13,11 +13,11 @@ use crate::api::admin::{
     ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, UserAdmin, UserReplica, VnodeAdmin,
 };
 use crate::api::data::{
-    Executor, Exporter, Importer, MultiKey, PlainEvaluator, Reads, Resolver, RowReader, Scans,
-    SerialOps, SerialUpkeep, SiblingCaps, Transactions, TypedWrites, WaitLineHost, WaitLines,
-    WatchSource, Watches, Writes,
+    AtomicBatches, Committer, Dispatcher, Drain, Exporter, Importer, Planner, Reads, RequestPath,
+    Resolver, RowEvaluator, RowReader, Scans, SerialOps, SerialUpkeep, SiblingCaps, TypedReads,
+    WaitLineHost, WaitLines, WatchSource, Watches,
 };
-use crate::api::{ListApi, Router, TransactApi};
+use crate::api::{ListMoves, Router};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
@@ -32,7 +32,6 @@ use crate::migration::{
 };
 use crate::net::{
     Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, RingLinks, Rpc,
-    UpgradeWatch,
 };
 use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
@@ -101,9 +100,9 @@ pub(super) struct Subsystems {
     pub(super) hot_spots: Arc<HotSpots>,
     pub(super) operations: Arc<Operations>,
     pub(super) router: Arc<Router>,
-    pub(super) executor: Arc<Executor>,
-    pub(super) transact: Arc<TransactApi>,
-    pub(super) lists: Arc<ListApi>,
+    pub(super) drain: Arc<Drain>,
+    pub(super) path: Arc<RequestPath>,
+    pub(super) lists: Arc<ListMoves>,
     pub(super) watches: Arc<Watches>,
     pub(super) wait_lines: Arc<WaitLines>,
     pub(super) peer_handler: Arc<PeerHandler>,
@@ -138,7 +137,6 @@ impl Subsystems {
         let pubsub = build!(PubSub: cluster rpc);
         let gossiper = build!(Gossiper: env store cluster rpc);
         let discovery = build!(Discovery: env store cluster rpc; bootstrap);
-        let upgrade = build!(UpgradeWatch: env store cluster rpc; opened.first);
         let clock_poller = build!(ClockPoller: env store health cluster rpc);
         let identity_check = build!(IdentityCheck: env store cluster rpc; opened.first);
 
@@ -183,8 +181,8 @@ impl Subsystems {
         let prober = build!(Prober: env store cluster rpc replica read_coordinator);
         let follower = build!(Follower: env store cluster rpc load replica evaluator replica_server
             catch_up led_vnodes);
-        let leadership = build!(Leadership: env cluster load replica catch_up layout_chain
-            write_coordinator read_coordinator led_vnodes prober);
+        let leadership = build!(Leadership: env cluster load rpc replica evaluator catch_up
+            layout_chain write_coordinator read_coordinator led_vnodes prober);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
             layout_chain read_coordinator);
         let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
@@ -209,28 +207,31 @@ impl Subsystems {
             reconfiguration merger migration);
         let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
 
-        let resolver = build!(Resolver: env cluster);
+        let resolver = build!(Resolver: env);
         let row_reader = build!(RowReader: env store read_coordinator merger resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leadership resolver row_reader);
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);
-        let reads = build!(Reads: env store cluster rpc replica read_coordinator snapshots
-            resolver row_reader serial l2);
-        let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads);
-        let plain_evaluator = build!(PlainEvaluator: env store cluster replica resolver row_reader
-            sibling_caps);
-        let executor = build!(Executor: env rpc load replica evaluator plain_evaluator leadership);
-        let transactions = build!(Transactions: env store cluster rpc leadership resolver executor);
-        let typed_writes = build!(TypedWrites: env resolver transactions);
-        let writes = build!(Writes: env store cluster rpc replica write_coordinator intents resolver
-            row_reader sibling_caps reads typed_writes transactions l2);
-        let scans = build!(Scans: env store cluster read_coordinator resolver row_reader reads);
+        let typed_reads = build!(TypedReads: env store cluster read_coordinator snapshots
+            row_reader);
+        let reads = build!(Reads: env l2 resolver row_reader typed_reads);
+        let scans = build!(Scans: env store read_coordinator resolver row_reader typed_reads);
+        let planner = build!(Planner: env store cluster resolver);
+        let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps);
+        let drain = build!(Drain: env);
+        let committer = build!(Committer: env load replica evaluator write_coordinator leadership
+            intents l2 resolver row_reader sibling_caps serial rows drain);
+        let dispatcher = build!(Dispatcher: env cluster rpc leadership l2 resolver reads scans
+            serial committer);
+        let atomic = build!(AtomicBatches: env store cluster batches staged resolver row_reader
+            sibling_caps planner rows);
+        let path = build!(RequestPath: env cluster load resolver planner dispatcher atomic);
+        let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads
+            dispatcher);
         let exporter = build!(Exporter: env store cluster rpc replica hints batchlog catalog_sync modes
             read_coordinator);
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
-            transactions);
-        let multi_key = build!(MultiKey: env store cluster batches resolver sibling_caps reads
-            writes staged transactions);
+            path);
         let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
             verifier);
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
@@ -250,7 +251,7 @@ impl Subsystems {
             migration resolver);
         let diagnostics = build!(Diagnostics: env cluster rpc monitor layout_admin);
         let maintenance = build!(Maintenance: env store health cluster);
-        let settings_admin = build!(SettingsAdmin: env store cluster schema);
+        let settings_admin = build!(SettingsAdmin: store cluster schema);
         let keyspace_admin = build!(KeyspaceAdmin: env store cluster schema);
         let hint_admin = build!(HintAdmin: env cluster hints handoff pause);
         let node_list = build!(NodeList: cluster discovery);
@@ -291,10 +292,9 @@ impl Subsystems {
             .with_bulk(&importer, Importer::rows)
             .with(&serial_upkeep, SerialUpkeep::convert);
         let operations = build!(Operations: env cluster rpc; handlers);
-        let router = build!(Router: env cluster load resolver reads typed_writes writes scans
-            multi_key status schema function_admin hot_spots layout_admin repair_admin diagnostics);
-        let transact = build!(TransactApi: env cluster load resolver transactions);
-        let lists = build!(ListApi: env store resolver transact router);
+        let router = build!(Router: path status schema function_admin hot_spots layout_admin
+            repair_admin diagnostics);
+        let lists = build!(ListMoves: env store path);
         let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
             row_reader);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
@@ -303,9 +303,9 @@ impl Subsystems {
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub discovery load
             replica_server repair_server catalog_sync acceptor snapshots stager pending batches
-            follower migration catalog_server operations router transact watch_source
+            follower migration catalog_server operations router path watch_source
             wait_line_host);
-        let control_plane = build!(ControlPlane: env store cluster rpc gossiper upgrade load hints
+        let control_plane = build!(ControlPlane: env store cluster rpc gossiper load hints
             handoff rebuild_state anti_entropy rebuilder modes reconfiguration led_vnodes migration);
 
         observer.install(Arc::<ChangeApplier>::downgrade(&applier));
@@ -349,8 +349,8 @@ impl Subsystems {
             hot_spots,
             operations,
             router,
-            executor,
-            transact,
+            drain,
+            path,
             lists,
             watches,
             wait_lines,

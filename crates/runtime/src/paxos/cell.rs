@@ -1,6 +1,7 @@
 //! The encoding of a value in a register; see `docs/formats/register.md`.
 
 use bytes::Bytes;
+use meridian_service::ReadValue;
 use meridian_types::varint::{DecodeError, Reader, put_u64};
 use meridian_types::{Hlc, Millis};
 
@@ -16,6 +17,12 @@ pub(crate) struct Cell {
     pub(crate) stamp: Hlc,
     pub(crate) expires: Option<Millis>,
     pub(crate) value: Bytes,
+}
+
+impl From<Cell> for ReadValue {
+    fn from(Cell { stamp, expires, value }: Cell) -> Self {
+        Self { value, stamp, expires }
+    }
 }
 
 impl Cell {

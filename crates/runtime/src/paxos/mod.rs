@@ -32,7 +32,7 @@ pub(crate) use learner::LayoutLearner;
 pub use learner::LearnError;
 pub(crate) use modes::{Mode, SCAN_BYTES, TableModes};
 pub(crate) use observer::{ChangeObserver, ObserverSlot};
-pub(crate) use operation::{Edit, Make};
+pub(crate) use operation::CellWrite;
 pub(crate) use proposer::{CatalogProposer, Decision, Needs, Proposer, SerialError};
 pub(crate) use reconfiguration::Reconfiguration;
 pub(crate) use split::split_registers;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use meridian_coordinator::message::Refusal;
+use meridian_service::{Effect, RequestError};
 use meridian_store::Commit;
 use tokio::sync::oneshot;
 
@@ -32,6 +33,17 @@ impl Replica {
     /// Returns the task that writes the WAL buffer for waiting commits.
     pub(crate) fn flush_wal(&self) -> impl Future<Output = ()> + Send + use<> {
         Arc::clone(&self.wal_flusher).run(self.store.clone(), Arc::clone(self.env.host()))
+    }
+
+    /// As [`Self::committed`], for the writes that a command has read.
+    pub(crate) async fn read_committed(
+        self: &Arc<Self>,
+        commit: &Commit,
+    ) -> Result<(), RequestError> {
+        self.committed(commit).await.map_err(|refusal| RequestError::Storage {
+            why: refusal.to_string(),
+            effect: Effect::NotApplied,
+        })
     }
 
     /// Waits until a commit is as durable as the sync policy says.

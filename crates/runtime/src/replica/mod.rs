@@ -6,9 +6,10 @@
 //! Calls `env`, `cluster`, `net` and `load`.
 
 mod commit;
-mod count;
+mod edit;
 mod evaluate;
 mod fence;
+mod index;
 mod read;
 mod server;
 mod session;
@@ -18,14 +19,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_coordinator::message::Refusal;
-use meridian_store::{Store, StoreError};
+use meridian_service::{Effect, RequestError};
+use meridian_store::{LocalWrite, Minted, Store, StoreError};
 use meridian_topology::Gate;
-use meridian_types::{Epoch, RowKey};
+use meridian_types::{ConsistencyLevel, Epoch, RowKey};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use wal_flusher::WalFlusher;
 
+pub(crate) use edit::{Edit, Update, last_deadline};
 pub(crate) use evaluate::{Attempt, Evaluated, Evaluator, Hold, LocalRead, trial_of};
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
@@ -75,6 +78,54 @@ impl Replica {
         let took = self.env.nanos().saturating_sub(begun);
         self.store.note_time(row.keyspace, row.vnode, took * TIMED);
         done
+    }
+
+    /// Stores a client's write to a row under a new dot.
+    pub(crate) fn mint(
+        &self,
+        row: &RowKey,
+        write: LocalWrite,
+        level: ConsistencyLevel,
+    ) -> Result<Minted, RequestError> {
+        let minted = self.timed(row, |store| store.mint(row, write, self.env.wall()));
+        minted.map_err(|error| self.request_error(&error, level))
+    }
+
+    /// Leaves a command to the other replicas while the disk is full, before this one takes a lease
+    /// or a ballot that it cannot use.
+    pub(crate) fn check_writable(&self) -> Result<(), RequestError> {
+        if !self.store.is_log_full() || self.cluster.others().next().is_none() {
+            return Ok(());
+        }
+        let node = self.cluster.name_of(self.env.id());
+        let why = format!("{node}: the disk is full; writes are refused until space is freed");
+        Err(RequestError::Storage { why, effect: Effect::NotApplied })
+    }
+
+    /// The client's error for a store operation that failed before the command had written anything.
+    pub(crate) fn request_error(
+        &self,
+        error: &StoreError,
+        level: ConsistencyLevel,
+    ) -> RequestError {
+        match (error, self.refusal(error)) {
+            (StoreError::Key(refused), _) => RequestError::Key(*refused),
+            (StoreError::WrongVnode { .. }, _) => RequestError::InvalidArgument {
+                what: "keys",
+                why: "the keys of a transaction must share one hash slot".to_owned(),
+            },
+            (_, Refusal::StaleEpoch { .. }) => RequestError::OwnersChanged { level, write: false },
+            // The write that broke the WAL may still be in it.
+            (StoreError::Storage(meridian_lsm::Error::Poisoned { .. }), _) => {
+                RequestError::Storage { why: error.to_string(), effect: Effect::Unknown }
+            }
+            (_, Refusal::Storage(why)) => RequestError::Storage { why, effect: Effect::NotApplied },
+            (_, refusal) => {
+                let node = self.cluster.name_of(self.env.id());
+                let why = format!("{node}: {refusal}; nothing was written");
+                RequestError::Failed { level, acks: Vec::new(), why, write: false }
+            }
+        }
     }
 
     /// Converts a store error into a refusal. A disk error is also logged and shown in the node's

@@ -61,7 +61,11 @@ fn a_retry_is_not_evaluated_again_after_its_leader_has_stopped() {
     assert!((1..24).contains(&unknown), "only the stopped node's replies are lost: {unknown}");
 }
 
-fn transact(cluster: &Cluster, node: u32, transaction: Transaction) -> TransactionOutcome {
+pub(super) fn transact(
+    cluster: &Cluster,
+    node: u32,
+    transaction: Transaction,
+) -> TransactionOutcome {
     let node = Arc::clone(&cluster.nodes[&NodeId(node)]);
     let context = CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(5) };
     cluster.world.run(async move { node.transact(context, transaction).await }).unwrap()

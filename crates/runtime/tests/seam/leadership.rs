@@ -175,7 +175,7 @@ fn a_new_cluster_evaluates_no_condition_before_its_nodes_have_met() {
     };
     let refusal = if_absent(&cluster).unwrap_err();
     assert_eq!(refusal.effect(), Effect::NotApplied);
-    assert!(refusal.to_string().contains("n-3 has not connected yet"), "{refusal}");
+    assert_eq!(refusal.code().name, "unavailable", "{refusal}");
     cluster.start(NodeId(3), 1);
     cluster.world.pass(10_000);
     assert!(matches!(if_absent(&cluster), Ok(Outcome::Put(done)) if done.applied));

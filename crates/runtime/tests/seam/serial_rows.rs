@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use meridian_coordinator::message::ReplicaRequest;
-use meridian_service::{Condition, CreateTable, Delete, GetOutcome, PutOutcome, Scan, Touch};
+use meridian_service::{
+    Condition, CreateTable, Delete, GetOutcome, Program, PutOutcome, Scan, Touch, Transaction,
+};
 use meridian_types::{ConflictPolicy, Millis, OnMergeFault, TableMerge, WriteId};
 
 use meridian_wire::operations::{AdminOperation, ConvertSerialRequest, ConvertSerialResponse};
 
+use super::evaluation::transact;
 use super::serial::done;
 use super::*;
 
@@ -342,6 +345,49 @@ fn separate_values_stay_until_their_table_is_converted() {
         {
             table.shows(1, key, All, &[value]);
             table.shows(5, key, Serial, &[value]);
+        }
+    }
+}
+
+#[test]
+fn the_version_of_an_absent_key_ends_when_it_is_created_and_deleted() {
+    let mut cluster = Cluster::synced(3, SyncPolicy::Always);
+    cluster.world.pass(5_000);
+    cluster.collects = true;
+    cluster.collection.every = Duration::from_secs(2);
+    cluster.collection.max_skew = Duration::from_secs(2);
+    for node in (1..=3).map(NodeId) {
+        cluster.stop(node);
+        cluster.start(node, 1);
+        cluster.world.pass(5_000);
+    }
+    let tables = cluster.table_of_each_policy();
+    let watching = |table: &Table<'_>, key: &'static str, version: Option<_>| {
+        let program = Program::Requests(Vec::new());
+        let mut check = Transaction::new(table.name.clone(), vec![key.into()], program, Quorum);
+        check.watched.extend(version.map(|version| (key.into(), version)));
+        check.with_versions = true;
+        transact(&cluster, 2, check)
+    };
+    // The longer wait lets every replica collect the tombstone. Both keys share a vnode.
+    for (changed, untouched, wait_ms) in [("{a}1", "{a}2", 0), ("{b}1", "{b}2", 30_000)] {
+        let before = tables.each_ref().map(|table| {
+            let version = watching(table, changed, None).versions.pop();
+            let contexts = [changed, untouched].map(|key| table.read(1, key, Serial).context);
+            assert!(table.create(1, changed, "brief", Serial) && table.delete(changed, All, None));
+            (version, contexts)
+        });
+        cluster.world.pass(wait_ms);
+        let store = cluster.nodes[&NodeId(1)].store();
+        let row = store.row_key(store.catalog().table(&tables[1].name).unwrap(), changed.into());
+        assert_eq!(store.read(&row).unwrap().row.entries().is_empty(), wait_ms > 0);
+        for (table, (version, [outdated, current])) in tables.iter().zip(before) {
+            let case = format!("{} after {wait_ms} ms", table.name);
+            assert!(!table.swap(changed, "late", Serial, outdated).applied, "{case}");
+            assert!(table.swap(untouched, "first", Serial, current).applied, "{case}");
+            assert_eq!(watching(table, changed, version).results, None, "{case}");
+            let reread = table.read(3, changed, Serial).context;
+            assert!(table.swap(changed, "again", Serial, reread).applied, "{case}");
         }
     }
 }

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use meridian_coordinator::message::{KeyCount, PageReply, PageRow, Refusal, ReplicaReply, Written};
+use meridian_coordinator::message::{PageReply, PageRow, Refusal, ReplicaReply, Written};
 use meridian_crdt::RowVersion;
-use meridian_crdt::typed::{Kind as KeyKind, Tally};
 use meridian_types::{Epoch, Hlc, Millis, StampTooFarAhead, TableId};
 
 use super::WireFault;
@@ -30,7 +29,6 @@ impl From<&ReplicaReply> for v1::ReplicaReply {
             ReplicaReply::Snapshot(read) => Kind::Snapshot((&**read).into()),
             ReplicaReply::Staged(part) => Kind::Staged((&**part).into()),
             ReplicaReply::Page(page) => Kind::Page(page.into()),
-            ReplicaReply::Counted(count) => Kind::Counted(count.into()),
             ReplicaReply::Coordinated(result) => Kind::Coordinated((**result).clone().into()),
             ReplicaReply::Refused(refusal) => Kind::Refused(refusal.into()),
             ReplicaReply::Reserved { dot, context, not_below } => Kind::Reserved(v1::ReservedDot {
@@ -73,7 +71,7 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
             Kind::Snapshot(read) => Self::Snapshot(Box::new(read.try_into()?)),
             Kind::Staged(part) => Self::Staged(Box::new(part.into_result()?)),
             Kind::Page(page) => Self::Page(page.try_into()?),
-            Kind::Counted(count) => Self::Counted(count.try_into()?),
+            Kind::Counted(_) => return Err(WireFault::Missing("supported reply")),
             Kind::Coordinated(outcome) => Self::Coordinated(Box::new(outcome.into_result()?)),
             Kind::Refused(refusal) => Self::Refused(refusal.try_into()?),
             Kind::Reserved(reserved) => Self::Reserved {
@@ -89,39 +87,6 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
             }
             Kind::BatchKept(v1::Nothing {}) => Self::BatchKept,
             Kind::KeptBefore(batch) => Self::KeptBefore(batch.try_into()?),
-        })
-    }
-}
-
-impl From<&KeyCount> for v1::KeyCount {
-    fn from(count: &KeyCount) -> Self {
-        Self {
-            kind: count.kind.map_or(0, |kind| kind as u32),
-            expires_ms: count.expires.map(|at| at.0),
-            elements: count.elements.rows,
-            digest: Some(count.elements.digest.into()),
-            clock: count.clock.to_bytes().into(),
-            selected: count.selected.clone().map(Into::into),
-            nested: count.elements.nested,
-        }
-    }
-}
-
-impl TryFrom<v1::KeyCount> for KeyCount {
-    type Error = WireFault;
-
-    fn try_from(count: v1::KeyCount) -> Result<Self, WireFault> {
-        let kind = KeyKind::ALL.into_iter().find(|kind| *kind as u32 == count.kind);
-        if kind.is_none() && count.kind != 0 {
-            return Err(WireFault::Missing("kind of a counted key"));
-        }
-        let digest = required(count.digest, "digest of counted elements")?;
-        Ok(Self {
-            kind,
-            expires: count.expires_ms.map(Millis),
-            elements: Tally { rows: count.elements, nested: count.nested, digest },
-            clock: Arc::new(clock(&count.clock)?),
-            selected: count.selected.map(TryInto::try_into).transpose()?,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! What a coordinator asks of a replica.
 
-use meridian_coordinator::message::{CountRequest, PageRequest, ReplicaRequest, WriteDelta};
+use meridian_coordinator::message::{PageRequest, ReplicaRequest, WriteDelta};
 use meridian_coordinator::stage::Ticket;
 use meridian_crdt::Context;
 use meridian_types::{Epoch, KeyspaceId, NodeId, TableId, VnodeId};
@@ -39,15 +39,6 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
                 Kind::AbortStaged(v1::TicketList { tickets })
             }
             ReplicaRequest::Page(page) => Kind::Page(page.into()),
-            ReplicaRequest::Count(CountRequest { head, class, epoch, seen, select }) => {
-                Kind::Count(v1::CountKey {
-                    head: Some(head.into()),
-                    class: v1::ReadClass::from(*class).into(),
-                    epoch: epoch.0,
-                    seen: seen.as_ref().map(|seen| seen.to_bytes().into()),
-                    select: select.clone().map(Into::into),
-                })
-            }
             ReplicaRequest::Coordinate(request) => Kind::Coordinate(request.clone().into()),
             ReplicaRequest::Reserve(reserve) => Kind::Reserve(reserve.into()),
             ReplicaRequest::ReserveLate(reserve, accepted) => {
@@ -100,13 +91,8 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 Self::AbortStaged(list.tickets.into_iter().map(|it| Ticket(it.into())).collect())
             }
             Kind::Page(page) => Self::Page(page.try_into()?),
-            Kind::Count(count) => Self::Count(CountRequest {
-                class: count.class().try_into()?,
-                head: required(count.head, "head row of a count")?,
-                epoch: Epoch(count.epoch),
-                seen: count.seen.as_deref().map(context).transpose()?,
-                select: count.select.map(TryInto::try_into).transpose()?,
-            }),
+            // Only reads beside a node of protocol 2 sent this. Their sender counts the rows instead.
+            Kind::Count(_) => return Err(WireFault::Missing("supported request")),
             Kind::Coordinate(request) => Self::Coordinate(request.try_into()?),
             Kind::Reserve(reserve) => match reserve.accepted {
                 Some(accepted) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_cache::{Policy, Unavailable};
-use meridian_service::{CallContext, Outcome, RequestError, Scan};
+use meridian_service::{CallContext, RequestError, Scan};
 use meridian_types::{TableNameError, TableSettings};
 use meridian_wire::operations::{
     AlterTableSettingsRequest, CacheLevel, CacheServer, CacheStatsRequest, CacheStatsResponse,
@@ -152,10 +152,9 @@ impl CacheAdmin {
                 with_values: false,
                 consistency: level,
             };
-            if let Outcome::Page(page) = Box::pin(self.scans.scan(&context, scan, None)).await? {
-                keys = page.rows.into_iter().map(|row| row.key).collect();
-                cursor = page.next.map(|next| to_base64(&next)).unwrap_or_default();
-            }
+            let page = Box::pin(self.scans.scan(&budget, &table, &scan, None)).await?;
+            keys = page.rows.into_iter().map(|row| row.key).collect();
+            cursor = page.next.map(|next| to_base64(&next)).unwrap_or_default();
         }
         let mut refreshes = Vec::new();
         for key in &keys {

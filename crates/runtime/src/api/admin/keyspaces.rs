@@ -11,7 +11,7 @@ use meridian_wire::operations::{DropKeyspaceRequest, DropKeyspaceResponse};
 
 use super::Schema;
 use crate::cluster::ClusterView;
-use crate::env::{Env, millis};
+use crate::env::Env;
 
 /// Validates the drop of a keyspace and commits it to the catalog.
 pub(crate) struct KeyspaceAdmin {
@@ -47,11 +47,6 @@ impl KeyspaceAdmin {
                 false => Err(invalid(format!("`{name}` does not exist"))),
             };
         };
-        // An older node would keep the keyspace, and reject a later one of the same name.
-        self.cluster.await_versions(self.env.now().plus(millis(context.timeout) / 2)).await;
-        if !self.cluster.all_upgraded() {
-            return Err(invalid("upgrade and start every node before dropping one".to_owned()));
-        }
         if self.is_migrating(id) {
             return Err(invalid(format!(
                 "vnodes of `{name}` are moving; wait for the topology change to finish, or end it \

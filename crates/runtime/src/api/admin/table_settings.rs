@@ -13,24 +13,17 @@ use meridian_wire::operations::{
 
 use super::Schema;
 use crate::cluster::ClusterView;
-use crate::env::{Env, millis};
 
 /// Validates table settings and commits them to the catalog.
 pub(crate) struct SettingsAdmin {
-    env: Arc<Env>,
     store: Store,
     cluster: Arc<ClusterView>,
     schema: Arc<Schema>,
 }
 
 impl SettingsAdmin {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        schema: Arc<Schema>,
-    ) -> Self {
-        Self { env, store, cluster, schema }
+    pub(crate) fn new(store: Store, cluster: Arc<ClusterView>, schema: Arc<Schema>) -> Self {
+        Self { store, cluster, schema }
     }
 
     pub(crate) async fn get(
@@ -52,11 +45,6 @@ impl SettingsAdmin {
         let values = set.iter().map(|(name, value)| (name, Some(value.as_str())));
         for (name, value) in values.chain(reset.iter().map(|name| (name, None))) {
             TableSettings::check(name, value).map_err(|why| invalid(why.to_string()))?;
-        }
-        // An older node would drop the settings from every catalog that it passes on.
-        self.cluster.await_versions(self.env.now().plus(millis(context.timeout) / 2)).await;
-        if !self.cluster.all_upgraded() {
-            return Err(invalid("upgrade and start every node before changing them".to_owned()));
         }
         let alter = |catalog: &mut Catalog, version| {
             catalog.alter_table_settings(&name, &set, &reset, version)

@@ -12,7 +12,10 @@ pub(super) const KEYS_AT_ONCE: usize = 256;
 
 /// The maximum size of a reply's keys and values, the same as of a request. Keys beyond it are
 /// reported as not read.
-pub(super) const MAX_ANSWER_BYTES: usize = 32 << 20;
+pub(super) const MAX_ANSWER_BYTES: usize = meridian_evaluator::MAX_REPLY_BYTES;
+
+/// The maximum size of an atomic batch's keys and values. A batch is sent and logged in one piece.
+pub(super) const MAX_ATOMIC_BYTES: usize = 4 << 20;
 
 /// The assumed value size until some results are known. The reads in flight just fill the reply if
 /// all values are this large.

@@ -1,46 +1,39 @@
-//! Validates requests and resolves their tables, expiries and causal contexts.
+//! Resolves the TTLs and causal contexts of commands.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{Context, ContextToken, Row, TokenKey, TokenScope};
-use meridian_service::{Expiry, GetOutcome, PutItem, ReadValue, RequestError};
-use meridian_store::{LocalWrite, WriteContext};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableName};
+use meridian_evaluator::new_deadline;
+use meridian_service::{ReadValue, RequestError};
+use meridian_store::WriteContext;
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, ReadClass};
 
-use super::serial::scope_of;
-use crate::cluster::{ClusterView, TableRef};
+use super::command::{Action, ValueCommand};
+use crate::cluster::TableRef;
 use crate::env::Env;
+use crate::replica::Edit;
 
-/// A write whose leading replica is this node, resolved down to what is stored.
-pub(super) struct ResolvedWrite {
-    pub(super) key: Bytes,
-    pub(super) write: LocalWrite,
+/// An edit of a row, and the values that it replaces.
+#[derive(Clone)]
+pub(super) struct RowEdit {
+    pub(super) edit: Edit,
+    pub(super) context: WriteContext,
 }
 
-/// Checks requests against the limits, and seals and opens causal contexts.
+/// Applies default TTLs, and seals and opens causal contexts.
 pub(crate) struct Resolver {
     env: Arc<Env>,
-    cluster: Arc<ClusterView>,
     token_key: TokenKey,
 }
 
 impl Resolver {
-    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>) -> Self {
-        Self { token_key: TokenKey::derive(&env.options().secret), env, cluster }
+    pub(crate) fn new(env: Arc<Env>) -> Self {
+        Self { token_key: TokenKey::derive(&env.options().secret), env }
     }
 
     pub(crate) fn token_key(&self) -> &TokenKey {
         &self.token_key
-    }
-
-    pub(super) fn check_count(&self, keys: usize) -> Result<(), RequestError> {
-        let limit = self.env.options().limits.batch_keys;
-        if keys <= limit {
-            return Ok(());
-        }
-        let why = format!("{keys} keys exceed the limit of {limit} per request");
-        Err(RequestError::InvalidArgument { what: "keys", why })
     }
 
     /// The live values of a row now. Equal siblings appear once, with the latest of their deadlines.
@@ -63,25 +56,14 @@ impl Resolver {
         ContextToken::seal(&self.token_key, scope, context).into_bytes().into()
     }
 
-    /// The table of a request that only typed tables have an answer to.
-    pub(crate) fn typed_table(
+    /// The sealed context for a command's reply, if the command asks for one.
+    pub(super) fn reply_context(
         &self,
-        name: &TableName,
-        level: ConsistencyLevel,
-    ) -> Result<Arc<TableRef>, RequestError> {
-        let table = self.cluster.table(name)?;
-        if !table.is_typed() {
-            let policy = table.def.options.policy_name();
-            let why = format!(
-                "{name} has the policy {policy}; collections need a table with the policy `typed`"
-            );
-            return Err(RequestError::InvalidArgument { what: "table", why });
-        }
-        if scope_of(level).is_some() {
-            let why = "is not supported on typed tables, except to get, put and delete strings";
-            return Err(RequestError::Level { level, why });
-        }
-        Ok(table)
+        table: &TableRef,
+        command: &ValueCommand,
+        seen: &Context,
+    ) -> Option<Bytes> {
+        command.with_context.then(|| self.seal(table, &command.key, seen))
     }
 
     /// A context for clients that always send one back. A write to a typed table merges with what
@@ -90,63 +72,61 @@ impl Resolver {
         self.seal(table, key, &Context::default())
     }
 
-    pub(super) fn check_write(
-        &self,
-        table: &TableName,
-        item: &PutItem,
-    ) -> Result<Arc<TableRef>, RequestError> {
-        self.env.options().limits.check_key(&item.key)?;
-        self.env.options().limits.check_value(item.value.as_ref().map_or(0, Bytes::len))?;
-        self.cluster.table(table)
-    }
-
-    pub(super) fn resolve(
+    /// Authenticates the context of a command.
+    pub(super) fn open_context(
         &self,
         table: &TableRef,
-        item: PutItem,
-        before: Option<&GetOutcome>,
-    ) -> Result<ResolvedWrite, RequestError> {
-        let PutItem { key, value, expiry, context, write_id } = item;
-        let now = self.env.wall();
-        let expires = match new_end(expiry, table, now) {
-            Some(end) => end,
-            None => kept_expiry(before)?,
-        };
-        let scope = TokenScope { table: table.def.id, key: &key };
-        let context = match context {
-            Some(token) => WriteContext::Seen(ContextToken::open(&self.token_key, scope, &token)?),
-            None if value.is_none() && table.def.options.policy == ConflictPolicy::Siblings => {
-                WriteContext::WhatIsHere
+        command: &ValueCommand,
+    ) -> Result<Option<Context>, RequestError> {
+        let Some(token) = &command.context else { return Ok(None) };
+        let scope = TokenScope { table: table.def.id, key: &command.key };
+        Ok(Some(ContextToken::open(&self.token_key, scope, token)?))
+    }
+
+    /// What an action does to a key's value; `None` for a get.
+    pub(super) fn edit(&self, table: &TableRef, action: &Action) -> Option<Edit> {
+        Some(match action {
+            Action::Get => return None,
+            Action::Put { value, expiry } => {
+                let default = table.def.options.default_end(self.env.wall());
+                Edit::Put { value: value.clone(), expires: new_deadline(*expiry, default) }
             }
+            Action::Delete { .. } => Edit::Delete,
+            Action::Touch(expiry) => Edit::Touch(new_deadline(*expiry, None).flatten()),
+        })
+    }
+
+    /// As [`Self::edit`], for a row. Without a context a put adds a sibling, whereas a delete
+    /// removes the siblings that it finds.
+    pub(super) fn row_edit(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+    ) -> Result<Option<RowEdit>, RequestError> {
+        let has_siblings = table.def.options.policy == ConflictPolicy::Siblings;
+        let context = match self.open_context(table, command)? {
+            Some(seen) => WriteContext::Seen(seen),
+            None if has_siblings && command.value().is_none() => WriteContext::WhatIsHere,
             None => WriteContext::None,
         };
-        let expires = expires.filter(|_| value.is_some());
-        Ok(ResolvedWrite {
-            key,
-            write: LocalWrite { value, expires, context, write_id, must_win: false, epoch: None },
-        })
+        Ok(self.edit(table, &command.action).map(|edit| RowEdit { edit, context }))
     }
 }
 
-/// The expiry time of a value that is put now, if any; `None` keeps the current expiry.
-pub(super) fn new_end(expiry: Expiry, table: &TableRef, now: Millis) -> Option<Option<Millis>> {
-    match expiry {
-        Expiry::At(at) => Some(Some(at)),
-        Expiry::Never => Some(None),
-        Expiry::TableDefault => Some(table.def.options.default_end(now)),
-        Expiry::Keep => None,
-    }
+/// The part of a reader's context that a write may replace. At ONE no other replica has confirmed
+/// what this one lacks, so the context must not cover that.
+pub(super) fn confirmed_context(
+    table: &TableRef,
+    level: ConsistencyLevel,
+    row: &Row,
+    seen: Context,
+) -> Context {
+    let is_unconfirmed = ReadClass::of(level) == ReadClass::One
+        && table.def.options.policy == ConflictPolicy::Siblings;
+    is_unconfirmed.then(|| row.lineage(&seen)).flatten().unwrap_or(seen)
 }
 
 /// The later of two deadlines, of which `None` never comes.
 pub(super) fn later_deadline(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
     one.zip(other).map(|(one, other)| one.max(other))
-}
-
-pub(super) fn kept_expiry(before: Option<&GetOutcome>) -> Result<Option<Millis>, RequestError> {
-    match before.map(|before| before.values.as_slice()) {
-        None | Some([]) => Ok(None),
-        Some([value]) => Ok(value.expires),
-        Some(several) => Err(RequestError::Siblings { count: several.len() }),
-    }
 }

@@ -16,11 +16,16 @@ use meridian_telemetry::span::MERGE;
 use meridian_types::{ConsistencyLevel, Mutation, OnMergeFault, TableMerge, TableName, broken};
 use tracing::Instrument;
 
+use super::command::ValueCommand;
 use super::merge_failures::MergeFailures;
-use super::resolve::{Resolver, later_deadline};
+use super::resolve::Resolver;
 use crate::cluster::TableRef;
-use crate::coordinate::{Merger, Need, OpenSession, ReadCoordinator};
+use crate::coordinate::{
+    MaybeSession, Merger, Need, OpenSession, ReadCoordinator, raised_read_error,
+};
 use crate::env::Env;
+use crate::load::Budget;
+use crate::replica::last_deadline;
 
 /// Reads rows within a session and merges their siblings for clients.
 pub(crate) struct RowReader {
@@ -87,7 +92,7 @@ impl RowReader {
                 // The key lasts as long as its last sibling. Clients write this deadline back with
                 // the merged value, so an earlier one would expire the other siblings' data.
                 let stamp = siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default();
-                let expires = siblings.iter().map(|it| it.expires).reduce(later_deadline).flatten();
+                let expires = last_deadline(&siblings);
                 return Ok(vec![ReadValue { value, stamp, expires }]);
             }
             Err(fault) => fault,
@@ -107,48 +112,47 @@ impl RowReader {
         }
     }
 
-    /// Reads a row that shows everything that the session has seen of it.
-    pub(super) async fn read_in_session(
-        self: &Arc<Self>,
-        context: &CallContext,
+    /// Reads a row. In a session it shows everything that the session has seen of it.
+    pub(super) async fn read(
+        &self,
+        call: &CallContext,
         table: &TableRef,
         key: Bytes,
         level: ConsistencyLevel,
-        session: &OpenSession,
+        with_context: bool,
+        session: MaybeSession<'_>,
     ) -> Result<GetDone, RequestError> {
+        let reads = &self.read_coordinator;
+        let Some(session) = session else {
+            return reads.get_row(call, table, key, level, with_context, None)?.answer().await;
+        };
         // In a typed table the key is the name of a row, which lies where its key does.
         let (keyspace, vnode) =
-            (table.keyspace.def.id, self.store.row_key(&table.def, key.clone()).vnode);
-        let (asked, seen) = match session.need(keyspace, vnode) {
-            Need::Nothing => (level, Some(Arc::default())),
-            Need::Dots(seen) => (level, Some(seen)),
-            Need::Folded => (session.level_for_folded(level), None),
-        };
-        let answer = match self.read_coordinator.get_row(context, table, key, asked, true, seen) {
-            Ok(waiting) => waiting.answer().await,
-            Err(refused) => Err(refused),
-        };
-        let done = answer.map_err(|error| raised_read_error(level, asked, error))?;
+            (table.def.keyspace, self.store.row_key(&table.def, key.clone()).vnode);
+        let Need { level: asked, dots } = session.need(keyspace, vnode, level);
+        let failed = |error| raised_read_error(level, asked, error);
+        let read = reads.get_row(call, table, key, asked, true, dots.map(Arc::new));
+        let done = read.map_err(failed)?.answer().await.map_err(failed)?;
         let dots = done.row.entries().iter().map(|entry| entry.dot);
         session.note(keyspace, vnode, dots, done.reader.as_ref(), asked);
         Ok(done)
     }
-}
 
-/// The error of a request at `level` whose read ran at `asked`. If the session raised the level, the
-/// error names the session as the cause.
-pub(super) fn raised_read_error(
-    level: ConsistencyLevel,
-    asked: ConsistencyLevel,
-    error: RequestError,
-) -> RequestError {
-    if asked == level {
-        return error;
-    }
-    match error {
-        RequestError::Unavailable { .. }
-        | RequestError::Timeout { .. }
-        | RequestError::Failed { .. } => RequestError::SessionBehind { level },
-        other => other,
+    /// The session of one write to a row, with the dots that the minting replica must have.
+    pub(super) async fn session_for_write(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        ValueCommand { key, level, .. }: &ValueCommand,
+        session: &OpenSession,
+    ) -> Result<OpenSession, RequestError> {
+        let vnode = self.store.vnode_of(key);
+        let (part, reread_at) = session.split_for_write(table.def.keyspace, vnode, *level);
+        if let Some(asked) = reread_at {
+            let call = budget.left(self.env.now());
+            let read = self.read(&call, table, key.clone(), asked, true, Some(&part)).await;
+            read.map_err(|error| raised_read_error(*level, asked, error))?;
+        }
+        Ok(part)
     }
 }

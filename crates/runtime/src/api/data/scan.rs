@@ -11,15 +11,15 @@ use meridian_coordinator::Segment;
 use meridian_coordinator::message::{PageRequest, ReadKind};
 use meridian_coordinator::page::PageItem;
 use meridian_crdt::{Context, Row};
-use meridian_service::{CallContext, Outcome, RequestError, Scan, ScanOutcome, ScanRow};
+use meridian_service::{CallContext, RequestError, Scan, ScanOutcome, ScanRow};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, RowName, VnodeId};
 
 use super::many::{MAX_ANSWER_BYTES, read_in_order};
-use super::read::Reads;
 use super::resolve::Resolver;
 use super::rows::RowReader;
-use crate::cluster::{ClusterView, TableRef};
+use super::typed::TypedReads;
+use crate::cluster::TableRef;
 use crate::coordinate::{MaybeSession, ReadCoordinator};
 use crate::env::{Env, millis};
 use crate::load::Budget;
@@ -76,45 +76,38 @@ impl Progress<'_> {
 pub(crate) struct Scans {
     pub(super) env: Arc<Env>,
     pub(super) store: Store,
-    pub(super) cluster: Arc<ClusterView>,
     pub(super) read_coordinator: Arc<ReadCoordinator>,
     pub(super) resolver: Arc<Resolver>,
     pub(super) row_reader: Arc<RowReader>,
-    pub(super) reads: Arc<Reads>,
+    pub(super) reads: Arc<TypedReads>,
 }
 
 impl Scans {
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
-        cluster: Arc<ClusterView>,
         read_coordinator: Arc<ReadCoordinator>,
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
-        reads: Arc<Reads>,
+        reads: Arc<TypedReads>,
     ) -> Self {
-        Self { env, store, cluster, read_coordinator, resolver, row_reader, reads }
+        Self { env, store, read_coordinator, resolver, row_reader, reads }
     }
 
     pub(crate) async fn scan(
         self: &Arc<Self>,
-        context: &CallContext,
-        scan: Scan,
+        budget: &Budget,
+        table: &Arc<TableRef>,
+        scan: &Scan,
         session: MaybeSession<'_>,
-    ) -> Result<Outcome, RequestError> {
-        let most = self.env.options().limits.page_rows;
-        if scan.limit == 0 || scan.limit > most {
-            let why = format!("invalid page size {}; use 1 to {most} rows", scan.limit);
-            return Err(RequestError::InvalidArgument { what: "limit", why });
-        }
-        let table = self.cluster.table(&scan.table)?;
+    ) -> Result<ScanOutcome, RequestError> {
         let start = scan.cursor.as_ref().map_or(Ok(RingPosition::default()), position_of)?;
-        let budget = Budget::new(context, self.env.now());
+        let context = budget.left(self.env.now());
         let (at, pause_at) = (At::After(start), self.env.now().plus(millis(context.timeout) / 2));
         let mut progress =
             Progress { session, rows: Vec::new(), bytes: 0, examined: 0, at, pause_at };
         if table.is_typed() {
-            return Box::pin(self.scan_keys(&budget, &table, scan, progress)).await;
+            return Box::pin(self.scan_keys(budget, table, scan, progress)).await;
         }
         while let At::After(after) = &progress.at {
             if progress.must_pause(scan.limit, self.env.now()) {
@@ -123,15 +116,15 @@ impl Scans {
             let wanted = scan.limit - progress.rows.len();
             let after = after.clone();
             let left = budget.left(self.env.now());
-            let items = self.next_items(&left, &table, &scan, after, wanted, &mut progress).await?;
+            let items = self.next_items(&left, table, scan, after, wanted, &mut progress).await?;
             let left = budget.left(self.env.now());
-            self.take_rows(&left, &table, &scan, items, &mut progress).await?;
+            self.take_rows(&left, table, scan, items, &mut progress).await?;
         }
         let next = match progress.at {
             At::End => None,
             At::After(position) => Some(cursor_of(&position)),
         };
-        Ok(Outcome::Page(ScanOutcome { rows: progress.rows, next }))
+        Ok(ScanOutcome { rows: progress.rows, next })
     }
 
     /// One page of the segment after `after`, and the position that it reached.
@@ -245,18 +238,7 @@ impl Scans {
         session: MaybeSession<'_>,
     ) -> Result<Row, RequestError> {
         let level = scan.consistency;
-        let done = match session {
-            None => {
-                self.read_coordinator
-                    .get_row(context, table, key, level, false, None)?
-                    .answer()
-                    .await
-            }
-            Some(session) => {
-                self.row_reader.read_in_session(context, table, key, level, session).await
-            }
-        };
-        Ok(done?.row)
+        Ok(self.row_reader.read(context, table, key, level, false, session).await?.row)
     }
 }
 

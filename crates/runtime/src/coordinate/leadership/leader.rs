@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::select;
 use meridian_base::boxed::pin_with;
 use meridian_coordinator::leadership::{Basis, LEASE_MS, Probe, ProbeReply, ProbeRound};
 use meridian_coordinator::{WritePlan, leaders};
@@ -15,12 +16,15 @@ use meridian_types::{
 use super::prober::Prober;
 use super::vnodes::LedVnodes;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Group, ReadCoordinator, WriteCoordinator, read_level};
+use crate::coordinate::{
+    Candidates, Group, ReadCoordinator, WriteCoordinator, raised_read_error, read_level,
+};
 use crate::env::{Env, millis};
 use crate::load::{Budget, Load};
+use crate::net::Rpc;
 use crate::paxos::LayoutChain;
 use crate::repair::CatchUp;
-use crate::replica::{Replica, trial_of};
+use crate::replica::{Attempt, Evaluated, Evaluator, Replica, trial_of};
 
 /// The shortest pause before a round is repeated, in milliseconds. A random part of up to three
 /// times as much is added, so that two candidates do not keep colliding.
@@ -57,12 +61,27 @@ impl LeaderPermit {
     }
 }
 
+/// A transaction that this replica is to evaluate.
+pub(crate) struct Turn<'a> {
+    pub(crate) table: &'a TableRef,
+    pub(crate) vnode: VnodeId,
+    pub(crate) transaction: &'a Transaction,
+    /// The level with whose replicas this one catches up first.
+    pub(crate) read_at: ConsistencyLevel,
+    /// What the client's session has seen of the vnode.
+    pub(crate) seen: Option<&'a Context>,
+    /// Whether it is a part of a transaction across slots, whose deltas are stored later.
+    pub(crate) is_staged: bool,
+}
+
 /// Makes this replica current and exclusive for a transaction, and replicates the result.
 pub(crate) struct Leadership {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
     load: Arc<Load>,
+    rpc: Arc<Rpc>,
     replica: Arc<Replica>,
+    evaluator: Arc<Evaluator>,
     catch_up: Arc<CatchUp>,
     layout_chain: Arc<LayoutChain>,
     write_coordinator: Arc<WriteCoordinator>,
@@ -77,7 +96,9 @@ impl Leadership {
         env: Arc<Env>,
         cluster: Arc<ClusterView>,
         load: Arc<Load>,
+        rpc: Arc<Rpc>,
         replica: Arc<Replica>,
+        evaluator: Arc<Evaluator>,
         catch_up: Arc<CatchUp>,
         layout_chain: Arc<LayoutChain>,
         write_coordinator: Arc<WriteCoordinator>,
@@ -89,7 +110,9 @@ impl Leadership {
             env,
             cluster,
             load,
+            rpc,
             replica,
+            evaluator,
             catch_up,
             layout_chain,
             write_coordinator,
@@ -106,7 +129,7 @@ impl Leadership {
         table: &TableRef,
         vnode: VnodeId,
         level: ConsistencyLevel,
-    ) -> Result<Vec<NodeId>, RequestError> {
+    ) -> Result<Candidates, RequestError> {
         let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read_level(level)));
         let is_unresponsive = |node| {
             let peer = self.cluster.peers().get(node);
@@ -114,7 +137,7 @@ impl Leadership {
         };
         // Coordinators learn of a rebuild at different times, and would choose different leaders.
         // Where the leader probes, it refuses by itself while it is rebuilding.
-        let probes = class != ReadClass::One && self.cluster.all_upgraded();
+        let probes = class != ReadClass::One;
         let doubtful = |node| {
             is_unresponsive(node)
                 || self.cluster.is_suspect(node)
@@ -122,7 +145,55 @@ impl Leadership {
         };
         let (alive, topology) = (|node| self.cluster.is_alive(node), self.cluster.topology());
         let replicas = table.keyspace.placement.replicas(vnode);
-        Ok(leaders(level, self.env.dc(), replicas, alive, doubtful, topology)?.into_vec())
+        leaders(level, self.env.dc(), replicas, alive, doubtful, topology)
+    }
+
+    /// Catches up, and calls `evaluate` with the layout's epoch while nothing else changes the
+    /// vnode. An error has written nothing, unless it says otherwise.
+    pub(crate) async fn lead(
+        &self,
+        budget: &Budget,
+        &Turn { table, vnode, transaction, read_at, seen, is_staged }: &Turn<'_>,
+        mut evaluate: impl FnMut(Epoch) -> Result<Attempt, RequestError>,
+    ) -> Result<(LeaderPermit, Evaluated), RequestError> {
+        let (level, leads) = (transaction.consistency, is_staged || !transaction.read_only);
+        // A version must come from the replica that will check it.
+        if leads || transaction.with_versions || !transaction.watched.is_empty() {
+            self.replica.check_writable()?;
+        }
+        let mut preparations = 0;
+        loop {
+            let permit = self
+                .prepare(budget, table, vnode, (level, read_at), leads, Some(transaction))
+                .await;
+            let permit = permit.map_err(|it| raised_read_error(read_level(level), read_at, it))?;
+            if let Some(seen) = seen {
+                let vnode = (table.def.keyspace, vnode);
+                Box::pin(self.replica.require_seen(vnode, seen, level)).await?;
+            }
+            self.rpc.check_room()?;
+            loop {
+                let left = budget.left(self.env.now());
+                self.load.check_time(&left, level)?;
+                let run = || evaluate(permit.epoch);
+                let attempt =
+                    self.exclusively(&permit, run, |it| new_group(it).filter(|_| !is_staged));
+                match attempt.transpose()? {
+                    Some(Attempt::Done(evaluated)) => return Ok((permit, evaluated)),
+                    // A new probe would let the next staged part take the keys first.
+                    Some(Attempt::Held(release)) => {
+                        let deadline = self.env.now().plus(millis(left.timeout));
+                        select(Box::pin(release.wait()), self.env.sleep(deadline)).await;
+                    }
+                    Some(Attempt::NeedsIndex(index)) => {
+                        Box::pin(self.evaluator.prepare(table, index, preparations)).await?;
+                        preparations += 1;
+                        break;
+                    }
+                    None => break self.back_off().await,
+                }
+            }
+        }
     }
 
     /// Catches up with the replicas that a read at `read_at` would ask. With `leads`, a quorum
@@ -145,9 +216,7 @@ impl Leadership {
         let mut permit =
             LeaderPermit { vnode: place, plan, epoch, lease: None, clocks: Vec::new() };
         let is_alone = ReadClass::of(read_at) == ReadClass::One || permit.plan.replicas.len() == 1;
-        if is_alone
-            || !self.cluster.all_upgraded() && !Box::pin(self.may_probe(budget, level)).await?
-        {
+        if is_alone {
             return Ok(permit);
         }
         self.check_intact(table, vnode, read_at)?;
@@ -172,26 +241,8 @@ impl Leadership {
         }
     }
 
-    /// Whether every node turns out to be upgraded. A new cluster refuses the transaction until then.
-    async fn may_probe(
-        &self,
-        budget: &Budget,
-        level: ConsistencyLevel,
-    ) -> Result<bool, RequestError> {
-        let now = self.env.now();
-        self.cluster.await_versions(now.plus(millis(budget.left(now).timeout) / 2)).await;
-        if !self.cluster.is_forming() {
-            return Ok(self.cluster.all_upgraded());
-        }
-        let unmet = self.cluster.others().find(|peer| !self.cluster.is_upgraded(peer.id));
-        let name = unmet.map(|peer| self.cluster.name_of(peer.id).to_string()).unwrap_or_default();
-        let why =
-            format!("a new cluster needs all its nodes once, and {name} has not connected yet");
-        Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
-    }
-
     /// Pauses briefly before another attempt to lead.
-    pub(crate) async fn back_off(&self) {
+    async fn back_off(&self) {
         self.env.pause(RETRY_PAUSE_MS + self.env.random() % (3 * RETRY_PAUSE_MS)).await;
     }
 
@@ -254,8 +305,9 @@ impl Leadership {
         budget: &Budget,
         table: &TableRef,
         permit: &LeaderPermit,
-        seen: &VnodeClock,
+        (commit, seen): (&Commit, &VnodeClock),
     ) -> Result<(), RequestError> {
+        self.replica.read_committed(commit).await?;
         let (level, (keyspace, vnode)) = (read_level(permit.plan.level), permit.vnode);
         if self.replica.check_epoch(keyspace, vnode, permit.epoch).is_err() {
             return Err(RequestError::OwnersChanged { level, write: false });
@@ -315,7 +367,7 @@ impl Leadership {
         let deadline = started.plus(millis(call.timeout));
         for (node, ProbeReply { clock, .. }) in &replies {
             if !self.catch_up.reach(keyspace, vnode, &writes_of(clock), *node, deadline).await {
-                return Ok(false);
+                return self.replica.check_writable().map(|()| false);
             }
         }
         if let Some(term) = predecessor.and(term) {
@@ -367,6 +419,14 @@ impl Leadership {
         let why = format!("{name} {reason}; the request had no effect");
         RequestError::Failed { level, acks: Vec::new(), why, write: false }
     }
+}
+
+/// The dots that an attempt has minted, and the clock that it saw.
+fn new_group(attempt: &Result<Attempt, RequestError>) -> Option<(Vec<Dot>, &VnodeClock)> {
+    let Ok(Attempt::Done(Evaluated { group, clock, retried: false, .. })) = attempt else {
+        return None;
+    };
+    Some((group.iter().map(|(_, delta)| delta.entry.dot).collect(), clock))
 }
 
 /// Whether any two acknowledged writes at this level share a replica.

@@ -6,6 +6,6 @@ mod prober;
 mod vnodes;
 
 pub(crate) use follower::Follower;
-pub(crate) use leader::{LeaderPermit, Leadership};
+pub(crate) use leader::{LeaderPermit, Leadership, Turn};
 pub(crate) use prober::Prober;
 pub(crate) use vnodes::LedVnodes;

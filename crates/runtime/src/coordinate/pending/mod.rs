@@ -24,7 +24,7 @@ use meridian_crdt::typed::{Subkey, detach_increment};
 use meridian_crdt::{Delta, Entry};
 use meridian_store::{ReservedDot, Store};
 use meridian_transport::Class;
-use meridian_types::{BatchId, ConflictPolicy, Hlc, KeptAs, NodeId, RowName, WriteId};
+use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, RowName, WriteId};
 use meridian_wire::replica::PeerBody;
 
 use super::batchlog::Batchlog;
@@ -166,15 +166,6 @@ impl PendingWrites {
         held.into_iter().zip(void).map(|(holders, void)| Delivery { holders, void }).collect()
     }
 
-    /// The request for the dot of a write that was accepted at `stamp`. Older releases collect
-    /// tombstones regardless of such writes, so replicas raise the timestamp during an upgrade.
-    pub(super) fn reservation(&self, stamp: Hlc, reserve: Reserve) -> ReplicaRequest {
-        match self.cluster.all_upgraded() {
-            true => ReplicaRequest::ReserveLate(reserve, stamp),
-            false => ReplicaRequest::Reserve(reserve),
-        }
-    }
-
     /// Returns the write's delta under a new dot, or under the dot with which another holder has
     /// already stored it.
     pub(super) async fn reserve_again(
@@ -184,8 +175,7 @@ impl PendingWrites {
         holders: Vec<NodeId>,
     ) -> Option<Delta> {
         let replica = *self.cluster.live_replicas(&write.row).first()?;
-        let request = self.reservation(
-            write.delta.entry.stamp,
+        let request = ReplicaRequest::ReserveLate(
             Reserve {
                 row: write.row.clone(),
                 write_id: write.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid())),
@@ -194,6 +184,7 @@ impl PendingWrites {
                 over_what_is_here: false,
                 seen: None,
             },
+            write.delta.entry.stamp,
         );
         let Delta { entry, context } = self.detached(write).unwrap_or_else(|| write.delta.clone());
         match self.ask_about_pending(replica, Class::Background, request).await {

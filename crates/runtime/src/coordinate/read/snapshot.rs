@@ -48,8 +48,6 @@ pub(crate) enum SnapshotAnswer {
     Unreplicated(KeyState),
     /// Replicas with the same writes gave these different outcomes.
     Contradiction(Vec<Result<KeyOutcome, RequestError>>),
-    /// A replica runs a release without snapshot reads.
-    Unsupported,
 }
 
 /// Coordinates and serves snapshot reads.
@@ -114,9 +112,6 @@ impl SnapshotReads {
     ) -> Result<SnapshotAnswer, RequestError> {
         loop {
             let plan = self.coordinator.plan_read(table, vnode, read.consistency)?;
-            if !plan.replicas.iter().all(|replica| self.cluster.is_upgraded(replica.node)) {
-                return Ok(SnapshotAnswer::Unsupported);
-            }
             let attempt = Attempt { budget, table, vnode, plan, read, session };
             let mut request = self.request(&attempt);
             // In a larger quorum, it is enough that the replicas have the session's writes together.

@@ -12,6 +12,7 @@ use meridian_coordinator::BatchDone;
 use meridian_coordinator::message::{NamedWrite, Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::stage::{StageRequest, StagedPart, Ticket};
 use meridian_crdt::Context;
+use meridian_evaluator::MAX_REPLY_BYTES;
 use meridian_service::{CallContext, Effect, RequestError, Results, Transaction};
 use meridian_store::Store;
 use meridian_transport::{Class, together};
@@ -21,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::{Stager, not_applied, unknown};
 use crate::cluster::ClusterView;
-use crate::coordinate::{BatchCoordinator, BatchRequest, Leadership};
+use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, Leadership, Retry};
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
@@ -32,9 +33,6 @@ const PARTS_AT_ONCE: usize = 256;
 /// The limits for the deltas of all parts, which are logged in one message.
 const MAX_DELTAS: usize = 50_000;
 const MAX_DELTA_BYTES: usize = 16 << 20;
-
-/// The limit for the replies of all parts.
-const MAX_REPLY_BYTES: usize = 32 << 20;
 
 /// The pause before a part is staged again after its owners have changed, in milliseconds.
 const OWNERS_PAUSE_MS: u64 = 10;
@@ -213,13 +211,7 @@ impl StagedBatches {
     ) -> Result<Option<Held>, RequestError> {
         let (transaction, level) = (&plan.transaction, batch.level);
         let vnode = self.store.vnode_of(transaction.keys.first().map_or(&[][..], |key| key));
-        let mut tried = Vec::new();
-        loop {
-            let table = self.cluster.table(&transaction.table)?;
-            let mut leaders = self.leadership.candidates(&table, vnode, level)?;
-            leaders.retain(|node| !tried.contains(node));
-            let leader =
-                *leaders.first().ok_or_else(|| not_applied(level, "no replica can lead"))?;
+        let attempt = |leader, share: Budget| async move {
             let left = budget.left(self.env.now());
             self.load.check_time(&left, level)?;
             let ticket = Ticket(self.env.fresh_uuid().as_u128());
@@ -233,13 +225,17 @@ impl StagedBatches {
                 may_wait,
                 hold_ms: millis(left.timeout),
             };
-            // An attempt can be aborted, so a silent leader need not use up all of the time.
-            let timeout = if leaders.len() > 1 { left.timeout / 2 } else { left.timeout };
-            match self.stage_at(leader, CallContext { timeout, ..left }, request).await {
-                Ok(part) => return Ok(part.map(|part| Held { leader, ticket, part })),
+            let part = self.stage_at(leader, share.left(self.env.now()), request).await?;
+            Ok(part.map(|part| Held { leader, ticket, part }))
+        };
+        loop {
+            let table = self.cluster.table(&transaction.table)?;
+            let leaders = self.leadership.candidates(&table, vnode, level)?;
+            // An unanswered attempt is aborted.
+            let failover = Failover::new(leaders, Retry::AfterSilence);
+            match failover.run(&self.env, *budget, attempt).await {
                 Err(RequestError::OwnersChanged { .. }) => self.env.pause(OWNERS_PAUSE_MS).await,
-                Err(error) if leaders.len() > 1 && another_may_lead(&error) => tried.push(leader),
-                Err(error) => return Err(error),
+                result => return result,
             }
         }
     }
@@ -366,16 +362,4 @@ fn check_size(held: &[Held]) -> Result<(), RequestError> {
          bytes; nothing was written"
     );
     Err(RequestError::InvalidArgument { what: "transaction", why })
-}
-
-/// Whether a leader failed for a reason that need not apply to the next replica.
-const fn another_may_lead(error: &RequestError) -> bool {
-    matches!(
-        error,
-        RequestError::Failed { write: false, .. }
-            | RequestError::Timeout { .. }
-            | RequestError::Unavailable { .. }
-            | RequestError::SessionBehind { .. }
-            | RequestError::Stopping
-    )
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::future::{Either, select};
 use meridian_coordinator::stage::{StageRequest, StagedPart, Ticket};
 use meridian_crdt::{Dot, VnodeClock};
-use meridian_service::{CallContext, Effect, RequestError};
+use meridian_service::{CallContext, RequestError};
 use meridian_store::{StagedFor, Store};
 use meridian_types::{BatchId, ConsistencyLevel, Millis, NodeId, VnodeId};
 use parking_lot::Mutex;
@@ -16,10 +16,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::not_applied;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Group, LeaderPermit, Leadership, PendingWrites, WriteCoordinator};
+use crate::coordinate::{Group, LeaderPermit, Leadership, PendingWrites, Turn, WriteCoordinator};
 use crate::env::{Env, Health, Host, Spawner};
 use crate::load::{Budget, Forwarded, Load};
-use crate::replica::{Attempt, Evaluated, Evaluator, Hold, Replica};
+use crate::replica::{Evaluated, Evaluator, Hold, Replica};
 
 /// The memory for staged parts, in KiB. Each part counts as at least one.
 const MAX_STAGED_KIB: usize = 256 << 10;
@@ -210,17 +210,21 @@ impl Stager {
         part: &mut Part,
         request: &StageRequest,
     ) -> Result<StagedPart, RequestError> {
-        let (permit, evaluated) = self.lead(budget, part, request).await?;
+        let Part { table, vnode, hold, coordinator, batch, holders, .. } = part;
+        let StageRequest { transaction, read_at, seen, .. } = request;
+        let (vnode, read_at, seen) = (*vnode, *read_at, seen.as_ref());
+        let turn = Turn { table, vnode, transaction, read_at, seen, is_staged: true };
+        let owner = StagedFor { batch: *batch, coordinator: *coordinator, holders };
+        let stage = |epoch| self.evaluator.stage(table, transaction, (epoch, owner), hold);
+        let (permit, evaluated) = self.leadership.lead(budget, &turn, stage).await?;
         let Evaluated { outcome, group, commit, clock, retried } = evaluated;
         (part.group.writes, part.clock, part.retried) = (group.clone(), clock.clone(), retried);
         let staged = StagedPart { outcome: outcome?, group, clock };
-        // The deltas may name writes that a crash of this node could still undo.
-        self.replica.committed(&commit).await.map_err(|refusal| RequestError::Storage {
-            why: refusal.to_string(),
-            effect: Effect::NotApplied,
-        })?;
         if staged.group.is_empty() {
-            self.leadership.confirm(budget, &part.table, &permit, &staged.clock).await?;
+            self.leadership.confirm(budget, &part.table, &permit, (&commit, &staged.clock)).await?;
+        } else {
+            // The deltas may name writes that a crash of this node could still undo.
+            self.replica.read_committed(&commit).await?;
         }
         part.permit = Some(permit);
         let values = staged.group.iter().filter_map(|(_, delta)| delta.entry.value.as_ref());
@@ -229,38 +233,6 @@ impl Stager {
         let full = RequestError::Overloaded { queue: "KiB of staged parts", limit: MAX_STAGED_KIB };
         part.memory = Some(Arc::clone(&self.memory).try_acquire_many_owned(kib).or(Err(full))?);
         Ok(staged)
-    }
-
-    /// Catches up as the vnode's leader and evaluates the part.
-    async fn lead(
-        &self,
-        budget: &Budget,
-        part: &mut Part,
-        request: &StageRequest,
-    ) -> Result<(LeaderPermit, Evaluated), RequestError> {
-        let Part { table, vnode, level, hold, coordinator, batch, holders, .. } = part;
-        let (level, staged) =
-            (*level, StagedFor { batch: *batch, coordinator: *coordinator, holders });
-        let mut preparations = 0;
-        loop {
-            self.load.check_time(&budget.left(self.env.now()), level)?;
-            let (levels, checked) = ((level, request.read_at), Some(&request.transaction));
-            let permit =
-                self.leadership.prepare(budget, table, *vnode, levels, true, checked).await?;
-            if let Some(seen) = &request.seen {
-                self.replica.require_seen((table.keyspace.def.id, *vnode), seen, level).await?;
-            }
-            let place = (permit.epoch(), staged);
-            let stage = || self.evaluator.stage(table, &request.transaction, place, hold);
-            match self.leadership.exclusively(&permit, stage, |_| None).transpose()? {
-                Some(Attempt::Done(evaluated)) => return Ok((permit, evaluated)),
-                Some(Attempt::NeedsIndex(preparation)) => {
-                    self.evaluator.prepare(table, preparation, preparations).await?;
-                    preparations += 1;
-                }
-                _ => self.leadership.back_off().await,
-            }
-        }
     }
 
     /// Waits until a stopping node has no staged part, so that their coordinators get no error.

@@ -54,7 +54,9 @@ impl Rpc {
             .forward_request(context, node, level, ReplicaRequest::Coordinate(request))
             .await?
         {
-            ReplicaReply::Coordinated(result) => *result,
+            ReplicaReply::Coordinated(result) => {
+                result.inspect_err(|it| self.note_refusal(node, it))
+            }
             _ => Err(self.unexpected_reply(node)),
         }
     }
@@ -73,12 +75,14 @@ impl Rpc {
         else {
             return Err(self.unexpected_reply(node));
         };
-        if let (Err(RequestError::Stopping), Some(peer)) =
-            (&*result, self.cluster.peers().get(node))
-        {
+        result.inspect_err(|error| self.note_refusal(node, error))
+    }
+
+    /// Later commands try a stopping node last.
+    fn note_refusal(&self, node: NodeId, error: &RequestError) {
+        if let (RequestError::Stopping, Some(peer)) = (error, self.cluster.peers().get(node)) {
             peer.set_stopping(true);
         }
-        *result
     }
 
     async fn forward_request(

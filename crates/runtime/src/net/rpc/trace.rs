@@ -52,7 +52,7 @@ fn role_of(body: &PeerBody) -> Option<(&'static str, bool)> {
             ReplicaRequest::CommitStaged(_) => ("batch.commit", true),
             ReplicaRequest::Write(_) | ReplicaRequest::WriteGroup(_) => ("replica.write", false),
             ReplicaRequest::Read { .. } | ReplicaRequest::Snapshot(_) => ("replica.read", false),
-            ReplicaRequest::Page(_) | ReplicaRequest::Count(_) => ("replica.scan", false),
+            ReplicaRequest::Page(_) => ("replica.scan", false),
             ReplicaRequest::Join { .. } => ("replica.read_repair", false),
             ReplicaRequest::Probe(_) => ("replica.probe", false),
             _ => return None,

@@ -156,7 +156,7 @@ impl Round {
         let catalog = gc.store.catalog();
         let mut lww = catalog.tables().filter(|it| it.options.policy == ConflictPolicy::Lww);
         self.pending_since = Millis(0);
-        if !lww.any(|table| is_due(table.keyspace)) || !gc.cluster.all_upgraded() {
+        if !lww.any(|table| is_due(table.keyspace)) {
             return;
         }
         let members: Vec<NodeId> = gc.cluster.others().map(|peer| peer.id).collect();

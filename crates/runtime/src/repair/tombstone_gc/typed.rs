@@ -27,7 +27,7 @@ impl TombstoneGc {
         let view = self.cluster.catalog();
         let replicas = view.keyspace(keyspace).map(|it| it.placement.replicas(vnode));
         let first = replicas.and_then(|replicas| replicas.all().first().copied());
-        self.cluster.all_upgraded() && first == Some(self.env.id())
+        first == Some(self.env.id())
     }
 
     pub(crate) fn report_sweeps(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> RepairReply {
@@ -47,10 +47,7 @@ impl TombstoneGc {
         keyspace: KeyspaceId,
         vnodes: &[VnodeId],
     ) -> Vec<(VnodeId, Evidence)> {
-        if vnodes.is_empty()
-            || !self.cluster.all_upgraded()
-            || !self.store.has_typed_tables(keyspace)
-        {
+        if vnodes.is_empty() || !self.store.has_typed_tables(keyspace) {
             return Vec::new();
         }
         let body = PeerBody::Repair(RepairRequest::Sweeps { keyspace, vnodes: vnodes.to_vec() });

@@ -13,14 +13,13 @@ mod trial;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, VnodeClock};
 use meridian_evaluator::{Evaluation, Preparation, Settings, Snapshot, Stop, Write};
 use meridian_service::{
     Effect, Interpreter, KeyOutcome, KeyVersion, ReadKey, RequestError, Results, Transaction,
     TransactionOutcome,
 };
-use meridian_store::{Commit, SlotWrite, Store, StoreError};
+use meridian_store::{Commit, SlotWrite, Store};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName};
 use parking_lot::RwLock;
 
@@ -213,7 +212,7 @@ impl Evaluator {
                 read_entries: None,
             })
         });
-        match done.map_err(|error| self.request_error(&error, level))? {
+        match done.map_err(|error| self.replica.request_error(&error, level))? {
             Ok(attempt) => Ok(attempt),
             Err(Stop::Needs(preparation)) => Ok(Attempt::NeedsIndex(preparation)),
             Err(stop) => Err(stop.into_error()),
@@ -232,9 +231,6 @@ impl Evaluator {
         settings.row_limits = self.replica.cluster.typed_row_limits();
         let uncached_rows = self.env.options().store.counted_anew;
         settings.uncached_rows = usize::try_from(uncached_rows).unwrap_or(usize::MAX);
-        if !self.replica.cluster.all_upgraded() {
-            settings.format = Format::Release;
-        }
         settings.default_expiry = table.def.options.default_end(now);
         settings
     }
@@ -263,23 +259,6 @@ impl Evaluator {
             writes: evaluation.finish().into_iter().map(write).collect(),
             exist,
         })
-    }
-
-    fn request_error(&self, error: &StoreError, level: ConsistencyLevel) -> RequestError {
-        match error {
-            StoreError::StaleEpoch { .. } | StoreError::Left { .. } => {
-                RequestError::OwnersChanged { level, write: false }
-            }
-            StoreError::Key(refused) => RequestError::Key(*refused),
-            StoreError::WrongVnode { .. } => RequestError::InvalidArgument {
-                what: "keys",
-                why: "the keys of a transaction must share one hash slot".to_owned(),
-            },
-            other => {
-                let (why, effect) = (self.replica.refusal(other).to_string(), Effect::NotApplied);
-                RequestError::Storage { why, effect }
-            }
-        }
     }
 }
 

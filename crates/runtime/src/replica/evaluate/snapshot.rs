@@ -28,7 +28,7 @@ pub(super) struct SlotSnapshot<'a, 'lock> {
 
 impl SlotSnapshot<'_, '_> {
     pub(super) fn error(&self, error: &StoreError) -> RequestError {
-        self.evaluator.request_error(error, self.level)
+        self.evaluator.replica.request_error(error, self.level)
     }
 
     fn observe(&self, note: impl FnOnce(&mut Observed)) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_coordinator::message::{CountRequest, PageRequest, ReadKind, Refusal, ReplicaReply};
+use meridian_coordinator::message::{PageRequest, ReadKind, Refusal, ReplicaReply};
 use meridian_crdt::{Context, Row};
 use meridian_types::{Epoch, ReadClass, RowKey};
 use meridian_vfs::at_once;
@@ -124,19 +124,6 @@ impl ReplicaServer {
                 }
                 Err(refusal) => this.rpc.answer(caller, ReplicaReply::Refused(refusal)),
             }
-            drop(permit);
-        });
-    }
-
-    /// Replies with a count. The first count of a key reads all its rows.
-    pub(crate) fn count_asked(self: &Arc<Self>, caller: Caller, request: CountRequest) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
-            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
-        };
-        self.spawn(move |this| async move {
-            let reply = this.replica.count_here(request).await;
-            this.rpc
-                .answer(caller, reply.map_or_else(ReplicaReply::Refused, ReplicaReply::Counted));
             drop(permit);
         });
     }

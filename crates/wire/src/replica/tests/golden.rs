@@ -2,14 +2,12 @@
 //! of the protocol: see [`crate::replica::PROTOCOL`].
 
 use std::fmt::Write;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use meridian_coordinator::message::{
-    CountRequest, KeyCount, LoggedBatch, NamedWrite, ReadKind, Refusal, ReplicaRequest, Reserve,
-    VnodeDot, Written,
+    LoggedBatch, NamedWrite, ReadKind, Refusal, ReplicaRequest, Reserve, VnodeDot, Written,
 };
-use meridian_crdt::typed::{Element, Kind, Selected, Selection, Span, Tally};
+use meridian_crdt::typed::Kind;
 use meridian_crdt::{
     Actor, Context, Delta, Dot, Entry, Evidence, Promise, Row, RowVersion, VnodeClock,
 };
@@ -102,41 +100,6 @@ fn a_read_says_what_it_waits_for() {
         "08ac021a1312110a0908011002180322016b100218012003",
     );
     golden(PeerBody::Reply(ReplicaReply::Refused(Refusal::Rebuilding)), "08ac0222043a026a00");
-}
-
-#[test]
-fn a_count() {
-    let head = RowKey {
-        keyspace: KeyspaceId(1),
-        table: TableId(2),
-        vnode: VnodeId(3),
-        key: Bytes::from_static(b"k"),
-    };
-    let count =
-        CountRequest { head, class: ReadClass::Global, epoch: Epoch(1), seen: None, select: None };
-    golden(
-        PeerBody::Request(ReplicaRequest::Count(count.clone())),
-        "08ac021a11620f0a0908011002180322016b10031801",
-    );
-    let span = Span::Scores(Bound::Excluded(1.0), Bound::Unbounded);
-    let selection = Selection { span, reversed: true, skip: 2, count: 3 };
-    let select = Some((Kind::SortedSet, selection));
-    golden(
-        PeerBody::Request(ReplicaRequest::Count(CountRequest { select, ..count })),
-        "08ac021a2862260a0908011002180322016b100318012a150808120b09000000000000f03f1801280130023803",
-    );
-    let elements = Tally { rows: 7, nested: 0, digest: 1 << 64 | 2 };
-    let count = KeyCount { kind: Some(Kind::Set), elements, ..KeyCount::default() };
-    let members = vec![Element::Member(Bytes::from_static(b"m"))];
-    let selected = Some(Selected { members, count: 7 });
-    golden(
-        PeerBody::Reply(ReplicaReply::Counted(KeyCount { selected, ..count.clone() })),
-        "08ac0222276a250805180722120901000000000000001102000000000000002a02010032070a0322016d1007",
-    );
-    golden(
-        PeerBody::Reply(ReplicaReply::Counted(count)),
-        "08ac02221e6a1c0805180722120901000000000000001102000000000000002a020100",
-    );
 }
 
 #[test]

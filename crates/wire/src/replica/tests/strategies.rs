@@ -1,15 +1,13 @@
 //! Arbitrary messages of every kind.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_coordinator::message::{
-    CountRequest, KeyCount, LoggedBatch, NamedWrite, PageReply, PageRequest, PageRow, ReadKind,
-    Refusal, Reserve, VnodeDot, WriteDelta, Written,
+    LoggedBatch, NamedWrite, PageReply, PageRequest, PageRow, ReadKind, Refusal, Reserve, VnodeDot,
+    WriteDelta, Written,
 };
-use meridian_crdt::typed::{Element, Kind as KeyKind, Selected, Selection, Span, Tally};
 use meridian_crdt::{
     Actor, Context, Delta, Dot, Entry, Row, RowVersion, SessionTokenError, VnodeClock,
 };
@@ -165,11 +163,6 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
             ReplicaRequest::Join { row, version, coverage, epoch: Epoch(epoch) }
         }),
         page_request().prop_map(ReplicaRequest::Page),
-        (row_key(), class(), any::<u64>(), option::of(context()), option::of(selection()))
-            .prop_map(|(head, class, epoch, seen, select)| {
-                let epoch = Epoch(epoch);
-                ReplicaRequest::Count(CountRequest { head, class, epoch, seen, select })
-            }),
         coordinated().prop_map(ReplicaRequest::Coordinate),
         (reserve(), any::<Option<u64>>()).prop_map(|(reserve, accepted)| match accepted {
             Some(accepted) => ReplicaRequest::ReserveLate(reserve, Hlc(accepted)),
@@ -474,36 +467,6 @@ fn page_row() -> impl Strategy<Value = PageRow> {
     })
 }
 
-fn key_count() -> impl Strategy<Value = KeyCount> {
-    let kind = option::of(proptest::sample::select(&KeyKind::ALL[..]));
-    let selected = (vec(bytes(), 0..3), any::<u64>()).prop_map(|(members, count)| Selected {
-        members: members.into_iter().map(Element::Member).collect(),
-        count,
-    });
-    (kind, option::of(any::<u64>()), any::<(u64, u64, u128)>(), clock(), option::of(selected))
-        .prop_map(|(kind, expires, (rows, nested, digest), clock, selected)| KeyCount {
-            kind,
-            expires: expires.map(Millis),
-            elements: Tally { rows, nested, digest },
-            clock: Arc::new(clock),
-            selected,
-        })
-}
-
-fn selection() -> impl Strategy<Value = (KeyKind, Selection)> {
-    let span = prop_oneof![
-        Just(Span::All),
-        bytes().prop_map(Span::Member),
-        (any::<u64>(), any::<bool>()).prop_map(|(seed, repeats)| Span::Random { seed, repeats }),
-        (-9.0..9.0, -9.0..9.0)
-            .prop_map(|(min, max)| Span::Scores(Bound::Included(min), Bound::Excluded(max))),
-    ];
-    let kind = proptest::sample::select(&KeyKind::ALL[..]);
-    (kind, span, any::<(bool, u64, u64)>()).prop_map(|(kind, span, (reversed, skip, count))| {
-        (kind, Selection { span, reversed, skip, count })
-    })
-}
-
 fn replica_reply() -> impl Strategy<Value = ReplicaReply> {
     prop_oneof![
         (any::<bool>(), option::of(any::<u32>()))
@@ -514,7 +477,6 @@ fn replica_reply() -> impl Strategy<Value = ReplicaReply> {
         Just(ReplicaReply::Joined),
         (vec(page_row(), 0..4), option::of(position()))
             .prop_map(|(rows, end)| ReplicaReply::Page(PageReply { rows, end })),
-        key_count().prop_map(ReplicaReply::Counted),
         result(coordinated_outcome())
             .prop_map(|result| ReplicaReply::Coordinated(Box::new(result))),
         refusal().prop_map(ReplicaReply::Refused),

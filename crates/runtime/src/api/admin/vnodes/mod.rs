@@ -110,17 +110,10 @@ impl VnodeAdmin {
         Ok(SplitVnodesResponse { vnodes_before, vnodes })
     }
 
-    /// A node of the first release could never follow a split. A datacenter that is cut off would
-    /// stay on the old ring, which is safe but is rarely what an operator intends.
+    /// A datacenter that is cut off would stay on the old ring, which is safe but is rarely what an
+    /// operator intends.
     fn check_cluster(&self) -> Result<(), RequestError> {
         let (cluster, topology) = (&self.cluster, self.cluster.topology());
-        if !cluster.all_upgraded() {
-            let old = cluster.others().filter(|peer| !cluster.is_upgraded(peer.id));
-            let old: Vec<&str> = old.map(|peer| cluster.name_of(peer.id)).collect();
-            let why =
-                format!("a split needs every node upgraded; upgrade or start {}", old.join(", "));
-            return Err(operation_failed(why, false));
-        }
         let is_reachable = |dc| topology.nodes_in(dc).any(|node| cluster.is_alive(node.id));
         match topology.dcs().iter().find(|dc| !is_reachable(dc.id)) {
             Some(dc) => {

@@ -128,9 +128,6 @@ impl Exporter {
         let until = self.env.now().plus(millis(context.timeout) / 2);
         let peers: Vec<NodeId> = self.cluster.others().map(|peer| peer.id).collect();
         loop {
-            if !self.cluster.all_upgraded() && self.cluster.has_old_peer() {
-                return Err(invalid("cluster", "upgrade every node before taking a backup"));
-            }
             if self.cluster.is_informed() && self.modes.has_heard(&peers) {
                 return Ok(());
             }

@@ -12,9 +12,9 @@ use meridian_wire::operations::{AdminOperation, ImportRowsRequest, ImportRowsRes
 use meridian_wire::records::{MAX_IMPORTED, Record, Records, from_base64, to_base64};
 
 use super::import_local::{has_timeline, timeline_of};
-use super::import_typed::{check_typed, is_list_element, is_version};
+use super::import_typed::{check_typed, is_version};
 use super::{check_converted, invalid, same_table};
-use crate::api::data::transact::Transactions;
+use crate::api::data::RequestPath;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::WriteCoordinator;
 use crate::env::Env;
@@ -33,7 +33,7 @@ pub(crate) struct Importer {
     pub(super) replica: Arc<Replica>,
     modes: Arc<TableModes>,
     pub(super) write_coordinator: Arc<WriteCoordinator>,
-    pub(super) transactions: Arc<Transactions>,
+    pub(super) path: Arc<RequestPath>,
 }
 
 /// The writes of one `ImportRows` request.
@@ -56,9 +56,9 @@ impl Importer {
         replica: Arc<Replica>,
         modes: Arc<TableModes>,
         write_coordinator: Arc<WriteCoordinator>,
-        transactions: Arc<Transactions>,
+        path: Arc<RequestPath>,
     ) -> Self {
-        Self { env, store, cluster, rpc, load, replica, modes, write_coordinator, transactions }
+        Self { env, store, cluster, rpc, load, replica, modes, write_coordinator, path }
     }
 
     pub(crate) async fn rows(
@@ -72,7 +72,7 @@ impl Importer {
         let bytes =
             from_base64(&request.records).ok_or_else(|| invalid("records", "not base64"))?;
         let mut records = self.decode(&table, &bytes, request.as_siblings)?;
-        let _permit = self.load.admit_sized(&context, records.len(), bytes.len())?;
+        let _permit = self.load.admit(&context, records.len(), bytes.len())?;
         if !self.env.clock().is_confirmed() {
             context = Box::pin(self.load.await_clock(&context, Forwarded::No)).await?;
         }
@@ -107,14 +107,7 @@ impl Importer {
                 return Err(invalid("records", format!("at most {MAX_IMPORTED} are allowed")));
             }
             limits.check_key(&record.key)?;
-            let (subkey, timeline) = timeline_of(&record).unzip();
-            // The first release cannot parse the rows of a list.
-            if !self.cluster.all_upgraded()
-                && subkey
-                    .map_or_else(|| is_list_element(&record), |it| it.list_position().is_some())
-            {
-                return Err(invalid("records", "lists need all nodes upgraded"));
-            }
+            let timeline = timeline_of(&record).map(|(_, timeline)| timeline);
             match &timeline {
                 Some(it) => it.stages.iter().try_for_each(|it| limits.check_value(it.value.len())),
                 None => limits.check_value(record.value.len()),

@@ -13,8 +13,8 @@ use meridian_wire::records::Record;
 
 use super::export_typed::TIMELINE;
 use super::import::Import;
+use crate::api::data::Origin;
 use crate::coordinate::Group;
-use crate::load::Forwarded;
 
 /// The maximum number of records in one group, which holds its vnode's lock.
 const GROUP_RECORDS: usize = 1_024;
@@ -94,8 +94,7 @@ impl Import<'_> {
         let (table, program) = (self.table.def.name.clone(), Program::Requests(Vec::new()));
         let mut transaction = Transaction::new(table, vec![key], program, level);
         transaction.read_only = true;
-        let (transactions, left) = (&self.importer.transactions, self.left());
-        transactions.run(&left, transaction, Forwarded::Yes, None).await.map(drop)
+        self.importer.path.run_program(&self.left(), transaction, Origin::PEER).await.map(drop)
     }
 
     async fn write_group(

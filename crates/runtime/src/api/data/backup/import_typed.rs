@@ -13,8 +13,8 @@ use meridian_types::{ConsistencyLevel, VnodeId};
 use meridian_wire::records::Record;
 
 use super::import::Import;
+use crate::api::data::Origin;
 use crate::api::data::many::sent_together;
-use crate::load::Forwarded;
 use crate::net::operation_failed;
 
 /// The maximum number of records in one transaction, which holds its vnode's lock.
@@ -66,10 +66,6 @@ fn parse_total(text: &[u8]) -> Option<u64> {
 
 pub(super) fn check_typed(record: &Record) -> bool {
     write_of(record).is_some()
-}
-
-pub(super) fn is_list_element(record: &Record) -> bool {
-    matches!(write_of(record), Some(Write::Listed(_)))
 }
 
 pub(super) fn is_version(record: &Record) -> bool {
@@ -171,8 +167,8 @@ impl Import<'_> {
         command.expiry = first.expires.map_or(Expiry::Never, Expiry::At);
         let (table, left) = (self.table.def.name.clone(), self.left());
         let transaction = command.into_transaction(table, self.level);
-        let run = self.importer.transactions.run(&left, transaction, Forwarded::No, None);
-        Box::pin(run).await.map(drop)
+        let run = self.importer.path.run_program(&left, transaction, Origin::CLIENT);
+        run.await.map(drop)
     }
 
     /// Assigns a register's value if it has none, because an assignment replaces all others.
@@ -279,8 +275,8 @@ impl Import<'_> {
     ) -> Result<Vec<Outcome>, RequestError> {
         let (table, left) = (self.table.def.name.clone(), self.left());
         let transaction = Transaction::new(table, keys, Program::Requests(changes), level);
-        let run = self.importer.transactions.run(&left, transaction, Forwarded::No, None);
-        match Box::pin(run).await?.results {
+        let run = self.importer.path.run_program(&left, transaction, Origin::CLIENT);
+        match run.await?.results {
             Some(Results::Outcomes(outcomes)) => Ok(outcomes),
             _ => Err(operation_failed("the leading replica sent no outcome".to_owned(), true)),
         }

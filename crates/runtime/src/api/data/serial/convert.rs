@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_register::{Change, Encoded, KeyState, Next, Operation, Outcome, Scope, Votes};
-use meridian_service::{CallContext, Expiry, Get, Put, PutItem, ReadValue, Request, RequestError};
-use meridian_types::{ConsistencyLevel, Hlc, TableNameError, WriteId};
+use meridian_service::{CallContext, ReadValue, RequestError};
+use meridian_types::{ConsistencyLevel, TableNameError, WriteId};
 use meridian_wire::operations::{ConvertSerialRequest, ConvertSerialResponse, SerialConflict};
 
 use super::SerialOps;
-use super::plan::{Plan, Write};
 use super::round::corrupt;
 use super::target::Target;
 use super::upkeep::SerialUpkeep;
 use crate::cluster::TableRef;
 use crate::env::millis;
-use crate::load::{Budget, Forwarded};
-use crate::paxos::{Cell, DecidedWrite, Make, Mode, Needs, is_separate};
+use crate::load::Budget;
+use crate::paxos::{Cell, DecidedWrite, Mode, Needs, is_separate};
+use crate::replica::Update;
 
 /// The number of keys that one call handles.
 const KEYS_PER_CALL: usize = 256;
@@ -64,9 +64,6 @@ impl SerialUpkeep {
         let name = request.table.parse();
         let name = name.map_err(|why: TableNameError| invalid("table", why.to_string()))?;
         let table = cluster.table(&name)?;
-        if !cluster.all_upgraded() {
-            return Err(invalid("table", "upgrade every node before converting a table"));
-        }
         let on_conflict = match request.keep.as_str() {
             "" => Action::SkipConflicts,
             "serial" => Action::KeepSerial,
@@ -206,13 +203,11 @@ impl SerialUpkeep {
         target: &Target,
         cell: &Cell,
     ) -> Result<Option<SerialConflict>, RequestError> {
-        let (env, table) = (&self.serial.env, target.table.def.name.clone());
-        let (key, consistency) = (target.name().clone(), ConsistencyLevel::All);
-        let get = Get { table, key, consistency, with_context: false };
+        let (env, key) = (&self.serial.env, (&target.table, target.name()));
         let is_same = |it: &ReadValue| it.value == cell.value && it.expires == cell.expires;
-        let plain_values = match self.reads.get_stored(&budget.left(env.now()), get, None).await {
-            Ok(got) if got.values.iter().all(is_same) => return Ok(None),
-            Ok(got) => got.values.iter().map(|it| shown(&it.value)).collect(),
+        let plain_values = match self.reads.stored(budget, key, ConsistencyLevel::All, None).await {
+            Ok(values) if values.iter().all(is_same) => return Ok(None),
+            Ok(values) => values.iter().map(|it| shown(&it.value)).collect(),
             Err(RequestError::Mistyped(_)) => vec!["(a collection)".to_owned()],
             Err(error) => return Err(error),
         };
@@ -234,24 +229,16 @@ impl SerialUpkeep {
         cell: Option<Cell>,
     ) -> Result<(), RequestError> {
         let serial = &self.serial;
-        let expires = cell.as_ref().and_then(|cell| cell.expires);
-        let value = cell.map(|cell| cell.value);
-        let id = WriteId(serial.env.fresh_uuid());
+        let put = |Cell { value, expires, .. }| Update::Put { value, expires };
+        let (update, vnode) = (cell.map_or(Update::Delete, put), target.key.row.vnode);
         // A typed key's separate register may be on a node that is not one of the key's replicas.
-        if serial.separate_target(target)?.key.row.vnode != target.key.row.vnode {
-            let expiry = expires.map_or(Expiry::Never, Expiry::At);
-            let key = target.name().clone();
-            let item = PutItem { key, value, expiry, context: None, write_id: Some(id) };
-            let (table, consistency) = (target.table.def.name.clone(), target.level());
-            let put = Put { table, item, condition: None, consistency, with_context: false };
-            let put = Request::Put(put);
-            return serial.serve_unified(budget, target, &put, Forwarded::No).await.map(drop);
+        if serial.separate_target(target)?.key.row.vnode != vnode {
+            let mut command = target.command(update, target.level());
+            command.write_id = Some(WriteId(serial.env.fresh_uuid()));
+            return self.dispatcher.propose(*budget, (&target.table, vnode), command).await;
         }
-        let make = value.map_or(Make::Nothing, |value| Make::Put { value, expires: Some(expires) });
         let snapshot = serial.snapshot(&budget.left(serial.env.now()), target).await?;
-        let mut plan = Plan::new(snapshot.state.clone(), snapshot.now);
-        plan.step(&Write { id, condition: None, expected: None, make }, Hlc::ZERO)?;
-        let deltas = serial.stage(target, &snapshot, &plan)?;
+        let deltas = serial.stage(target, &snapshot, update)?;
         let committed = serial.commit(budget, target, &deltas).await;
         serial.release(target, &deltas);
         committed

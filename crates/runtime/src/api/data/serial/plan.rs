@@ -1,10 +1,10 @@
 //! Evaluates the writes of one Paxos round in order. Only the last state is stored.
 
-use meridian_service::{Condition, ReadValue, RequestError};
+use meridian_service::{Condition, Mistyped, ReadValue, RequestError};
 use meridian_types::{Hlc, Millis, WriteId};
 
 use super::state::{Expected, State};
-use crate::paxos::Make;
+use crate::replica::{Edit, Update};
 
 /// A client's write.
 #[derive(Clone, Debug)]
@@ -12,7 +12,7 @@ pub(super) struct Write {
     pub(super) id: WriteId,
     pub(super) condition: Option<Condition>,
     pub(super) expected: Option<Expected>,
-    pub(super) make: Make,
+    pub(super) edit: Edit,
 }
 
 /// The result of one write.
@@ -37,62 +37,59 @@ pub(super) enum Changed {
 pub(super) struct Plan {
     pub(super) state: State,
     pub(super) changed: Changed,
-    /// The expiry of the last write.
-    pub(super) expires: Option<Millis>,
     now: Millis,
 }
 
 impl Plan {
     pub(super) const fn new(state: State, now: Millis) -> Self {
-        Self { state, changed: Changed::Nothing, expires: None, now }
+        Self { state, changed: Changed::Nothing, now }
     }
 
     /// Evaluates the next write. `stamp` must differ from that of every other write to the key.
     pub(super) fn step(&mut self, write: &Write, stamp: Hlc) -> Result<Step, RequestError> {
         let existed = self.state.exists();
-        let holds = write.condition.is_none_or(|it| it.holds(existed));
-        let is_expected = write.expected.as_ref().is_none_or(|it| self.state.is(it));
-        let applied = holds && is_expected && self.apply(&write.make, stamp)?;
+        let update = self.evaluate(write)?;
+        let applied = update.is_some();
+        update.into_iter().for_each(|update| self.apply(update, stamp));
         Ok(Step { applied, existed, after: self.state.clone() })
     }
 
-    /// Returns whether the key changed.
-    fn apply(&mut self, make: &Make, stamp: Hlc) -> Result<bool, RequestError> {
-        let values = match make {
-            Make::Nothing => Vec::new(),
-            // A deadline in the past deletes, so that no concurrent renewal undoes it.
-            Make::Touch { expires: Some(at) } if *at <= self.now && self.state.exists() => {
-                Vec::new()
-            }
-            Make::Put { value, expires } => {
-                self.expires = match (expires, &self.state.values[..]) {
-                    (Some(expires), _) => *expires,
-                    (None, []) => None,
-                    (None, [kept]) => kept.expires,
-                    (None, several) => return Err(RequestError::Siblings { count: several.len() }),
-                };
-                vec![ReadValue { value: value.clone(), stamp, expires: self.expires }]
-            }
-            Make::Touch { expires } => return self.touch(*expires),
-        };
-        self.state = State { values, stamp, ..State::default() };
-        self.changed = Changed::Value;
-        let now = self.now;
-        self.state.values.retain(|value| value.expires.is_none_or(|at| now < at));
-        Ok(true)
+    fn evaluate(&self, write: &Write) -> Result<Option<Update>, RequestError> {
+        if write.expected.as_ref().is_some_and(|expected| !self.state.is(expected)) {
+            return Ok(None);
+        }
+        let current = (&self.state.values[..], self.state.merges);
+        let update = write.edit.clone().evaluate(write.condition, current, self.now)?;
+        let renews = matches!(write.edit, Edit::Touch(_)) && update != Some(Update::Delete);
+        if renews && self.state.is_collection {
+            return Err(Mistyped::OtherKind.into());
+        }
+        Ok(update)
     }
 
-    fn touch(&mut self, expires: Option<Millis>) -> Result<bool, RequestError> {
-        if self.state.is_collection {
-            return Err(meridian_service::Mistyped::OtherKind.into());
+    fn apply(&mut self, update: Update, stamp: Hlc) {
+        let values = match update {
+            Update::Put { value, expires } if expires.is_none_or(|at| self.now < at) => {
+                vec![ReadValue { value, stamp, expires }]
+            }
+            Update::Put { .. } | Update::Delete => Vec::new(),
+            Update::Renew(expires) => {
+                self.state.values.iter_mut().for_each(|value| value.expires = expires);
+                self.state.dots.clear();
+                self.changed = self.changed.max(Changed::Expiry);
+                return;
+            }
+        };
+        (self.state, self.changed) = (State { values, stamp, ..State::default() }, Changed::Value);
+    }
+
+    /// The one update that has the effect of all steps, if they have changed the key.
+    pub(super) fn update(&self) -> Update {
+        match (self.state.values.first().cloned(), self.changed) {
+            (None, _) => Update::Delete,
+            (Some(last), Changed::Expiry) => Update::Renew(last.expires),
+            (Some(ReadValue { value, expires, .. }), _) => Update::Put { value, expires },
         }
-        if self.state.values.iter().all(|value| value.expires == expires) {
-            return Ok(false);
-        }
-        self.state.values.iter_mut().for_each(|value| value.expires = expires);
-        self.state.dots.clear();
-        (self.changed, self.expires) = (self.changed.max(Changed::Expiry), expires);
-        Ok(true)
     }
 }
 
@@ -101,8 +98,12 @@ mod tests {
     use super::*;
 
     fn put(value: &'static str, expires: Option<Option<Millis>>) -> Write {
-        let make = Make::Put { value: value.into(), expires };
-        Write { id: WriteId::from_bytes([0; 16]), condition: None, expected: None, make }
+        let edit = Edit::Put { value: value.into(), expires };
+        Write { id: WriteId::from_bytes([0; 16]), condition: None, expected: None, edit }
+    }
+
+    fn saw(version: u64) -> Expected {
+        Expected::Version(version, <_>::default())
     }
 
     fn applied(plan: &mut Plan, write: &Write, stamp: u64) -> bool {
@@ -112,7 +113,7 @@ mod tests {
     #[test]
     fn of_conditional_writes_in_one_round_the_first_wins() {
         let absent = Write { condition: Some(Condition::Absent), ..put("a", Some(None)) };
-        let swap = Write { expected: Some(Expected::Version(0)), ..put("a", Some(None)) };
+        let swap = Write { expected: Some(saw(0)), ..put("a", Some(None)) };
         for write in [absent, swap] {
             let mut plan = Plan::new(State::default(), Millis(10));
             assert!(applied(&mut plan, &write, 1) && !applied(&mut plan, &write, 2));
@@ -126,7 +127,7 @@ mod tests {
         assert!(applied(&mut plan, &put("a", Some(Some(Millis(20)))), 1));
         assert!(applied(&mut plan, &put("b", None), 2));
         assert_eq!(plan.state.values[0].expires, Some(Millis(20)));
-        let touch = |at| Write { make: Make::Touch { expires: Some(Millis(at)) }, ..put("", None) };
+        let touch = |at| Write { edit: Edit::Touch(Some(Millis(at))), ..put("", None) };
         assert!(!applied(&mut plan, &touch(20), 3) && applied(&mut plan, &touch(10), 4));
         assert!(!plan.state.exists() && plan.changed == Changed::Value);
         assert!(!applied(&mut plan, &touch(30), 5));
@@ -136,10 +137,10 @@ mod tests {
     fn a_collected_tombstone_matches_readers_of_an_absent_key_only() {
         let mut plan = Plan::new(State::default(), Millis(10));
         applied(&mut plan, &put("a", None), 1);
-        let saw_value = Expected::Version(plan.state.version());
-        applied(&mut plan, &Write { make: Make::Nothing, ..put("", None) }, 2);
-        let saw_tombstone = Expected::Version(plan.state.version());
-        assert!(!plan.state.is(&saw_value) && !plan.state.is(&Expected::Version(0)));
+        let saw_value = saw(plan.state.version());
+        applied(&mut plan, &Write { edit: Edit::Delete, ..put("", None) }, 2);
+        let saw_tombstone = saw(plan.state.version());
+        assert!(!plan.state.is(&saw_value) && !plan.state.is(&saw(0)));
         assert!(State::default().is(&saw_tombstone) && !State::default().is(&saw_value));
     }
 }

@@ -17,7 +17,7 @@ use super::SerialOps;
 use super::plan::{Changed, Plan, Step};
 use super::queue::{Answer, Job};
 use super::rows::{Deltas, Snapshot};
-use super::state::State;
+use super::state::{Expected, State};
 use super::target::Target;
 use crate::load::Budget;
 use crate::paxos::{DecidedWrite, Needs, SerialError};
@@ -206,12 +206,19 @@ impl SerialOps {
         let (mut steps, mut ids) = (Vec::new(), Vec::new());
         for write in jobs.iter().filter_map(|job| job.write.as_ref()) {
             let stamp = self.store.tick(self.env.wall());
-            steps.push(plan.step(write, stamp.map_err(|it| self.store_error(target, &it))?));
+            let mut write = write.clone();
+            if let Some(seen) = write.expected.as_ref().and_then(Expected::absent_at)
+                && plan.state.has_no_trace()
+                && self.was_written_since(target, seen)?
+            {
+                write.expected = Some(Expected::Nothing);
+            }
+            steps.push(plan.step(&write, stamp.map_err(|it| self.store_error(target, &it))?));
             ids.push(write.id);
         }
         let mut write = DecidedWrite::default();
         if plan.changed != Changed::Nothing {
-            write.deltas = self.stage(target, &snapshot, &plan)?;
+            write.deltas = self.stage(target, &snapshot, plan.update())?;
         }
         if plan.changed == Changed::Value {
             // The name of a typed key's head row is a prefix of that of its value.

@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join;
-use meridian_crdt::{Context, Delta, Renewal, Row};
+use meridian_crdt::{Context, Delta, Row};
 use meridian_service::{CallContext, RequestError};
-use meridian_store::{LocalWrite, StoreError, WriteContext};
+use meridian_store::{Changes, ChangesSince, LocalWrite, StoreError, WriteContext};
 use meridian_types::{Epoch, Millis, RowKey};
 
 use super::SerialOps;
-use super::plan::{Changed, Plan};
 use super::state::State;
 use super::target::Target;
 use crate::coordinate::Group;
 use crate::env::Spawner;
 use crate::load::Budget;
 use crate::paxos::DecidedWrite;
+use crate::replica::Update;
 
 /// Deltas with the names of their rows.
 pub(super) type Deltas = Vec<(Bytes, Delta)>;
@@ -55,6 +55,7 @@ impl SerialOps {
         let (row, context) = (done.row, done.reader.unwrap_or_default());
         let state = State {
             values: self.resolver.visible_values(&row),
+            merges: target.table.def.options.merge.is_some(),
             is_collection: false,
             stamp: row.entries().iter().map(|entry| entry.stamp).max().unwrap_or_default(),
             dots: row.entries().iter().map(|entry| entry.dot).collect(),
@@ -62,33 +63,53 @@ impl SerialOps {
         Ok(Snapshot { state, now: self.env.wall(), row, covered: context.clone(), context })
     }
 
-    /// The deltas that turn the snapshot into the plan's last state. Their dots are held.
+    /// Whether this replica knows of a write to the key that a reader had not seen. It finds them as
+    /// a watch does: in the rows of a typed key, and among the recently collected tombstones.
+    pub(super) fn was_written_since(
+        &self,
+        target: &Target,
+        seen: &Context,
+    ) -> Result<bool, RequestError> {
+        let RowKey { keyspace, table, vnode, ref key } = target.key.row;
+        let seen = &self.store.clock(keyspace, vnode).dots().intersection(seen.dots()).into();
+        let mut next = Some(Bytes::new());
+        while let Some(from) = &next {
+            let from = Some(from);
+            let wanted = ChangesSince {
+                table,
+                vnode,
+                seen,
+                prefix: key,
+                is_key: true,
+                initial: false,
+                from,
+            };
+            next = match self.store.changes_since(&wanted) {
+                Ok(Changes::Page(page)) if page.keys.is_empty() => page.next,
+                // A reader older than the list of collected tombstones must read again.
+                Ok(_) => return Ok(true),
+                Err(error) => return Err(self.store_error(target, &error)),
+            };
+        }
+        Ok(false)
+    }
+
+    /// The deltas that apply an update to the snapshot. Their dots are held.
     pub(super) fn stage(
         &self,
         target: &Target,
         snapshot: &Snapshot,
-        plan: &Plan,
+        update: Update,
     ) -> Result<Deltas, RequestError> {
         self.check_replica(target)?;
         if target.table.is_typed() {
-            return self.stage_typed(target, plan);
+            return self.stage_typed(target, update);
         }
-        let renewal = (plan.changed == Changed::Expiry)
-            .then(|| Renewal::of(&snapshot.row, snapshot.now, plan.expires));
-        let (value, expires, context) = match renewal {
-            Some(Some((renewal, context))) => {
-                (Some(renewal.to_bytes()), Some(Renewal::EXPIRES), context)
-            }
-            Some(None) => return Ok(Vec::new()),
-            None => {
-                let last = plan.state.values.first();
-                let value = last.map(|it| it.value.clone());
-                (value, last.and_then(|it| it.expires), snapshot.context.clone())
-            }
+        let context = WriteContext::Seen(snapshot.context.clone());
+        let Some(write) = update.into_write(&snapshot.row, context, snapshot.now) else {
+            return Ok(Vec::new());
         };
-        let epoch = Some(self.epoch_here(target));
-        let context = WriteContext::Seen(context);
-        let write = LocalWrite { value, expires, context, epoch, ..LocalWrite::default() };
+        let write = LocalWrite { epoch: Some(self.epoch_here(target)), ..write };
         let delta = self.replica.timed(&target.key.row, |store| {
             store.propose(&target.key.row, write, snapshot.state.stamp, self.env.wall())
         });
@@ -156,7 +177,7 @@ impl SerialOps {
     }
 
     pub(super) fn store_error(&self, target: &Target, error: &StoreError) -> RequestError {
-        target.refused(self.replica.refusal(error))
+        self.replica.request_error(error, target.level())
     }
 }
 

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::{Actor, Context, ContextToken, Dot, TokenError, TokenScope};
 use meridian_register::{Operation, Outcome as Decided};
-use meridian_service::{
-    Condition, GetOutcome, Outcome, PutOutcome, ReadValue, Request, RequestError, TouchOutcome,
-};
+use meridian_service::{Condition, RequestError};
 use meridian_types::{Incarnation, NodeId};
 
 use super::SerialOps;
 use super::round::corrupt;
+use super::serve::write_reply;
 use super::target::Target;
+use crate::api::data::command::{ValueCommand, ValueReply};
 use crate::env::millis;
 use crate::load::{Budget, Forwarded};
-use crate::paxos::{Cell, DecidedWrite, Edit, Mode, Needs, SerialKey};
+use crate::paxos::{Cell, CellWrite, DecidedWrite, Mode, Needs, SerialKey};
 
 /// The polling interval while a node waits for the marks of its peers.
 const LOOK_MS: u64 = 10;
@@ -38,10 +38,6 @@ impl SerialOps {
     ) -> Result<bool, RequestError> {
         let patience = millis(budget.left(self.env.now()).timeout) / 2;
         let until = self.env.now().plus(patience);
-        self.cluster.await_versions(until).await;
-        if !self.cluster.all_upgraded() && self.cluster.has_old_peer() {
-            return Ok(true);
-        }
         let table = target.table.def.id;
         if !target.table.is_typed() {
             return Ok(self.modes.of(table) == Some(Mode::Separate));
@@ -74,61 +70,31 @@ impl SerialOps {
         self: &Arc<Self>,
         budget: &Budget,
         target: &Target,
-        request: Request,
-    ) -> Result<Option<Outcome>, RequestError> {
-        let target = &self.separate_target(target)?;
-        let operation = self.operation_of(target, &request)?;
-        let stamp = match &operation {
-            Operation::Write { change, .. } => change.stamp(),
-            Operation::Read => <_>::default(),
-        };
-        let Some(register) = self.on_register(budget, target, operation).await? else {
-            return Ok(None);
-        };
-        let Register { applied, found, revision } = register;
-        let (is_there, context) = (found.is_some(), || self.seal_revision(target, revision));
-        Ok(Some(match request {
-            Request::Get(get) => {
-                let read = |Cell { stamp, expires, value }| ReadValue { value, stamp, expires };
-                let values = found.map(read).into_iter().collect();
-                Outcome::Got(GetOutcome { values, context: get.with_context.then(context) })
-            }
-            Request::Put(put) => {
-                let existed = |it| if applied { it == Condition::Present } else { is_there };
-                let (existed, context) =
-                    (put.condition.map(existed), put.with_context.then(context));
-                let stamp = if applied { stamp } else { <_>::default() };
-                Outcome::Put(PutOutcome { applied, existed, context, stamp })
-            }
-            Request::Delete(delete) => {
-                let existed = delete.report_existed.then_some(applied || is_there);
-                Outcome::Put(PutOutcome {
-                    applied: applied || !is_there,
-                    existed,
-                    context: None,
-                    stamp,
-                })
-            }
-            _ => Outcome::Touched(TouchOutcome { existed: applied || is_there, changed: applied }),
-        }))
-    }
-
-    fn operation_of(
-        &self,
-        target: &Target,
-        request: &Request,
-    ) -> Result<Operation<Edit>, RequestError> {
-        let now = self.env.wall();
-        let Some((id, condition, token, make)) = self.parts_of(target, request)? else {
-            return Ok(Operation::Read);
-        };
-        let seen = token.map(|token| match ContextToken::split_version(token) {
+        command: &ValueCommand,
+    ) -> Result<Option<ValueReply>, RequestError> {
+        let (target, now) = (&self.separate_target(target)?, self.env.wall());
+        let seen = command.context.as_ref().map(|token| match ContextToken::split_version(token) {
             // A version belongs to a value in the rows, so it matches no revision.
             Some(_) => Ok(u64::MAX),
             None => self.open_revision(target, token),
         });
-        let change = Edit { now, condition, seen: seen.transpose()?, make };
-        Ok(Operation::Write { id, tried: None, change })
+        let (seen, condition) = (seen.transpose()?, command.condition);
+        let edit = self.resolver.edit(&target.table, &command.action);
+        let write = edit.map(|edit| CellWrite { now, condition, seen, edit });
+        let stamp = write.as_ref().map(CellWrite::stamp);
+        let write = write.map(|change| Operation::Write {
+            id: self.write_id(command),
+            tried: None,
+            change,
+        });
+        let register = self.on_register(budget, target, write.unwrap_or(Operation::Read)).await?;
+        let Some(Register { applied, found, revision }) = register else { return Ok(None) };
+        let context = command.with_context.then(|| self.seal_revision(target, revision));
+        if !command.action.writes() {
+            return Ok(Some(ValueReply::read(Vec::from_iter(found.map(Into::into)), context)));
+        }
+        let existed = if applied { condition != Some(Condition::Absent) } else { found.is_some() };
+        Ok(Some(ValueReply { context, ..write_reply(command, stamp.filter(|_| applied), existed) }))
     }
 
     /// Runs an operation on a separate register. `None` means that the key's value is in its rows.
@@ -136,7 +102,7 @@ impl SerialOps {
         self: &Arc<Self>,
         budget: &Budget,
         target: &Target,
-        operation: Operation<Edit>,
+        operation: Operation<CellWrite>,
     ) -> Result<Option<Register>, RequestError> {
         let left = budget.left(self.env.now());
         let done = self.proposer.decide(&left, &target.key, operation, Needs::All).await;

@@ -11,8 +11,10 @@ const PRESENT: u64 = 1 << 63;
 /// A key at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct State {
-    /// The live values as they were written.
+    /// The live values as they were written. A collection counts as one empty value.
     pub(super) values: Vec<ReadValue>,
+    /// Whether clients see these values merged into one.
+    pub(super) merges: bool,
     /// Whether the key of a typed table holds something other than a string.
     pub(super) is_collection: bool,
     /// The highest timestamp of the key, including tombstones and expired values.
@@ -24,10 +26,23 @@ pub(super) struct State {
 /// The state that a compare-and-set replaces.
 #[derive(Clone, Debug)]
 pub(super) enum Expected {
-    /// From a serial read or write.
-    Version(u64),
+    /// From a serial read or write, with the dots that it saw.
+    Version(u64, Context),
     /// From a read at another level.
     Covered(Context),
+    /// A state that the key has left.
+    Nothing,
+}
+
+impl Expected {
+    /// The dots that a serial reader saw, if it found the key absent. Older nodes issue version 0,
+    /// without the dots of a typed key.
+    pub(super) const fn absent_at(&self) -> Option<&Context> {
+        match self {
+            Self::Version(1..PRESENT, seen) => Some(seen),
+            _ => None,
+        }
+    }
 }
 
 impl State {
@@ -37,14 +52,23 @@ impl State {
         Self { values, stamp, ..Self::default() }
     }
 
+    pub(super) fn collection() -> Self {
+        Self { is_collection: true, ..Self::replaced(Hlc::ZERO) }
+    }
+
     pub(super) fn exists(&self) -> bool {
-        self.is_collection || !self.values.is_empty()
+        !self.values.is_empty()
+    }
+
+    /// Whether the key is absent without a tombstone that tells since when.
+    pub(super) fn has_no_trace(&self) -> bool {
+        !self.exists() && self.stamp == Hlc::ZERO
     }
 
     /// Identifies the state. Every write, delete and expiry changes it.
     pub(super) fn version(&self) -> u64 {
         if !self.exists() {
-            return self.stamp.0 & !PRESENT;
+            return (self.stamp.0 & !PRESENT).max(1);
         }
         let mut bytes = Vec::new();
         for ReadValue { value, stamp, expires } in &self.values {
@@ -58,8 +82,9 @@ impl State {
     pub(super) fn is(&self, expected: &Expected) -> bool {
         match expected {
             // Collecting a tombstone does not change the key.
-            Expected::Version(seen) if self.version() == 0 => seen & PRESENT == 0,
-            Expected::Version(seen) => *seen == self.version(),
+            Expected::Version(seen, _) if self.has_no_trace() => seen & PRESENT == 0,
+            Expected::Nothing => false,
+            Expected::Version(seen, _) => *seen == self.version(),
             // Without entries, nothing shows whether the reader saw a value that was deleted since.
             Expected::Covered(seen) => {
                 !self.dots.is_empty() && self.dots.iter().all(|dot| seen.contains(*dot))

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_coordinator::majority::check_serial_available;
-use meridian_coordinator::message::Refusal;
 use meridian_register::{Group, KeyError, Scope};
-use meridian_service::{Effect, RequestError};
-use meridian_types::{ConsistencyLevel, Epoch, NodeId, RowKey};
+use meridian_service::{Expiry, RequestError};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, NodeId, RowKey};
 
 use super::SerialOps;
+use crate::api::data::command::{Action, ValueCommand};
 use crate::cluster::TableRef;
 use crate::paxos::{SerialError, SerialKey};
+use crate::replica::Update;
 
 /// The register that a consistency level addresses; `None` for levels without Paxos.
 pub(crate) fn scope_of(level: ConsistencyLevel) -> Option<Scope> {
@@ -24,7 +25,7 @@ pub(crate) fn scope_of(level: ConsistencyLevel) -> Option<Scope> {
 
 /// The target of a serial request.
 #[derive(Clone)]
-pub(super) struct Target {
+pub(in crate::api::data) struct Target {
     pub(super) table: Arc<TableRef>,
     pub(super) key: SerialKey,
 }
@@ -46,7 +47,7 @@ impl Target {
     }
 
     /// The level at which the key's rows are read and written.
-    pub(super) const fn quorum(&self) -> ConsistencyLevel {
+    pub(in crate::api::data) const fn quorum(&self) -> ConsistencyLevel {
         match self.key.scope {
             Scope::Cluster => ConsistencyLevel::Quorum,
             Scope::Datacenter => ConsistencyLevel::LocalQuorum,
@@ -57,21 +58,20 @@ impl Target {
         RequestError::Timeout { level: self.level(), acks: Vec::new(), write }
     }
 
-    /// The error for a refusal by this replica.
-    pub(super) fn refused(&self, refusal: Refusal) -> RequestError {
-        let (level, write) = (self.level(), false);
-        match refusal {
-            Refusal::StaleEpoch { .. } => RequestError::OwnersChanged { level, write },
-            Refusal::Storage(why) => RequestError::Storage { why, effect: Effect::NotApplied },
-            other => {
-                RequestError::Failed { level, acks: Vec::new(), why: other.to_string(), write }
-            }
-        }
+    /// The command that applies an update to the key.
+    pub(super) fn command(&self, update: Update, level: ConsistencyLevel) -> ValueCommand {
+        let expiry = |expires: Option<Millis>| expires.map_or(Expiry::Never, Expiry::At);
+        let action = match update {
+            Update::Put { value, expires } => Action::Put { value, expiry: expiry(expires) },
+            Update::Delete => Action::Delete { reports_existed: false },
+            Update::Renew(expires) => Action::Touch(expiry(expires)),
+        };
+        ValueCommand::new(self.table.def.name.clone(), self.name().clone(), level, action)
     }
 
     /// Reports the error of one step at the client's level. `write` is whether the client's write
     /// may still be applied.
-    pub(super) fn relabel(&self, error: RequestError, write: bool) -> RequestError {
+    pub(in crate::api::data) fn relabel(&self, error: RequestError, write: bool) -> RequestError {
         let level = self.level();
         match error {
             RequestError::Timeout { acks, .. } => RequestError::Timeout { level, acks, write },
@@ -91,13 +91,22 @@ impl Target {
 }
 
 impl SerialOps {
+    /// The target of a command at a serial level.
+    pub(in crate::api::data) fn target_of(
+        &self,
+        table: &Arc<TableRef>,
+        command: &ValueCommand,
+    ) -> Result<Target, RequestError> {
+        let scope = scope_of(command.level).unwrap_or(Scope::Cluster);
+        self.target(Arc::clone(table), command.key.clone(), scope)
+    }
+
     pub(super) fn target(
         &self,
         table: Arc<TableRef>,
         key: Bytes,
         scope: Scope,
     ) -> Result<Target, RequestError> {
-        self.env.options().limits.check_key(&key)?;
         self.rpc.check_room()?;
         let vnode = self.store.vnode_of(&key);
         let row = RowKey { keyspace: table.def.keyspace, table: table.def.id, vnode, key };

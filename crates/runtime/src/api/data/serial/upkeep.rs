@@ -12,7 +12,7 @@ use meridian_types::TableId;
 
 use super::SerialOps;
 use super::queue::LONGEST_MS;
-use crate::api::data::read::Reads;
+use crate::api::data::{Dispatcher, Reads};
 use crate::env::{Health, Host, Spawner, millis};
 use crate::paxos::{DecidedWrite, Mode, Reconfiguration, RegisterGroup, SCAN_BYTES};
 
@@ -33,6 +33,7 @@ pub(crate) struct SerialUpkeep {
     pub(super) reconfiguration: Arc<Reconfiguration>,
     pub(super) serial: Arc<SerialOps>,
     pub(super) reads: Arc<Reads>,
+    pub(super) dispatcher: Arc<Dispatcher>,
 }
 
 impl SerialUpkeep {
@@ -42,8 +43,9 @@ impl SerialUpkeep {
         reconfiguration: Arc<Reconfiguration>,
         serial: Arc<SerialOps>,
         reads: Arc<Reads>,
+        dispatcher: Arc<Dispatcher>,
     ) -> Self {
-        Self { registers, health, reconfiguration, serial, reads }
+        Self { registers, health, reconfiguration, serial, reads, dispatcher }
     }
 
     /// Ends the running rounds, which would otherwise keep the store open.

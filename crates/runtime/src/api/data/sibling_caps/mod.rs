@@ -13,13 +13,14 @@ use meridian_service::{CallContext, RequestError};
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, Strength, murmur3};
 
-use super::batch::MAX_ATOMIC_BYTES;
-use super::many::KEYS_AT_ONCE;
-use super::resolve::ResolvedWrite;
+use super::command::ValueCommand;
+use super::many::{KEYS_AT_ONCE, MAX_ATOMIC_BYTES};
+use super::resolve::RowEdit;
 use crate::cluster::TableRef;
 use crate::coordinate::{Merger, ReadCoordinator};
 use crate::env::Env;
 use crate::hints::Hints;
+use crate::replica::Edit;
 use tracker::{SiblingTracker, Siblings};
 
 /// A value that a client is about to add to a row.
@@ -93,7 +94,8 @@ impl SiblingCaps {
     pub(super) async fn cap_put(
         self: &Arc<Self>,
         table: &TableRef,
-        ResolvedWrite { key, write }: &mut ResolvedWrite,
+        ValueCommand { key, write_id, .. }: &ValueCommand,
+        write: &mut RowEdit,
     ) -> Result<(), RequestError> {
         let context = match &write.context {
             WriteContext::None => Context::default(),
@@ -102,15 +104,17 @@ impl SiblingCaps {
         };
         // A retry of an applied write must not be reported as not applied.
         let applied = |id| self.store.knows_write(&table.def, key, id, self.env.wall());
-        if write.write_id.is_some_and(applied) {
+        if write_id.is_some_and(applied) {
             return Ok(());
         }
         // The write itself, or the next read, reports an unreadable row.
         let stored = self.store.read(&self.store.row_key(&table.def, key.clone()));
-        let (Some(value), Ok(stored)) = (write.value.clone(), stored) else { return Ok(()) };
-        let new = NewValue { value, expires: write.expires, context };
+        let (Edit::Put { value, expires }, Ok(stored)) = (&mut write.edit, stored) else {
+            return Ok(());
+        };
+        let new = NewValue { value: value.clone(), expires: expires.flatten(), context };
         let new = self.fit(table, key, &stored.row, new, usize::MAX).await?;
-        (write.value, write.context) = (Some(new.value), WriteContext::Seen(new.context));
+        (*value, write.context) = (new.value, WriteContext::Seen(new.context));
         Ok(())
     }
 

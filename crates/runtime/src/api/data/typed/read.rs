@@ -1,7 +1,7 @@
 //! Reads a typed key row by row, each row at the read's level and with read repair.
 //!
 //! The rows are read at different times, so the result can show part of a command. Reads use this
-//! only beside a replica of the first release, to vote on a lost row, or to repair a lagging replica.
+//! only to vote on a lost row, or to repair a lagging replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use meridian_crdt::{DecodeError, Row};
 use meridian_service::{Effect, KeyElement, KeyOutcome, KeyPart, Mistyped, RequestError};
 use meridian_types::{ConsistencyLevel, Epoch, ReadClass, RingPosition, RowName};
 
+use super::TypedReads;
 use super::shown::Shown;
 use crate::api::data::many::{MAX_ANSWER_BYTES, read_in_order, sent_together};
-use crate::api::data::read::Reads;
 use crate::api::data::scan::{MAX_EXAMINED, seen_of};
 use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
@@ -28,7 +28,7 @@ const FEW: usize = 4;
 
 /// Reads one key, or one field of a map as if it were a key.
 pub(super) struct KeyReader<'a> {
-    pub(super) reads: &'a Arc<Reads>,
+    pub(super) reads: &'a TypedReads,
     pub(super) table: Arc<TableRef>,
     pub(super) key: Bytes,
     pub(super) field: Option<Bytes>,
@@ -38,19 +38,13 @@ pub(super) struct KeyReader<'a> {
 }
 
 impl KeyReader<'_> {
-    /// Runs a checked read. With `summaries`, counts and ranks come from the replicas' caches.
-    pub(super) async fn read(
-        self,
-        part: &KeyPart,
-        summaries: bool,
-    ) -> Result<KeyOutcome, RequestError> {
-        // A session must learn the dots of the rows.
-        let summaries = summaries && self.session.is_none() && self.field.is_none();
+    /// Runs a checked read.
+    pub(super) async fn read(self, part: &KeyPart) -> Result<KeyOutcome, RequestError> {
         let found = match part.clone() {
             KeyPart::Kind => self.kind().await,
             KeyPart::Members(kind, names) => self.members(kind, names).await,
-            KeyPart::Count => self.count(summaries).await,
-            KeyPart::Selected(kind, selection) => self.selected(kind, selection, summaries).await,
+            KeyPart::Count => self.count_rows().await,
+            KeyPart::Selected(kind, selection) => self.selected(kind, selection).await,
             KeyPart::Page { after, limit } => self.page(after, limit).await,
         }?;
         if self.field.is_some() && found.kind.is_none() {
@@ -167,7 +161,6 @@ impl KeyReader<'_> {
     }
 
     fn of_field(&self, field: Bytes) -> KeyReader<'_> {
-        let now = self.reads.env.now();
         KeyReader {
             reads: self.reads,
             table: Arc::clone(&self.table),
@@ -175,7 +168,7 @@ impl KeyReader<'_> {
             field: Some(field),
             level: self.level,
             session: self.session,
-            budget: Budget::new(&self.budget.left(now), now),
+            budget: self.budget,
         }
     }
 
@@ -332,20 +325,8 @@ impl KeyReader<'_> {
 
     async fn row(&self, name: Bytes) -> Result<Row, RequestError> {
         let left = self.budget.left(self.reads.env.now());
-        let (reads, table, level) = (self.reads, &self.table, self.level);
-        let done = match self.session {
-            None => {
-                reads
-                    .read_coordinator
-                    .get_row(&left, table, name, level, false, None)?
-                    .answer()
-                    .await
-            }
-            Some(session) => {
-                Box::pin(reads.row_reader.read_in_session(&left, table, name, level, session)).await
-            }
-        };
-        Ok(done?.row)
+        let rows = &self.reads.row_reader;
+        Ok(rows.read(&left, &self.table, name, self.level, false, self.session).await?.row)
     }
 
     fn note(&self, row: &Row) {

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream;
 use futures::stream::{StreamExt, TryStreamExt};
-use meridian_crdt::typed::{Element, Kind};
-use meridian_service::{
-    CallContext, KeyPart, Outcome, ReadKey, ReadValue, RequestError, Scan, ScanOutcome, ScanRow,
-};
+use meridian_crdt::typed::Kind;
+use meridian_service::{KeyPart, ReadKey, RequestError, Scan, ScanOutcome, ScanRow};
 use meridian_types::{RingPosition, RowName};
 
+use super::string_values;
 use crate::api::data::scan::{At, Progress, Scans, cursor_of};
 use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
@@ -23,10 +22,10 @@ impl Scans {
     pub(in crate::api::data) async fn scan_keys(
         self: &Arc<Self>,
         budget: &Budget,
-        table: &TableRef,
-        scan: Scan,
+        table: &Arc<TableRef>,
+        scan: &Scan,
         mut progress: Progress<'_>,
-    ) -> Result<Outcome, RequestError> {
+    ) -> Result<ScanOutcome, RequestError> {
         let rows = Scan { prefix: in_names(&scan.prefix), ..scan.clone() };
         while let At::After(after) = &progress.at {
             if progress.must_pause(scan.limit, self.env.now()) {
@@ -51,11 +50,9 @@ impl Scans {
             if let Some((token, last)) = keys.last() {
                 progress.go_behind(*token, last);
             }
-            let (session, scan) = (progress.session, &scan);
-            let shown = keys.into_iter().map(|(_, key)| {
-                let left = budget.left(self.env.now());
-                async move { self.shown_key(&left, scan, key, session).await }
-            });
+            let session = progress.session;
+            let shown =
+                keys.into_iter().map(|(_, key)| self.shown_key(budget, table, scan, key, session));
             let shown: Vec<_> = stream::iter(shown).buffered(KEYS_AT_ONCE).try_collect().await?;
             for row in shown.into_iter().flatten() {
                 progress.bytes += row.bytes();
@@ -67,13 +64,14 @@ impl Scans {
             At::End => None,
             At::After(position) => Some(cursor_of(&position)),
         };
-        Ok(Outcome::Page(ScanOutcome { rows: progress.rows, next }))
+        Ok(ScanOutcome { rows: progress.rows, next })
     }
 
     /// Reads a key and, for a string, its value. Returns `None` if the key does not exist.
     async fn shown_key(
         self: &Arc<Self>,
-        context: &CallContext,
+        budget: &Budget,
+        typed: &Arc<TableRef>,
         scan: &Scan,
         key: Bytes,
         session: MaybeSession<'_>,
@@ -82,20 +80,15 @@ impl Scans {
         // A string's value is the first row after the head, so one page has the type and the value.
         let part = KeyPart::Page { after: None, limit: 1 };
         let mut read = ReadKey { table, key: key.clone(), field: None, part, consistency };
-        let mut found = self.reads.read_key(context, read.clone(), session).await?;
+        let mut found = self.reads.read(budget, typed, &read, session).await?;
         while let (None, Some(next)) = (found.kind, found.next.take()) {
             read.part = KeyPart::Page { after: Some(next), limit: 1 };
-            found = self.reads.read_key(context, read.clone(), session).await?;
+            found = self.reads.read(budget, typed, &read, session).await?;
         }
         let Some(kind) = found.kind else { return Ok(None) };
         let is_wanted = scan.with_values && kind == Kind::Value;
-        let expires = found.expires;
-        let values = found.elements.into_iter().filter(|_| is_wanted);
-        let values = values.filter_map(|it| match it.element {
-            Element::Value(value) => Some(ReadValue { value, stamp: it.stamp, expires }),
-            _ => None,
-        });
-        Ok(Some(ScanRow { key, values: values.collect() }))
+        let values = if is_wanted { string_values(found) } else { Vec::new() };
+        Ok(Some(ScanRow { key, values }))
     }
 
     /// Shortens the cursor to a token if the next key has a different token.

@@ -78,10 +78,10 @@ impl WaitLines {
     fn hosts(&self, wait: &KeyWait) -> Vec<NodeId> {
         let Ok(table) = self.cluster.table(&wait.table) else { return Vec::new() };
         let vnode = self.store.vnode_of(&wait.key);
-        let mut nodes =
-            self.leadership.candidates(&table, vnode, ConsistencyLevel::One).unwrap_or_default();
-        nodes.retain(|node| *node == self.env.id() || self.cluster.is_upgraded(*node));
-        nodes
+        self.leadership
+            .candidates(&table, vnode, ConsistencyLevel::One)
+            .unwrap_or_default()
+            .into_vec()
     }
 
     async fn ask(

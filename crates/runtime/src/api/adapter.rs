@@ -1,0 +1,198 @@
+//! Turns the released requests and transactions into batches of commands, and replies into outcomes.
+
+use meridian_coordinator::leadership::ForwardedTransaction;
+use meridian_crdt::typed::{Element, Kind};
+use meridian_service::{
+    BatchOutcome, CallContext, InSession, KeyElement, KeyOutcome, KeyPart, MultiGet, Outcome,
+    Program, PutOutcome, ReadValue, Request, RequestError, SessionOutcome, Transaction,
+    TransactionOutcome,
+};
+use meridian_types::ConsistencyLevel;
+
+use super::data::{
+    Action, Batch, Command, Origin, Replies, Reply, RequestPath, ValueCommand, ValueReply, scope_of,
+};
+
+/// How the replies to a request's commands become its outcome.
+#[derive(Clone, Copy)]
+enum Shape {
+    Value(fn(ValueReply) -> Outcome),
+    Delete {
+        reports_existed: bool,
+    },
+    /// A change, a scan or the read of a key. That of a plain key may omit its value.
+    Other {
+        with_value: bool,
+    },
+    Gets,
+    Puts,
+}
+
+/// Serves a read or write, or one of them in a session.
+pub(crate) async fn call(
+    path: &RequestPath,
+    call: CallContext,
+    request: Request,
+    origin: Origin,
+) -> Result<Outcome, RequestError> {
+    let mut batch = Batch::new(origin);
+    let shape = match request {
+        Request::InSession(InSession { tokens, request }) => {
+            batch.session = Some(tokens);
+            add_commands(&mut batch, *request)
+        }
+        request => add_commands(&mut batch, request),
+    }?;
+    let mut replies = path.run(call, &mut batch).await?;
+    let outcome = outcome_of(shape, &mut replies)?;
+    Ok(match replies.session {
+        Some(token) => Outcome::InSession(SessionOutcome { token, outcome: Box::new(outcome) }),
+        None => outcome,
+    })
+}
+
+/// Serves a transaction on one slot.
+pub(crate) async fn transact(
+    path: &RequestPath,
+    call: CallContext,
+    mut transaction: Transaction,
+    origin: Origin,
+) -> Result<TransactionOutcome, RequestError> {
+    let mut batch = Batch::new(origin);
+    batch.session = transaction.session.take();
+    batch.commands.push(Command::Program(transaction));
+    let mut replies = path.run(call, &mut batch).await?;
+    let outcome = replies.take_only()?.into_program()?;
+    Ok(TransactionOutcome { session: replies.session, ..outcome })
+}
+
+/// Serves a transaction as its leading replica.
+pub(crate) fn transact_forwarded(
+    path: &RequestPath,
+    call: CallContext,
+    ForwardedTransaction { transaction, read_at }: ForwardedTransaction,
+) -> impl Future<Output = Result<TransactionOutcome, RequestError>> {
+    transact(path, call, transaction, Origin { read_at: Some(read_at), ..Origin::PEER })
+}
+
+/// Serves transactions on different slots, all or none. The first carries the session's tokens, and
+/// the last outcome returns the new one.
+pub(crate) async fn transact_all(
+    path: &RequestPath,
+    call: CallContext,
+    mut parts: Vec<Transaction>,
+) -> Result<Vec<TransactionOutcome>, RequestError> {
+    let Some(first) = parts.first_mut() else { return Ok(Vec::new()) };
+    let mut batch = Batch::new(Origin::CLIENT);
+    (batch.session, batch.is_atomic) = (first.session.take(), true);
+    batch.commands.extend(parts.into_iter().map(Command::Program));
+    let Replies { results, session } = path.run(call, &mut batch).await?;
+    let outcomes = results.into_iter().map(|result| result?.into_program());
+    let mut outcomes = outcomes.collect::<Result<Vec<_>, _>>()?;
+    if let Some(last) = outcomes.last_mut() {
+        last.session = session;
+    }
+    Ok(outcomes)
+}
+
+fn add_commands(batch: &mut Batch, request: Request) -> Result<Shape, RequestError> {
+    let write = |table, item, level: ConsistencyLevel| {
+        Command::Value(ValueCommand::from_item(table, item, level))
+    };
+    let (command, shape) = match request {
+        Request::MultiGet(MultiGet { table, keys, consistency, with_context }) => {
+            let get = |key| ValueCommand::new(table.clone(), key, consistency, Action::Get);
+            let get = |key| Command::Value(ValueCommand { with_context, ..get(key) });
+            batch.commands.extend(keys.into_iter().map(get));
+            return Ok(Shape::Gets);
+        }
+        Request::Batch(puts) => {
+            let write = |item| write(puts.table.clone(), item, puts.consistency);
+            batch.commands.extend(puts.items.into_iter().map(write));
+            return Ok(Shape::Puts);
+        }
+        Request::AtomicBatch(puts) => {
+            let writes = puts.writes.into_iter();
+            batch.commands.extend(writes.map(|it| write(it.table, it.item, puts.consistency)));
+            batch.is_atomic = true;
+            return Ok(Shape::Puts);
+        }
+        Request::Change(mut change) => {
+            let (table, keys) = (change.table.clone(), vec![change.key.clone()]);
+            let (level, write_id) = (change.consistency, change.write_id.take());
+            let program = Program::Requests(vec![Request::Change(change)]);
+            let mut transaction = Transaction::new(table, keys, program, level);
+            transaction.write_id = write_id;
+            (Command::Program(transaction), Shape::Other { with_value: true })
+        }
+        Request::ReadKey(read) => {
+            let with_value = read.part != KeyPart::Kind;
+            (Command::Elements(read), Shape::Other { with_value })
+        }
+        Request::Scan(scan) => (Command::Scan(scan), Shape::Other { with_value: true }),
+        request => value_command(request)?,
+    };
+    batch.commands.push(command);
+    Ok(shape)
+}
+
+fn value_command(mut request: Request) -> Result<(Command, Shape), RequestError> {
+    let mut shape = None;
+    if let Request::Delete(delete) = &mut request {
+        shape = Some(Shape::Delete { reports_existed: delete.report_existed });
+        // A serial delete of an absent key succeeds, whatever its context says.
+        delete.report_existed |= scope_of(delete.consistency).is_some();
+    }
+    let command = ValueCommand::from_request(request).ok_or_else(|| {
+        let why = "only key reads, writes and scans can be part of a session".to_owned();
+        RequestError::InvalidArgument { what: "session", why }
+    })?;
+    let shape = shape.unwrap_or(Shape::Value(command.action.outcome()));
+    Ok((Command::Value(command), shape))
+}
+
+fn outcome_of(shape: Shape, replies: &mut Replies) -> Result<Outcome, RequestError> {
+    Ok(match shape {
+        Shape::Value(outcome) => outcome(replies.take_only()?.into_value()?),
+        Shape::Delete { reports_existed } => {
+            let done = PutOutcome::from(replies.take_only()?.into_value()?);
+            let applied = done.applied || done.existed == Some(false);
+            let existed = done.existed.filter(|_| reports_existed);
+            Outcome::Put(PutOutcome { applied, existed, ..done })
+        }
+        Shape::Other { with_value } => match replies.take_only()? {
+            Reply::Value(reply) => Outcome::Key(as_string(reply.values, with_value)?),
+            Reply::Elements(key) => Outcome::Key(key),
+            Reply::Page(page) => Outcome::Page(page),
+            program @ Reply::Program(_) => program.into_only_outcome()?,
+        },
+        Shape::Gets => Outcome::MultiGot(per_key(replies)?),
+        Shape::Puts => Outcome::Batch(BatchOutcome { results: per_key(replies)? }),
+    })
+}
+
+/// One result for each key. A table that no key has found fails the whole request.
+fn per_key<T: From<ValueReply>>(
+    Replies { results, .. }: &mut Replies,
+) -> Result<Vec<Result<T, RequestError>>, RequestError> {
+    let lacks_table = |result: &Result<Reply, RequestError>| {
+        matches!(result, Err(RequestError::UnknownTable(_) | RequestError::Catalog(_)))
+    };
+    if results.iter().all(lacks_table) {
+        results.pop().transpose()?;
+    }
+    Ok(results.drain(..).map(|result| Ok(result?.into_value()?.into())).collect())
+}
+
+/// Shows a key of an LWW or siblings table as a typed key.
+fn as_string(mut values: Vec<ReadValue>, with_value: bool) -> Result<KeyOutcome, RequestError> {
+    if values.len() > 1 {
+        return Err(RequestError::Siblings { count: values.len() });
+    }
+    let Some(ReadValue { value, stamp, expires }) = values.pop() else {
+        return Ok(KeyOutcome::default());
+    };
+    let element = KeyElement { field: None, element: Element::Value(value), stamp };
+    let elements = Vec::from_iter(with_value.then_some(element));
+    Ok(KeyOutcome { kind: Some(Kind::Value), expires, elements, ..KeyOutcome::default() })
+}

@@ -1,0 +1,227 @@
+//! Executes a command on this node: evaluates it, and commits the result by the plan's strategy.
+
+use std::sync::Arc;
+
+use meridian_base::boxed::pin_with;
+use meridian_service::{
+    Only, Outcome, Program, Request, RequestError, Results, Shows, Transaction, TransactionOutcome,
+};
+use meridian_types::{RowKey, VnodeId};
+
+use super::drain::Drain;
+use super::evaluate::RowEvaluator;
+use super::plan::Strategy;
+use super::scope::Scope;
+use crate::api::data::command::{Reply, ValueCommand, ValueReply};
+use crate::api::data::resolve::Resolver;
+use crate::api::data::rows::RowReader;
+use crate::api::data::serial::SerialOps;
+use crate::api::data::sibling_caps::SiblingCaps;
+use crate::cache::L2;
+use crate::cluster::TableRef;
+use crate::coordinate::{Group, Intents, Leadership, Turn, WriteCoordinator, read_level};
+use crate::env::Env;
+use crate::load::Load;
+use crate::replica::{Attempt, Evaluated, Evaluator, Replica};
+
+/// A planned command that one node executes.
+#[derive(Clone, Copy)]
+pub(super) struct Task<'a> {
+    pub(super) table: &'a Arc<TableRef>,
+    pub(super) vnode: VnodeId,
+    pub(super) strategy: &'a Strategy<'a>,
+}
+
+/// Executes tasks.
+pub(crate) struct Committer {
+    env: Arc<Env>,
+    load: Arc<Load>,
+    replica: Arc<Replica>,
+    typed: Arc<Evaluator>,
+    quorum: Arc<WriteCoordinator>,
+    leadership: Arc<Leadership>,
+    intents: Arc<Intents>,
+    l2: Arc<L2>,
+    resolver: Arc<Resolver>,
+    row_reader: Arc<RowReader>,
+    sibling_caps: Arc<SiblingCaps>,
+    paxos: Arc<SerialOps>,
+    rows: Arc<RowEvaluator>,
+    drain: Arc<Drain>,
+}
+
+impl Committer {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        load: Arc<Load>,
+        replica: Arc<Replica>,
+        typed: Arc<Evaluator>,
+        quorum: Arc<WriteCoordinator>,
+        leadership: Arc<Leadership>,
+        intents: Arc<Intents>,
+        l2: Arc<L2>,
+        resolver: Arc<Resolver>,
+        row_reader: Arc<RowReader>,
+        sibling_caps: Arc<SiblingCaps>,
+        paxos: Arc<SerialOps>,
+        rows: Arc<RowEvaluator>,
+        drain: Arc<Drain>,
+    ) -> Self {
+        Self {
+            env,
+            load,
+            replica,
+            typed,
+            quorum,
+            leadership,
+            intents,
+            l2,
+            resolver,
+            row_reader,
+            sibling_caps,
+            paxos,
+            rows,
+            drain,
+        }
+    }
+
+    pub(super) async fn execute(
+        &self,
+        scope: Scope<'_>,
+        task: Task<'_>,
+    ) -> Result<Reply, RequestError> {
+        let _running = self.drain.enter(scope.is_forwarded())?;
+        Ok(match task.strategy {
+            Strategy::Quorum(command) => Reply::Value(self.by_quorum(scope, task, command).await?),
+            Strategy::Log(command) => {
+                Reply::Value(Box::pin(self.by_log(scope, task, command)).await?)
+            }
+            Strategy::Leader { transaction, .. } => {
+                Reply::Program(pin_with(|| self.as_leader(scope, task, transaction)).await?)
+            }
+            Strategy::Paxos(command) => Reply::Value(
+                Box::pin(self.paxos.propose(&scope.budget, task.table, command)).await?,
+            ),
+        })
+    }
+
+    async fn by_quorum(
+        &self,
+        scope: Scope<'_>,
+        Task { table, vnode, .. }: Task<'_>,
+        command: &ValueCommand,
+    ) -> Result<ValueReply, RequestError> {
+        let (keyspace, level) = (table.def.keyspace, command.level);
+        if let Some(seen) = scope.session.and_then(|it| it.need(keyspace, vnode, level).dots) {
+            Box::pin(self.replica.require_seen((keyspace, vnode), &seen, level)).await?;
+        }
+        let edit = self.rows.edit_of(table, command).await?;
+        let mut found = None;
+        if RowEvaluator::must_read(table, command) {
+            found = Some(Box::pin(self.rows.read_for_minting(scope, table, command)).await?);
+        }
+        let (mut reply, write) = self.rows.evaluate(table, (command, edit), found.as_ref())?;
+        // Concurrent deletes could all claim to have removed the value.
+        reply.existed.take_if(|_| !command.action.reads_expiry());
+        let Some(write) = write else { return Ok(reply) };
+        let (call, row) = (scope.budget.left(self.env.now()), row_of(table, vnode, command));
+        let written = self.quorum.put_row(&call, table, row, write, level)?.written(level).await?;
+        if let Some(session) = scope.session {
+            session.note_written(keyspace, vnode, written.done.dot, level);
+        }
+        let context = self.resolver.reply_context(table, command, &written.context);
+        Ok(ValueReply { context, stamp: written.done.stamp, ..reply })
+    }
+
+    /// The write stays durable here, without a dot, until a replica has it.
+    async fn by_log(
+        &self,
+        scope: Scope<'_>,
+        Task { table, vnode, .. }: Task<'_>,
+        command: &ValueCommand,
+    ) -> Result<ValueReply, RequestError> {
+        let edit = self.resolver.row_edit(table, command)?;
+        let (reply, write) = self.rows.evaluate(table, (command, edit), None)?;
+        let Some(write) = write else { return Ok(reply) };
+        self.sibling_caps.cap_pending(table, &command.key, &write)?;
+        let stamp = self.intents.log_intent(row_of(table, vnode, command), write.clone()).await?;
+        if let Some(policy) = table.l2.as_ref().filter(|_| table.is_write_behind()) {
+            let call = scope.budget.left(self.env.now());
+            self.l2.queued(&call, (table, policy), &command.key, (write, stamp)).await;
+        }
+        Ok(ValueReply::written(stamp))
+    }
+
+    async fn as_leader(
+        &self,
+        Scope { budget, origin, session }: Scope<'_>,
+        Task { table, vnode, strategy }: Task<'_>,
+        transaction: &Transaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let (keyspace, level) = (table.def.keyspace, transaction.consistency);
+        let (command, mut edit) = (strategy.command().filter(|_| !table.is_typed()), None);
+        if let Some(command) = command {
+            edit = self.rows.edit_of(table, command).await?;
+        }
+        let evaluate = |epoch| match table.is_typed() {
+            true => self.typed.evaluate(table, transaction, Some(epoch)),
+            false => {
+                let command = (command, edit.clone());
+                self.rows.run_as_leader(table, transaction, command, epoch).map(Attempt::Done)
+            }
+        };
+        let seen = session.and_then(|session| session.need(keyspace, vnode, level).dots);
+        let read_at = origin.read_at.unwrap_or(read_level(level));
+        let turn =
+            Turn { table, vnode, transaction, read_at, seen: seen.as_ref(), is_staged: false };
+        let (permit, evaluated) = self.leadership.lead(&budget, &turn, evaluate).await?;
+        let Evaluated { mut outcome, group, commit, clock, retried } = evaluated;
+        let mut group = Group { writes: group, write_id: transaction.write_id, basis: None };
+        if group.writes.is_empty() {
+            self.leadership.confirm(&budget, table, &permit, (&commit, &clock)).await?;
+        } else {
+            group.basis = match retried {
+                false => permit.basis(&clock),
+                true => permit.basis_of_retry().filter(|_| depends_on_state(transaction)),
+            };
+            self.load.note_stored(table);
+            self.leadership.replicate(&budget, permit, &group, commit).await?;
+        }
+        if let Some(session) = session {
+            session.note_transaction((keyspace, vnode), &group.writes, &clock, level);
+        }
+        // A merge function may take long, so it runs outside the vnode's lock.
+        if let (Some(command), Ok(outcome)) = (command, &mut outcome)
+            && let Some(Results::Outcomes(outcomes)) = &mut outcome.results
+            && let [Outcome::Got(got)] = &mut outcomes[..]
+        {
+            let stored = std::mem::take(&mut got.values);
+            got.values = self.row_reader.merge_values(table, &command.key, stored).await?;
+        }
+        outcome
+    }
+}
+
+fn row_of(table: &TableRef, vnode: VnodeId, command: &ValueCommand) -> RowKey {
+    RowKey { keyspace: table.def.keyspace, table: table.def.id, vnode, key: command.key.clone() }
+}
+
+/// Whether a client may rely on the reply being computed from current data: it returns a value or
+/// reports a condition. A retry gets such a reply only if no other replica has led since.
+fn depends_on_state(transaction: &Transaction) -> bool {
+    let is_blind = |request: &Request| match request {
+        Request::Change(change) => {
+            let is_unconditional = change.steps.iter().all(|step| step.only == Only::Always);
+            is_unconditional
+                && change.condition.is_none()
+                && change.pop.is_none()
+                && change.shows == Shows::Nothing
+        }
+        Request::Put(put) => put.condition.is_none(),
+        Request::Delete(_) | Request::Touch(_) | Request::Batch(_) => true,
+        _ => false,
+    };
+    let Program::Requests(requests) = &transaction.program else { return true };
+    !transaction.watched.is_empty() || !requests.iter().all(is_blind)
+}

@@ -1,0 +1,310 @@
+//! Takes a planned command to the node that runs it, within its session.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use meridian_base::boxed::pin_with;
+use meridian_coordinator::leadership::ForwardedTransaction;
+use meridian_coordinator::may_coordinate;
+use meridian_service::{
+    Effect, InSession, Outcome, Request, RequestError, Results, SessionOutcome, Transaction,
+};
+use meridian_types::{ConsistencyLevel, Hlc, NodeId, VnodeId, WriteId};
+use smallvec::smallvec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::commit::{Committer, Task};
+use super::plan::{Plan, Step, Strategy};
+use super::scope::{Origin, Scope};
+use crate::api::data::command::{Action, Reply, ValueCommand};
+use crate::api::data::read::Reads;
+use crate::api::data::resolve::Resolver;
+use crate::api::data::scan::Scans;
+use crate::api::data::serial::SerialOps;
+use crate::cache::L2;
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{Candidates, Failover, Leadership, OpenSession, Retry, read_level};
+use crate::env::Env;
+use crate::load::Budget;
+use crate::net::Rpc;
+
+type Replied = Result<Reply, RequestError>;
+
+/// Runs reads, and finds a replica for every other command.
+pub(crate) struct Dispatcher {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    leadership: Arc<Leadership>,
+    l2: Arc<L2>,
+    resolver: Arc<Resolver>,
+    reads: Arc<Reads>,
+    scans: Arc<Scans>,
+    serial: Arc<SerialOps>,
+    committer: Arc<Committer>,
+}
+
+impl Dispatcher {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        leadership: Arc<Leadership>,
+        l2: Arc<L2>,
+        resolver: Arc<Resolver>,
+        reads: Arc<Reads>,
+        scans: Arc<Scans>,
+        serial: Arc<SerialOps>,
+        committer: Arc<Committer>,
+    ) -> Self {
+        Self { env, cluster, rpc, leadership, l2, resolver, reads, scans, serial, committer }
+    }
+
+    pub(super) async fn dispatch(&self, scope: Scope<'_>, plan: &Plan<'_>) -> Replied {
+        let (Scope { budget, session, .. }, table) = (&scope, &plan.table);
+        let task = match &plan.step {
+            Step::Get(get) => {
+                return self.reads.get(budget, table, get, *session).await.map(Reply::Value);
+            }
+            Step::Elements(read) => {
+                let read = pin_with(|| self.reads.typed().read(budget, table, read, *session));
+                return read.await.map(Reply::Elements);
+            }
+            Step::Scan(scan) => {
+                let scan = Box::pin(self.scans.scan(budget, table, scan, *session));
+                return scan.await.map(Reply::Page);
+            }
+            Step::Execute(vnode, strategy) => Task { table, vnode: *vnode, strategy },
+        };
+        let mut reply = match (task.strategy, session) {
+            (Strategy::Paxos(command), _) => Box::pin(self.serial(scope, task, command)).await,
+            (_, Some(session)) if !scope.is_forwarded() => {
+                Box::pin(self.in_session(scope, task, session)).await
+            }
+            (Strategy::Quorum(command) | Strategy::Log(command), _)
+                if matches!(command.action, Action::Delete { reports_existed: true }) =>
+            {
+                Box::pin(self.delete_behind(scope, task, command)).await
+            }
+            _ => self.execute(scope, task).await,
+        }?;
+        // The evaluator of typed tables knows no contexts.
+        if let Some(command) = task.strategy.command().filter(|command| command.with_context)
+            && let Reply::Program(outcome) = &mut reply
+            && let Some(Results::Outcomes(outcomes)) = &mut outcome.results
+            && let ([Outcome::Put(put)], true) = (&mut outcomes[..], table.is_typed())
+        {
+            put.context = Some(self.resolver.nothing_seen(table, &command.key));
+        }
+        Ok(reply)
+    }
+
+    /// Orders a write after everything that its session has seen of the vnode.
+    async fn in_session(&self, scope: Scope<'_>, task: Task<'_>, session: &OpenSession) -> Replied {
+        let (part, read_at) = match task.strategy {
+            Strategy::Quorum(command) => {
+                let rows = self.reads.rows();
+                (rows.session_for_write(&scope.budget, task.table, command, session).await?, None)
+            }
+            other => session.split_for_write(task.table.def.keyspace, task.vnode, other.level()),
+        };
+        let origin = Origin { read_at, ..scope.origin };
+        let result = self.execute(Scope { origin, session: Some(&part), ..scope }, task).await;
+        session.merge(part);
+        result
+    }
+
+    /// Paxos knows no sessions. A read before it brings what the session has seen to a quorum, and
+    /// one after it adds the result to the session.
+    async fn serial(&self, scope: Scope<'_>, task: Task<'_>, command: &ValueCommand) -> Replied {
+        let (budget, target) = (&scope.budget, &self.serial.target_of(task.table, command)?);
+        let follow_session = |has_written| async move {
+            let Some(session) = scope.session else { return Ok(()) };
+            let key = (task.table, &command.key);
+            match self.reads.stored(budget, key, target.quorum(), Some(session)).await {
+                Ok(_) | Err(RequestError::Mistyped(_)) => Ok(()),
+                Err(error) => Err(target.relabel(error, has_written)),
+            }
+        };
+        follow_session(false).await?;
+        let forwarded = scope.origin.forwarded;
+        let reply = match self.serial.answer_directly(budget, target, command, forwarded).await? {
+            Some(reply) => Reply::Value(reply),
+            None => self.execute(Scope { session: None, ..scope }, task).await?,
+        };
+        follow_session(command.action.writes()).await.map(|()| reply)
+    }
+
+    /// Writes a key's rows through Paxos, although the key still has a separate serial value.
+    pub(crate) async fn propose(
+        &self,
+        budget: Budget,
+        (table, vnode): (&Arc<TableRef>, VnodeId),
+        command: ValueCommand,
+    ) -> Result<(), RequestError> {
+        let task = Task { table, vnode, strategy: &Strategy::Paxos(Cow::Owned(command)) };
+        let scope = Scope { budget, origin: Origin::CLIENT, session: None };
+        Box::pin(self.execute(scope, task)).await.map(drop)
+    }
+
+    /// A write-behind delete reports what a read at ONE finds, and does not depend on that read.
+    async fn delete_behind(
+        &self,
+        scope: Scope<'_>,
+        task: Task<'_>,
+        delete: &ValueCommand,
+    ) -> Replied {
+        let get =
+            ValueCommand { action: Action::Get, level: ConsistencyLevel::One, ..delete.clone() };
+        let found =
+            self.reads.get(&scope.budget.half(self.env.now()), task.table, &get, None).await;
+        let mut reply = self.execute(scope, task).await?.into_value()?;
+        reply.existed = Some(found.is_ok_and(|found| !found.values.is_empty()));
+        Ok(Reply::Value(reply))
+    }
+
+    /// Executes a task on the first candidate that accepts it.
+    async fn execute(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
+        let attempt = |node, budget| async move {
+            let scope = Scope { budget, ..scope };
+            let reply = match node == self.env.id() {
+                true => self.committer.execute(scope, task).await,
+                false => pin_with(|| self.forward(scope, task, node)).await,
+            };
+            if task.table.l2.is_some() && reply.as_ref().is_ok_and(has_written) {
+                Box::pin(self.update_cache(budget, task, node)).await;
+            }
+            reply
+        };
+        self.failover(scope, task)?.run(&self.env, scope.budget, attempt).await
+    }
+
+    /// The nodes that may execute a task. A command is forwarded at most once.
+    fn failover(&self, scope: Scope<'_>, task: Task<'_>) -> Result<Failover<Reply>, RequestError> {
+        let (Task { table, vnode, strategy }, me) = (task, self.env.id());
+        let leaders = || self.leadership.candidates(table, vnode, strategy.level());
+        let mut failover = Failover::new(smallvec![me], Retry::AfterRefusal);
+        match strategy {
+            _ if scope.is_forwarded() => {}
+            Strategy::Quorum(command) => {
+                failover.candidates = with_first(leaders()?, me);
+                if scope.session.is_some() {
+                    let replicas = table.keyspace.placement.replicas(vnode);
+                    let dcs = may_coordinate(command.level, self.env.dc(), self.cluster.topology());
+                    let nodes = dcs.flat_map(|dc| replicas.in_dc(dc)).copied();
+                    let others = nodes.filter(|node| !failover.candidates.contains(node));
+                    failover.distant = others.filter(|it| self.cluster.is_alive(*it)).collect();
+                }
+            }
+            Strategy::Log(command) if table.is_write_behind() => {
+                failover.candidates.insert(0, self.queue_holder(&command.key));
+                failover.candidates.dedup();
+            }
+            Strategy::Log(_) => {}
+            Strategy::Leader { transaction, .. } => {
+                let Transaction { read_only, with_versions, watched, .. } = &**transaction;
+                // Key versions are valid only on the replica that issued them.
+                let runs_anywhere = *read_only && !with_versions && watched.is_empty();
+                failover.candidates =
+                    if runs_anywhere { with_first(leaders()?, me) } else { leaders()? };
+                if *read_only {
+                    failover.retry = Retry::AfterSilence;
+                }
+            }
+            Strategy::Paxos(command) => {
+                failover.candidates = self.serial.proposers(table, command)?;
+                // A forwarded touch has no write ID by which the next proposer could recognise it.
+                if !matches!(command.action, Action::Touch(_)) {
+                    failover.retry = Retry::AfterUnknown { is_applied: has_written };
+                }
+            }
+        }
+        Ok(failover)
+    }
+
+    /// The live node of this datacenter that queues the writes of a key, and so keeps their order.
+    fn queue_holder(&self, key: &[u8]) -> NodeId {
+        let local = self.cluster.topology().nodes_in(self.env.dc()).map(|node| node.id);
+        let live = local.filter(|node| self.cluster.is_alive(*node));
+        live.max_by_key(|node| xxh3_64_with_seed(key, node.0.into())).unwrap_or(self.env.id())
+    }
+
+    /// Has another node execute a task, and adds what it has seen to the session.
+    async fn forward(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
+        let (call, key) = (scope.budget.left(self.env.now()), self.resolver.token_key());
+        let (level, writes) = (task.strategy.level(), task.strategy.writes());
+        let tokens = scope.session.map(|session| vec![session.seal(key)]);
+        // The link may deliver the request twice.
+        let fresh_id = || writes.then(|| WriteId(self.env.fresh_uuid()));
+        let failed = |error: RequestError| match error.effect() {
+            Effect::Unknown if !writes => without_effect(level, error),
+            _ => error,
+        };
+        let (reply, token) = match task.strategy {
+            Strategy::Leader { transaction, .. } => {
+                let mut transaction = Transaction::clone(transaction);
+                transaction.write_id = transaction.write_id.or_else(fresh_id);
+                transaction.session = tokens;
+                let read_at = scope.origin.read_at.unwrap_or(read_level(level));
+                let request = ForwardedTransaction { transaction, read_at };
+                let outcome = self.rpc.forward_transaction(&call, node, request).await;
+                let mut outcome = outcome.map_err(failed)?;
+                let token = outcome.session.take();
+                (Reply::Program(outcome), token)
+            }
+            Strategy::Quorum(command) | Strategy::Log(command) | Strategy::Paxos(command) => {
+                let write_id = command.write_id.or_else(fresh_id);
+                let mut request =
+                    ValueCommand { write_id, ..ValueCommand::clone(command) }.into_request();
+                if let Some(tokens) = tokens {
+                    request = Request::InSession(InSession { tokens, request: Box::new(request) });
+                }
+                match self.rpc.forward(&call, node, level, request).await.map_err(failed)? {
+                    Outcome::InSession(SessionOutcome { token, outcome }) => {
+                        (Reply::Value((*outcome).try_into()?), Some(token))
+                    }
+                    outcome => (Reply::Value(outcome.try_into()?), None),
+                }
+            }
+        };
+        if let Some((session, token)) = scope.session.zip(token) {
+            session.join(key, &token)?;
+        }
+        Ok(reply)
+    }
+
+    /// Updates this datacenter's L2 entry before a write is acknowledged, unless the node that
+    /// executed the write has done so.
+    async fn update_cache(&self, budget: Budget, task: Task<'_>, node: NodeId) {
+        let Some((policy, command)) = task.table.l2.as_ref().zip(task.strategy.command()) else {
+            return;
+        };
+        let is_local = node == self.env.id();
+        let is_logged = matches!(task.strategy, Strategy::Log(_));
+        if !is_local && self.cluster.is_near(node) || is_logged && task.table.is_write_behind() {
+            return;
+        }
+        let (call, is_stored_here) = (budget.left(self.env.now()), is_local && !is_logged);
+        self.l2.written(&call, (task.table, policy), &command.key, is_stored_here).await;
+    }
+}
+
+fn with_first(mut candidates: Candidates, first: NodeId) -> Candidates {
+    candidates.sort_by_key(|node| *node != first);
+    candidates
+}
+
+fn has_written(reply: &Reply) -> bool {
+    match reply {
+        Reply::Value(reply) => reply.applied,
+        Reply::Program(outcome) => outcome.stamp != Hlc::ZERO,
+        Reply::Elements(_) | Reply::Page(_) => false,
+    }
+}
+
+/// The error of a read whose replica did not answer.
+fn without_effect(level: ConsistencyLevel, error: RequestError) -> RequestError {
+    let why = if let RequestError::Failed { why, .. } = error { why } else { error.to_string() };
+    RequestError::Failed { level, acks: Vec::new(), why, write: false }
+}

@@ -1,0 +1,207 @@
+//! Evaluates value commands on the rows of LWW and siblings tables.
+
+use std::sync::Arc;
+
+use meridian_crdt::{Context, Row};
+use meridian_service::{
+    Condition, KeyVersion, RequestError, Results, Transaction, TransactionOutcome,
+};
+use meridian_store::{LocalWrite, Minted, Store, StoreError, WriteContext};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Millis, RowKey};
+use parking_lot::Mutex;
+
+use super::scope::Scope;
+use crate::api::data::command::{Action, ValueCommand, ValueReply};
+use crate::api::data::resolve::{Resolver, RowEdit, confirmed_context};
+use crate::api::data::rows::RowReader;
+use crate::api::data::sibling_caps::SiblingCaps;
+use crate::cluster::TableRef;
+use crate::coordinate::read_level;
+use crate::env::Env;
+use crate::replica::{Evaluated, Replica};
+
+/// The number of locks that the vnodes share.
+const LOCKS: usize = 64;
+
+/// A row and its reader's causal context.
+pub(super) type Found = (Row, Context);
+
+/// Turns a value command into a reply and at most one write.
+pub(crate) struct RowEvaluator {
+    env: Arc<Env>,
+    store: Store,
+    replica: Arc<Replica>,
+    resolver: Arc<Resolver>,
+    row_reader: Arc<RowReader>,
+    sibling_caps: Arc<SiblingCaps>,
+    /// A leader holds one from the read of a row to its write. Unordered writes take none.
+    locks: [Mutex<()>; LOCKS],
+}
+
+impl RowEvaluator {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        replica: Arc<Replica>,
+        resolver: Arc<Resolver>,
+        row_reader: Arc<RowReader>,
+        sibling_caps: Arc<SiblingCaps>,
+    ) -> Self {
+        let locks = std::array::from_fn(|_| Mutex::new(()));
+        Self { env, store, replica, resolver, row_reader, sibling_caps, locks }
+    }
+
+    /// The command's edit, within the sibling caps of this replica's row; `None` for a get.
+    pub(super) async fn edit_of(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+    ) -> Result<Option<RowEdit>, RequestError> {
+        let mut edit = self.resolver.row_edit(table, command)?;
+        if let Some(edit) = edit.as_mut().filter(|_| command.condition != Some(Condition::Absent))
+            && self.sibling_caps.needs_cap_check(table, &command.key, command.value())
+        {
+            Box::pin(self.sibling_caps.cap_put(table, command, edit)).await?;
+        }
+        Ok(edit)
+    }
+
+    /// Whether a command without a leader must first read its key at its level.
+    ///
+    /// The replica that mints a tombstone may have missed a write. On a siblings table the read
+    /// supplies a missing context. On an LWW table it makes the tombstone newer than the value,
+    /// whatever the clocks say. A delete at ANY must not depend on a read.
+    pub(super) fn must_read(table: &TableRef, command: &ValueCommand) -> bool {
+        let is_covered =
+            command.context.is_some() && table.def.options.policy != ConflictPolicy::Lww;
+        match command.action {
+            Action::Delete { .. } => !is_covered && command.level != ConsistencyLevel::Any,
+            _ => command.action.reads_expiry(),
+        }
+    }
+
+    /// Reads a command's key from the replicas that its level requires.
+    pub(super) async fn read(
+        &self,
+        scope: Scope<'_>,
+        table: &TableRef,
+        ValueCommand { key, level, .. }: &ValueCommand,
+    ) -> Result<Found, RequestError> {
+        let (call, level) = (scope.budget.left(self.env.now()), read_level(*level));
+        let read = self.row_reader.read(&call, table, key.clone(), level, true, scope.session);
+        read.await.map(|read| (read.row, read.reader.unwrap_or_default()))
+    }
+
+    /// As [`Self::read`], for a write that this replica mints. The read need not have asked it.
+    pub(super) async fn read_for_minting(
+        &self,
+        scope: Scope<'_>,
+        table: &TableRef,
+        command: &ValueCommand,
+    ) -> Result<Found, RequestError> {
+        let (row, mut reader) = self.read(scope, table, command).await?;
+        let name = self.store.row_key(&table.def, command.key.clone());
+        let refused = |error: StoreError| self.replica.request_error(&error, command.level);
+        let own = self.store.read(&name).map_err(refused)?;
+        if table.def.options.policy != ConflictPolicy::Lww {
+            reader.union_with(&own.row.reader_context(&own.clock));
+        } else if row.entries().iter().any(|entry| !own.clock.contains(entry.dot)) {
+            self.store.join(&name, &row, &Context::default()).map_err(refused)?;
+        }
+        Ok((row, reader))
+    }
+
+    /// The reply to a command, without what depends on its dot, and its write. A blind write needs
+    /// no row. This changes nothing.
+    pub(super) fn evaluate(
+        &self,
+        table: &TableRef,
+        (command, edit): (&ValueCommand, Option<RowEdit>),
+        found: Option<&Found>,
+    ) -> Result<(ValueReply, Option<LocalWrite>), RequestError> {
+        let values = found.map(|(row, _)| self.resolver.visible_values(row)).unwrap_or_default();
+        let Some(RowEdit { edit, mut context }) = edit else {
+            let context =
+                found.and_then(|(_, seen)| self.resolver.reply_context(table, command, seen));
+            return Ok((ValueReply::read(values, context), None));
+        };
+        // A concurrent write may arrive before the delta is minted, and must survive.
+        if let (WriteContext::WhatIsHere, Some((_, seen))) = (&context, found) {
+            context = WriteContext::Seen(seen.clone());
+        }
+        let (unread, now) = (Row::default(), self.env.wall());
+        let row = found.map_or(&unread, |(row, _)| row);
+        let merges = table.def.options.merge.is_some();
+        let update = edit.evaluate(command.condition, (&values, merges), now)?;
+        let write = update.and_then(|update| update.into_write(row, context, now));
+        let (applied, existed) = (write.is_some(), found.map(|_| !values.is_empty()));
+        let write = write.map(|write| LocalWrite { write_id: command.write_id, ..write });
+        Ok((ValueReply { applied, existed, ..ValueReply::default() }, write))
+    }
+
+    /// Runs a transaction on the row of a leader that has caught up, and stores its delta.
+    pub(super) fn run_as_leader(
+        &self,
+        table: &TableRef,
+        transaction: &Transaction,
+        (command, edit): (Option<&ValueCommand>, Option<RowEdit>),
+        epoch: Epoch,
+    ) -> Result<Evaluated, RequestError> {
+        let (level, now) = (transaction.consistency, self.env.wall());
+        let refused = |error: StoreError| self.replica.request_error(&error, level);
+        let key = transaction.keys.first().cloned().unwrap_or_default();
+        let name = self.store.row_key(&table.def, key);
+        let _exclusive = self.locks[name.vnode.0 as usize % LOCKS].lock();
+        // Taken before the row, so that it never covers a write that the reply does not show.
+        let is_versioned = transaction.with_versions || !transaction.watched.is_empty();
+        let version = || is_versioned.then(|| self.version(&name, now)).transpose();
+        let mut current = version().map_err(refused)?;
+        let read = self.store.read_with_commit(&name).map_err(refused)?;
+        let (row, mut clock, mut commit) = (read.version.row, read.version.clock, read.commit);
+        let write_id = transaction.write_id.filter(|_| edit.is_some());
+        let earlier = write_id.and_then(|id| self.store.earlier_delta(&name, id, now));
+        let runs = earlier.is_some() || transaction.watched.iter().all(|it| Some(it.1) == current);
+        let (mut outcome, mut group, mut retried) = (TransactionOutcome::default(), vec![], false);
+        let mut outcomes = Vec::new();
+        if let Some(command) = command.filter(|_| runs) {
+            let (mut reply, minted) = if let Some(delta) = earlier {
+                let commit = self.store.apply(&name, &delta, None, now).map_err(refused)?.commit;
+                (reply_to_retry(command), Some(Minted { delta, retried: true, commit }))
+            } else {
+                let seen = confirmed_context(table, level, &row, row.reader_context(&clock));
+                let (reply, write) = self.evaluate(table, (command, edit), Some(&(row, seen)))?;
+                let write = write.map(|write| LocalWrite { epoch: Some(epoch), ..write });
+                (reply, write.map(|write| self.replica.mint(&name, write, level)).transpose()?)
+            };
+            if let Some(minted) = minted {
+                let (entry, mut seen) = (&minted.delta.entry, minted.delta.context.clone());
+                seen.insert(entry.dot);
+                Arc::make_mut(&mut clock).insert(entry.dot);
+                reply.context = self.resolver.reply_context(table, command, &seen);
+                (reply.stamp, outcome.stamp) = (entry.stamp, entry.stamp);
+                (commit, retried) = (minted.commit, minted.retried);
+                // The write is stored, so a failure only leaves the client an outdated version.
+                current = version().unwrap_or(current);
+                group.push((name.clone(), minted.delta));
+            }
+            outcomes.push(command.action.outcome()(reply));
+        }
+        outcome.results = runs.then_some(Results::Outcomes(outcomes));
+        outcome.versions.extend(current.filter(|_| transaction.with_versions));
+        Ok(Evaluated { outcome: Ok(outcome), group, commit, clock, retried })
+    }
+
+    /// Changes with every write of the row, and when one of its values expires.
+    fn version(&self, name: &RowKey, now: Millis) -> Result<KeyVersion, StoreError> {
+        let version = self.store.key_version(name, now)?;
+        let live = self.store.read(name)?.row.live(now).count() as u128;
+        Ok(KeyVersion(version ^ live.reverse_bits()))
+    }
+}
+
+/// The reply to a command whose earlier attempt has written a delta.
+fn reply_to_retry(command: &ValueCommand) -> ValueReply {
+    let needed_value = command.value().is_none().then_some(true);
+    let existed = command.condition.map(|it| it == Condition::Present).or(needed_value);
+    ValueReply { applied: true, existed, ..ValueReply::default() }
+}

@@ -1,0 +1,240 @@
+//! The path of every read and write. Its unit is a [`Batch`] of commands.
+//!
+//! 1. **Admit** the batch and open its session (this file).
+//! 2. **Plan** each command, or refuse it (`plan`).
+//! 3. **Dispatch** it: read here, or find the replica that executes it (`dispatch`).
+//! 4. **Evaluate** it on that replica (`evaluate` for plain rows, the evaluator for typed ones).
+//! 5. **Commit** the result by the plan's strategy (`commit`), or through the batchlog (`atomic`).
+//!
+//! An error says `not_applied` only if no attempt at the command may have written anything.
+
+mod atomic;
+mod commit;
+mod dispatch;
+mod drain;
+mod evaluate;
+mod plan;
+mod scope;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_evaluator::check_count;
+use meridian_service::{CallContext, Effect, RequestError, Transaction, TransactionOutcome};
+use meridian_types::WriteId;
+use smallvec::{SmallVec, smallvec};
+
+pub(crate) use atomic::AtomicBatches;
+pub(crate) use commit::Committer;
+pub(crate) use dispatch::Dispatcher;
+pub(crate) use drain::Drain;
+pub(crate) use evaluate::RowEvaluator;
+pub(crate) use plan::Planner;
+pub(crate) use scope::Origin;
+use scope::Scope;
+
+use super::command::{Command, Reply};
+use super::many::{MAX_ANSWER_BYTES, read_in_order, sent_together};
+use super::released::unexpected_reply;
+use super::resolve::Resolver;
+use super::serial::scope_of;
+use crate::cluster::ClusterView;
+use crate::coordinate::OpenSession;
+use crate::env::{Env, millis};
+use crate::load::{Budget, Load};
+
+/// The first pause after a command has met unknown owners, in milliseconds. It doubles.
+const OWNERS_PAUSE_MS: u64 = 5;
+
+/// Commands that share an admission, a deadline and a session.
+pub(crate) struct Batch {
+    pub(crate) commands: SmallVec<[Command; 1]>,
+    /// Whether all commands apply or none. Otherwise they run concurrently and fail separately.
+    pub(crate) is_atomic: bool,
+    /// The tokens of the client's session.
+    pub(crate) session: Option<Vec<Bytes>>,
+    origin: Origin,
+}
+
+impl Batch {
+    pub(crate) fn new(origin: Origin) -> Self {
+        Self { commands: SmallVec::new(), is_atomic: false, session: None, origin }
+    }
+}
+
+type Results = SmallVec<[Result<Reply, RequestError>; 1]>;
+
+/// The results of a batch in the order of its commands, and its session's new token.
+pub(crate) struct Replies {
+    pub(crate) results: Results,
+    pub(crate) session: Option<Bytes>,
+}
+
+impl Replies {
+    /// The result of a batch of one command.
+    pub(crate) fn take_only(&mut self) -> Result<Reply, RequestError> {
+        self.results.pop().ok_or_else(unexpected_reply)?
+    }
+}
+
+/// Runs batches.
+pub(crate) struct RequestPath {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    load: Arc<Load>,
+    resolver: Arc<Resolver>,
+    planner: Arc<Planner>,
+    dispatcher: Arc<Dispatcher>,
+    atomic: Arc<AtomicBatches>,
+}
+
+impl RequestPath {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        load: Arc<Load>,
+        resolver: Arc<Resolver>,
+        planner: Arc<Planner>,
+        dispatcher: Arc<Dispatcher>,
+        atomic: Arc<AtomicBatches>,
+    ) -> Self {
+        Self { env, cluster, load, resolver, planner, dispatcher, atomic }
+    }
+
+    /// Runs a batch, or refuses it without any work if it cannot finish in time.
+    pub(crate) async fn run(
+        &self,
+        mut call: CallContext,
+        Batch { commands, is_atomic, session, origin }: &mut Batch,
+    ) -> Result<Replies, RequestError> {
+        check_count(commands.len(), &self.env.options().limits)?;
+        let sizes = commands.iter().map(Command::size);
+        let (keys, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
+        let _permit = self.load.admit(&call, keys, bytes)?;
+        if !self.env.clock().is_confirmed() {
+            call = Box::pin(self.load.await_clock(&call, origin.forwarded)).await?;
+        }
+        let key = self.resolver.token_key();
+        let open = |tokens| OpenSession::open(key, tokens, &self.env);
+        let session = session.as_deref().map(open).transpose()?;
+        let budget = Budget::new(&call, self.env.now());
+        let scope = Scope { budget, origin: *origin, session: session.as_ref() };
+        let results = match &mut commands[..] {
+            all if *is_atomic => Box::pin(self.run_atomically(scope, all)).await?,
+            [only] => smallvec![self.run_command(scope, only).await],
+            all => Box::pin(self.run_concurrently(scope, all)).await,
+        };
+        Ok(Replies { results, session: session.map(|session| session.seal(key)) })
+    }
+
+    /// Runs a transaction for an operation that has been admitted already.
+    pub(crate) async fn run_program(
+        &self,
+        call: &CallContext,
+        transaction: Transaction,
+        origin: Origin,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let scope = Scope { budget: Budget::new(call, self.env.now()), origin, session: None };
+        Box::pin(self.run_command(scope, &mut Command::Program(transaction))).await?.into_program()
+    }
+
+    async fn run_concurrently(&self, scope: Scope<'_>, commands: &mut [Command]) -> Results {
+        let size = |result: &Result<Reply, RequestError>| match result {
+            Ok(Reply::Value(reply)) => reply.values.iter().map(|it| it.value.len()).sum(),
+            _ => 0,
+        };
+        let (count, mut rest) = (commands.len(), commands.iter_mut());
+        let runs = std::iter::from_fn(move || Some(self.run_command(scope, rest.next()?)));
+        let mut results = sent_together(read_in_order(runs, MAX_ANSWER_BYTES, size)).await;
+        results.resize_with(count, || Err(RequestError::AnswerFull { limit: MAX_ANSWER_BYTES }));
+        results.into()
+    }
+
+    async fn run_command(
+        &self,
+        scope: Scope<'_>,
+        command: &mut Command,
+    ) -> Result<Reply, RequestError> {
+        let mut retry = OwnersRetry::new(scope, self.assign_write_id(command, false));
+        loop {
+            let result = match self.planner.plan(command, scope.session.is_some()) {
+                Ok(plan) => self.dispatcher.dispatch(scope, &plan).await,
+                Err(error) => Err(error),
+            };
+            match result {
+                Ok(reply) => return Ok(reply),
+                Err(error) => self.env.pause(retry.pause_after(error, &self.env)?).await,
+            }
+        }
+    }
+
+    async fn run_atomically(
+        &self,
+        scope: Scope<'_>,
+        commands: &mut [Command],
+    ) -> Result<Results, RequestError> {
+        let mut retry = OwnersRetry::new(scope, true);
+        for command in commands.iter_mut() {
+            retry.is_repeatable &= self.assign_write_id(command, true);
+        }
+        loop {
+            match self.atomic.commit(scope, commands).await {
+                Ok(replies) => return Ok(replies.into_iter().map(Ok).collect()),
+                Err(error) => self.env.pause(retry.pause_after(error, &self.env)?).await,
+            }
+        }
+    }
+
+    /// Gives an ID to a write that may be attempted again after an unknown outcome, and returns
+    /// whether that is safe. Other writes get none, since every replica would have to remember it.
+    fn assign_write_id(&self, command: &mut Command, is_atomic: bool) -> bool {
+        let fresh = || WriteId(self.env.fresh_uuid());
+        match command {
+            Command::Value(command) if command.action.writes() => {
+                let may_move = self.cluster.catalog().has_changed || !self.cluster.is_informed();
+                if is_atomic || may_move || scope_of(command.level).is_some() {
+                    command.write_id.get_or_insert_with(fresh);
+                }
+                return command.write_id.is_some();
+            }
+            Command::Program(part) if is_atomic => _ = part.write_id.get_or_insert_with(fresh),
+            _ => {}
+        }
+        false
+    }
+}
+
+/// Repeats a command that met unknown owners. By then this node has learned them.
+struct OwnersRetry<'a> {
+    scope: Scope<'a>,
+    /// Whether another attempt would find what an earlier one wrote.
+    is_repeatable: bool,
+    pause_ms: u64,
+    /// The error of the first attempt that may have been applied.
+    unknown: Option<RequestError>,
+}
+
+impl<'a> OwnersRetry<'a> {
+    const fn new(scope: Scope<'a>, is_repeatable: bool) -> Self {
+        Self { scope, is_repeatable, pause_ms: OWNERS_PAUSE_MS, unknown: None }
+    }
+
+    /// The pause before the next attempt, or the command's final error.
+    fn pause_after(&mut self, error: RequestError, env: &Env) -> Result<u64, RequestError> {
+        let repeats = match error {
+            RequestError::OwnersChanged { write: true, .. } => self.is_repeatable,
+            // While nothing is written, the coordinator may have to choose another replica.
+            RequestError::OwnersChanged { .. } => !self.scope.is_forwarded(),
+            _ => false,
+        };
+        let (pause, is_unknown) = (self.pause_ms, error.effect() == Effect::Unknown);
+        if !repeats || millis(self.scope.budget.left(env.now()).timeout) <= pause {
+            return Err(self.unknown.take().filter(|_| !is_unknown).unwrap_or(error));
+        }
+        if is_unknown {
+            self.unknown.get_or_insert(error);
+        }
+        self.pause_ms *= 2;
+        Ok(pause)
+    }
+}

@@ -1,0 +1,339 @@
+//! Decides how a command runs, or refuses it. The planner waits for nothing and changes nothing.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::typed::Kind;
+use meridian_evaluator::{check_change, check_count, check_read};
+use meridian_service::{
+    Condition, KeyPart, Program, ReadKey, Request, RequestError, Scan, Transaction,
+};
+use meridian_store::Store;
+use meridian_types::{ConsistencyLevel, Limits, VnodeId};
+
+use crate::api::data::command::{Action, Command, ValueCommand};
+use crate::api::data::resolve::Resolver;
+use crate::api::data::serial::scope_of;
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::read_level;
+use crate::env::Env;
+
+/// A checked command and the way in which it runs.
+pub(super) struct Plan<'c> {
+    pub(super) table: Arc<TableRef>,
+    pub(super) step: Step<'c>,
+}
+
+pub(super) enum Step<'c> {
+    // The coordinator reads from the replicas itself, which saves a hop.
+    Get(Cow<'c, ValueCommand>),
+    Elements(&'c ReadKey),
+    Scan(&'c Scan),
+    /// One replica of the vnode evaluates the command and commits its result.
+    Execute(VnodeId, Strategy<'c>),
+}
+
+/// How a command is ordered and committed.
+pub(super) enum Strategy<'c> {
+    /// Any replica writes and replicates. The table's policy resolves concurrent writes.
+    Quorum(Cow<'c, ValueCommand>),
+    /// No replica can take the write now, so a node of this datacenter logs it.
+    Log(Cow<'c, ValueCommand>),
+    /// The vnode's leading replica orders the transaction within its datacenter.
+    Leader {
+        transaction: Cow<'c, Transaction>,
+        /// The value command that the transaction runs or stands for.
+        command: Option<Cow<'c, ValueCommand>>,
+    },
+    Paxos(Cow<'c, ValueCommand>),
+}
+
+impl Strategy<'_> {
+    pub(super) fn level(&self) -> ConsistencyLevel {
+        match self {
+            Self::Quorum(command) | Self::Log(command) | Self::Paxos(command) => command.level,
+            Self::Leader { transaction, .. } => transaction.consistency,
+        }
+    }
+
+    pub(super) fn command(&self) -> Option<&ValueCommand> {
+        match self {
+            Self::Quorum(command) | Self::Log(command) | Self::Paxos(command) => Some(command),
+            Self::Leader { command, .. } => command.as_deref(),
+        }
+    }
+
+    pub(super) fn writes(&self) -> bool {
+        match self {
+            Self::Leader { transaction, .. } => !transaction.read_only,
+            _ => self.command().is_some_and(|command| command.action.writes()),
+        }
+    }
+}
+
+/// The kinds of command that some policies or levels do not support.
+#[derive(Clone, Copy)]
+enum Feature {
+    /// A put or delete. A blind one has no condition, kept TTL or session.
+    Write {
+        is_blind: bool,
+    },
+    Collection,
+    Transaction,
+    /// A scan, or a write of an atomic batch.
+    ManyKeys,
+}
+
+/// The table of unsupported combinations.
+fn check_support(
+    feature: Feature,
+    table: &TableRef,
+    level: ConsistencyLevel,
+) -> Result<(), RequestError> {
+    let is_serial = scope_of(level).is_some();
+    let why = match feature {
+        Feature::Collection if !table.is_typed() => {
+            let (name, policy) = (&table.def.name, table.def.options.policy_name());
+            let why = "collections need a table with the policy `typed`";
+            return Err(invalid("table", format!("{name} has the policy {policy}; {why}")));
+        }
+        Feature::Collection if is_serial => {
+            "is not supported on typed tables, except to get, put and delete strings"
+        }
+        Feature::Transaction if is_serial => "is not supported in transactions",
+        Feature::ManyKeys if is_serial => {
+            "is for single keys; use QUORUM, LOCAL_QUORUM or EACH_QUORUM"
+        }
+        Feature::Write { .. } if table.is_write_behind() && level != ConsistencyLevel::Any => {
+            "cannot be honoured by a write-behind table; write at ANY or change its l2_strategy"
+        }
+        Feature::Write { is_blind: false } if table.is_write_behind() => {
+            "on a write-behind table supports no condition, kept TTL or session"
+        }
+        _ => return Ok(()),
+    };
+    Err(RequestError::Level { level, why })
+}
+
+pub(super) fn invalid(what: &'static str, why: impl Into<String>) -> RequestError {
+    RequestError::InvalidArgument { what, why: why.into() }
+}
+
+/// Plans commands with this node's view of the cluster.
+pub(crate) struct Planner {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    resolver: Arc<Resolver>,
+}
+
+impl Planner {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        resolver: Arc<Resolver>,
+    ) -> Self {
+        Self { env, store, cluster, resolver }
+    }
+
+    fn limits(&self) -> &Limits {
+        &self.env.options().limits
+    }
+
+    pub(super) fn plan<'c>(
+        &self,
+        command: &'c Command,
+        in_session: bool,
+    ) -> Result<Plan<'c>, RequestError> {
+        let table = self.cluster.table(command.table())?;
+        let step = match command {
+            Command::Value(command) => self.plan_value(&table, Cow::Borrowed(command), in_session),
+            Command::Program(transaction) => self.plan_program(&table, transaction),
+            Command::Elements(read) => self.plan_elements(&table, read),
+            Command::Scan(scan) => self.plan_scan(&table, scan),
+        }?;
+        Ok(Plan { table, step })
+    }
+
+    /// Checks a command of an atomic batch, and returns its table and vnode.
+    pub(super) fn plan_atomic(
+        &self,
+        command: &Command,
+    ) -> Result<(Arc<TableRef>, VnodeId), RequestError> {
+        let table = self.cluster.table(command.table())?;
+        let vnode = match command {
+            Command::Value(command) if command.action.reads_expiry() => {
+                let why = "an atomic batch cannot keep an existing expiry, because it does not \
+                           read the key";
+                return Err(invalid("expiry", why));
+            }
+            Command::Value(command) if command.action.writes() && command.condition.is_none() => {
+                check_support(Feature::ManyKeys, &table, command.level)?;
+                self.check_value(&table, command)?;
+                self.store.vnode_of(&command.key)
+            }
+            Command::Program(part) if !part.with_versions => {
+                check_support(Feature::Collection, &table, part.consistency)?;
+                self.locate(part)?
+            }
+            _ => {
+                return Err(invalid(
+                    "transaction",
+                    "an atomic batch returns no values or versions",
+                ));
+            }
+        };
+        Ok((table, vnode))
+    }
+
+    fn check_value(&self, table: &TableRef, command: &ValueCommand) -> Result<(), RequestError> {
+        self.limits().check_key(&command.key)?;
+        self.limits().check_value(command.value().map_or(0, Bytes::len))?;
+        // No later step opens the context of a typed key, whose writes merge without one.
+        if table.is_typed() && scope_of(command.level).is_none() {
+            self.resolver.open_context(table, command)?;
+        }
+        Ok(())
+    }
+
+    fn plan_value<'c>(
+        &self,
+        table: &TableRef,
+        mut command: Cow<'c, ValueCommand>,
+        in_session: bool,
+    ) -> Result<Step<'c>, RequestError> {
+        self.check_value(table, &command)?;
+        let (level, is_serial) = (command.level, scope_of(command.level).is_some());
+        let is_blind = command.condition.is_none() && !command.action.reads_expiry() && !in_session;
+        match command.action {
+            Action::Get if !is_serial => return Ok(Step::Get(command)),
+            Action::Get | Action::Touch(_) => {}
+            _ => check_support(Feature::Write { is_blind }, table, level)?,
+        }
+        // A typed write reports it anyway, and write-behind must not wait for a replica.
+        if matches!(command.action, Action::Delete { reports_existed: true })
+            && (is_serial || !table.is_typed() && !table.is_write_behind())
+        {
+            command.to_mut().condition = Some(Condition::Present);
+        }
+        // A hint satisfies ANY, and may be applied long after the values that were read are gone.
+        let has_read = command.condition.is_some() || matches!(command.action, Action::Touch(_));
+        if has_read && level == ConsistencyLevel::Any && !table.is_typed() {
+            command.to_mut().level = read_level(level);
+        }
+        let vnode = self.store.vnode_of(&command.key);
+        let strategy = if is_serial {
+            Strategy::Paxos(command)
+        } else if table.is_typed() || command.condition.is_some() {
+            let transaction = Cow::Owned(ValueCommand::clone(&command).into_transaction());
+            Strategy::Leader { transaction, command: Some(command) }
+        } else if command.level != ConsistencyLevel::Any || self.has_replica(table, vnode) {
+            Strategy::Quorum(command)
+        } else if is_blind {
+            Strategy::Log(command)
+        } else {
+            let why = "needs a live replica when used in a session or with a kept TTL; nothing \
+                       was written";
+            return Err(RequestError::Level { level, why });
+        };
+        Ok(Step::Execute(vnode, strategy))
+    }
+
+    /// Whether a replica can take a write at ANY. Write-behind never waits for another datacenter
+    /// merely because this one has no replicas.
+    fn has_replica(&self, table: &TableRef, vnode: VnodeId) -> bool {
+        let replicas = table.keyspace.placement.replicas(vnode);
+        let is_queued = table.is_write_behind() && replicas.in_dc(self.env.dc()).is_empty();
+        replicas.contains(self.env.id())
+            || !is_queued && replicas.all().iter().any(|node| self.cluster.is_alive(*node))
+    }
+
+    fn plan_program<'c>(
+        &self,
+        table: &TableRef,
+        transaction: &'c Transaction,
+    ) -> Result<Step<'c>, RequestError> {
+        let feature = match &transaction.program {
+            Program::List(_) => Feature::Collection,
+            Program::Requests(requests) => match &requests[..] {
+                [Request::Change(change)] => {
+                    check_change(change, self.limits()).map(|_| Feature::Collection)?
+                }
+                _ => Feature::Transaction,
+            },
+            Program::Commands(_) => Feature::Transaction,
+        };
+        check_support(feature, table, transaction.consistency)?;
+        let vnode = self.locate(transaction)?;
+        let command = if table.is_typed() { None } else { only_command(transaction)? };
+        command.iter().try_for_each(|command| self.check_value(table, command))?;
+        let (transaction, command) = (Cow::Borrowed(transaction), command.map(Cow::Owned));
+        Ok(Step::Execute(vnode, Strategy::Leader { transaction, command }))
+    }
+
+    /// Checks the keys of a transaction, and returns their vnode.
+    fn locate(
+        &self,
+        Transaction { keys, watched, .. }: &Transaction,
+    ) -> Result<VnodeId, RequestError> {
+        check_count(keys.len().max(watched.len()), self.limits())?;
+        let first = keys.first().ok_or_else(|| invalid("keys", "at least one key is needed"))?;
+        let vnode = self.store.vnode_of(first);
+        for key in keys.iter().chain(watched.iter().map(|(key, _)| key)) {
+            self.limits().check_key(key)?;
+            if key != first && self.store.vnode_of(key) != vnode {
+                return Err(invalid("keys", "the keys of a transaction must share one hash slot"));
+            }
+        }
+        Ok(vnode)
+    }
+
+    fn plan_elements<'c>(
+        &self,
+        table: &TableRef,
+        read: &'c ReadKey,
+    ) -> Result<Step<'c>, RequestError> {
+        let ReadKey { table: name, key, field, part, consistency: level } = read;
+        let is_string = matches!(part, KeyPart::Kind | KeyPart::Members(Kind::Value, _));
+        if is_string && field.is_none() && !table.is_typed() {
+            let get = ValueCommand::new(name.clone(), key.clone(), *level, Action::Get);
+            return self.plan_value(table, Cow::Owned(get), false);
+        }
+        check_support(Feature::Collection, table, *level)?;
+        self.limits().check_key(key)?;
+        check_read(read, self.limits()).map(|()| Step::Elements(read))
+    }
+
+    fn plan_scan<'c>(&self, table: &TableRef, scan: &'c Scan) -> Result<Step<'c>, RequestError> {
+        let (limit, most) = (scan.limit, self.limits().page_rows);
+        if !(1..=most).contains(&limit) {
+            return Err(invalid(
+                "limit",
+                format!("invalid page size {limit}; use 1 to {most} rows"),
+            ));
+        }
+        check_support(Feature::ManyKeys, table, scan.consistency).map(|()| Step::Scan(scan))
+    }
+}
+
+/// The command of a transaction on an LWW or siblings table, unless it only checks a version.
+fn only_command(transaction: &Transaction) -> Result<Option<ValueCommand>, RequestError> {
+    let Transaction { table, keys, program, watched, read_only, .. } = transaction;
+    if let ([key], Program::Requests(requests)) = (&keys[..], program)
+        && watched.iter().all(|(watched, _)| watched == key)
+    {
+        let Some(request) = requests.first() else { return Ok(None) };
+        if let Some(command) = ValueCommand::from_request(request.clone())
+            && (requests.len(), &command.table, &command.key) == (1, table, key)
+            && !(*read_only && command.action.writes())
+        {
+            let (level, write_id) = (transaction.consistency, transaction.write_id);
+            return Ok(Some(ValueCommand { level, write_id, ..command }));
+        }
+    }
+    let why = "on a table that is not typed, a transaction is at most one get, put, delete or \
+               touch of its only key";
+    Err(invalid("transaction", why))
+}

@@ -1,0 +1,34 @@
+//! What the commands of one batch share.
+
+use meridian_types::ConsistencyLevel;
+
+use crate::coordinate::MaybeSession;
+use crate::load::{Budget, Forwarded};
+
+/// Who sent a batch.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin {
+    pub(crate) forwarded: Forwarded,
+    /// The level with whose replicas a leader catches up, if the coordinator has chosen one.
+    pub(crate) read_at: Option<ConsistencyLevel>,
+}
+
+impl Origin {
+    pub(crate) const CLIENT: Self = Self { forwarded: Forwarded::No, read_at: None };
+    /// A coordinator that has chosen this replica.
+    pub(crate) const PEER: Self = Self { forwarded: Forwarded::Yes, read_at: None };
+}
+
+/// The deadline, origin and session of a running command.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(super) budget: Budget,
+    pub(super) origin: Origin,
+    pub(super) session: MaybeSession<'a>,
+}
+
+impl Scope<'_> {
+    pub(super) fn is_forwarded(&self) -> bool {
+        self.origin.forwarded == Forwarded::Yes
+    }
+}
