@@ -10,6 +10,7 @@ mod chaos_reports;
 mod chaos_run;
 mod cli;
 mod clocks;
+mod combinations;
 mod conditions;
 mod config_keys;
 mod datacenters;

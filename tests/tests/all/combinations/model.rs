@@ -1,0 +1,263 @@
+//! Two keys in memory. The model knows nothing of sessions or replicas, and of a level only whether
+//! it is serial.
+
+use super::operation::{Answer, Collection, DONE, If, Op, Ttl, sorted};
+use super::refusals::{SIBLINGS, WRONG_TYPE};
+use super::setting::{Policy, Protocol};
+
+/// An answer, or the code of an error that changes nothing.
+pub(super) type Expected<T = Answer> = Result<T, &'static str>;
+
+/// The live keys of the table that scans read.
+pub(super) const SCANNED: [u64; 3] = [1, 2, 3];
+
+/// A sibling, or an element of a collection.
+#[derive(Clone, Copy, PartialEq)]
+struct Entry {
+    value: u64,
+    hours: Option<u64>,
+    /// The step that wrote it.
+    written: u32,
+}
+
+#[derive(Clone, Default, PartialEq)]
+struct Key {
+    collection: Option<Collection>,
+    entries: Vec<Entry>,
+    /// The last step that changed anything, even if only the TTL.
+    changed: u32,
+}
+
+#[derive(Clone)]
+pub(super) struct Model {
+    policy: Policy,
+    default_hours: Option<u64>,
+    keys: [Key; 2],
+    step: u32,
+    /// The first key when its version or context was read.
+    seen: Key,
+    protocol: Protocol,
+    serial: bool,
+}
+
+impl Model {
+    pub(super) fn new(policy: Policy, default_hours: Option<u64>) -> Self {
+        let (keys, seen) = Default::default();
+        Self { policy, default_hours, keys, step: 0, seen, protocol: Protocol::Rest, serial: false }
+    }
+
+    pub(super) fn run(&mut self, op: Op, protocol: Protocol, serial: bool) -> Expected {
+        let mut next = Self { protocol, serial, step: self.step + 1, ..self.clone() };
+        let answer = next.evaluate(op)?;
+        for (key, before) in next.keys.iter_mut().zip(&self.keys) {
+            key.entries.retain(|entry| entry.hours != Some(0));
+            key.collection = key.collection.filter(|_| !key.entries.is_empty());
+            if key != before {
+                key.changed = next.step;
+            }
+        }
+        *self = next;
+        Ok(answer)
+    }
+
+    /// What a read of the whole key returns.
+    pub(super) fn contents(&self, key: usize) -> Answer {
+        let stored = &self.keys[key];
+        match stored.collection {
+            Some(kind) => Answer::Collection(kind, stored.elements(), stored.hours()),
+            None => Answer::Values(self.visible(key)),
+        }
+    }
+
+    fn evaluate(&mut self, op: Op) -> Expected {
+        if !self.holds(op.condition()) {
+            return Ok(Answer::Applied(false));
+        }
+        match op {
+            Op::Get => return self.get(0).map(Answer::Values),
+            Op::MultiGet => {
+                let row = |key| Ok(self.get(key)?.iter().map(|it| it.0).collect());
+                return (0..2).map(row).collect::<Expected<_>>().map(Answer::Rows);
+            }
+            // Paxos can replace or delete a collection, but reads only strings.
+            Op::Watch | Op::Touch(_) if self.serial && self.keys[0].collection.is_some() => {
+                return Err(WRONG_TYPE);
+            }
+            Op::GetContext | Op::GetVersion | Op::Watch => self.seen = self.keys[0].clone(),
+            Op::Put(value, ttl, condition) => self.write(0, Some(value), ttl, condition)?,
+            Op::Delete(condition) => self.write(0, None, Ttl::Unset, condition)?,
+            Op::Batch(values, ttl) | Op::AtomicBatch(values, ttl) => {
+                (0..2).try_for_each(|key| self.write(key, values[key], ttl, If::Always))?;
+            }
+            Op::Touch(ttl) => {
+                self.only_ttl(0)?;
+                return Ok(Answer::Applied(self.keys[0].expire(hours(ttl))));
+            }
+            Op::Rename => self.keys[1] = std::mem::take(&mut self.keys[0]),
+            _ => {
+                let numbers = self.numbers(op)?;
+                if op.ttl() != Ttl::Unset {
+                    self.keys[0].expire(hours(op.ttl()));
+                }
+                return Ok(Answer::Numbers(numbers));
+            }
+        }
+        Ok(DONE)
+    }
+
+    fn numbers(&mut self, op: Op) -> Expected<Vec<u64>> {
+        Ok(match op {
+            Op::Scan => SCANNED.into(),
+            Op::Increment(_) | Op::Script => vec![self.increment(0)?],
+            Op::Multi(second, _) => vec![self.increment(0)?, self.increment(second)?],
+            Op::GetSet(value) => {
+                let before = self.typed(0, None)?.elements();
+                self.write(0, Some(value), Ttl::Unset, If::Always)?;
+                before
+            }
+            Op::Add(kind, value, _) => vec![self.add(0, kind, value)?],
+            Op::Remove(kind, value) => vec![self.typed(0, Some(kind))?.remove(value)],
+            Op::Pop(kind) => Vec::from_iter(self.typed(0, Some(kind))?.pop()),
+            Op::Elements(kind) => self.typed(0, Some(kind))?.elements(),
+            Op::Count(kind) => vec![self.typed(0, Some(kind))?.entries.len() as u64],
+            Op::Move => {
+                let moved = self.typed(0, Some(Collection::List))?.pop();
+                moved.map(|value| self.add(1, Collection::List, value)).transpose()?;
+                Vec::from_iter(moved)
+            }
+            _ => unreachable!("{op:?} returns no numbers"),
+        })
+    }
+
+    fn holds(&self, condition: If) -> bool {
+        let key = &self.keys[0];
+        match condition {
+            If::Always => true,
+            If::Absent => key.entries.is_empty(),
+            If::Present => !key.entries.is_empty(),
+            If::Context => !self.serial || key.changed == self.seen.changed,
+            // `WATCH` covers the key, as in Redis, whereas an ETag covers a value without its TTL.
+            If::Version if self.protocol == Protocol::Resp => key.changed == self.seen.changed,
+            If::Version => {
+                !key.entries.is_empty() && key.entries.iter().all(|it| self.seen.has(it))
+            }
+        }
+    }
+
+    fn visible(&self, key: usize) -> Vec<(u64, Option<u64>)> {
+        let mut values =
+            sorted(self.keys[key].entries.iter().map(|it| (it.value, it.hours)).collect());
+        if self.policy == Policy::Merge {
+            // The function is `max`, and the result lives as long as any sibling.
+            let longest = values.iter().map(|it| it.1).max_by_key(|it| it.unwrap_or(u64::MAX));
+            return Vec::from_iter(values.pop().map(|it| it.0).zip(longest));
+        }
+        values
+    }
+
+    fn get(&self, key: usize) -> Expected<Vec<(u64, Option<u64>)>> {
+        match self.visible(key) {
+            _ if self.keys[key].collection.is_some() => Err(WRONG_TYPE),
+            values if values.len() > 1 && self.protocol == Protocol::Resp => Err(SIBLINGS),
+            values => Ok(values),
+        }
+    }
+
+    /// The key's TTL, which unresolved siblings do not have.
+    fn only_ttl(&self, key: usize) -> Expected<Option<u64>> {
+        match self.visible(key)[..] {
+            [_, _, ..] if self.policy == Policy::Siblings => Err(SIBLINGS),
+            [(_, hours), ..] => Ok(hours),
+            [] => Ok(None),
+        }
+    }
+
+    fn write(&mut self, key: usize, value: Option<u64>, ttl: Ttl, condition: If) -> Expected<()> {
+        let hours = match ttl {
+            Ttl::Keep => self.only_ttl(key)?,
+            _ => hours(ttl).or(self.default_hours),
+        };
+        let has_siblings = matches!(self.policy, Policy::Siblings | Policy::Merge) && !self.serial;
+        let key = &mut self.keys[key];
+        key.collection = None;
+        key.entries.retain(|entry| match condition {
+            _ if !has_siblings => false,
+            If::Context | If::Version => !self.seen.has(entry),
+            _ => value.is_some(),
+        });
+        key.entries.extend(value.map(|value| Entry { value, hours, written: self.step }));
+        Ok(())
+    }
+
+    /// The key, if it is absent or has this type.
+    fn typed(&mut self, key: usize, collection: Option<Collection>) -> Expected<&mut Key> {
+        let key = &mut self.keys[key];
+        if !key.entries.is_empty() && key.collection != collection {
+            return Err(WRONG_TYPE);
+        }
+        key.collection = collection;
+        Ok(key)
+    }
+
+    /// An entry with the key's TTL. The table's default is for puts only.
+    fn entry(&self, key: usize, value: u64) -> Entry {
+        Entry { value, hours: self.keys[key].hours(), written: self.step }
+    }
+
+    fn increment(&mut self, key: usize) -> Expected<u64> {
+        let sum = self.typed(key, None)?.entries.first().map_or(0, |it| it.value) + 1;
+        self.keys[key].entries = vec![self.entry(key, sum)];
+        Ok(sum)
+    }
+
+    /// Returns the length of a list, and otherwise the number of new elements.
+    fn add(&mut self, key: usize, kind: Collection, value: u64) -> Expected<u64> {
+        let entry = self.entry(key, value);
+        let key = self.typed(key, Some(kind))?;
+        if kind == Collection::List {
+            key.entries.push(entry);
+            return Ok(key.entries.len() as u64);
+        }
+        let replaced = key.remove(value);
+        key.entries.push(entry);
+        key.entries.sort_by_key(|it| it.value);
+        Ok(1 - replaced)
+    }
+}
+
+impl Key {
+    fn has(&self, entry: &Entry) -> bool {
+        self.entries.iter().any(|it| it.written == entry.written)
+    }
+
+    fn elements(&self) -> Vec<u64> {
+        self.entries.iter().map(|it| it.value).collect()
+    }
+
+    fn hours(&self) -> Option<u64> {
+        self.entries.first()?.hours
+    }
+
+    /// Returns whether the TTL changed.
+    fn expire(&mut self, hours: Option<u64>) -> bool {
+        let changed = self.entries.iter().any(|it| it.hours != hours);
+        self.entries.iter_mut().for_each(|it| it.hours = hours);
+        changed
+    }
+
+    fn remove(&mut self, value: u64) -> u64 {
+        self.entries.extract_if(.., |it| it.value == value).count() as u64
+    }
+
+    fn pop(&mut self) -> Option<u64> {
+        (!self.entries.is_empty()).then(|| self.entries.remove(0).value)
+    }
+}
+
+fn hours(ttl: Ttl) -> Option<u64> {
+    match ttl {
+        Ttl::Hours(hours) => Some(hours),
+        Ttl::Past => Some(0),
+        Ttl::Unset | Ttl::Keep => None,
+    }
+}

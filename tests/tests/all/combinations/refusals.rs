@@ -1,0 +1,65 @@
+//! The combinations that a node refuses. A rule cannot see the protocol, the session or the
+//! placement of the key, so none of them can change a refusal.
+
+use meridian_types::ConsistencyLevel as Level;
+
+use super::operation::Op::{self, *};
+use super::setting::{Policy, is_serial};
+
+const INVALID_ARGUMENT: &str = "MER-1001";
+const LEVEL_REFUSED: &str = "MER-1006";
+pub(super) const SIBLINGS: &str = "MER-1007";
+pub(super) const WRONG_TYPE: &str = "MER-1010";
+
+pub(super) struct Rule {
+    applies: fn(Op, Policy, Level) -> bool,
+    pub(super) code: &'static str,
+    pub(super) reason: &'static str,
+}
+
+pub(super) const RULES: &[Rule] = &[
+    Rule {
+        applies: |op, policy, level| matches!(op, Multi(..)) && !runs_commands(policy, level),
+        code: "EXECABORT",
+        reason: "Only the leading replica of a typed table runs several commands as one step",
+    },
+    Rule {
+        applies: |op, policy, level| op == Script && !runs_commands(policy, level),
+        code: "ERR",
+        reason: "A script runs like a `MULTI` block",
+    },
+    Rule {
+        applies: |op, policy, _| needs_types(op) && policy != Policy::Typed,
+        code: INVALID_ARGUMENT,
+        reason: "Only a typed table interprets its values; the others store opaque bytes",
+    },
+    Rule {
+        applies: |op, _, level| op.is_read() && level == Level::Any,
+        code: LEVEL_REFUSED,
+        reason: "`ANY` can be met without a replica, and a read needs one",
+    },
+    Rule {
+        applies: |op, _, level| needs_types(op) && is_serial(level),
+        code: LEVEL_REFUSED,
+        reason: "Paxos decides a whole value, not a command on it",
+    },
+    Rule {
+        applies: |op, _, level| matches!(op, Scan | AtomicBatch(..)) && is_serial(level),
+        code: LEVEL_REFUSED,
+        reason: "Paxos decides each key separately",
+    },
+];
+
+fn needs_types(op: Op) -> bool {
+    matches!(op, Add(..) | Remove(..) | Pop(_) | Elements(_) | Count(_) | Move)
+        || matches!(op, Increment(_) | GetSet(_))
+}
+
+fn runs_commands(policy: Policy, level: Level) -> bool {
+    policy == Policy::Typed && !is_serial(level)
+}
+
+/// The index of the first rule that refuses the combination.
+pub(super) fn refusal(op: Op, policy: Policy, level: Level) -> Option<usize> {
+    RULES.iter().position(|rule| (rule.applies)(op, policy, level))
+}

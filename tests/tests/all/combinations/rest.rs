@@ -1,0 +1,268 @@
+//! Operations as HTTP requests, on one persistent connection.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use serde_json::{Value, json};
+
+use super::operation::Collection::*;
+use super::operation::*;
+
+const NO_VALUE: &str = "MER-0006";
+const CONDITION_FAILED: &str = "MER-0007";
+
+pub(super) struct Rest {
+    connection: BufReader<TcpStream>,
+    session: Option<String>,
+    context: String,
+    etags: String,
+}
+
+impl Rest {
+    pub(super) fn connect(address: &str, session: bool) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(meridian_tests::PATIENCE)).unwrap();
+        let (connection, session) = (BufReader::new(stream), session.then(|| "new".to_owned()));
+        Self { connection, session, context: String::new(), etags: String::new() }
+    }
+
+    /// Reads the whole first key, whatever its type.
+    pub(super) fn contents(&mut self, call: Call<'_>) -> Reply {
+        let found = self.get(&key_url("kv", call))?;
+        let kind = match found["type"].as_str() {
+            None => return values(&found).map(Answer::Values),
+            Some("set") => Set,
+            Some("map") => Map,
+            Some("sorted_set") => SortedSet,
+            Some("list") => List,
+            Some(_) => return Err(Failure::malformed(found)),
+        };
+        Ok(Answer::Collection(kind, elements(&found)?, found["expires"].as_u64().map(hours_until)))
+    }
+
+    /// Returns the response's head and body.
+    fn send(&mut self, line: &str, headers: &[String], body: &str) -> Reply<(String, String)> {
+        let mut request = format!("{line} HTTP/1.1\r\nHost: localhost\r\n");
+        let session = self.session.as_ref().map(|token| format!("Meridian-Session: {token}"));
+        request.extend(headers.iter().chain(&session).flat_map(|header| [header, "\r\n"]));
+        request += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
+        self.connection.get_mut().write_all(request.as_bytes()).unwrap();
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert!(self.connection.read_line(&mut head).unwrap() > 0, "no response to {line}");
+        }
+        let mut body = vec![0; header(&head, "content-length").map_or(0, |it| it.parse().unwrap())];
+        self.connection.read_exact(&mut body).unwrap();
+        let body = String::from_utf8(body).unwrap();
+        if header(&head, "meridian-error").is_some() {
+            return Err(failure(&parse(&body)?));
+        }
+        if let Some(session) = &mut self.session {
+            let token = header(&head, "meridian-session");
+            *session = token.ok_or_else(|| Failure::malformed("no session token"))?.to_owned();
+        }
+        Ok((head, body))
+    }
+
+    fn get(&mut self, url: &str) -> Reply<Value> {
+        parse(&self.send(&format!("GET {url}"), &["Accept: application/json".to_owned()], "")?.1)
+    }
+
+    fn post(&mut self, url: &str, headers: &[String], body: &Value) -> Reply<Value> {
+        parse(&self.send(&format!("POST {url}"), headers, &body.to_string())?.1)
+    }
+
+    fn write(&mut self, method: &str, body: &str, op: Op, call: Call<'_>) -> Reply {
+        let mut headers = write_id(call);
+        headers.extend(match op.condition() {
+            If::Always => None,
+            If::Absent => Some("If-None-Match: *".to_owned()),
+            If::Present => Some("If-Match: *".to_owned()),
+            If::Version => Some(format!("If-Match: {}", self.etags)),
+            If::Context => Some(format!("Meridian-Context: {}", self.context)),
+        });
+        let line = format!("{method} {}{}", key_url("kv", call), ttl_query(op.ttl()));
+        match self.send(&line, &headers, body) {
+            Err(failure) if failure.code == CONDITION_FAILED => Ok(Answer::Applied(false)),
+            other => other.map(|_| DONE),
+        }
+    }
+
+    fn batch(&mut self, values: [Option<u64>; 2], op: Op, call: Call<'_>) -> Reply {
+        let items = [0, 1].map(|at| {
+            json!({
+                "key": call.keys[at],
+                "value": values[at].map(|value| value.to_string()),
+                "expires": values[at].and(op.ttl().deadline()),
+                "write_id": call.write_ids.map(|ids| ids[at].to_string()),
+            })
+        });
+        let body = json!({"items": items, "atomic": matches!(op, Op::AtomicBatch(..))});
+        let done = self.post(&url("kv", ":batch", call), &[], &body)?;
+        let applied = each(&done["results"], |it| Ok(ok(it)?["applied"] == true))?;
+        Ok(Answer::Applied(applied == [true; 2]))
+    }
+
+    fn scan(&mut self, call: Call<'_>) -> Reply {
+        let (mut cursor, mut keys) = (String::new(), Vec::new());
+        loop {
+            let page = self.get(&(url("kv", "", call) + &cursor))?;
+            keys.extend(each(&page["rows"], |row| scalar(&row["key"]))?);
+            let Some(next) = page["next"].as_str() else {
+                return Ok(Answer::Numbers(sorted(keys)));
+            };
+            cursor = format!("&cursor={next}");
+        }
+    }
+
+    fn typed(&mut self, op: Op, call: Call<'_>) -> Reply<Vec<u64>> {
+        let route = match op {
+            Op::Add(kind, ..) | Op::Remove(kind, _) | Op::Pop(kind) => route(kind),
+            Op::Elements(kind) | Op::Count(kind) => route(kind),
+            Op::Move => route(List),
+            _ => "counters",
+        };
+        let url = key_url(route, call) + &ttl_query(op.ttl());
+        let (body, result) = match op {
+            Op::Elements(_) => return elements(&self.get(&url)?),
+            Op::Count(List) => return Ok(vec![scalar(&self.get(&url)?["length"])?]),
+            Op::Count(_) => return Ok(vec![scalar(&self.get(&(url + "&count=true"))?["count"])?]),
+            Op::Increment(_) => (json!({"increment": 1}), "value"),
+            Op::Add(Set, n, _) => (json!({"add": [n.to_string()]}), "added"),
+            Op::Add(Map, n, _) => (json!({"set": {n.to_string(): n.to_string()}}), "added"),
+            Op::Add(SortedSet, n, _) => (json!({"add": {n.to_string(): n}}), "added"),
+            Op::Add(List, n, _) => (json!({"push": {"values": [n.to_string()]}}), "length"),
+            Op::Remove(List, n) => (json!({"remove": {"value": n.to_string()}}), "changed"),
+            Op::Remove(_, n) => (json!({"remove": [n.to_string()]}), "removed"),
+            Op::Pop(Set) => (json!({"pop": 1}), "popped"),
+            Op::Pop(SortedSet) => (json!({"pop": {"lowest": 1}}), "popped"),
+            Op::Pop(List) => (json!({"pop": {}}), "values"),
+            Op::Move => (json!({"move": {"destination": call.keys[1]}}), "values"),
+            _ => unreachable!("REST has no {op:?}"),
+        };
+        match &self.post(&url, &write_id(call), &body)?[result] {
+            collection @ Value::Object(_) => elements(collection),
+            values @ Value::Array(_) => each(values, scalar),
+            value => Ok(vec![scalar(value)?]),
+        }
+    }
+}
+
+impl Client for Rest {
+    fn run(&mut self, op: Op, call: Call<'_>) -> Reply {
+        match op {
+            Op::Get => match self.send(&format!("GET {}", key_url("kv", call)), &[], "") {
+                Err(failure) if failure.code == NO_VALUE => Ok(Answer::Values(Vec::new())),
+                Err(failure) => Err(failure),
+                Ok((head, _)) if head.starts_with("HTTP/1.1 300") => self.contents(call),
+                Ok((head, body)) => {
+                    let deadline = header(&head, "meridian-expires").map(number).transpose()?;
+                    Ok(Answer::Values(vec![(number(body)?, deadline.map(hours_until))]))
+                }
+            },
+            Op::GetContext => {
+                let found = self.get(&key_url("kv", call))?;
+                self.context = found["context"].as_str().unwrap_or_default().to_owned();
+                Ok(DONE)
+            }
+            Op::GetVersion => {
+                // The ETags of siblings are in the parts of the body.
+                let (head, body) = self.send(&format!("GET {}", key_url("kv", call)), &[], "")?;
+                let etags = head.lines().chain(body.lines()).filter_map(|it| header(it, "etag"));
+                self.etags = Vec::from_iter(etags).join(", ");
+                Ok(DONE)
+            }
+            Op::MultiGet => {
+                let found =
+                    self.post(&url("kv", ":mget", call), &[], &json!({"keys": call.keys}))?;
+                each(&found["results"], |it| Ok(values(ok(it)?)?.iter().map(|it| it.0).collect()))
+                    .map(Answer::Rows)
+            }
+            Op::Scan => self.scan(call),
+            Op::Put(value, ..) => self.write("PUT", &value.to_string(), op, call),
+            Op::Delete(_) => self.write("DELETE", "", op, call),
+            Op::Touch(ttl) => {
+                let body = json!({"key": call.keys[0], "expires": ttl.deadline()});
+                let done = self.post(&url("kv", ":touch", call), &[], &body)?;
+                Ok(Answer::Applied(done["changed"] == true))
+            }
+            Op::Batch(values, _) | Op::AtomicBatch(values, _) => self.batch(values, op, call),
+            _ => self.typed(op, call).map(Answer::Numbers),
+        }
+    }
+}
+
+fn route(kind: Collection) -> &'static str {
+    match kind {
+        Set => "sets",
+        Map => "maps",
+        SortedSet => "sorted-sets",
+        List => "lists",
+    }
+}
+
+fn url(route: &str, suffix: &str, Call { table, level, .. }: Call<'_>) -> String {
+    format!("/v1/{route}/{}{suffix}?consistency={}", table.replace('.', "/"), level.name())
+}
+
+fn key_url(route: &str, call: Call<'_>) -> String {
+    url(route, &format!("/{}", call.keys[0].replace('{', "%7B").replace('}', "%7D")), call)
+}
+
+fn ttl_query(ttl: Ttl) -> String {
+    match ttl {
+        Ttl::Unset => String::new(),
+        Ttl::Hours(hours) => format!("&ttl={hours}h"),
+        Ttl::Keep => "&ttl=keep".to_owned(),
+        Ttl::Past => format!("&expires={}", ttl.deadline().unwrap()),
+    }
+}
+
+fn write_id(call: Call<'_>) -> Vec<String> {
+    Vec::from_iter(call.write_ids.map(|[id, _]| format!("Idempotency-Key: {id}")))
+}
+
+fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+}
+
+fn parse(body: &str) -> Reply<Value> {
+    serde_json::from_str(body).map_err(|_invalid| Failure::malformed(body))
+}
+
+fn failure(problem: &Value) -> Failure {
+    let text = |name: &str| problem[name].as_str().unwrap_or_default();
+    Failure::new(text("code"), text("effect"), text("detail"))
+}
+
+fn ok(result: &Value) -> Reply<&Value> {
+    result.get("ok").ok_or_else(|| failure(&result["error"]))
+}
+
+fn each<T>(array: &Value, read: impl Fn(&Value) -> Reply<T>) -> Reply<Vec<T>> {
+    array.as_array().ok_or_else(|| Failure::malformed(array))?.iter().map(read).collect()
+}
+
+fn scalar(value: &Value) -> Reply<u64> {
+    match value.as_f64() {
+        Some(float) => number(float.to_string()),
+        None => number(value.as_str().ok_or_else(|| Failure::malformed(value))?),
+    }
+}
+
+fn values(found: &Value) -> Reply<Vec<(u64, Option<u64>)>> {
+    let value = |it: &Value| Ok((scalar(&it["value"])?, it["expires"].as_u64().map(hours_until)));
+    each(&found["values"], value).map(sorted)
+}
+
+fn elements(page: &Value) -> Reply<Vec<u64>> {
+    let pairs = |list: &str, name: &str, value: &str| {
+        each(&page[list], |it| pair(scalar(&it[name])?, scalar(&it[value])?))
+    };
+    match page["type"].as_str() {
+        Some("set") => each(&page["members"], scalar),
+        Some("map") => pairs("fields", "field", "value"),
+        Some("sorted_set") => pairs("scores", "member", "score"),
+        _ => each(page.get("elements").unwrap_or(&page["values"]), scalar),
+    }
+}

@@ -1,0 +1,135 @@
+//! Runs scenarios on the cluster and on the model, and compares them.
+
+use meridian_types::ConsistencyLevel as Level;
+
+use super::fixture::{DEFAULT_TTL_HOURS, Fixture, table_name};
+use super::grpc::Grpc;
+use super::model::{Expected, Model};
+use super::operation::{Call, Client, Op, Reply};
+use super::refusals::{RULES, refusal};
+use super::report::Mismatch;
+use super::resp::Resp;
+use super::rest::Rest;
+use super::scenarios::{Scenario, Step, Table};
+use super::setting::{Protocol, Setting, is_serial};
+
+pub(super) struct Runner<'a> {
+    fixture: &'a Fixture,
+    setting: Setting,
+    client: Box<dyn Client>,
+    /// Prepares and inspects keys at `ALL`.
+    other: Rest,
+    model: Model,
+    /// The current scenario and step.
+    place: String,
+    pub(super) mismatches: Vec<Mismatch>,
+}
+
+impl<'a> Runner<'a> {
+    pub(super) fn new(fixture: &'a Fixture, setting: Setting) -> Self {
+        let node = &fixture.node;
+        let client: Box<dyn Client> = match setting.protocol {
+            Protocol::Resp => Box::new(Resp::connect(&node.resp, setting.session)),
+            Protocol::Rest => Box::new(Rest::connect(&node.rest, setting.session)),
+            Protocol::Grpc => Box::new(Grpc::connect(&node.grpc, setting.session)),
+        };
+        let (other, model) = (Rest::connect(&node.rest, false), Model::new(setting.policy, None));
+        Self {
+            fixture,
+            setting,
+            client,
+            other,
+            model,
+            place: String::new(),
+            mismatches: Vec::new(),
+        }
+    }
+
+    /// Stops at the first wrong state, which would make the later steps fail too.
+    pub(super) fn run(&mut self, scenario: &Scenario, slot: usize) {
+        let Setting { policy, level, protocol, on_replica, .. } = self.setting;
+        let table = table_name(policy, scenario.table);
+        let [first, second] = [on_replica, !on_replica].map(|it| self.fixture.key(it, slot));
+        let call = Call { table: &table, keys: [&first, &second], level, write_ids: None };
+        let write_ids = Some([self.fixture.write_id(), self.fixture.write_id()]);
+        let default_ttl = (scenario.table == Table::DefaultTtl).then_some(DEFAULT_TTL_HOURS);
+        self.model = Model::new(policy, default_ttl);
+        let mut first_attempt = None;
+        for (index, &step) in scenario.steps.iter().enumerate() {
+            self.place = format!("{}, step {}: {step:?}", scenario.name, index + 1);
+            let agrees = match step {
+                Step::Run(Op::GetVersion) if protocol == Protocol::Resp => {
+                    self.step(Op::Watch, call)
+                }
+                Step::Run(op) if op.exists_in(protocol) => self.step(op, call),
+                Step::Run(op) | Step::Other(op) => self.prepare(op, call),
+                Step::WithId(op) => {
+                    let expected = first_attempt.get_or_insert_with(|| self.expect(op, level));
+                    self.check(op, Call { write_ids, ..call }, expected)
+                }
+            };
+            if !agrees {
+                return;
+            }
+        }
+    }
+
+    /// A refused operation is repeated at `ALL`, so that the later steps meet the same state at
+    /// every level.
+    fn step(&mut self, op: Op, call: Call<'_>) -> bool {
+        let expected = self.expect(op, call.level);
+        if !self.check(op, call, &expected) {
+            return false;
+        }
+        match op {
+            _ if refusal(op, self.setting.policy, call.level).is_none() => true,
+            Op::GetContext | Op::GetVersion => self.step(op, Call { level: Level::All, ..call }),
+            _ => op.is_read() || self.prepare(op, call),
+        }
+    }
+
+    fn expect(&mut self, op: Op, level: Level) -> Expected {
+        match refusal(op, self.setting.policy, level) {
+            Some(rule) => Err(RULES[rule].code),
+            None => self.model.run(op, self.setting.protocol, is_serial(level)),
+        }
+    }
+
+    /// Checks an operation's answer, and returns whether the keys have the model's state.
+    ///
+    /// The read at `ALL` also repairs lagging replicas, so the next step has one right answer even
+    /// at `ONE`.
+    fn check(&mut self, op: Op, call: Call<'_>, expected: &Expected) -> bool {
+        let seen = self.client.run(op, call);
+        self.compare("answer", expected, seen);
+        let written =
+            if op.is_read() || op == Op::Watch { 0 } else { 1 + usize::from(op.uses_both_keys()) };
+        (0..written).all(|key| {
+            let call = Call { keys: [call.keys[key]; 2], level: Level::All, ..call };
+            let seen = self.other.contents(call);
+            self.compare(["first key", "second key"][key], &Ok(self.model.contents(key)), seen)
+        })
+    }
+
+    /// Has the other client run an operation, if it can.
+    fn prepare(&mut self, op: Op, call: Call<'_>) -> bool {
+        if !op.exists_in(Protocol::Rest) || refusal(op, self.setting.policy, Level::All).is_some() {
+            return true;
+        }
+        let expected = self.model.run(op, Protocol::Rest, false);
+        let seen = self.other.run(op, Call { level: Level::All, ..call });
+        self.compare("answer to the other client", &expected, seen)
+    }
+
+    fn compare(&mut self, what: &str, expected: &Expected, seen: Reply) -> bool {
+        let (expected, brief) =
+            (expected.as_ref().map_err(|it| *it), seen.as_ref().map_err(|it| &*it.code));
+        if expected == brief {
+            return true;
+        }
+        let kind = format!("{}\n  {what}: expected {expected:?}, seen {brief:?}", self.place);
+        let message = seen.err().map(|it| it.message);
+        self.mismatches.push(Mismatch { kind, message, setting: self.setting });
+        false
+    }
+}

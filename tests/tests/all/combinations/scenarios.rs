@@ -1,0 +1,235 @@
+//! Short sequences of operations, each on two new keys. They hold no expected results.
+
+use super::operation::Collection::*;
+use super::operation::If::*;
+use super::operation::Op::{self, *};
+use super::operation::Ttl::*;
+use super::setting::{Policy, Protocol, Setting, is_serial};
+use Step::*;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Step {
+    /// The client under test runs the operation.
+    Run(Op),
+    /// It does so with a write id. A later equal step is a retry.
+    WithId(Op),
+    /// Another client runs the operation at `ALL`.
+    Other(Op),
+}
+
+impl Step {
+    pub(super) fn op(self) -> Op {
+        let (Run(op) | WithId(op) | Other(op)) = self;
+        op
+    }
+}
+
+/// Each policy has one table of each kind.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Table {
+    Plain,
+    DefaultTtl,
+    Scanned,
+}
+
+pub(super) struct Scenario {
+    pub(super) name: &'static str,
+    pub(super) table: Table,
+    pub(super) steps: Vec<Step>,
+    /// Where the scenario has a meaning.
+    pub(super) fits: fn(Setting) -> bool,
+}
+
+impl Scenario {
+    fn only(self, fits: fn(Setting) -> bool) -> Self {
+        Self { fits, ..self }
+    }
+
+    fn on(self, table: Table) -> Self {
+        Self { table, ..self }
+    }
+}
+
+fn steps(name: &'static str, steps: &[Step]) -> Scenario {
+    Scenario { name, table: Table::Plain, steps: steps.to_vec(), fits: |_| true }
+}
+
+fn ops(name: &'static str, ops: &[Op]) -> Scenario {
+    steps(name, &Vec::from_iter(ops.iter().copied().map(Run)))
+}
+
+fn put(value: u64) -> Op {
+    Put(value, Unset, Always)
+}
+
+fn is_resp(setting: Setting) -> bool {
+    setting.protocol == Protocol::Resp
+}
+
+fn is_typed(setting: Setting) -> bool {
+    setting.policy == Policy::Typed
+}
+
+pub(super) fn all() -> Vec<Scenario> {
+    [values(), versions(), data_types(), default_ttls(), retries()].into_iter().flatten().collect()
+}
+
+fn values() -> Vec<Scenario> {
+    let two = [Other(Put(2, Hours(1), Always)), Other(Put(1, Hours(2), Always))];
+    let on_siblings = |name, ops: &[Op]| {
+        let all = Vec::from_iter(two.into_iter().chain(ops.iter().copied().map(Run)));
+        steps(name, &all).only(|it| matches!(it.policy, Policy::Siblings | Policy::Merge))
+    };
+    vec![
+        ops(
+            "absent key",
+            &[Get, Put(1, Hours(1), Present), Delete(Present), Touch(Hours(1)), Delete(Always)],
+        ),
+        ops(
+            "overwrite",
+            &[Put(2, Hours(1), Always), Get, put(1), Get, Put(3, Past, Always), Delete(Always)],
+        ),
+        ops(
+            "conditions",
+            &[
+                Put(1, Hours(1), Absent),
+                Put(2, Unset, Absent),
+                Delete(Absent),
+                Put(3, Unset, Present),
+                Delete(Present),
+            ],
+        ),
+        ops("touch", &[Put(1, Unset, Absent), Touch(Hours(1)), Touch(Unset), Touch(Past), Get]),
+        steps("kept TTL", &[two[0], Run(Put(3, Keep, Always))]),
+        ops(
+            "batch",
+            &[
+                Batch([Some(1), Some(2)], Unset),
+                MultiGet,
+                Batch([None, Some(3)], Hours(1)),
+                Batch([None, None], Unset),
+            ],
+        ),
+        ops(
+            "atomic batch",
+            &[AtomicBatch([Some(1), Some(2)], Hours(1)), AtomicBatch([None, Some(3)], Unset)],
+        ),
+        ops("scan", &[Scan]).on(Table::Scanned),
+        steps("rename", &[Other(Batch([Some(1), Some(2)], Hours(1))), Run(Rename)]).only(is_resp),
+        on_siblings("TTL of siblings", &[Touch(Hours(3)), Put(3, Keep, Present)]),
+        on_siblings("kept TTL of siblings", &[Put(3, Keep, Always)]),
+        on_siblings("version of siblings", &[GetVersion, Put(0, Unset, Version)]),
+    ]
+}
+
+fn versions() -> Vec<Scenario> {
+    let (first, read, write) = (Other(put(1)), Run(GetVersion), Run(Put(3, Hours(1), Version)));
+    let (delete, context) = (Delete(Always), Run(GetContext));
+    vec![
+        steps("unchanged", &[first, read, write, read, Run(Delete(Version))]),
+        steps("changed and changed back", &[first, read, Run(delete), Run(put(1)), write]),
+        steps("changed by another client", &[first, read, Other(put(2)), Run(Delete(Version))]),
+        steps("TTL changed", &[first, read, Run(Touch(Hours(2))), write]),
+        // An absent key has no ETag.
+        steps("still absent", &[read, write]).only(is_resp),
+        steps("created and deleted", &[read, Run(put(1)), Run(delete), write]).only(is_resp),
+        steps("created and deleted by another client", &[read, first, Other(delete), write])
+            .only(is_resp),
+        steps(
+            "context",
+            &[
+                first,
+                context,
+                Run(Put(0, Hours(1), Context)),
+                Run(Put(2, Unset, Context)),
+                context,
+                Run(Delete(Context)),
+            ],
+        ),
+        steps(
+            "context of an absent key",
+            &[context, Run(put(1)), Run(delete), Run(Put(2, Unset, Context))],
+        )
+        .only(|it| is_serial(it.level)),
+    ]
+}
+
+fn data_types() -> Vec<Scenario> {
+    let collection = |name, kind| {
+        let last = if kind == Map { Remove(kind, 1) } else { Pop(kind) };
+        ops(
+            name,
+            &[
+                Add(kind, 2, Hours(1)),
+                Add(kind, 1, Unset),
+                Elements(kind),
+                Count(kind),
+                Remove(kind, 2),
+                last,
+            ],
+        )
+    };
+    let (set, watch) = (Other(Add(Set, 1, Unset)), Run(Watch));
+    vec![
+        ops("counter", &[Increment(Hours(1)), Increment(Unset)]),
+        collection("set", Set),
+        collection("map", Map),
+        collection("sorted set", SortedSet),
+        collection("list", List),
+        steps("move", &[Other(Add(List, 1, Unset)), Run(Move)]),
+        steps(
+            "value over a set",
+            &[
+                set,
+                Run(Get),
+                Run(Increment(Unset)),
+                Run(Put(2, Unset, Absent)),
+                Run(put(3)),
+                Run(Add(Set, 1, Unset)),
+            ],
+        )
+        .only(is_typed),
+        steps("whole set", &[set, watch, Run(Touch(Hours(1))), Run(Delete(Always))]).only(is_typed),
+        steps("watched set", &[set, watch, Other(Add(Set, 2, Unset)), Run(Delete(Version))])
+            .only(|it| is_typed(it) && is_resp(it) && !is_serial(it.level)),
+        ops("commands", &[GetSet(1), Script, Multi(0, Always), Multi(1, Always), GetSet(9)])
+            .only(is_resp),
+        steps(
+            "watched block",
+            &[watch, Run(Multi(1, Version)), watch, Other(put(5)), Run(Multi(1, Version))],
+        )
+        .only(is_resp),
+    ]
+}
+
+fn default_ttls() -> Vec<Scenario> {
+    let both = [Some(1), Some(2)];
+    let writes = [put(1), Put(1, Unset, Absent), Batch(both, Unset), AtomicBatch(both, Unset)];
+    let typed = [Increment(Unset), Add(Set, 1, Unset), Add(List, 1, Unset)];
+    let one = |op| ops("default TTL", &[op]).on(Table::DefaultTtl);
+    writes.map(one).into_iter().chain(typed.map(|op| one(op).only(is_typed))).collect()
+}
+
+/// A write between the attempts shows whether the retry applied again. RESP has no write ids.
+fn retries() -> Vec<Scenario> {
+    let retry = |before: &[Step], op, between| {
+        steps("retry", &[before, &[WithId(op), Run(between), WithId(op)]].concat())
+            .only(|it| !is_resp(it))
+    };
+    let typed =
+        |before, op, between| retry(before, op, between).only(|it| !is_resp(it) && is_typed(it));
+    let (both, delete) = ([Some(1), Some(2)], Delete(Always));
+    let [list, set] = [List, Set].map(|kind| [Other(Add(kind, 1, Unset))]);
+    vec![
+        retry(&[], put(1), delete),
+        retry(&[], Put(1, Hours(1), Absent), put(2)),
+        retry(&[Other(put(1)), Run(GetVersion)], Put(2, Unset, Version), delete),
+        retry(&[Other(put(1))], delete, put(2)),
+        retry(&[], Batch(both, Unset), delete),
+        retry(&[], AtomicBatch(both, Unset), delete),
+        typed(&[], Increment(Unset), Increment(Unset)),
+        typed(&[], Add(List, 1, Unset), Add(List, 2, Unset)),
+        typed(&list, Pop(List), Add(List, 2, Unset)),
+        typed(&set, Pop(Set), Add(Set, 2, Unset)),
+    ]
+}

@@ -1,0 +1,127 @@
+//! Generates `docs/reference/support.md` from the scenarios and the refusal rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_types::ConsistencyLevel as Level;
+
+use super::operation::{If, Op, Ttl};
+use super::refusals::{RULES, refusal};
+use super::scenarios;
+use super::setting::{Policy, Protocol, is_serial};
+
+const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meridian-tests --test all support_page";
+
+const INTRODUCTION: &str = "\
+Every operation works on a `typed` table at the [levels](../consistency.md#choose-a-level) from `ONE` to `ALL`. The table shows
+what also works with the other [policies](../tables.md#choose-a-policy) and levels. Support is the same on every protocol that has the
+operation, and with or without a [session](../consistency.md#sessions).
+
+| Operation | Protocols | Can set a TTL in | `siblings`, `merge`, `lww` | `ANY` | `SERIAL`, `LOCAL_SERIAL` |
+|---|---|---|:-:|:-:|:-:|
+";
+
+const REFUSALS: &str = "
+## Refusals
+
+A refused request changes nothing. If several rules apply, the first gives the [error](errors.md).
+
+| Rule | Error | Reason |
+|--:|---|---|
+";
+
+const OTHER_LIMITS: &str = "
+A key's contents can also cause an error: `wrong_type`, or `siblings` if the operation needs a single value or TTL.
+At the serial levels a collection can be replaced or deleted, but a touch or `WATCH` of it gives `wrong_type`.
+Tables with a write-behind [L2 cache](../l2-cache.md) have further rules.
+";
+
+/// The position and title of an operation's row.
+fn row(op: Op) -> (u8, &'static str) {
+    use Op::*;
+    match op {
+        Get | GetVersion | GetContext | MultiGet => (0, "Get, multi-get"),
+        Watch => (1, "`WATCH`"),
+        Scan => (2, "Scan"),
+        Put(_, _, If::Always | If::Context) => (3, "Put"),
+        Put(..) => (4, "Put if absent, present or unchanged"),
+        Delete(If::Absent | If::Present) => (6, "Delete if absent or present"),
+        Delete(_) => (5, "Delete, delete if unchanged"),
+        Touch(_) => (7, "Touch, `EXPIRE`, `PERSIST`"),
+        Batch(..) => (8, "Batch, `MSET`"),
+        AtomicBatch(..) => (9, "Atomic batch, `MULTI` of `SET` and `DEL`"),
+        Increment(_) => (10, "Increment a counter"),
+        Elements(_) | Count(_) => (11, "Read a set, map, sorted set or list"),
+        Add(..) | Remove(..) | Pop(_) | Move => (12, "Update a set, map, sorted set or list"),
+        Rename => (13, "`RENAME`"),
+        GetSet(_) => (14, "`GETSET`"),
+        Multi(..) => (15, "Other `MULTI` blocks"),
+        Script => (16, "Scripts with keys"),
+    }
+}
+
+fn protocols<'a>(ops: impl Iterator<Item = &'a Op> + Clone) -> String {
+    let named = Protocol::ALL.into_iter().zip(["RESP", "REST", "gRPC"]);
+    let able = named.filter(|(protocol, _)| ops.clone().any(|op| op.exists_in(*protocol)));
+    match Vec::from_iter(able.map(|it| it.1)) {
+        names if names.len() == Protocol::ALL.len() => "all".to_owned(),
+        names => names.join(", "),
+    }
+}
+
+/// The refusals in a row's last three columns, which must imply those of all its combinations.
+fn cells(ops: &[Op]) -> [Option<usize>; 3] {
+    let columns =
+        [(Policy::Lww, Level::All), (Policy::Typed, Level::Any), (Policy::Typed, Level::Serial)];
+    let cells = columns.map(|(policy, level)| refusal(ops[0], policy, level));
+    for policy in Policy::ALL {
+        for level in Level::EVERY {
+            let applies = [policy != Policy::Typed, level == Level::Any, is_serial(level)];
+            let shown = (0..3).filter(|&at| applies[at]).filter_map(|at| cells[at]).min();
+            for &op in ops {
+                assert_eq!(
+                    refusal(op, policy, level),
+                    shown,
+                    "the page hides {op:?}, {policy:?}, {level}"
+                );
+            }
+        }
+    }
+    cells
+}
+
+fn page() -> String {
+    let mut rows = BTreeMap::<_, Vec<_>>::new();
+    for step in scenarios::all().into_iter().flat_map(|it| it.steps) {
+        rows.entry(row(step.op())).or_default().push(step.op());
+    }
+    let mut page =
+        format!("# Supported combinations\n\n<!-- Generated: {UPDATE} -->\n\n{INTRODUCTION}");
+    let mut used = BTreeSet::new();
+    for ((_, title), ops) in rows {
+        let with_ttl = protocols(ops.iter().filter(|op| op.ttl() != Ttl::Unset));
+        let cells = cells(&ops);
+        used.extend(cells.into_iter().flatten());
+        let cells = cells.map(|it| it.map_or("yes".into(), |rule| format!("no ({})", rule + 1)));
+        page += &format!(
+            "| {title} | {} | {with_ttl} | {} |\n",
+            protocols(ops.iter()),
+            cells.join(" | ")
+        );
+    }
+    assert_eq!(used.len(), RULES.len(), "every rule refuses a step of some scenario");
+    page += REFUSALS;
+    for (index, rule) in RULES.iter().enumerate() {
+        page += &format!("| {} | `{}` | {} |\n", index + 1, rule.code, rule.reason);
+    }
+    page + OTHER_LIMITS
+}
+
+#[test]
+fn the_reference_page_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/support.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, page()).unwrap();
+    }
+    let written = std::fs::read_to_string(path).unwrap_or_default();
+    assert!(written == page(), "docs/reference/support.md is out of date; run `{UPDATE}`");
+}
