@@ -1,18 +1,16 @@
-//! Compiles every contract in `proto/meridian/v1` without a system protoc.
+//! Generates the internode messages, and the descriptors of all files in `proto/meridian/v1`.
 #![allow(
     clippy::disallowed_methods,
     reason = "a build script is told by Cargo's environment where to write"
 )]
 
 use std::error::Error;
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use protox::prost::Message;
-use protox::prost_reflect::prost_types::FileDescriptorProto;
-use protox::prost_reflect::prost_types::method_options::IdempotencyLevel;
 
-const OPERATIONS: &str = "meridian/v1/operations.proto";
+/// `meridian-client-wire` generates these, and `v1` re-exports their types.
+const CLIENT_FILES: &str = include_str!("proto/client-files.txt");
 
 fn main() -> Result<(), Box<dyn Error>> {
     // A link to the repository's directory, which `cargo package` replaces with a copy.
@@ -34,19 +32,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut descriptors = protox::compile(&files, [root])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     let mut generated = descriptors.clone();
-    let operations = generated.file.iter_mut().find(|file| file.name() == OPERATIONS);
-    let operations = operations.ok_or("operations.proto is missing")?;
-    std::fs::write(out.join("operations.rs"), implement_operations(operations)?)?;
-    std::fs::write(out.join("operations.bin"), operations.encode_to_vec())?;
-    // A generated server trait would gain a required method with every operation.
-    operations.service.clear();
-
     let mut builder = tonic_prost_build::configure();
-    for message in &operations.message_type {
-        let path = format!(".meridian.v1.{}", message.name());
-        builder = builder
-            .type_attribute(&path, "#[derive(serde::Serialize, serde::Deserialize)]")
-            .message_attribute(&path, "#[serde(default, deny_unknown_fields)]");
+    for file in &mut generated.file {
+        if CLIENT_FILES.lines().any(|name| name == file.name()) {
+            file.service.clear();
+            let messages = file.message_type.iter().map(|it| it.name());
+            for name in messages.chain(file.enum_type.iter().map(|it| it.name())) {
+                builder = builder
+                    .extern_path(format!(".meridian.v1.{name}"), format!("crate::v1::{name}"));
+            }
+        }
     }
     builder
         .bytes(".")
@@ -61,25 +56,4 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     Ok(())
-}
-
-/// Generates the part of `src/operations.rs` that lists the messages and RPCs.
-fn implement_operations(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
-    let (mut code, mut names) = (String::new(), Vec::new());
-    for message in &file.message_type {
-        writeln!(code, "pub use crate::v1::{};", message.name())?;
-    }
-    for rpc in file.service.iter().flat_map(|service| &service.method) {
-        let [request, response] =
-            [rpc.input_type(), rpc.output_type()].map(|it| it.trim_start_matches(".meridian.v1."));
-        let level = rpc.options.as_ref().map(|options| options.idempotency_level());
-        let (name, read_only) = (rpc.name(), level == Some(IdempotencyLevel::NoSideEffects));
-        writeln!(code, "impl AdminOperation for {request} {{")?;
-        writeln!(code, "    const NAME: &'static str = {name:?};")?;
-        writeln!(code, "    const READ_ONLY: bool = {read_only};")?;
-        writeln!(code, "    type Response = {response};\n}}")?;
-        names.push(name);
-    }
-    writeln!(code, "/// The names of all operations.\npub const NAMES: &[&str] = &{names:?};")?;
-    Ok(code)
 }

@@ -6,17 +6,17 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_client_wire::client::{MERGE_FAULT, decode_merge_failure};
+use meridian_client_wire::client::{Malformed, REQUEST_ID, SESSION, error_of};
+use meridian_client_wire::operations::{NODE, RawCodec, grpc_path};
+use meridian_client_wire::v1::admin_client::AdminClient;
+use meridian_client_wire::v1::conditional_client::ConditionalClient;
+use meridian_client_wire::v1::kv_client::KvClient;
+use meridian_client_wire::{v1, why};
 use meridian_service::{
     AdminCall, Effect, InSession, MergeFailure, Outcome, Precondition, Request, SessionOutcome,
 };
 use meridian_types::RequestId;
-use meridian_wire::client::{MERGE_FAULT, decode_merge_failure};
-use meridian_wire::client::{Malformed, REQUEST_ID, SESSION, error_of};
-use meridian_wire::operations::{NODE, RawCodec, grpc_path};
-use meridian_wire::v1::admin_client::AdminClient;
-use meridian_wire::v1::conditional_client::ConditionalClient;
-use meridian_wire::v1::kv_client::KvClient;
-use meridian_wire::{v1, why};
 use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};

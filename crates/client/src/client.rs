@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_client_wire::operations::AdminOperation;
 use meridian_service::{
     AcceptLoss, AtomicBatch, Batch, BatchOutcome, Change, ChangeLayout, ChangeOutcome, ChangeTable,
     ClusterView, CreateKeyspace, CreateTable, Delete, Diagnose, Diagnosis, Effect, FunctionView,
@@ -12,7 +13,6 @@ use meridian_service::{
     ScanOutcome, SessionOutcome, TableView, Touch, TouchOutcome, Verified, Verify,
 };
 use meridian_types::{ConsistencyLevel, KeyspaceDef, RequestId, TableDef, TableName, WriteId};
-use meridian_wire::operations::AdminOperation;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use uuid::Uuid;

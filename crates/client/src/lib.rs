@@ -125,6 +125,7 @@ pub use table::{Pages, Resolved, Scanning, Table};
 pub use update::Update;
 pub use watch::Watcher;
 
+pub use meridian_client_wire::operations;
 pub use meridian_crdt::typed::list::Side;
 pub use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span};
 pub use meridian_service::MergeFailure;
@@ -146,4 +147,3 @@ pub use meridian_types::{
     ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, Strength, TableDef, TableEdit,
     TableName, TableNameError, TableOptions, WriteId,
 };
-pub use meridian_wire::operations;

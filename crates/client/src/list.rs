@@ -1,12 +1,12 @@
 //! Lists in typed tables.
 
 use bytes::Bytes;
+use meridian_client_wire::client::consistency;
+use meridian_client_wire::v1;
+use meridian_client_wire::v1::lists_client::ListsClient;
 use meridian_crdt::typed::list::Side;
 use meridian_service::{ListCommand, ListOperation, ListOutcome};
 use meridian_types::{ConsistencyLevel, TableName};
-use meridian_wire::client::consistency;
-use meridian_wire::v1;
-use meridian_wire::v1::lists_client::ListsClient;
 use tonic::transport::Channel;
 
 use crate::call::{Asking, Envelope, Sendable};

@@ -3,8 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use meridian_client_wire::causes;
 use meridian_tls::Connector;
-use meridian_wire::causes;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use meridian_client_wire::v1;
+use meridian_client_wire::v1::watcher_client::WatcherClient;
 use meridian_service::{Effect, Watch, WatchEvent};
-use meridian_wire::v1;
-use meridian_wire::v1::watcher_client::WatcherClient;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};

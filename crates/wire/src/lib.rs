@@ -4,6 +4,7 @@
 //! [`v1`] is generated; [`client`] converts what clients and nodes say to each other, [`replica`]
 //! what nodes say among themselves. `link.proto` needs no conversion, as links carry opaque bytes;
 //! [`link`] has its one message that is not generated. [`why`] says why a call came to nothing.
+//! The client messages are re-exported from `meridian-client-wire`.
 //!
 //! Knows: field numbers, and what of a message is malformed.
 //! Must not know: what a request means, who serves it. A conversion decides nothing, keeps no state
@@ -15,17 +16,14 @@
 //!   panic.
 #![deny(missing_docs)]
 
-mod causes;
-pub mod client;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod link;
-pub mod operations;
 pub mod records;
 pub mod replica;
 
-pub use causes::{causes, why};
+pub use meridian_client_wire::{causes, client, operations, why};
 
 /// Generated from `proto/meridian/v1/*.proto`, where every message is described.
 pub mod v1 {
@@ -39,6 +37,8 @@ pub mod v1 {
         clippy::use_self,
         reason = "generated code"
     )]
+
+    pub use meridian_client_wire::v1::*;
 
     tonic::include_proto!("meridian.v1");
 }

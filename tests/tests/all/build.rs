@@ -1,4 +1,5 @@
-//! Checks that `cargo run` and every `cargo test -p` share their compiled dependencies.
+//! Checks that `cargo run` and every `cargo test -p` share their compiled dependencies, and that
+//! the SDK's include no part of the server.
 
 use std::collections::BTreeSet;
 
@@ -37,4 +38,13 @@ fn every_package_builds_with_the_same_features() {
         }
     }
     assert!(needed.is_empty(), "compiled twice; add to crates/features/Cargo.toml: {needed:#?}");
+}
+
+#[test]
+fn the_sdk_does_not_compile_the_server() {
+    let shared = ["base", "client", "client-wire", "crdt", "service", "tls", "types"];
+    let (sdk, ours) = (compiled(&["-p", "meridian-client", "-e", "no-dev"]), rooms());
+    let names = sdk.iter().filter_map(|it| it.split(' ').next());
+    let used = BTreeSet::from_iter(names.filter(|it| ours.contains_key(*it)).map(str::to_owned));
+    assert_eq!(used, shared.map(|name| format!("meridian-{name}")).into());
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use meridian_client_wire::operations::{AdminOperation, GetRoutesRequest, GetRoutesResponse};
 use meridian_types::RequestId;
-use meridian_wire::operations::{AdminOperation, GetRoutesRequest, GetRoutesResponse};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 

@@ -1,7 +1,7 @@
 //! The replicas of each token of one keyspace.
 
+use meridian_client_wire::v1::{GetRoutesResponse, RouteRing};
 use meridian_types::Partitioner;
-use meridian_wire::v1::{GetRoutesResponse, RouteRing};
 
 /// A keyspace's rings, one for each datacenter that stores it.
 #[derive(Default)]

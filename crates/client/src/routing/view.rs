@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use meridian_client_wire::v1::{GetRoutesResponse, RouteNode};
 use meridian_service::RequestError;
-use meridian_wire::v1::{GetRoutesResponse, RouteNode};
 use tokio::time::Instant;
 
 use super::Policy;
@@ -196,8 +196,8 @@ impl View {
 
 #[cfg(test)]
 mod tests {
+    use meridian_client_wire::v1::RouteRing;
     use meridian_types::ConsistencyLevel;
-    use meridian_wire::v1::RouteRing;
 
     use super::*;
     use crate::ClientOptions;

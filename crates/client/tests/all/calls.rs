@@ -175,7 +175,8 @@ async fn a_session_keeps_its_tokens_by_itself() {
     session.client().list_tables().await.unwrap();
     client.table("geo.cities").unwrap().get("k").await.unwrap();
     let asked = node.asked();
-    let tokens = |at: usize| asked[at].1.get_all_bin(meridian_wire::client::SESSION).iter().count();
+    let tokens =
+        |at: usize| asked[at].1.get_all_bin(meridian_client_wire::client::SESSION).iter().count();
     assert_eq!((tokens(0), tokens(1), tokens(4), tokens(5), tokens(6)), (1, 1, 2, 0, 0));
     let further = client.session_from(session.tokens());
     assert_eq!(further.tokens(), session.tokens());

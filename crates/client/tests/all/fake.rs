@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use meridian_client::{Client, ClientOptions, ConsistencyLevel, Outcome, Request, RequestError};
+use meridian_client_wire::client::{Defaults, IntoRequest, Malformed, SESSION, status_of};
+use meridian_client_wire::v1;
+use meridian_client_wire::v1::admin_server::{Admin, AdminServer};
+use meridian_client_wire::v1::conditional_server::ConditionalServer;
+use meridian_client_wire::v1::kv_server::{Kv, KvServer};
 use meridian_types::Millis;
-use meridian_wire::client::{Defaults, IntoRequest, Malformed, SESSION, status_of};
-use meridian_wire::v1;
-use meridian_wire::v1::admin_server::{Admin, AdminServer};
-use meridian_wire::v1::conditional_server::ConditionalServer;
-use meridian_wire::v1::kv_server::{Kv, KvServer};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Runtime;
 use tokio_stream::wrappers::TcpListenerStream;

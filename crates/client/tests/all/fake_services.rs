@@ -9,9 +9,9 @@ use bytes::Bytes;
 use meridian_client::operations::{
     AdminOperation, GetRoutesRequest, GetRoutesResponse, RawCodec, SERVICE,
 };
-use meridian_wire::client::IntoRequest;
-use meridian_wire::v1;
-use meridian_wire::v1::conditional_server::Conditional;
+use meridian_client_wire::client::IntoRequest;
+use meridian_client_wire::v1;
+use meridian_client_wire::v1::conditional_server::Conditional;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::{Grpc, NamedService, UnaryService};

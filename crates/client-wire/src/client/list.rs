@@ -100,7 +100,10 @@ impl From<ListCommand> for v1::ListCommand {
 
 impl v1::ListCommand {
     /// The command. A relative expiry counts from `now`.
-    pub(crate) fn into_command(self, now: Millis) -> Result<ListCommand, RequestError> {
+    ///
+    /// # Errors
+    /// The operation is missing, or a field is invalid.
+    pub fn into_command(self, now: Millis) -> Result<ListCommand, RequestError> {
         let operation =
             self.operation.ok_or_else(|| invalid("operation", "the field is required"))?;
         let mut command = ListCommand::new(self.key, decode(operation)?);

@@ -9,7 +9,7 @@ mod catalog;
 mod conditional;
 mod diagnosis;
 mod error;
-pub(crate) mod function;
+pub mod function;
 mod heat;
 mod layout;
 mod list;
@@ -55,6 +55,8 @@ pub fn consistency(level: ConsistencyLevel) -> v1::Consistency {
     v1::Consistency::try_from(i32::from(level as u8)).unwrap_or(v1::Consistency::Unspecified)
 }
 
-pub(crate) fn level_of(number: i32) -> Option<ConsistencyLevel> {
+/// The level with this number on the wire, if there is one.
+#[must_use]
+pub fn level_of(number: i32) -> Option<ConsistencyLevel> {
     u8::try_from(number).ok().and_then(ConsistencyLevel::from_number)
 }

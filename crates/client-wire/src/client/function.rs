@@ -13,11 +13,14 @@ use crate::v1;
 use crate::v1::merge_functions_request::Step;
 
 /// The identity that these bytes are.
-pub(crate) fn module_id(bytes: &[u8]) -> Option<ModuleId> {
+#[must_use]
+pub fn module_id(bytes: &[u8]) -> Option<ModuleId> {
     bytes.try_into().map(ModuleId).ok()
 }
 
-pub(crate) fn module_id_bytes(id: ModuleId) -> Bytes {
+/// Encodes a module's id.
+#[must_use]
+pub fn module_id_bytes(id: ModuleId) -> Bytes {
     Bytes::copy_from_slice(&id.0)
 }
 
