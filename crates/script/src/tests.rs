@@ -164,3 +164,18 @@ fn a_table_can_serve_as_a_queue_of_thousands() {
                 for n = 3000, 1, -1 do assert(table.remove(t, 1) == n) end return #t";
     assert_eq!(run(text).unwrap(), ":0\r\n");
 }
+
+/// Keys with equal hashes fill a table in an order that depends only on the order of insertion.
+#[test]
+fn every_byte_of_a_long_string_is_hashed() {
+    let script = "
+        local orders, distinct = {}, 0
+        for at = 0, 99 do
+            local keys, order = {}, ''
+            for i = 1, 32 do keys[('x'):rep(at) .. string.char(i) .. ('x'):rep(99 - at)] = i end
+            for _, i in next, keys do order = order .. ' ' .. i end
+            if not orders[order] then orders[order], distinct = true, distinct + 1 end
+        end
+        return distinct";
+    assert_eq!(run(script).unwrap(), ":100\r\n");
+}
