@@ -35,6 +35,8 @@ pub(crate) struct Configs {
     pub(crate) clients: Arc<ServerConfig>,
     /// `None` if internode TLS is off.
     pub(crate) internode: Option<Internode>,
+    /// Verifies the certificates of clients and of nodes that dial; `None` if neither needs one.
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// The certificate that expires first in each file.
     pub(crate) first_to_expire: Vec<(PathBuf, CertificateInfo)>,
 }
@@ -79,26 +81,43 @@ impl Configs {
                 )));
             }
         };
-        let verifier = match options.require_client_cert {
-            true => client_verifier(files.roots()?)?,
-            false => WebPkiClientVerifier::no_client_auth(),
-        };
+        let verifies = options.require_client_cert || internode.is_some();
+        let verifier = verifies.then(|| client_verifier(files.roots()?)).transpose()?;
+        let of_clients = verifier.clone().filter(|_| options.require_client_cert);
         let mut clients = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(TlsError::invalid)?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(
+                of_clients.unwrap_or_else(WebPkiClientVerifier::no_client_auth),
+            )
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         clients.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        if options.require_client_cert {
+            disable_resumption(&mut clients);
+        }
         let mut first_to_expire = Vec::new();
         for file in [&files.certificate].into_iter().chain(&files.ca) {
             let first = CertificateInfo::of_file(file)?.into_iter().min_by_key(|it| it.not_after);
             first_to_expire.extend(first.map(|first| (file.path.clone(), first)));
         }
-        Ok(Self { files, clients: Arc::new(clients), internode, first_to_expire })
+        Ok(Self { files, clients: Arc::new(clients), internode, verifier, first_to_expire })
+    }
+
+    /// Verifies the chain of an open connection. Every node also dials, so its certificate is
+    /// valid as a client's.
+    pub(crate) fn verify(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> Result<(), Error> {
+        let given = self.verifier.as_ref().zip(chain.split_first());
+        let (verifier, (leaf, intermediates)) = given.ok_or(Error::NoCertificatesPresented)?;
+        verifier.verify_client_cert(leaf, intermediates, at).map(drop)
     }
 }
 
-/// Sessions are never resumed, so every internode connection is verified against the current CAs.
+/// A resumed session skips the verification of the certificate, which may have expired since.
+fn disable_resumption(config: &mut ServerConfig) {
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+}
+
 fn internode(files: &Files, own: &Arc<CertifiedKey>) -> Result<Internode, TlsError> {
     let roots = files.roots()?;
     let of_dialers = client_verifier(Arc::clone(&roots))?;
@@ -118,8 +137,7 @@ fn internode(files: &Files, own: &Arc<CertifiedKey>) -> Result<Internode, TlsErr
         .map_err(TlsError::invalid)?
         .with_client_cert_verifier(of_dialers)
         .with_cert_resolver(resolver.clone());
-    accept.session_storage = Arc::new(NoServerSessionStorage {});
-    accept.send_tls13_tickets = 0;
+    disable_resumption(&mut accept);
     let mut dial = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(TlsError::invalid)?

@@ -13,10 +13,12 @@
 mod authority;
 mod certificate;
 mod configs;
+mod connections;
 mod connector;
 mod error;
 mod node;
 mod pem;
+mod refusals;
 mod secret;
 mod stream;
 #[cfg(test)]
@@ -27,6 +29,7 @@ pub use certificate::{CertificateInfo, NodeNames};
 pub use connector::{Connector, TlsOptions};
 pub use error::{HandshakeError, TlsError};
 pub use node::{Mode, NodeTls, NodeTlsOptions, TlsStatus};
+pub use refusals::Remote;
 pub use secret::read_secret;
 pub use stream::Stream;
 

@@ -9,13 +9,16 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio::time::Instant;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::configs::{Configs, Files};
+use crate::connections::{Connections, Revocation};
+use crate::refusals::Refusals;
 use crate::stream::Peeked;
-use crate::{CertificateInfo, HandshakeError, Stream, TlsError};
+use crate::{CertificateInfo, HandshakeError, Remote, Stream, TlsError};
 
 /// Polling also notices replaced symbolic links and works on every file system.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -79,12 +82,14 @@ impl NodeTlsOptions {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TlsStatus {
-    /// Each certificate file in use, with the certificate in it that expires first.
+    /// The certificate file and then any CA file, each with its certificate that expires first.
     pub first_to_expire: Vec<(PathBuf, CertificateInfo)>,
     /// Why the files on disk are not the ones in use.
     pub reload_error: Option<String>,
     /// Plaintext connections that clients have opened since the node started.
     pub plaintext_clients: u64,
+    /// Why either side refused incoming handshakes in the last five minutes.
+    pub refusals: Vec<(Remote, String)>,
 }
 
 /// A node's certificate and trusted CAs. Clones share them.
@@ -98,6 +103,8 @@ struct Inner {
     reloading: Mutex<()>,
     reload_error: Mutex<Option<String>>,
     plaintext_clients: AtomicU64,
+    connections: Connections,
+    refusals: Mutex<Refusals>,
 }
 
 impl fmt::Debug for NodeTls {
@@ -119,6 +126,8 @@ impl NodeTls {
             reloading: Mutex::default(),
             reload_error: Mutex::default(),
             plaintext_clients: AtomicU64::new(0),
+            connections: Connections::default(),
+            refusals: Mutex::default(),
         })))
     }
 
@@ -128,8 +137,8 @@ impl NodeTls {
         &self.0.options
     }
 
-    /// Reads the files again, logs any change, and returns whether there was one. Open connections
-    /// are not affected.
+    /// Reads the files again, logs any change, and returns whether there was one. Then closes the
+    /// connections whose CA is no longer trusted, and those of clients whose certificate has expired.
     ///
     /// # Errors
     /// As [`Self::load`]. The previous certificates stay in use.
@@ -149,10 +158,11 @@ impl NodeTls {
         if let Some(error) = error.filter(|error| previous.as_ref() != Some(error)) {
             tracing::warn!("keeping the previous TLS certificates: {error}");
         }
+        self.0.connections.verify(&configs.load_full(), UnixTime::now());
         changed
     }
 
-    /// Reloads the files whenever they change. It runs until it is dropped.
+    /// Calls [`Self::reload`] every second, until it is dropped.
     pub async fn watch(self) {
         loop {
             tokio::time::sleep(POLL_EVERY).await;
@@ -169,6 +179,7 @@ impl NodeTls {
             first_to_expire: self.0.configs.load().first_to_expire.clone(),
             reload_error: self.0.reload_error.lock().clone(),
             plaintext_clients: self.0.plaintext_clients.load(Ordering::Relaxed),
+            refusals: self.0.refusals.lock().recent(Instant::now()),
         }
     }
 
@@ -188,10 +199,15 @@ impl NodeTls {
         let socket = Peeked::first_byte(socket).await?;
         if !socket.starts_with_tls() {
             self.0.plaintext_clients.fetch_add(1, Ordering::Relaxed);
+            if self.0.options.clients == Mode::Required {
+                self.record(Remote::Client, &HandshakeError::NotTls);
+            }
             return Ok(socket.into_plain());
         }
-        let acceptor = TlsAcceptor::from(Arc::clone(&self.0.configs.load().clients));
-        Ok(Stream::tls(acceptor.accept(socket).await?))
+        let configs = self.0.configs.load_full();
+        let handshake = TlsAcceptor::from(Arc::clone(&configs.clients)).accept(socket).await;
+        self.admit(Remote::Client, configs, handshake)
+            .inspect_err(|error| self.record(Remote::Client, error))
     }
 
     /// Performs the handshake with a node that dialed this one. The caller must compare
@@ -203,14 +219,19 @@ impl NodeTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let config = self.0.configs.load().internode.as_ref().map(|it| Arc::clone(&it.accept));
+        let configs = self.0.configs.load_full();
+        let config = configs.internode.as_ref().map(|it| Arc::clone(&it.accept));
         let Some(config) = config else { return Ok(Stream::plain(socket)) };
         let socket = Peeked::first_byte(socket).await?;
-        match (socket.starts_with_tls(), self.0.options.internode) {
-            (true, _) => of_node(Stream::tls(TlsAcceptor::from(config).accept(socket).await?)),
+        let accepted = match (socket.starts_with_tls(), self.0.options.internode) {
+            (true, _) => {
+                let handshake = TlsAcceptor::from(config).accept(socket).await;
+                self.admit(Remote::Node, configs, handshake).and_then(of_node)
+            }
             (false, Mode::Optional) => Ok(socket.into_plain()),
             (false, _) => Err(HandshakeError::NotTls),
-        }
+        };
+        accepted.inspect_err(|error| self.record(Remote::Node, error))
     }
 
     /// Performs the handshake with a node that this one dialed, unless internode TLS is off. The
@@ -222,11 +243,35 @@ impl NodeTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let config = self.0.configs.load().internode.as_ref().map(|it| Arc::clone(&it.dial));
+        let configs = self.0.configs.load_full();
+        let config = configs.internode.as_ref().map(|it| Arc::clone(&it.dial));
         let Some(config) = config else { return Ok(Stream::plain(socket)) };
         // The verifier ignores it, and an IP address is not sent as SNI.
         let host = ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into());
-        of_node(Stream::tls(TlsConnector::from(config).connect(host, Peeked::new(socket)).await?))
+        let handshake = TlsConnector::from(config).connect(host, Peeked::new(socket)).await;
+        self.admit(Remote::Node, configs, handshake).and_then(of_node)
+    }
+
+    /// Wraps a connection, so that it ends when the other side's certificate is no longer accepted.
+    fn admit<S>(
+        &self,
+        remote: Remote,
+        configs: Arc<Configs>,
+        handshake: std::io::Result<impl Into<TlsStream<Peeked<S>>>>,
+    ) -> Result<Stream<S>, HandshakeError> {
+        let stream: TlsStream<_> = handshake?.into();
+        let revocation = match stream.get_ref().1.peer_certificates() {
+            Some(chain) => self.0.connections.add(remote, chain.to_vec(), configs),
+            None => Revocation::Never,
+        };
+        Ok(Stream::tls(stream).until(revocation))
+    }
+
+    /// A broken connection is no refusal: TCP health checks cause those all the time.
+    fn record(&self, remote: Remote, error: &HandshakeError) {
+        if !matches!(error, HandshakeError::Io(_)) {
+            self.0.refusals.lock().record(remote, error.to_string(), Instant::now());
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
+use crate::connections::Revocation;
 use crate::{CertificateInfo, NodeNames};
 
 /// The content type of a handshake record. No RESP command or HTTP request starts with it.
@@ -17,7 +18,7 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// It behaves like a TCP socket in two ways in which a bare TLS stream does not: written data is
 /// sent while the owner waits in a read, without a flush, and a close without `close_notify` is a
 /// normal end of input. All of Meridian's protocols detect truncated messages themselves.
-pub struct Stream<S>(Inner<S>);
+pub struct Stream<S>(Inner<S>, Revocation);
 
 enum Inner<S> {
     Plain(Peeked<S>),
@@ -31,7 +32,12 @@ impl<S> Stream<S> {
     }
 
     pub(crate) fn tls(stream: impl Into<TlsStream<Peeked<S>>>) -> Self {
-        Self(Inner::Tls(Box::new(stream.into())))
+        Self(Inner::Tls(Box::new(stream.into())), Revocation::Never)
+    }
+
+    /// Makes reads and writes fail after a revocation.
+    pub(crate) fn until(self, revocation: Revocation) -> Self {
+        Self(self.0, revocation)
     }
 
     /// The underlying socket.
@@ -62,7 +68,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let tls = match &mut self.get_mut().0 {
+        let Self(inner, revocation) = self.get_mut();
+        revocation.check(cx)?;
+        let tls = match inner {
             Inner::Plain(plain) => return Pin::new(plain).poll_read(cx, buf),
             Inner::Tls(tls) => tls,
         };
@@ -79,12 +87,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
 
 /// Calls a method of [`AsyncWrite`] on either kind of stream.
 macro_rules! delegate {
-    ($stream:ident.$method:ident($($argument:expr),*)) => {
-        match &mut $stream.get_mut().0 {
-            Inner::Plain(plain) => Pin::new(plain).$method($($argument),*),
-            Inner::Tls(tls) => Pin::new(&mut **tls).$method($($argument),*),
+    ($stream:ident.$method:ident($cx:ident $(, $data:ident)?)) => {{
+        let Stream(inner, revocation) = $stream.get_mut();
+        revocation.check($cx)?;
+        match inner {
+            Inner::Plain(plain) => Pin::new(plain).$method($cx $(, $data)?),
+            Inner::Tls(tls) => Pin::new(&mut **tls).$method($cx $(, $data)?),
         }
-    };
+    }};
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
@@ -133,7 +143,7 @@ impl<S> Peeked<S> {
     }
 
     pub(crate) fn into_plain(self) -> Stream<S> {
-        Stream(Inner::Plain(self))
+        Stream(Inner::Plain(self), Revocation::Never)
     }
 }
 

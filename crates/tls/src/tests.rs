@@ -1,11 +1,15 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
+use rustls::pki_types::UnixTime;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
+use crate::configs::{Configs, Files};
 use crate::*;
 
 type Handshake = Result<Stream<DuplexStream>, HandshakeError>;
@@ -78,6 +82,10 @@ async fn nodes_learn_each_others_names_and_refuse_other_certificates() {
     let foreign = load(&foreign);
     assert!(error(link(&foreign, &b).await.1).contains("not signed by a trusted CA"));
     assert!(error(link(&b, &foreign).await.0).contains("not signed by a trusted CA"));
+    for (node, why) in [(&b, "not signed by a trusted CA"), (&foreign, "does not trust the CA")] {
+        let refusals = node.status().refusals;
+        assert!(matches!(&refusals[..], [(Remote::Node, it)] if it.contains(why)), "{refusals:?}");
+    }
 
     for (client, why) in [(ca.client(), "does not name a node"), (ca.trusted(), "no certificates")]
     {
@@ -196,4 +204,44 @@ fn the_authority_protects_keys_and_checks_its_input() {
     let (long, _) = ca.write("long", ca.0.issue_client("long", 2 * CA_VALIDITY));
     let end = |path: PathBuf| CertificateInfo::read(&path).unwrap()[0].not_after;
     assert_eq!(end(long), end(ca.path("ca.crt")));
+}
+
+#[tokio::test]
+async fn open_connections_survive_a_renewal_and_end_when_their_ca_is_removed() {
+    let (ca, next) = (Ca::new(), Ca::new());
+    let mut options = ca.node("a");
+    options.require_client_cert = true;
+    let (a, b) = (load(&options), load(&ca.node("b")));
+    let (dialed, _b_accepted) = link(&a, &b).await;
+    let (_b_dialed, accepted) = link(&b, &a).await;
+    let (_client, served) = call(&ca.client(), "localhost:1", &a).await;
+    let mut streams = [dialed, accepted, served].map(Result::unwrap);
+
+    ca.write("a", next.0.issue_node("a", &[], CERTIFICATE_VALIDITY));
+    let both = [ca.0.certificate_pem(), next.0.certificate_pem()].concat();
+    for (trusted, stays) in [(both.as_str(), true), (next.0.certificate_pem(), false)] {
+        fs::write(ca.path("ca.crt"), trusted).unwrap();
+        assert!(a.reload().unwrap());
+        for stream in &mut streams {
+            assert_eq!(stream.write_u8(1).await.is_ok(), stays);
+        }
+    }
+    assert!(error(streams[0].read_u8().await).contains("no longer accepted"));
+}
+
+#[test]
+fn expiry_ends_the_connections_of_clients_but_not_links() {
+    let ca = Ca::new();
+    let options = ca.node("a");
+    let load = || Arc::new(Configs::new(Files::read(&options).unwrap(), &options).unwrap());
+    let chain = pem::PemFile::read(&options.cert_file).unwrap().certificates().unwrap();
+    let (open, configs) = (connections::Connections::default(), load());
+    let mut both =
+        [Remote::Client, Remote::Node].map(|it| open.add(it, chain.clone(), configs.clone()));
+    let later = Duration::from_secs(UnixTime::now().as_secs()) + 2 * CERTIFICATE_VALIDITY;
+    for configs in [configs, load()] {
+        open.verify(&configs, UnixTime::since_unix_epoch(later));
+        let cx = &mut Context::from_waker(Waker::noop());
+        assert_eq!(both.each_mut().map(|it| it.check(cx).is_ok()), [false, true]);
+    }
 }
