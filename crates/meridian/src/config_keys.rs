@@ -81,6 +81,7 @@ fn other_value(key: &Key, secret_file: &str) -> String {
         ("node.join_as", ..) => "local/a/9".to_owned(),
         ("cluster.topology", ..) => TOPOLOGY.to_owned(),
         ("telemetry.level", ..) => "debug".to_owned(),
+        ("limits.key_bytes", ..) => "100".to_owned(),
         ("telemetry.otlp_endpoint", ..) => "http://127.0.0.1:1".to_owned(),
         ("cluster.seeds" | "listen.resp_cluster_announced" | "l2.redis" | "l2.memcached", ..)
         | (_, Kind::Address | Kind::Switchable, _) => "127.0.0.1:1".to_owned(),

@@ -151,3 +151,68 @@ fn a_new_merge_project_overwrites_nothing_and_needs_a_valid_name() {
         assert!(!folder.path().join(name).exists(), "{name}");
     }
 }
+
+#[test]
+fn completions_and_the_server_obey_json() {
+    let printed = answer(&meridian(&["completions", "bash", "--json"]));
+    assert!(printed["script"].as_str().unwrap().contains("complete -F"));
+
+    let folder = tempfile::tempdir().unwrap();
+    let config = "cluster.secret = '0123456789abcdef'\nlimits.key_bytes = 60000\n\
+                  listen = { resp = 'off', rest = 'off', grpc = '127.0.0.1:0' }";
+    std::fs::write(folder.path().join("node.toml"), config).unwrap();
+    let log = errors(&run_in(&folder, "server --json --stop-with-input --config node.toml"));
+    assert!(log.contains("`limits.key_bytes` is 60000; using 4096"), "{log}");
+    assert!(log.lines().all(|it| serde_json::from_str::<serde_json::Value>(it).is_ok()), "{log}");
+}
+
+/// Runs a command line in a directory that has no development cluster, so that it reaches no node.
+fn run_in(folder: &tempfile::TempDir, line: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_meridian"));
+    command.args(line.split(' ')).current_dir(folder).env_clear().env("MERIDIAN_DEV", "none");
+    command.stdin(Stdio::null()).output().expect("the binary runs")
+}
+
+#[test]
+fn an_option_that_cannot_apply_is_reported() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("rows"), r#"{"id":1}"#).unwrap();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    for (line, code, text) in [
+        ("backup create dir --s3-endpoint http://HOST", 2, "--s3-endpoint has no effect unless"),
+        ("restore dir --s3-endpoint http://HOST", 1, "warning: --s3-endpoint has no effect"),
+        ("export a.b --token t --password p", 3, "--password has no effect with --token"),
+        ("export a.b --password-file rows --password p", 3, "no effect with --password-file"),
+        ("chaos sim --schedule --report out", 2, "--report has no effect with --schedule"),
+        ("chaos run --list --keep out", 2, "--keep has no effect with --list"),
+        ("chaos run --schedule -- true", 0, "the application has no effect with --schedule"),
+        ("chaos sim --list --seeds 1 --json", 0, r#"{"warning":"--seeds has no effect"#),
+        ("chaos run missing.toml --tls", 1, "--tls has no effect without --cluster"),
+        ("chaos figures begin --away 1s", 0, "--downtime has no effect on the selected"),
+        ("import rows --redis-password p", 2, "--redis-password has no effect on a file"),
+        ("import rows --delete-stale", 2, "--delete-stale applies only to a Redis URL"),
+        ("import rows --redis-ca rows", 2, "--redis-ca applies only to a Redis URL"),
+        ("import rows --redis-cert rows --redis-key rows", 2, "--redis-cert applies only"),
+        ("import rows --table a.b --key id --format json --no-quotes", 1, "need a CSV file"),
+        ("import rows --table a.b --separator ;", 1, "need a CSV file and --key"),
+        ("import redis://HOST --key id", 2, "apply only to files"),
+        ("import redis://HOST --format csv", 2, "apply only to files"),
+        ("import redis://HOST --header-line 1", 2, "apply only to files"),
+        ("import redis://HOST --backslashes literal", 2, "apply only to files"),
+        ("import redis://HOST --encoding utf-8", 2, "apply only to files"),
+        ("import redis://HOST --create-table lww", 2, "needs a typed table"),
+        ("import redis://HOST --consistency one", 1, "is imported at local-quorum"),
+        ("import redis://HOST --redis-ca rows", 2, "certificates need a rediss:// URL"),
+    ] {
+        let output = run_in(&folder, &line.replace("HOST", &address));
+        assert!(
+            output.status.code() == Some(code) && errors(&output).contains(text),
+            "{line}: {output:?}"
+        );
+    }
+    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1, "a command wrote a file");
+    for line in ["chaos sim --list --json", "chaos sim --schedule --seeds 1 --until 5s"] {
+        assert_eq!(errors(&run_in(&folder, line)), "", "{line}");
+    }
+}

@@ -550,7 +550,7 @@ pub const KEYS: &[Key] = &[
         "limits.key_bytes",
         [1, 4_096, 60_000],
         "bytes",
-        "Maximum key size. Long keys enlarge indexes.",
+        "Maximum key size. A value above 4096, the most that a node stores, is lowered with a warning.",
     ),
     number(
         "limits.value_bytes",

@@ -408,3 +408,15 @@ proptest! {
         let _ = Options::load(&sources);
     }
 }
+
+#[test]
+fn a_key_limit_above_that_of_the_store_is_lowered_with_a_warning() {
+    for (given, warnings) in [(4_096, 0), (4_097, 1), (60_000, 1)] {
+        let (_folder, sources) = file(&with_secret(&format!("[limits]\nkey_bytes = {given}")));
+        let loaded = Options::load(&sources).unwrap();
+        assert_eq!(
+            (loaded.options.limits.sizes.key_bytes, loaded.warnings().len()),
+            (4_096, warnings)
+        );
+    }
+}

@@ -111,3 +111,21 @@ async fn elements_that_outlive_their_key_keep_their_lifetimes() -> Result<()> {
     assert!(after.ends_with(records), "{after}");
     Ok(())
 }
+
+#[tokio::test]
+async fn options_that_an_existing_table_or_the_file_overrules_are_reported() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    for line in
+        ["table create t.a --policy lww", "export t.a @rows", "backup create @saved --keyspace t"]
+    {
+        run(&cluster, line)?;
+    }
+    for (line, warning) in [
+        ("import rows --table t.a --create-table siblings", "t.a exists with the policy lww"),
+        ("import rows --table t.a --format csv", "--format has no effect on an export"),
+        ("restore saved --replication local=0", "no effect on the existing keyspace t"),
+    ] {
+        crate::tls::expect(cluster.folder(), &format!("{line} --data ."), 0, warning);
+    }
+    Ok(())
+}

@@ -172,7 +172,7 @@ struct Client {
 impl Client {
     async fn run(mut self) -> Result<(), Failure> {
         let (mut ops, mut answers) = (Vec::with_capacity(self.pipeline), Vec::new());
-        let patience = self.shared.0.connect.timeout + ANSWER_GRACE;
+        let patience = self.shared.0.connect.timeout() + ANSWER_GRACE;
         loop {
             let start = self.start().await;
             if !self.window.is_open(Instant::now(), self.pipeline as u64) {
@@ -208,7 +208,7 @@ impl Client {
         let since = Instant::now();
         loop {
             self.number = self.number.wrapping_add(1);
-            match timeout(args.connect.timeout, connector.connect(args, self.number)).await {
+            match timeout(args.connect.timeout(), connector.connect(args, self.number)).await {
                 Ok(Ok(connection)) => {
                     self.connection = connection;
                     return Ok(());

@@ -7,6 +7,7 @@ use super::args::BenchArgs;
 use super::door::Connector;
 use super::figures::{Figures, UNIT_NANOS};
 use crate::cli::output::{Failure, Output, table};
+use crate::cli::show::count;
 
 const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("p99.99", 0.9999)];
@@ -111,16 +112,16 @@ pub(super) fn print(
     ))?;
     if figures.unsent > 0 {
         output.line(format_args!(
-            "target rate not reached: {} scheduled requests were not sent",
-            figures.unsent
+            "target rate not reached: {} not sent",
+            count(figures.unsent, "scheduled request")
         ))?;
     }
-    for (name, count) in &figures.errors {
-        output.line(format_args!("{count} requests failed: {name}"))?;
+    for (name, failed) in &figures.errors {
+        output.line(format_args!("{} failed: {name}", count(failed, "request")))?;
     }
     match errors {
         0 => Ok(()),
-        errors => Err(Failure::Partial(format!("{errors} requests failed"))),
+        errors => Err(Failure::Partial(format!("{} failed", count(errors, "request")))),
     }
 }
 

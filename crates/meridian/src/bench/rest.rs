@@ -44,7 +44,7 @@ impl Connection {
             sender,
             at,
             path: format!("/v1/kv/{}/{}", table.keyspace(), table.table()),
-            query: format!("?consistency={level}&timeout={}ms", args.connect.timeout.as_millis()),
+            query: format!("?consistency={level}&timeout={}ms", args.connect.timeout().as_millis()),
             host: target.address.clone(),
             authorization: target
                 .credentials

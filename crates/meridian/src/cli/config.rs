@@ -35,6 +35,7 @@ fn check(sources: &SourceArgs, output: Output) -> Result<(), Failure> {
     let loaded = sources.load()?;
     let tls = loaded.options.tls.as_ref().map(meridian_tls::NodeTls::load);
     tls.transpose().map_err(anyhow::Error::from)?;
+    loaded.warnings().iter().for_each(|warning| output.warn(warning));
     let rows = loaded.effective.iter();
     if output.json {
         let mut all = Vec::new();

@@ -21,6 +21,8 @@ use crate::dev::{DEFAULT_FOLDER, FOLDER_VARIABLE, client_tls, running_nodes};
 /// The gRPC door of a node that nobody configured.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9001";
 
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) const CONNECTION_HEADING: &str = "Connection options";
 
 /// Which nodes to talk to.
@@ -37,9 +39,10 @@ pub(crate) struct ConnectArgs {
     /// Directory of the development cluster.
     #[arg(long, value_name = "DIR", env = FOLDER_VARIABLE, default_value = DEFAULT_FOLDER)]
     pub(crate) data: PathBuf,
-    /// Request timeout, such as 500ms, 2s or 1m.
-    #[arg(long, env = "MERIDIAN_TIMEOUT", default_value = "5s", value_parser = duration)]
-    pub(crate) timeout: Duration,
+    /// Request timeout, such as 500ms, 2s or 1m. Default: 5s; 30s to back up, restore, export, or
+    /// import from an export or Redis; 1m to change a merge function.
+    #[arg(long, env = "MERIDIAN_TIMEOUT", value_parser = duration)]
+    timeout: Option<Duration>,
     /// Password of --user, or else the node's `listen.password`.
     #[arg(long, env = "MERIDIAN_PASSWORD", hide_env_values = true)]
     password: Option<String>,
@@ -67,6 +70,15 @@ pub(crate) struct Session {
 }
 
 impl ConnectArgs {
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    /// Sets the timeout, unless the user chose one.
+    pub(crate) fn default_timeout(&mut self, timeout: Duration) {
+        self.timeout.get_or_insert(timeout);
+    }
+
     /// The gRPC doors to try, in order.
     pub(crate) fn addresses(&self) -> Result<Vec<String>, Failure> {
         if !self.address.is_empty() {
@@ -130,7 +142,7 @@ impl ConnectArgs {
         routing: fn(ClientBuilder) -> ClientBuilder,
     ) -> Result<Session, Failure> {
         let options =
-            ClientOptions { timeout: self.timeout, ..ClientOptions::new(addresses.clone()) };
+            ClientOptions { timeout: self.timeout(), ..ClientOptions::new(addresses.clone()) };
         let builder = Client::builder(options).security(&credentials.security());
         let client = routing(builder).connect().await;
         let client = client.map_err(|error| failure(error, &addresses));
@@ -279,6 +291,15 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_commands_default_never_replaces_a_given_timeout() {
+        let command = ConnectArgs::augment_args(clap::Command::new("export"));
+        let matches = command.get_matches_from(["export", "--timeout", "2s"]);
+        let mut args: ConnectArgs = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
+        args.default_timeout(Duration::from_secs(30));
+        assert_eq!(args.timeout(), Duration::from_secs(2));
+    }
 
     #[test]
     fn durations_have_units() {

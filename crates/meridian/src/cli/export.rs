@@ -59,7 +59,7 @@ pub(super) async fn export(args: &ExportArgs, output: Output) -> Result<(), Fail
         return Err(Failure::Usage(why.to_owned()));
     }
     let (begun, mut connect) = (Instant::now(), args.connect.clone());
-    connect.timeout = connect.timeout.max(BULK_TIMEOUT);
+    connect.default_timeout(BULK_TIMEOUT);
     let export = Export::prepare(connect.open().await?, args, output).await?;
     let is_stdout = args.file == Path::new("-");
     let Counts { keys, records } = match is_stdout {

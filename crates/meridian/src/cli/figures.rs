@@ -1,6 +1,6 @@
 //! `meridian chaos figures`: what healing costs, counted in simulated worlds.
 
-use clap::{Args, ValueEnum};
+use clap::{ArgMatches, Args, ValueEnum};
 use meridian_chaos::figures::{self, Figure, FigureError};
 use meridian_chaos::sim::Micros;
 use serde_json::{Map, Value, json};
@@ -66,6 +66,18 @@ pub(super) fn run(args: &FiguresArgs, output: Output) -> Result<(), Failure> {
         output.answer(&as_json(&figure), person)?;
     }
     Ok(())
+}
+
+/// Whether a selected measurement reads the field `option` of [`FiguresArgs`].
+pub(super) fn uses(matches: &ArgMatches, option: &str) -> bool {
+    let reader = match option {
+        "keys" | "differing" => Wanted::Recovery,
+        "cut" => Wanted::Cut,
+        "away" => Wanted::Hints,
+        "window" => Wanted::Join,
+        _ => return true,
+    };
+    matches.get_many::<Wanted>("only").is_none_or(|mut only| only.any(|it| *it == reader))
 }
 
 fn find(wanted: Wanted, args: &FiguresArgs) -> Result<Figure, FigureError> {

@@ -21,6 +21,7 @@ mod figures;
 mod hints;
 mod hot;
 mod import;
+mod ineffective;
 mod init;
 mod input;
 mod keyspace;
@@ -55,6 +56,7 @@ pub(crate) use serve::{SourceArgs, key_and_value, raise_limits};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use serde_json::json;
 
 use output::{Failure, Output};
 
@@ -87,6 +89,8 @@ enum Command {
     /// owner.
     Init(init::InitArgs),
     /// Run a node.
+    ///
+    /// With --json, the log is written as JSON Lines.
     Server(serve::ServerArgs),
     /// Read a key and print its value (or siblings) and causal context, or a collection's elements.
     Get(kv::GetArgs),
@@ -212,10 +216,11 @@ enum Command {
 
 /// Reads the command line and does what it says.
 pub(crate) fn run() -> ExitCode {
-    let matches = spelling::ignoring_case(Cli::command()).get_matches();
+    let mut root = spelling::ignoring_case(Cli::command());
+    let matches = root.get_matches_mut();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output { json: cli.json };
-    match dispatch(cli.command, output) {
+    match ineffective::check(&root, &matches, output).and_then(|()| dispatch(cli.command, output)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => output.failed(&failure),
     }
@@ -225,7 +230,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
     match command {
         Command::Dev(args) => crate::dev::run(args, output),
         Command::Init(args) => init::run(&args, output),
-        Command::Server(args) => serve::run(&args),
+        Command::Server(args) => serve::run(args, output),
         Command::Get(args) => wait(kv::get(&args, output)),
         Command::Put(args) => wait(kv::put(&args, output)),
         Command::Del(args) => wait(kv::del(&args, output)),
@@ -264,8 +269,11 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Config(args) => config::run(&args, output),
         Command::Man(args) => man::run(&args, Cli::command(), output),
         Command::Completions { shell } => {
-            clap_complete::generate(shell, &mut Cli::command(), "meridian", &mut std::io::stdout());
-            Ok(())
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "meridian", &mut script);
+            let script = String::from_utf8_lossy(&script);
+            output
+                .answer(&json!({ "shell": shell.to_string(), "script": script }), script.trim_end())
         }
     }
 }

@@ -33,6 +33,14 @@ impl Output {
         }
     }
 
+    /// A warning on standard error, for people and programs.
+    pub(crate) fn warn(self, text: impl Display) {
+        match self.json {
+            true => say(json!({ "warning": text.to_string() })),
+            false => say(format_args!("warning: {text}")),
+        }
+    }
+
     /// Says why a command failed; its exit code.
     pub(crate) fn failed(self, failure: &Failure) -> ExitCode {
         match failure {

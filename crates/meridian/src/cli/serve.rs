@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use meridian_options::{Loaded, Options, Sources};
 
-use super::output::Failure;
+use super::output::{Failure, Output};
 use crate::reload::Reloader;
 
 /// Where a configuration comes from.
@@ -53,10 +53,14 @@ pub(super) struct ServerArgs {
     dev_cluster: Option<PathBuf>,
 }
 
-pub(super) fn run(args: &ServerArgs) -> Result<(), Failure> {
+pub(super) fn run(mut args: ServerArgs, output: Output) -> Result<(), Failure> {
+    if output.json {
+        args.sources.set.insert(0, ("telemetry.format".to_owned(), "json".to_owned()));
+    }
     let loaded = args.sources.load()?;
     let options = &loaded.options;
     let log = crate::logging::start(&options.telemetry.level, options.telemetry.format)?;
+    loaded.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     crate::permissions::restrict(&options.node.data_dir);
     raise_limits();
     crate::resident::keep_program();

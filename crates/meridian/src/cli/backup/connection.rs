@@ -1,7 +1,5 @@
 //! Gives the backup library the CLI's connection.
 
-use std::time::Duration;
-
 use meridian_backup::{CallError, Connection};
 use meridian_client::ClientError;
 use meridian_client::operations::AdminOperation;
@@ -9,15 +7,13 @@ use meridian_service::{Outcome, Request};
 
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::Failure;
-
-/// One request reads or writes thousands of rows, so the usual timeout is too short.
-const MIN_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::cli::retry::BULK_TIMEOUT;
 
 pub(super) struct Cluster(Session);
 
 impl Cluster {
     pub(super) async fn open(mut connect: ConnectArgs) -> Result<Self, Failure> {
-        connect.timeout = connect.timeout.max(MIN_TIMEOUT);
+        connect.default_timeout(BULK_TIMEOUT);
         connect.open().await.map(Self)
     }
 }

@@ -95,7 +95,8 @@ struct CreateArgs {
     /// Write all data again, without building on earlier backups.
     #[arg(long)]
     full: bool,
-    /// Continue the last backup if it was interrupted. It keeps its id and start time.
+    /// Continue the last backup if it was interrupted. It keeps its id, its start time and, even
+    /// with --full, the ranges that it had finished.
     #[arg(long)]
     resume: bool,
     #[command(flatten)]

@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use clap::{ArgGroup, Args};
-use meridian_backup::{RestoreOptions, Restored, Selection};
+use meridian_backup::{Connection, RestoreOptions, Restored, Selection};
+use meridian_service::{Outcome, Request};
 use meridian_types::{ConsistencyLevel, TableName};
 use serde_json::json;
 
@@ -80,6 +81,9 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     let (cluster, begun) = (Cluster::open(args.connect).await?, Instant::now());
     let restore = meridian_backup::restore(&cluster, &repository, &options, &job);
     let restored = watch(&job, output, restore).await?;
+    if !options.replication.is_empty() {
+        warn_of_other_replication(&cluster, &options, &restored, output).await;
+    }
     let Restored { id, tables, records, expired, .. } = &restored;
     let (tables, records) = (count(tables.len(), "table"), count(records, "record"));
     let seconds = begun.elapsed().as_secs_f64();
@@ -87,4 +91,29 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
         "restored backup {id} in {seconds:.1} s: {tables}, {records} written, {expired} expired"
     );
     output.answer(&json!(restored), text)
+}
+
+/// A keyspace that exists keeps its replication factors.
+async fn warn_of_other_replication(
+    cluster: &Cluster,
+    options: &RestoreOptions,
+    restored: &Restored,
+    output: Output,
+) {
+    // The restore is complete, so this must not fail the command.
+    let Ok(Outcome::Tables { keyspaces, .. }) = cluster.call(Request::ListTables).await else {
+        return;
+    };
+    for keyspace in keyspaces {
+        let name = &keyspace.name;
+        let factor = |dc| keyspace.replication.get(dc).copied().unwrap_or(0);
+        if restored.tables.iter().any(|table| table.keyspace() == name)
+            && options.replication.iter().any(|(dc, wanted)| factor(dc) != *wanted)
+        {
+            output.warn(format_args!(
+                "--replication has no effect on the existing keyspace {name}; use `meridian layout \
+                 set-replication`"
+            ));
+        }
+    }
 }

@@ -190,13 +190,22 @@ async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Res
     let source = Source::open(input, &args.read_options()).map_err(refuse)?;
     let (export, mut connect) = (source.header().cloned(), args.connect.clone());
     if export.is_some() {
-        connect.timeout = connect.timeout.max(BULK_TIMEOUT);
+        connect.default_timeout(BULK_TIMEOUT);
     }
     let session = connect.open().await?;
     let existing = existing_table(&session, name).await?;
     let options = args.new_options(export.as_ref());
     let policy = existing.as_ref().map_or(options.policy, |table| table.options.policy);
     export.iter().try_for_each(|header| args.check_export(header, name, policy))?;
+    if args.create_table.is_some_and(|wanted| wanted != policy) {
+        let policy = policy.name();
+        output.warn(format_args!(
+            "--create-table has no effect: {name} exists with the policy {policy}"
+        ));
+    }
+    if export.is_some() && matches!(args.format, Some(FormatName::Csv)) {
+        output.warn("--format has no effect on an export");
+    }
 
     let mut meter = Meter::new(Some(bytes), output);
     let checked = source.check(policy, move |done| meter.show(done, "checking".to_owned()));

@@ -145,7 +145,7 @@ pub(super) async fn import(args: &ImportArgs, url: &str, output: Output) -> Resu
     let copied = server.clone();
     let source = ask_redis(move || RedisSource::open(copied, now)).await?;
     let mut connect = args.connect.clone();
-    connect.timeout = connect.timeout.max(BULK_TIMEOUT);
+    connect.default_timeout(BULK_TIMEOUT);
     let session = connect.open().await?;
     let existing = existing_table(&session, &name).await?;
     let may_exist = existing.is_some();

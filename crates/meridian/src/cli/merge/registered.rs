@@ -17,7 +17,7 @@ use crate::cli::output::{Failure, Output, table};
 /// How many digits of a module's identity are shown to people: enough to tell some dozen apart.
 const DIGITS: usize = 12;
 
-/// How long a cluster has to change a function, at least: every node tries the module first, which may take some
+/// How long a cluster has to change a function by default: every node tries the module first, which may take some
 /// seconds of a processor, and more where nodes are busy.
 const TRIED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -89,7 +89,7 @@ pub(super) async fn inspect(
 async fn ask(request: MergeFunctions, connect: &ConnectArgs) -> Result<Vec<FunctionView>, Failure> {
     let mut connect = connect.clone();
     if !matches!(request, MergeFunctions::List) {
-        connect.timeout = connect.timeout.max(TRIED_WITHIN);
+        connect.default_timeout(TRIED_WITHIN);
     }
     send(request, &connect.open().await?).await
 }

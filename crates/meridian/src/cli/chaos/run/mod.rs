@@ -25,6 +25,7 @@ use super::check::{ReportArgs, finish};
 use super::scenario;
 use super::watch::Interruption;
 use crate::cli::credentials::CredentialArgs;
+use crate::cli::ineffective::CLUSTER_ACCESS_HEADING;
 use crate::cli::output::{Failure, Output, say, table};
 use crate::cli::{key_and_value, raise_limits, runtime};
 use crate::dev::{Addresses, Settings, Testbed};
@@ -73,7 +74,7 @@ pub(super) struct RunArgs {
     /// must exit with 0.
     #[arg(last = true, value_name = "COMMAND")]
     application: Vec<String>,
-    #[command(flatten, next_help_heading = "Access to --cluster")]
+    #[command(flatten, next_help_heading = CLUSTER_ACCESS_HEADING)]
     credentials: CredentialArgs,
 }
 
