@@ -2,6 +2,7 @@
 //! with the operator's [`Thresholds`]. `/health`, `doctor` and the metrics show the same result.
 #![deny(missing_docs)]
 
+mod catching_up;
 mod judge;
 mod measurements;
 mod replication;
@@ -9,6 +10,7 @@ mod thresholds;
 
 use meridian_service::{Aspect, Finding};
 
+pub use catching_up::is_catching_up;
 pub use judge::judge;
 pub use measurements::{
     Capacity, ListenerUse, Measurements, Members, Performance, Replication, ResourceUse,

@@ -1,11 +1,12 @@
-//! Decides whether a node can serve requests, by reading through it as a client would.
+//! Decides whether a node can serve requests, and whether a rolling restart may move on from it.
 //!
-//! One rule covers a lost quorum, replicas that are still rebuilding and a node that has not joined.
-//! The read stays in the datacenter, so a partition between datacenters leaves every node ready.
+//! A read through the node, as a client would send it, detects a lost quorum and a node that has not
+//! joined. It stays in the datacenter, so a partition between datacenters leaves every node ready.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_runtime::Node;
 use meridian_service::{CallContext, Get, Outcome, Request, RequestError, Service};
 use meridian_types::{ConsistencyLevel, RequestId, TableName};
 use tokio::sync::Mutex;
@@ -27,7 +28,7 @@ pub(crate) struct ReadinessProbe(Mutex<Option<(Instant, Result<(), String>)>>);
 
 impl ReadinessProbe {
     /// Returns the reason if the node cannot serve. Concurrent callers share one probe.
-    pub(crate) async fn check(&self, node: &dyn Service) -> Result<(), String> {
+    pub(crate) async fn check(&self, node: &Node) -> Result<(), String> {
         let mut last = self.0.lock().await;
         if let Some((_, result)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
             return result.clone();
@@ -38,7 +39,16 @@ impl ReadinessProbe {
     }
 }
 
-async fn probe(node: &dyn Service) -> Result<(), String> {
+async fn probe(node: &Node) -> Result<(), String> {
+    read(node).await?;
+    // The other replicas answer that read even if this node is empty.
+    if node.is_catching_up().await {
+        return Err("the node is rebuilding its data; see /health".to_owned());
+    }
+    Ok(())
+}
+
+async fn read(node: &dyn Service) -> Result<(), String> {
     let Some((table, consistency)) = target(node).await else { return Ok(()) };
     let began = Instant::now();
     for number in (0..KEYS).take_while(|_| began.elapsed() < READ_TIMEOUT) {

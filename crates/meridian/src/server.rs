@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
+use futures::future::BoxFuture;
 use meridian_health::Assessment;
 use meridian_options::{Loaded, Options, SyncPolicy};
 use meridian_runtime::{
@@ -173,12 +174,16 @@ impl HealthSource for NodeHealth {
         Health::of(&self.0.findings())
     }
 
+    fn refresh(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.refresh_health())
+    }
+
     fn assessment(&self) -> Option<Assessment> {
         Some(self.0.assess())
     }
 
     fn readiness(&self) -> Readiness<'_> {
-        Box::pin(self.1.check(&*self.0))
+        Box::pin(self.1.check(&self.0))
     }
 }
 

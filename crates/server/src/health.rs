@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use futures::future::BoxFuture;
 use meridian_health::Assessment;
 use meridian_service::{Aspect, Finding, Severity};
 use schemars::JsonSchema;
@@ -119,6 +120,11 @@ impl Health {
 pub trait HealthSource: Send + Sync + 'static {
     /// How the node is now.
     fn health(&self) -> Health;
+
+    /// Updates measurements that take too long for [`Self::health`]. Probes do not wait for this.
+    fn refresh(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 
     /// The findings behind [`Self::health`] and the measurements behind them, if there are any.
     fn assessment(&self) -> Option<Assessment> {

@@ -22,6 +22,7 @@ type ByName = Family<[(&'static str, &'static str); 1], Gauge>;
 pub struct HealthMetrics {
     status: ByName,
     nodes: ByName,
+    expiry: ByName,
     factor: Family<KeyspaceLabels, Gauge>,
     live: Family<KeyspaceLabels, Gauge>,
     lag: Family<[(&'static str, String); 2], Gauge<f64, AtomicU64>>,
@@ -36,6 +37,11 @@ impl HealthMetrics {
     /// Sets the number of nodes in a state.
     pub fn set_nodes(&self, state: &'static str, nodes: usize) {
         self.nodes.get_or_create(&[("state", state)]).set(gauge(nodes));
+    }
+
+    /// Sets the Unix time at which the first certificate of a TLS file expires.
+    pub fn set_certificate_expiry(&self, file: &'static str, seconds: i64) {
+        self.expiry.get_or_create(&[("file", file)]).set(seconds);
     }
 
     /// Sets the live replicas and the replication factor of a keyspace in a datacenter.
@@ -60,6 +66,7 @@ impl HealthMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(n::REPLICATION_LAG.0, n::REPLICATION_LAG.1, self.lag.clone());
         registry.register(n::HEALTH_STATUS.0, n::HEALTH_STATUS.1, self.status.clone());
+        registry.register(n::CERTIFICATE_EXPIRY.0, n::CERTIFICATE_EXPIRY.1, self.expiry.clone());
         registry.register(n::NODES.0, n::NODES.1, self.nodes.clone());
         registry.register(n::REPLICATION_FACTOR.0, n::REPLICATION_FACTOR.1, self.factor.clone());
         registry.register(n::LIVE_REPLICAS.0, n::LIVE_REPLICAS.1, self.live.clone());

@@ -20,6 +20,10 @@ pub(crate) const HEALTH_STATUS: Named =
 pub(crate) const NODES: Named = ("nodes", "Nodes of the cluster by state, as this node sees them");
 pub(crate) const REPLICATION_FACTOR: Named =
     ("replication_factor", "Replicas that each key of a keyspace has in a datacenter");
+pub(crate) const CERTIFICATE_EXPIRY: Named = (
+    "certificate_expiry_timestamp_seconds",
+    "Unix time of the first expiry among the certificates in use from a TLS file",
+);
 pub(crate) const LIVE_REPLICAS: Named =
     ("live_replicas", "Replicas that this node can reach, for the vnode with the fewest");
 

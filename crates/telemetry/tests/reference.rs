@@ -29,6 +29,7 @@ fn scrape() -> String {
     metrics.hints().set(HintFate::Superseded, 1);
     metrics.set_connection_limit(Door::Resp, 1);
     metrics.health().set_status("node", 0);
+    metrics.health().set_certificate_expiry("ca_file", 1);
     metrics.health().set_nodes("up", 1);
     metrics.health().set_replicas("app", "eu", 1, 1);
     metrics.health().set_replication_lag("eu-1", "eu", 1.0);

@@ -196,6 +196,8 @@ async fn a_node_recovers_by_itself_when_a_full_disk_is_freed() -> Result<()> {
         eventually("writes are refused", async || disk.put("large", level, &large).is_err())
             .await?;
     }
+    let (_, _, health) = http(&disk.node.rest, "GET /health", "")?;
+    assert!(health.contains("again by itself") && !health.contains("restart"), "{health}");
     assert!(create_table(&cluster, "app.later").is_err());
     cluster.meridian(&["scan", "app.kv"])?;
     disk.free_and_recover("app.later").await?;

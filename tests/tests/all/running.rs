@@ -115,3 +115,33 @@ async fn a_node_is_ready_only_while_it_reaches_a_local_quorum() {
     cluster.meridian(&["dev", "start", "local-2"]).unwrap();
     becomes(200).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_wiped_node_is_ready_only_when_the_next_one_can_stop() -> anyhow::Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    let (nodes, rows) = (cluster.nodes()?, cluster.folder().join("rows"));
+    fs::write(&rows, String::from_iter((0..5_000).map(|id| format!("{{\"id\":{id}}}\n"))))?;
+    cluster.meridian(&["import", rows.to_str().unwrap(), "--table", "app.t", "--key", "id"])?;
+    cluster.meridian(&["dev", "kill", "local-3"])?;
+    fs::remove_dir_all(cluster.folder().join("local-3/data"))?;
+    cluster.meridian(&["dev", "start", "local-3"])?;
+    let is_ready =
+        async || http(&nodes[2].rest, "GET /health/ready", "").is_ok_and(|it| it.0 == 200);
+    eventually("the wiped node is ready", is_ready).await?;
+    cluster.meridian(&["dev", "kill", "local-2"])?;
+    for id in 0..100 {
+        let (status, _, body) =
+            http(&nodes[0].rest, &format!("GET /v1/kv/app/t/{id}?timeout=30s"), "")?;
+        assert_eq!(status, 200, "{body}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn bench_counts_one_failure_in_the_singular() {
+    let folder = tempfile::tempdir().unwrap();
+    configure(folder.path(), &format!("{SECRET}limits.key_bytes = 1"));
+    let server = Server::start(folder.path()).await.unwrap();
+    let bench = format!("bench --address {} --clients 1 --requests 1 --warmup 1ms", server.resp);
+    crate::tls::expect(folder.path(), &bench, 1, "error: 1 request failed");
+}

@@ -8,8 +8,10 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 use meridian_tests::sockets::{http, resp};
-use meridian_tests::{binary, eventually};
+use meridian_tests::{PATIENCE, Server, binary, eventually};
+use meridian_tls::{CertificateInfo, Connector, TlsOptions};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Runs a command line in a directory, and returns its exit code and all of its output.
 pub(crate) fn run(dir: &Path, line: &str) -> (i32, String) {
@@ -91,7 +93,7 @@ async fn a_secure_cluster_serves_every_protocol_and_rotates_its_ca() -> Result<(
     let certs = dir.join(".meridian-dev/certs");
     fs::write(certs.join("node-local-2.crt"), "damaged")?;
     prints(dir, "doctor --json", "the previous TLS certificates are still in use").await?;
-    // One step instead of three, because no link is dialed before the rotation is complete.
+    // One step instead of three, so the links are down until all nodes have the new files.
     for node in ["local-1", "local-2", "local-3"] {
         let valid_for = if node == "local-3" { "5d" } else { "365d" };
         expect(dir, &format!("cert node {node} --dir new --valid-for {valid_for}"), 0, "wrote");
@@ -133,4 +135,63 @@ async fn a_node_can_require_a_client_certificate_and_a_password() -> Result<()> 
     expect(dir, &format!("{check} {files}"), 1, "not a certificate of node local-1");
     expect(dir, "dev stop", 0, "all nodes stopped cleanly");
     Ok(())
+}
+
+/// Sends a request, and returns all that arrives until the node closes the connection.
+async fn exchange(client: &Connector, address: &str, request: &str) -> Result<String> {
+    let socket = tokio::net::TcpStream::connect(address).await?;
+    let (mut stream, mut reply) = (client.connect(address, socket).await?, String::new());
+    stream.write_all(request.as_bytes()).await?;
+    let read = tokio::time::timeout(PATIENCE, stream.read_to_string(&mut reply)).await;
+    read.context("the connection stays open")??;
+    Ok(reply)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificate_expiry_is_reported_and_ends_a_clients_access() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let dir = home.path();
+    for what in ["ca --valid-for 9d", "node local-1 --valid-for 1d", "client ops"] {
+        expect(dir, &format!("cert {what} --dir ."), 0, "");
+    }
+    let config = "cluster.secret = '0123456789abcdef'\n[tls]\nrequire_client_cert = true\n\
+        cert_file = 'node-local-1.crt'\nkey_file = 'node-local-1.key'\nca_file = 'ca.crt'";
+    fs::write(dir.join("node.toml"), config)?;
+    let node = Server::start(dir).await?;
+    let client = |name: &str| {
+        let [cert, key] = ["crt", "key"].map(|it| dir.join(format!("client-{name}.{it}")));
+        let options = TlsOptions::default().with_ca_file(dir.join("ca.crt"));
+        Connector::new(&options.with_certificate(cert, key), None)
+    };
+    let get = async |path: &str| {
+        exchange(&client("ops")?, &node.rest, &format!("GET {path} HTTP/1.0\r\n\r\n")).await
+    };
+    for (key, file) in [("cert_file", "node-local-1.crt"), ("ca_file", "ca.crt")] {
+        let health = get("/health").await?;
+        assert!(health.contains(&format!("{file} expires at")), "{health}");
+        let at = CertificateInfo::read(&dir.join(file))?[0].not_after;
+        let series = format!("certificate_expiry_timestamp_seconds{{file=\"{key}\"}} {at}\n");
+        eventually(&series, async || get("/metrics").await.is_ok_and(|it| it.contains(&series)))
+            .await?;
+    }
+    assert!(get("/health/ready").await?.contains(r#""ready":true"#));
+
+    // On a busy machine, a certificate can expire before its first use.
+    let mut seconds = [2, 8, 30].into_iter();
+    let brief = loop {
+        let seconds = seconds.next().context("no subscription began and ended")?;
+        expect(dir, &format!("cert client brief --dir . --force --valid-for {seconds}s"), 0, "");
+        let brief = client("brief")?;
+        if exchange(&brief, &node.resp, "SUBSCRIBE news\r\n")
+            .await
+            .is_ok_and(|it| it.contains("news"))
+        {
+            break brief;
+        }
+    };
+    // The connector resumes its session if the node lets it.
+    assert!(exchange(&brief, &node.resp, "QUIT\r\n").await.is_err());
+    let login = "--tls-ca ca.crt --tls-cert client-ops.crt --tls-key client-ops.key";
+    let doctor = format!("doctor --json --address {} {login}", node.grpc);
+    prints(dir, &doctor, "on a client port was refused: the certificate has expired").await
 }

@@ -137,6 +137,16 @@ tests:
         eval_time: 45m
         exp_samples: [{labels: '{alertname="MeridianDiskAlmostFull", alertstate="firing"}', value: 1}]
       - {expr: 'ALERTS', eval_time: 75m, exp_samples: []}
+  - name: CertificateExpiring
+    interval: 1m
+    input_series:
+      - {series: 'meridian_certificate_expiry_timestamp_seconds{file="cert_file"}', values: 606000+0x49 31536000+0x30}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname, alertstate) (ALERTS)
+        eval_time: 45m
+        exp_samples: [{labels: '{alertname="MeridianCertificateExpiring", alertstate="firing"}', value: 1}]
+      - {expr: 'ALERTS', eval_time: 75m, exp_samples: []}
   - name: WritesStalled
     interval: 1m
     input_series:

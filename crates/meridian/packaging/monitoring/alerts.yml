@@ -86,6 +86,12 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} free"
           description: "Free up space. Writes fail on a full disk."
+      - alert: MeridianCertificateExpiring
+        expr: meridian_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate in tls.{{ $labels.file }} of {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
+          description: "Replace it. The node reloads the file without a restart."
       - alert: MeridianWritesStalled
         expr: rate(meridian_write_stall_seconds_total[5m]) > 0.1
         for: 10m

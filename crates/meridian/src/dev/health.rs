@@ -43,14 +43,15 @@ impl Health {
         Some(reasons.collect::<Vec<_>>().join("; "))
     }
 
-    /// Whether some of what is wrong may pass by itself. A full disk or a dead cache server
-    /// does not.
+    /// Whether some of what is wrong may pass by itself. A full disk, a dead cache server or an
+    /// expiring certificate does not.
     pub(super) fn may_pass(&self) -> bool {
         let page: Value = serde_json::from_str(&self.body).unwrap_or_default();
         let mut checks = page.as_object().into_iter().flatten();
         checks.any(|(check, said)| {
             !["capacity", "performance"].contains(&check.as_str())
                 && said.get("status").is_some_and(|status| status != "ok")
+                && !said["reason"].as_str().is_some_and(|it| it.starts_with("certificate "))
         })
     }
 }

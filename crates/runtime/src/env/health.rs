@@ -46,6 +46,9 @@ pub(crate) struct Health {
 }
 
 impl Health {
+    /// How the description of a failure begins if freeing space ends it.
+    pub(crate) const DISK_FULL: &str = "out of disk space";
+
     pub(crate) fn new(env: Arc<Env>, store: Store) -> Self {
         Self { failure: Mutex::default(), disk_full: Mutex::default(), env, store }
     }
@@ -89,7 +92,7 @@ impl Health {
         let full = self.disk_full.lock().clone();
         let now = self.env.now();
         let passing = full.filter(|(at, _)| now.since(*at) < FULL_SHOWN_MS);
-        lasting.or(passing.map(|(_, what)| what))
+        lasting.or(passing.map(|(_, what)| format!("{}: {what}", Self::DISK_FULL)))
     }
 
     pub(crate) fn refuse_repair(&self, error: &StoreError) -> RepairReply {

@@ -29,4 +29,4 @@ pub(crate) use rpc::{
     Awaited, Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode,
     encode_by, operation_failed,
 };
-pub(crate) use tls::tls_findings;
+pub(crate) use tls::{certificate_findings, tls_findings};

@@ -97,10 +97,21 @@ impl Node {
         self.subsystems.status.condition()
     }
 
+    /// Whether the node is rebuilding vnodes from intact nodes, and does not count towards their
+    /// quorums yet. No other node should be stopped meanwhile.
+    pub async fn is_catching_up(&self) -> bool {
+        self.subsystems.monitor.is_catching_up().await
+    }
+
     /// Everything that the health page and `doctor` report about this node.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         self.assess().findings
+    }
+
+    /// Updates the replica counts of [`Self::assess`], which are otherwise about a second old.
+    pub async fn refresh_health(&self) {
+        self.subsystems.monitor.refresh().await;
     }
 
     /// The findings, with the measurements that the health checks looked at.

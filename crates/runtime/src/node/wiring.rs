@@ -235,7 +235,7 @@ impl Subsystems {
         let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
             verifier);
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
-        let monitor = build!(HealthMonitor: env cluster l2 status survey);
+        let monitor = build!(HealthMonitor: env cluster rpc l2 status survey);
         let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state anti_entropy
             verifier);
         let schema = build!(Schema: env store cluster rpc load catalog_sync acceptor proposer

@@ -108,6 +108,7 @@ impl From<Finding> for ReportedFinding {
 }
 
 async fn health(State(desk): State<Desk>) -> Response {
+    desk.health.refresh().await;
     let (checks, mut findings, measurements) = match desk.health.assessment() {
         Some(it) => (Health::of(&it.findings), it.findings, Some(it.measurements)),
         None => (desk.health.health(), Vec::new(), None),

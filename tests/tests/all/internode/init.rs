@@ -66,6 +66,21 @@ fn init_protects_secrets_and_never_overwrites() -> Result<()> {
     Ok(())
 }
 
+/// Follows "Replace the CA" in `docs/tls.md`.
+#[test]
+fn init_adds_a_node_after_the_ca_is_replaced() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (folder, out) = (folder.path(), folder.path().join("out"));
+    meridian(folder, "init out --topology three-node")?;
+    meridian(folder, "cert ca --dir new")?;
+    for file in ["ca.crt", "ca.key"] {
+        fs::copy(folder.join("new").join(file), out.join(file))?;
+    }
+    meridian(folder, "init out --add local-4 --datacenter local --rack a")?;
+    ensure!(fs::read(out.join("local-4/ca.crt"))? == fs::read(folder.join("new/ca.crt"))?);
+    meridian(folder, "config check --config out/local-4/meridian.toml").map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secure_cluster_forms_grows_and_follows_a_move() -> Result<()> {
     let folder = tempfile::tempdir()?;
@@ -113,6 +128,8 @@ async fn a_secure_cluster_forms_grows_and_follows_a_move() -> Result<()> {
         ensure!(log.lines().last().is_some_and(|error| error.contains(expected)), "{log}");
     }
     ensure!(!on(1, "nodes")?.contains("eu-2"));
+    let findings = format!("{:?}", on(1, "doctor --json"));
+    ensure!(findings.contains("TLS handshake on the internode port was refused"), findings);
 
     eu_1.stop().await?;
     let moved = format!("{}:5001", host(5));

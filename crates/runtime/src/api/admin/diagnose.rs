@@ -47,6 +47,7 @@ impl Diagnostics {
         context: &CallContext,
         diagnose: Diagnose,
     ) -> Result<Outcome, RequestError> {
+        self.monitor.refresh().await;
         let mut diagnosis = self.diagnosis_here();
         if diagnose.here {
             return Ok(Outcome::Diagnosis(diagnosis));
@@ -110,10 +111,7 @@ impl Diagnostics {
         // Not part of `/health`: refusing another process does not make this node unhealthy.
         let refused = self.rpc.links().map(|it| handshake_findings(&**it, self.cluster.topology()));
         refused.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));
-        let tls = self
-            .rpc
-            .links()
-            .map(|it| tls_findings(&**it, self.cluster.topology(), self.env.wall()));
+        let tls = self.rpc.links().map(|it| tls_findings(&**it, self.cluster.topology()));
         tls.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));
         self.not_joined().into_iter().for_each(|finding| diagnosis.find(me, finding));
         diagnosis

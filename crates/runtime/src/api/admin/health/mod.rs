@@ -8,10 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use meridian_health::{
-    Assessment, Capacity, ListenerUse, Measurements, Members, Thresholds, judge,
+    Assessment, Capacity, ListenerUse, Measurements, Members, Replication, Thresholds, judge,
 };
 use meridian_service::{Aspect, Finding, Severity};
 use meridian_telemetry::SystemSample;
+use meridian_tls::NodeTls;
 use meridian_types::NodeState;
 use meridian_vfs::DiskRoom;
 use parking_lot::Mutex;
@@ -20,6 +21,7 @@ use super::Status;
 use crate::cache::L2;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner};
+use crate::net::{Rpc, certificate_findings};
 pub(crate) use replicas::ReplicaSurvey;
 use window::{Recent, Sample, Window};
 
@@ -29,27 +31,44 @@ const SAMPLE_EVERY_MS: u64 = 1_000;
 pub(crate) struct HealthMonitor {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
     l2: Arc<L2>,
     status: Arc<Status>,
     survey: Arc<ReplicaSurvey>,
     /// Both stay at their defaults in a simulated node, which has no process of its own to sample.
     sampled: Mutex<(Thresholds, Recent)>,
+    /// The last survey. `None` unless [`Self::run`] keeps it current.
+    replicas: Mutex<Option<Vec<Replication>>>,
+    /// Held during a survey, so that waiting callers occupy no thread.
+    surveying: tokio::sync::Mutex<()>,
 }
 
 impl HealthMonitor {
     pub(crate) fn new(
         env: Arc<Env>,
         cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
         l2: Arc<L2>,
         status: Arc<Status>,
         survey: Arc<ReplicaSurvey>,
     ) -> Self {
-        Self { env, cluster, l2, status, survey, sampled: Mutex::default() }
+        Self {
+            env,
+            cluster,
+            rpc,
+            l2,
+            status,
+            survey,
+            sampled: Mutex::default(),
+            replicas: Mutex::default(),
+            surveying: tokio::sync::Mutex::default(),
+        }
     }
 
-    /// Membership, replicas and connections are current. Rates are as of the last sample.
+    /// Membership and connections are current. Rates and replicas are as of the last sample.
     pub(crate) fn assess(&self) -> Assessment {
         let (thresholds, recent) = self.sampled.lock().clone();
+        let replicas = self.replicas.lock().clone();
         let mut condition = self.status.condition();
         condition.hints_dropped =
             condition.hints_dropped.saturating_sub(recent.earlier_hints_dropped);
@@ -58,7 +77,7 @@ impl HealthMonitor {
             capacity: self.capacity(&recent.latest, condition.disk),
             node: recent.node,
             cluster: self.members(),
-            data: self.survey.summary(),
+            data: replicas.unwrap_or_else(|| self.survey.summary()),
             performance: recent.performance,
         };
         let (me, level) = (self.env.id(), self.env.options().default_consistency);
@@ -66,7 +85,34 @@ impl HealthMonitor {
         findings.extend(self.env.clock().finding(self.cluster.name_of(me)));
         findings.extend(judge(&measurements, &thresholds, self.cluster.dc_name_of(me), level));
         findings.extend(self.cache_findings());
+        findings.extend(
+            self.tls().into_iter().flat_map(|it| certificate_findings(it, self.env.wall())),
+        );
         Assessment { findings, measurements }
+    }
+
+    /// Surveys the replicas ahead of the next sample.
+    pub(crate) async fn refresh(self: &Arc<Self>) {
+        if self.replicas.lock().is_some() {
+            self.survey_replicas().await;
+        }
+    }
+
+    /// A pass over all vnodes is too slow for a request thread.
+    async fn survey_replicas(self: &Arc<Self>) {
+        let _surveying = self.surveying.lock().await;
+        if let Ok(summary) = self.off_thread(|this| this.survey.summary()).await {
+            *self.replicas.lock() = Some(summary);
+        }
+    }
+
+    /// See [`ReplicaSurvey::is_catching_up`].
+    pub(crate) async fn is_catching_up(self: &Arc<Self>) -> bool {
+        self.off_thread(|this| this.survey.is_catching_up()).await.unwrap_or(true)
+    }
+
+    fn tls(&self) -> Option<&NodeTls> {
+        self.rpc.links()?.tls()
     }
 
     fn members(&self) -> Members {
@@ -136,6 +182,7 @@ impl HealthMonitor {
             };
             let recent = window.push(sample, thresholds.window_s.saturating_mul(1_000));
             *self.sampled.lock() = (thresholds, recent);
+            self.survey_replicas().await;
             exported = self.export(&exported);
             self.env.pause(SAMPLE_EVERY_MS).await;
         }
@@ -165,6 +212,10 @@ impl HealthMonitor {
             metrics.set_nodes(state, nodes.len());
         }
         self.env.metrics().resources().cache_servers_down.set(self.cache_findings().len() as u64);
+        let certificates = self.tls().into_iter().flat_map(|tls| tls.status().first_to_expire);
+        for ((_, certificate), file) in certificates.zip(["cert_file", "ca_file"]) {
+            metrics.set_certificate_expiry(file, certificate.not_after);
+        }
         let mut exported = BTreeSet::new();
         for it in measurements.data.into_iter().filter(|it| it.replication_factor > 0) {
             let (live, factor) = (it.live_replicas, it.replication_factor);

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use meridian_health::{Replica, Replication, replication};
+use meridian_health::{Replica, Replication, is_catching_up, replication};
 use meridian_store::Store;
-use meridian_types::{DcId, Goods, KeyspaceId, Millis, NodeId, VnodeId};
+use meridian_types::{DcId, Goods, KeyspaceId, Millis, NodeId, ReadClass, VnodeId};
 use parking_lot::Mutex;
 
 use crate::cluster::{ClusterView, KeyspaceView};
@@ -15,8 +15,7 @@ use crate::repair::RebuildState;
 /// the [`Inputs`].
 const REBUILD_REFRESH_MS: u64 = 1_000;
 
-/// When a summary expires. Surveys block request threads, so on a slow machine they get only a
-/// small share of the time.
+/// When a summary expires. On a slow machine, surveys get only a small share of the time.
 fn expiry(began: Millis, ended: Millis) -> Millis {
     Millis(ended.0 + REBUILD_REFRESH_MS.max(20 * ended.since(began)))
 }
@@ -31,8 +30,8 @@ struct Inputs {
     is_rebuilding: bool,
 }
 
-/// Summarises replica availability. Readiness probes need no login, so the pass over all vnodes is
-/// repeated only when its inputs change.
+/// Summarises replica availability. The pass over all vnodes is repeated only when its inputs
+/// change.
 pub(crate) struct ReplicaSurvey {
     env: Arc<Env>,
     store: Store,
@@ -73,6 +72,32 @@ impl ReplicaSurvey {
         let summary: Vec<_> = catalog.keyspaces().flat_map(of_keyspace).collect();
         *last = Some((inputs, expiry(now, self.env.now()), summary.clone()));
         summary
+    }
+
+    /// Whether this node is catching up in any keyspace: for local quorums, and for global ones
+    /// if requests default to those.
+    pub(super) fn is_catching_up(&self) -> bool {
+        let is_global = ReadClass::of(self.env.options().default_consistency) >= ReadClass::Global;
+        self.cluster.catalog_snapshot().keyspaces().any(|keyspace| {
+            self.is_catching_up_in(keyspace, ReadClass::Local)
+                || is_global && self.is_catching_up_in(keyspace, ReadClass::Global)
+        })
+    }
+
+    fn is_catching_up_in(&self, keyspace: &KeyspaceView, class: ReadClass) -> bool {
+        let (me, id, placement) = (self.env.id(), keyspace.def.id, &keyspace.placement);
+        let replicas = |vnode| match class {
+            ReadClass::Local => (vnode, placement.replicas(vnode).in_dc(self.env.dc())),
+            _ => (vnode, placement.replicas(vnode).all()),
+        };
+        let serves = |node, vnode| match node == me {
+            true => self.store.standing(id, vnode).answers(class),
+            false => {
+                self.cluster.is_alive(node)
+                    && !self.cluster.peers().is_doubtful(node, id, vnode, class)
+            }
+        };
+        is_catching_up(me, &Vec::from_iter(placement.vnode_count().vnodes().map(replicas)), &serves)
     }
 
     fn survey(

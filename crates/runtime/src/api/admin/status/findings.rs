@@ -4,6 +4,7 @@ use meridian_service::{Aspect, Finding, Severity};
 use meridian_vfs::DiskRoom;
 
 use super::{Condition, Lost};
+use crate::env::Health;
 
 /// The free share of the disk, in permille, below which the node warns.
 const LITTLE_ROOM_PERMILLE: u64 = 100;
@@ -24,8 +25,11 @@ impl Condition {
 
     fn look_at_data(&self, found: &mut Vec<Finding>) {
         if let Some(failure) = &self.failure {
-            let help =
-                "check the node's disk and log, then restart the node unless a supervisor does so";
+            let help = if failure.starts_with(Health::DISK_FULL) {
+                "free up disk space; the node then accepts writes again by itself"
+            } else {
+                "check the node's disk and log, then restart the node unless a supervisor does so"
+            };
             found.push(finding(Severity::Failure, Aspect::Data, failure.clone(), help));
         }
         if self.hints_dropped > 0 {
