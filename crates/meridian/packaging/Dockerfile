@@ -10,8 +10,9 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     cargo build --locked --profile dist && install --strip target/dist/meridian /meridian
 
 FROM debian:trixie-slim
+# The rollout job of the Helm chart needs curl and jq.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates \
+    && apt-get install -y --no-install-recommends ca-certificates curl jq \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 meridian \
     && useradd --uid 10001 --gid meridian --home-dir /var/lib/meridian --no-create-home meridian \

@@ -48,6 +48,8 @@ storage:
   # Default: the cluster's default class. A datacenter's `storageClass` overrides it.
   storageClass: ""
 
+# `limits.memory` defaults to the largest of 2Gi, the request and three times `storage.memory_mb`.
+# Unless that key is set, a node takes a third of the limit for its caches and memtables.
 resources:
   requests:
     cpu: "1"

@@ -100,3 +100,28 @@ internode.allow_unauthenticated = true
 - {name: rest, port: 8001, targetPort: rest}
 - {name: grpc, port: 9001, targetPort: grpc}
 {{- end }}
+
+{{- define "meridian.image" -}}
+{{- $repository := required "set image.repository to your image of Meridian" .Values.image.repository }}
+{{- printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- end }}
+
+{{/* A Kubernetes quantity in MiB, rounded up. */}}
+{{- define "meridian.mebibytes" -}}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $unit := regexFind "[A-Za-z]*$" (toString .) }}
+{{- if not (hasKey $units $unit) }}{{ fail (printf "%v is not an amount of memory, such as 4Gi" .) }}{{ end }}
+{{- divf (mulf (trimSuffix $unit (toString .)) (get $units $unit)) 1048576 | ceil | int }}
+{{- end }}
+
+{{/* A node's budget defaults to a third of its memory limit, or without one, of the whole machine. */}}
+{{- define "meridian.resources" -}}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- $budget := include "meridian.config" . | regexFind "\nstorage.memory_mb = .*" | regexFind "[0-9]+" | int }}
+{{- $request := include "meridian.mebibytes" (($resources.requests).memory | default 0) }}
+{{- $limit := ($resources.limits).memory | default (printf "%dMi" (max 2048 $request (mul 3 $budget))) }}
+{{- if ge $budget (int (include "meridian.mebibytes" $limit)) }}
+  {{- fail "storage.memory_mb must be below resources.limits.memory; a third of it is the default" }}
+{{- end }}
+{{- set $resources "limits" (set ($resources.limits | default dict) "memory" $limit) | toJson }}
+{{- end }}

@@ -1,4 +1,3 @@
-{{- $repository := required "set image.repository to your image of Meridian" .Values.image.repository }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled }}
 {{- range .Values.datacenters }}
 {{- $name := printf "%s-%s" $.Release.Name .name }}
@@ -15,9 +14,13 @@ metadata:
 spec:
   serviceName: {{ $.Release.Name }}-nodes
   replicas: {{ int (ternary .replicas .initialNodes (hasKey . "replicas")) }}
-  # The first pod is not ready until others run. Updates still go one pod at a time.
+  # The first pod is not ready until others run.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
+  # With that policy, a rolling update stops a pod even while another is down. The rollout job
+  # replaces the pods instead. The null removes the default that an earlier chart left behind.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  # Longer than the readiness probe takes to fail, so that the state of the other pods is current.
+  minReadySeconds: 20
   selector:
     matchLabels: {{- $selector | nindent 6 }}
   template:
@@ -53,7 +56,7 @@ spec:
           {{- end }}
       containers:
         - name: meridian
-          image: {{ printf "%s:%s" $repository ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
+          image: {{ include "meridian.image" $ }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           args: [server, --config, /etc/meridian/config/meridian.toml]
           env:
@@ -101,7 +104,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          resources: {{ toJson $.Values.resources }}
+          resources: {{ include "meridian.resources" $ }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/meridian}
             - {name: tmp, mountPath: /tmp}

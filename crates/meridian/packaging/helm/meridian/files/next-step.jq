@@ -1,0 +1,25 @@
+# Chooses the next step of a rollout. The input holds the list of a release's StatefulSets and that
+# of its pods; $evicted names the pod that was evicted last.
+
+def ready_for($seconds):
+  any(.status.conditions[]?;
+    .type == "Ready" and .status == "True" and now - (.lastTransitionTime | fromdate) >= $seconds);
+
+.[0].items as $sets
+| INDEX(.[1].items[] | select(.metadata.deletionTimestamp | not); .metadata.name) as $running
+| [ $sets[] as $set
+    | "\($set.metadata.name)-\(range($set.spec.replicas))" as $name
+    | $running[$name]
+    | { $name,
+        uid: .metadata.uid,
+        available: ready_for($set.spec.minReadySeconds),
+        outdated: (. != null and .metadata.labels["controller-revision-hash"] != $set.status.updateRevision) } ]
+| map(select(.available | not).name) as $unavailable
+| map(select(.outdated))
+# The pod itself may be unavailable, so that a rollback can replace a broken one.
+| (map(select($unavailable - [.name] == [])) | last) as $next
+| if any($sets[]; .status.observedGeneration != .metadata.generation) then "waiting for the StatefulSet controller"
+  elif $next then "evicting \($next.name) \($next.uid)"
+  elif . != [] or any($unavailable[]; . == $evicted) then "waiting for \($unavailable | join(", "))"
+  else "finished"
+  end
