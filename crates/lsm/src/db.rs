@@ -318,8 +318,8 @@ impl Db {
         self.verify_with(&mut |_progress| {})
     }
 
-    /// Tells the database the time, in milliseconds since 1970: for compaction filters, expiry and
-    /// time windows. [`crate::Workers`] do so by themselves.
+    /// Tells the database the time, in milliseconds since 1970: for compaction filters, expiry, time
+    /// windows and reclaiming deleted data. [`crate::Workers`] do so by themselves.
     pub fn set_time(&self, now_ms: u64) {
         self.core.now_ms.store(now_ms, Ordering::Relaxed);
     }

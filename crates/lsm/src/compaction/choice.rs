@@ -6,7 +6,7 @@
 //! tree may change its strategy at any time.
 
 use super::view::{LevelsView, Run};
-use super::{collected, expired, leveled, tiered, window};
+use super::{collected, deleted, expired, leveled, tiered, window};
 use crate::options::{Compaction, LEVELS};
 
 /// What is done with the tables of a choice.
@@ -14,6 +14,8 @@ use crate::options::{Compaction, LEVELS};
 pub(crate) enum Action {
     /// Merge them into the output level.
     Merge,
+    /// As `Merge`, into tables that each overlap only a few of the next level.
+    Split,
     /// Nothing overlaps: they become tables of the output level as they are.
     Move,
     /// Nothing in them matters any more.
@@ -59,6 +61,7 @@ pub(crate) fn choose(strategy: Compaction, view: &LevelsView) -> Option<Choice> 
     choice
         .filter(|choice| view.allows(choice))
         .or_else(|| expired::mostly(view))
+        .or_else(|| deleted::choose(strategy, view))
         .or_else(|| collected::choose(view))
 }
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+
 use super::choice::{Action, Choice};
 use super::merge::{Merge, compression};
 use super::outputs::Outputs;
@@ -26,7 +28,7 @@ pub(crate) fn compact(core: &Core, tree: &Tree, choice: &Choice) -> Result<(), E
     let is_input = |table: &&Arc<Table>| choice.inputs.contains(&table.record.id);
     let inputs: Vec<Arc<Table>> = version.tables().filter(is_input).cloned().collect();
     match choice.action {
-        Action::Merge => {}
+        Action::Merge | Action::Split => {}
         // Not for nothing: it becomes the bottom, which is compressed in another way.
         Action::Move
             if compression(&tree.config(), &version, choice) != tree.config().compression => {}
@@ -69,6 +71,8 @@ pub(crate) struct Target {
     pub(crate) compression: Compression,
     /// Bytes from which the next one begins.
     pub(crate) table_bytes: u64,
+    /// Keys from which the next one begins, ascending.
+    pub(crate) cuts: Vec<Bytes>,
     /// Whether writing waits for the rate limit.
     pub(crate) hold: bool,
 }
@@ -81,10 +85,10 @@ pub(crate) fn write_tables(
     mut stream: Stream<'_>,
     target: Target,
 ) -> Result<Vec<Arc<Table>>, Error> {
-    let Target { origin, compression, table_bytes, hold } = target;
+    let Target { origin, compression, table_bytes, cuts, hold } = target;
     let outputs = Outputs::new(core, config, compression, origin, stream.version);
     let mut writing = Writing { core, config, table_bytes, hold, outputs, paced: 0 };
-    let written = writing.run(&mut stream).and_then(|()| writing.outputs.open());
+    let written = writing.run(&mut stream, &cuts).and_then(|()| writing.outputs.open());
     written.inspect_err(|_cause| writing.outputs.discard())
 }
 
@@ -102,11 +106,13 @@ struct Writing<'a> {
 }
 
 impl Writing<'_> {
-    fn run(&mut self, stream: &mut Stream<'_>) -> Result<(), Error> {
+    fn run(&mut self, stream: &mut Stream<'_>, mut cuts: &[Bytes]) -> Result<(), Error> {
         let filter = self.config.compaction_filter.as_deref();
         while let Some((key, kept)) = stream.next_key()? {
             self.pace(PACE_BYTES);
-            if self.outputs.open_bytes().is_some_and(|bytes| bytes >= self.table_bytes) {
+            let passed = cuts.iter().take_while(|cut| **cut <= key).count();
+            cuts = &cuts[passed..];
+            if self.outputs.open_bytes().is_some_and(|it| passed > 0 || it >= self.table_bytes) {
                 self.finish()?;
             }
             for (tag, stored) in kept {

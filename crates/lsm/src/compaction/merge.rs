@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
-use super::choice::Choice;
+use super::choice::{Action, Choice};
+use super::deleted::SPLIT_OVERLAP;
 use super::execute::{Target, write_tables};
 use super::stream::{Filter, Stream};
 use crate::db::Core;
@@ -75,6 +76,10 @@ impl Merge {
         let config = tree.config();
         let compression = compression(&config, &version, choice);
         let outputs = vec![Vec::new(); bounds.len() + 1];
+        let beneath =
+            if choice.action == Action::Split { version.level(choice.output + 1) } else { &[] };
+        let cuts = beneath.iter().step_by(SPLIT_OVERLAP).map(|it| it.record.smallest.clone());
+        let cuts = cuts.collect();
         let origin = Origin {
             level: u8::try_from(choice.output).unwrap_or(u8::MAX),
             times: TableTimes { written, made: now_ms, ..TableTimes::default() },
@@ -90,7 +95,7 @@ impl Merge {
             visible,
             now_ms,
             oldest: inputs.iter().map(|table| table.record.min_seqno).min().unwrap_or(0),
-            target: Target { origin, compression, table_bytes, hold: true },
+            target: Target { origin, compression, table_bytes, cuts, hold: true },
             bounds,
             parts: Mutex::new(Parts { outputs, ..Parts::default() }),
             ended: Condvar::new(),

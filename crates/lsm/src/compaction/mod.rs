@@ -8,6 +8,7 @@
 
 pub(crate) mod choice;
 mod collected;
+pub(crate) mod deleted;
 pub(crate) mod execute;
 mod expired;
 mod leveled;

@@ -25,6 +25,8 @@ struct Table {
 }
 
 struct Model {
+    /// The tables up to this id whose id is a multiple of three hide much deleted data.
+    surveyed: u64,
     levels: Vec<Vec<Table>>,
     next: u64,
     seqno: u64,
@@ -77,6 +79,7 @@ impl Model {
     fn new() -> Self {
         Self {
             levels: vec![Vec::new(); LEVELS],
+            surveyed: 0,
             next: 1,
             seqno: 0,
             now: 1,
@@ -94,6 +97,7 @@ impl Model {
             largest: Bytes::copy_from_slice(&[table.content[table.content.len() - 1].0]),
             entries: table.content.len() as u64,
             times: TableTimes { written: table.written, ..TableTimes::default() },
+            dead_bytes: u64::from(table.id < self.surveyed && table.id.is_multiple_of(3)) << 20,
             busy: running.iter().any(|choice| choice.inputs.contains(&table.id)),
             ..TableView::default()
         };
@@ -272,7 +276,7 @@ proptest! {
                         model.apply(&choice);
                     }
                 }
-                Step::Wait(by) => model.now += by,
+                Step::Wait(by) => (model.now, model.surveyed) = (model.now + by, model.next),
             }
             model.check();
         }

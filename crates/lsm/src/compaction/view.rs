@@ -18,7 +18,10 @@ pub(crate) struct TableView {
     pub(crate) largest: Bytes,
     pub(crate) entries: u64,
     pub(crate) deletes: u64,
+    /// The estimated size of its tombstones and the data that they hide; 0 until it is surveyed.
+    pub(crate) dead_bytes: u64,
     pub(crate) min_seqno: Seqno,
+    pub(crate) max_seqno: Seqno,
     pub(crate) times: TableTimes,
     /// Whether it refers to a blob file of which much is garbage.
     pub(crate) collect: bool,
@@ -72,6 +75,7 @@ pub(crate) struct LevelsView {
     pub(crate) now_ms: u64,
     /// Bytes that a flush writes, on average; 0: unknown.
     pub(crate) flush_bytes: u64,
+    pub(crate) oldest_snapshot: Option<Seqno>,
     pub(crate) newest_snapshot: Option<Seqno>,
 }
 
@@ -88,7 +92,9 @@ impl LevelsView {
                     largest: record.largest.clone(),
                     entries: record.entries,
                     deletes: record.deletes,
+                    dead_bytes: table.dead_bytes.get().copied().unwrap_or(0),
                     min_seqno: record.min_seqno,
+                    max_seqno: record.max_seqno,
                     times: record.times,
                     collect: record.blobs.iter().any(|share| blobs.contains(&share.file)),
                     busy: claims.iter().any(|claim| claim.inputs.contains(&record.id)),

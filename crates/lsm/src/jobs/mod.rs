@@ -2,6 +2,7 @@
 //! has some calls [`Core::poll_job`].
 
 mod stall;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -51,6 +52,7 @@ struct Running {
 pub(crate) struct Jobs {
     running: Mutex<Running>,
     changed: Condvar,
+    survey: Mutex<survey::Survey>,
     /// Threads that poll.
     pub(crate) threads: AtomicUsize,
     debt_nanos: AtomicU64,
@@ -175,6 +177,7 @@ impl Core {
     pub(crate) fn poll_job(&self) -> Result<bool, Error> {
         self.log.check()?;
         self.seal_what_holds_the_log()?;
+        self.survey_if_due();
         let Some(job) = self.next_job(&mut self.jobs.running.lock()) else { return Ok(false) };
         let outcome = self.run(job);
         let mut running = self.jobs.running.lock();
@@ -294,10 +297,12 @@ impl Core {
         let version = &tree.view().version;
         let blobs = version.blobs_to_collect(tree.config_ref().blobs.unwrap_or_default());
         let flushes = counters.flushes.load(Ordering::Relaxed).max(1);
+        let snapshots = self.shared.snapshots.held();
         LevelsView {
             now_ms: self.now_ms(),
             flush_bytes: counters.flushed_bytes.load(Ordering::Relaxed) / flushes,
-            newest_snapshot: self.shared.snapshots.held().last().copied(),
+            oldest_snapshot: snapshots.first().copied(),
+            newest_snapshot: snapshots.last().copied(),
             ..LevelsView::of(version, claims, &blobs)
         }
     }

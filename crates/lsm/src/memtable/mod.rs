@@ -32,6 +32,7 @@ pub(crate) struct Memtable {
     list: SkipList,
     filter: Option<KeyFilter>,
     entries: AtomicUsize,
+    deletes: AtomicU64,
     /// The oldest WAL segment that may hold an entry of it.
     wal_floor: AtomicU64,
     /// The last seqno numbered before it was sealed; 0 while active.
@@ -45,6 +46,7 @@ impl Memtable {
             list: SkipList::new(supply),
             filter: None,
             entries: AtomicUsize::new(0),
+            deletes: AtomicU64::new(0),
             wal_floor: AtomicU64::new(NO_SEGMENT),
             seal: AtomicU64::new(0),
         }
@@ -65,6 +67,10 @@ impl Memtable {
 
     pub(crate) fn entries(&self) -> usize {
         self.entries.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn deletes(&self) -> u64 {
+        self.deletes.load(Ordering::Relaxed)
     }
 
     /// Notes, under the commit lock and before the insertion, which segment a batch may be in.
@@ -95,6 +101,9 @@ impl Memtable {
     /// Inserts a version; returns how many merge operands of the key lie on top of each other.
     pub(crate) fn insert(&self, key: &[u8], seqno: Seqno, kind: ValueKind, value: &[u8]) -> u32 {
         self.entries.fetch_add(1, Ordering::Relaxed);
+        if kind == ValueKind::Delete {
+            self.deletes.fetch_add(1, Ordering::Relaxed);
+        }
         if let Some(filter) = &self.filter {
             filter.add(key);
         }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use meridian_vfs::{File, Fs, read_exact_at};
@@ -34,6 +34,8 @@ use crate::version::edit::TableRecord;
 
 pub(crate) struct Table {
     pub(crate) record: TableRecord,
+    /// The estimated size of its tombstones and the data that they hide (`jobs/survey.rs`).
+    pub(crate) dead_bytes: OnceLock<u64>,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
     pub(super) lookup: Lookup,
@@ -119,6 +121,7 @@ impl Table {
         let pinned = cache.pin((lookup.bytes() + dictionary_bytes) as u64);
         Ok(Self {
             record,
+            dead_bytes: OnceLock::new(),
             path,
             file,
             lookup,

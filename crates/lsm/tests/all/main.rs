@@ -28,6 +28,7 @@ mod lost_tables;
 mod model;
 mod multi_get;
 mod parts;
+mod reclaim;
 mod removal;
 mod repair;
 mod row_cache;
