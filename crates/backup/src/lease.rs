@@ -13,9 +13,9 @@ use crate::error::Result;
 use crate::manifest::new_id;
 use crate::{BackupError, Job, Repository};
 
-const LOCKS: &str = "locks";
+pub(crate) const LOCKS: &str = "locks";
 const RENEW_EVERY: Duration = Duration::from_secs(20);
-const VALID_FOR: Duration = Duration::from_secs(150);
+pub(crate) const VALID_FOR: Duration = Duration::from_secs(150);
 /// Measured by the storage's clock. The margin covers a request that is still being retried.
 const EXPIRES_AFTER_MINUTES: i64 = 5;
 

@@ -17,6 +17,7 @@ mod object;
 mod prune;
 mod repository;
 mod restore;
+mod temporary;
 mod verify;
 
 pub use connection::{CallError, Connection};

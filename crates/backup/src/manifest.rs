@@ -27,7 +27,7 @@ pub(crate) enum Folder {
 }
 
 impl Folder {
-    const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Complete => "backups",
             Self::Incomplete => "incomplete",

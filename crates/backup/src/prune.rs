@@ -13,6 +13,7 @@ use crate::lease::{Holder, Lease};
 use crate::manifest::{Folder, Manifest, unix_millis};
 use crate::object::{Digest, OBJECTS};
 use crate::restore::CHECKPOINTS;
+use crate::temporary::Temporary;
 use crate::{BackupError, Job, Repository};
 
 /// The number of files that are deleted at once.
@@ -43,7 +44,7 @@ pub struct Pruned {
     pub removed: Vec<String>,
     /// The ids of the remaining ones.
     pub kept: Vec<String>,
-    /// The number of deleted data files.
+    /// The number of deleted data files and temporary files.
     pub files: u64,
     /// Their size.
     pub bytes: u64,
@@ -104,6 +105,14 @@ async fn run(
     while let Some(bytes) = deletes.try_next().await? {
         (pruned.files, pruned.bytes) = (pruned.files + 1, pruned.bytes + bytes);
         job.advance(0, bytes);
+    }
+    for file in Temporary::list(repository).await? {
+        if let Some(lease) = lease {
+            lease.check()?;
+            file.delete().await?;
+        }
+        (pruned.files, pruned.bytes) = (pruned.files + 1, pruned.bytes + file.bytes);
+        job.advance(0, file.bytes);
     }
     Ok(pruned)
 }

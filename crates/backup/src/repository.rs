@@ -34,6 +34,7 @@ pub struct Repository {
     probe: Option<Arc<dyn ObjectStore>>,
     connected: OnceCell<()>,
     location: String,
+    directory: Option<std::path::PathBuf>,
 }
 
 impl Repository {
@@ -52,8 +53,9 @@ impl Repository {
             Some(_) => return Err(failed("use a directory or s3://BUCKET/PREFIX".to_owned())),
             None => (open_directory(location).map_err(failed)?, None),
         };
+        let directory = probe.is_none().then(|| location.into());
         let location = location.trim_end_matches('/').to_owned();
-        Ok(Self { store, probe, connected: OnceCell::new(), location })
+        Ok(Self { store, probe, connected: OnceCell::new(), location, directory })
     }
 
     /// As [`Self::open`], but creates a missing directory. Only its owner can read the data.
@@ -71,6 +73,11 @@ impl Repository {
 
     pub(crate) fn location(&self) -> &str {
         &self.location
+    }
+
+    /// `None` on S3.
+    pub(crate) fn directory(&self) -> Option<&std::path::Path> {
+        self.directory.as_deref()
     }
 
     /// The name of a file in messages.
@@ -149,7 +156,7 @@ fn is_unreachable(error: &(dyn std::error::Error + 'static)) -> bool {
     }
 }
 
-fn storage_error(action: &'static str, file: String, why: impl Display) -> BackupError {
+pub(crate) fn storage_error(action: &'static str, file: String, why: impl Display) -> BackupError {
     BackupError::Storage { action, file, why: why.to_string() }
 }
 

@@ -298,3 +298,23 @@ async fn a_backup_survives_a_truncate_or_drop_before_any_call() {
         }
     }
 }
+
+#[tokio::test]
+async fn prune_removes_the_temporary_files_of_killed_commands() {
+    let (folder, source) = (Folder::new(), Fake::with_table());
+    source.put(1, 100, &mut SplitMix64::new(1));
+    let (id, _) = folder.back_up(&source).await;
+    let temporary = |file: &PathBuf| PathBuf::from(format!("{}#1", file.display()));
+    let abandoned = Vec::from_iter(folder.files().iter().map(temporary));
+    let others = ["notes#1", "objects/notes#a", "locks/starting.backup#1"];
+    let others = others.map(|name| folder.directory.path().join(name));
+    abandoned.iter().chain(&others).for_each(|file| std::fs::write(file, "abc").unwrap());
+    for dry_run in [true, false] {
+        let pruned = folder.prune(|it| it.dry_run = dry_run).await.unwrap();
+        let count = abandoned.len() as u64;
+        assert_eq!((pruned.files, pruned.bytes), (count, 3 * count));
+        assert!(abandoned.iter().all(|file| file.exists() == dry_run));
+    }
+    assert!(others.iter().all(|file| file.exists()));
+    folder.assert_holds(&id, &source).await;
+}
