@@ -29,7 +29,8 @@ pub trait Snapshot {
     fn row(&self, key: &Self::Key, subkey: &[u8]) -> Result<Row, RequestError>;
 
     /// The rows below the head row with the subkey `head.0`, from `range.0` up to but excluding
-    /// `range.1`. The scan may omit rows that the mask `head.1` or a field's head row hides entirely.
+    /// `range.1`. The scan may omit tombstones, and rows that the mask `head.1` or a field's head
+    /// row hides entirely.
     fn scan<'a>(
         &'a self,
         key: &Self::Key,

@@ -1,12 +1,12 @@
 //! How many rows commands read.
 
 use bytes::Bytes;
-use meridian_crdt::typed::Operation::{Add, Clear, Insert, Remove, Score, Set};
+use meridian_crdt::typed::Operation::{Add, Clear, Insert, Remove, Score, Set, Unscore};
 use meridian_crdt::typed::Span;
-use meridian_service::{End, KeyPart};
+use meridian_service::{End, KeyPart, Request, Step};
 
 use crate::replica::{Cost, Replica};
-use crate::{change, found, get, pop, read, select, texts};
+use crate::{change, change_of, found, get, pop, read, select, texts};
 
 const MEMBERS: u32 = 3_000;
 
@@ -65,4 +65,40 @@ fn tombstones_before_the_first_member_are_not_scanned() {
     replica.run(&[change("s", (0..MEMBERS - 1).map(|n| Remove(name(n))))]);
     replica.run(&[change("s", [Insert(name(MEMBERS))])]);
     assert!(replica.cost.get().scanned_rows < 100, "{:?}", replica.cost.get());
+}
+
+#[test]
+fn commands_on_an_emptied_collection_do_not_scan_its_tombstones_again() {
+    type Edit = fn(Bytes) -> Step;
+    let families: [(Edit, Edit); 5] = [
+        (|it| Step::new(Insert(it)), |it| Step::new(Remove(it))),
+        (|it| Step::new(Score(it, 1.0)), |it| Step::new(Unscore(it))),
+        (|it| Step::of_field(it, Set("v".into())), |it| Step::of_field(it, Clear)),
+        (|it| Step::of_field(it, Add(1)), |it| Step::of_field(it, Clear)),
+        (|it| Step::of_field(name(0), Insert(it)), |it| Step::of_field(name(0), Remove(it))),
+    ];
+    for ((add, remove), left) in families.into_iter().flat_map(|it| [(it, 0), (it, 2)]) {
+        let replica = Replica::new(1);
+        let edit = |edit: Edit, numbers: Vec<u32>| {
+            Request::Change(change_of("k", numbers.into_iter().map(name).map(edit).collect()))
+        };
+        let removed = (0..500).filter(|n| ![200, 400][..left].contains(n));
+        let all = read("k", KeyPart::Page { after: None, limit: 100 });
+        replica.run(&[edit(add, (0..500).collect())]);
+        replica.run(&[edit(remove, removed.collect())]);
+        replica.one(&all).unwrap();
+        let run = |request: &Request| {
+            let outcome = replica.one(request).unwrap();
+            assert!(replica.cost.get().scanned_rows < 12, "{request:?}: {:?}", replica.cost.get());
+            outcome
+        };
+        for n in (1..900).step_by(30) {
+            for (step, members) in [(add, left + 1), (remove, left)] {
+                run(&edit(step, vec![n]));
+                assert_eq!(found(&run(&all)).elements.len(), members);
+                assert_eq!(found(&run(&read("k", KeyPart::Kind))).kind.is_some(), members > 0);
+                assert_eq!(found(&run(&read("k", KeyPart::Count))).count > 0, members > 0);
+            }
+        }
+    }
 }

@@ -277,3 +277,16 @@ fn positions_have_a_stable_encoding() {
         assert!(Subkey::from_bytes(&invalid.into()).is_err());
     }
 }
+
+#[test]
+fn reading_a_queue_does_not_scan_its_popped_elements_again() {
+    let (replica, all) = (Replica::new(1), read("l", KeyPart::Page { after: None, limit: 9 }));
+    replica.list(many(Right, 500));
+    replica.list(pop(Left, 500));
+    replica.one(&all).unwrap();
+    for (operation, length) in (0..20).flat_map(|_| [(many(Right, 1), 1), (pop(Left, 1), 0)]) {
+        replica.list(operation);
+        assert_eq!(found(&replica.one(&all).unwrap()).elements.len(), length);
+        assert!(replica.cost.get().scanned_rows < 3, "{:?}", replica.cost.get());
+    }
+}

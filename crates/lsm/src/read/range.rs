@@ -49,6 +49,8 @@ struct Resolver {
     behind: bool,
     /// Its value where no source has it as it is.
     held: Option<Bytes>,
+    /// See [`Scan::take_deleted`].
+    deleted: u64,
 }
 
 /// Where a value is.
@@ -80,9 +82,23 @@ impl Scan {
         let sources = view.sources(&start, &end, direction, at);
         let merged = MergeIter::new(sources, direction, beginning(&start, direction)).map_err(Some);
         let (config, key) = (tree.config(), Vec::new());
-        let resolver =
-            Resolver { direction, end, at, view, config, key, behind: false, held: None };
+        let resolver = Resolver {
+            direction,
+            end,
+            at,
+            view,
+            config,
+            key,
+            behind: false,
+            held: None,
+            deleted: 0,
+        };
         Self { merged, resolver }
+    }
+
+    /// The number of deleted keys that an ascending scan has passed since the last call.
+    pub(crate) fn take_deleted(&mut self) -> u64 {
+        std::mem::take(&mut self.resolver.deleted)
     }
 
     fn step(&mut self) -> Result<Option<Found>, Error> {
@@ -152,7 +168,7 @@ impl Resolver {
                     }
                     return Ok(Some(Found::Top));
                 }
-                ValueKind::Delete => {}
+                ValueKind::Delete => self.deleted += 1,
                 ValueKind::Merge => {
                     self.held = self.merge_down(merged)?;
                     if self.held.is_some() {

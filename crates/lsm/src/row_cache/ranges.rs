@@ -107,6 +107,14 @@ impl std::fmt::Debug for CachedScan<'_> {
     }
 }
 
+impl CachedScan<'_> {
+    /// The number of deleted keys that the scan has passed since the last call. They cost time
+    /// until a compaction removes them.
+    pub fn take_deleted(&mut self) -> u64 {
+        self.scan.as_mut().map_or(0, Scan::take_deleted)
+    }
+}
+
 impl Iterator for CachedScan<'_> {
     type Item = Result<(Bytes, Bytes), Error>;
 

@@ -176,6 +176,7 @@ impl Inner {
     /// Drops the vnode's cached counts and member indexes.
     pub(crate) fn drop_vnode_caches(&self, vnode: &mut Vnode) {
         vnode.tallies.clear();
+        self.dead_ranges.clear(vnode.id().1);
         if std::mem::take(&mut vnode.has_orders) {
             self.orders.forget(vnode.id());
         }

@@ -6,6 +6,7 @@
 //! - `operations`: writes and paged reads.
 //! - `lookup`: the local state of a key, for the replica that leads a change.
 //! - `skip_cleared`: iteration that skips cleared elements.
+//! - `skip_dead`: iteration that skips removed elements.
 //! - `cardinality`: counting elements and updating the cardinality cache.
 //! - `boundaries`: keeping the increments that a clear or an `EXPIRE` observed apart from others.
 //! - `counter_history`: the totals that those boundaries are restored from.
@@ -27,6 +28,7 @@ pub(crate) mod operations;
 pub(crate) mod persisted_counts;
 mod persisted_indexes;
 pub(crate) mod skip_cleared;
+mod skip_dead;
 pub(crate) mod slot;
 mod slot_caches;
 pub(crate) mod staging;

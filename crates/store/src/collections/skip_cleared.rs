@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Hiding, Kind, Mask, Part, Subkey};
-use meridian_crdt::{DecodeError, Row, VnodeClock};
+use meridian_crdt::{DecodeError, DotSet, Row, VnodeClock};
 use meridian_lsm::{CachedScan, Snapshot};
 use meridian_types::{RowName, TableId};
 
@@ -192,7 +192,14 @@ pub(crate) struct Walk<'a> {
     snapshot: &'a Snapshot,
     hidden: Hidden,
     end: Bytes,
-    scan: CachedScan<'a>,
+    /// Where the next engine scan starts.
+    start: Bound<Bytes>,
+    scan: Option<CachedScan<'a>>,
+    /// The rows passed since [`Self::take_dead_rows`]: those that the engine has deleted, and
+    /// those that the mask hides.
+    passed: (u64, u64),
+    /// Whether stored head rows hide all that the given mask hides, once that was looked up.
+    is_mask_stored: Option<bool>,
 }
 
 impl<'a> Walk<'a> {
@@ -203,9 +210,52 @@ impl<'a> Walk<'a> {
         (head, mask): (Bytes, Mask),
         (start, end): (Bound<Bytes>, Bytes),
     ) -> Self {
-        let range = (start, Bound::Excluded(end.clone()));
-        let scan = table.tree.scan_cached(range, snapshot);
-        Self { store, table, clock, snapshot, hidden: Hidden::by(head, mask), end, scan }
+        let (hidden, passed, is_mask_stored) = (Hidden::by(head, mask), (0, 0), None);
+        Self {
+            store,
+            table,
+            clock,
+            snapshot,
+            hidden,
+            end,
+            start,
+            scan: None,
+            passed,
+            is_mask_stored,
+        }
+    }
+
+    /// The stored key of the head row.
+    pub(crate) fn head(&self) -> &[u8] {
+        &self.hidden.head
+    }
+
+    /// Whether this is the head row of a field, which masks other rows even as a tombstone.
+    pub(crate) fn is_head(&self, stored: &[u8]) -> Result<bool, StoreError> {
+        self.table.may_clear(stored)
+    }
+
+    /// Continues in a later range.
+    pub(crate) fn seek(&mut self, start: Bound<Bytes>, end: Bytes) {
+        (self.start, self.end, self.scan) = (start, end, None);
+    }
+
+    /// The number of rows that the walk has left out since the last call. Returns `None` if some may
+    /// be visible to a later reader, because the mask includes a pending clear or an expiry.
+    pub(crate) fn take_dead_rows(&mut self) -> Result<Option<u64>, StoreError> {
+        let (deleted, masked) = std::mem::take(&mut self.passed);
+        if masked > 0 && self.is_mask_stored.is_none() {
+            let (head, mut hiding) = (self.head(), self.hidden.hiding.clone());
+            let left = hiding.go_to(&Subkey::head(None), &Row::default());
+            left.map_err(|cause| self.table.corrupt(head, None, cause.to_string()))?;
+            let mut stored = DotSet::default();
+            for head in [head, &head[..key::head_len(head).unwrap_or(head.len())]] {
+                let row = self.table.row_at(head, self.snapshot)?;
+                stored.union_with(self.table.mask(head, row.entries())?.dots());
+            }
+            self.is_mask_stored = Some(hiding.mask().dots().is_subset(&stored));
+        }
+        Ok((masked == 0 || self.is_mask_stored == Some(true)).then_some(deleted + masked))
     }
 
     /// Yields what `show` makes of each row under its masks.
@@ -229,10 +279,9 @@ impl<'a> Walk<'a> {
         if !self.hidden.hides(stored, &row).map_err(corrupt)? {
             return Ok(Some(row));
         }
+        self.passed.1 += 1;
         if let Some(next) = self.hidden.next((self.store, self.table), Some(self.clock), stored) {
-            let range =
-                (Bound::Included(next.min(self.end.clone())), Bound::Excluded(self.end.clone()));
-            self.scan = self.table.tree.scan_cached(range, self.snapshot);
+            self.seek(Bound::Included(next.min(self.end.clone())), self.end.clone());
         }
         Ok(None)
     }
@@ -243,7 +292,14 @@ impl Iterator for Walk<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let (stored, value) = match self.scan.next()? {
+            let scan = self.scan.get_or_insert_with(|| {
+                let start = std::mem::replace(&mut self.start, Bound::Unbounded);
+                let range = (start, Bound::Excluded(self.end.clone()));
+                self.table.tree.scan_cached(range, self.snapshot)
+            });
+            let found = scan.next();
+            self.passed.0 += scan.take_deleted();
+            let (stored, value) = match found? {
                 Ok(found) => found,
                 Err(cause) => return Some(Err(self.table.failed(&self.hidden.head, cause))),
             };

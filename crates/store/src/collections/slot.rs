@@ -3,7 +3,7 @@
 //! The vnode stays locked from the first read to the commit, so all reads see one state and the
 //! group's dots are consecutive. A transaction that ends without a commit has written nothing.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::operations::end_behind;
 use super::skip_cleared::Walk;
+use super::skip_dead::SkipDead;
 use super::slot_caches::OpenIndexes;
 use crate::error::StoreError;
 use crate::format::key::{self, StoredKey};
@@ -71,6 +72,7 @@ pub struct SlotTransaction<'a> {
     pub(super) indexes: OpenIndexes,
     /// Only range scans need a snapshot.
     snapshot: OnceCell<Snapshot>,
+    has_skipped: Cell<bool>,
     carried: Carried,
     pub(super) now: Millis,
 }
@@ -102,6 +104,7 @@ impl Store {
             vnode: locked,
             indexes: OpenIndexes::default(),
             snapshot: OnceCell::new(),
+            has_skipped: Cell::new(false),
             carried: Carried::default(),
             now,
         };
@@ -139,7 +142,8 @@ impl SlotTransaction<'_> {
         Ok(proven(self.table.row_now(&key.stored(subkey))?, self.vnode.clock()))
     }
 
-    /// Iterates over the rows below a head row, with their subkeys. Rows that are masked entirely are left out.
+    /// Iterates over the rows below a head row, with their subkeys. Rows that are masked entirely
+    /// are left out, and so are long runs of tombstones that an earlier scan has passed.
     ///
     /// `head` is the subkey of that head row and `mask` what it hides. The scan starts at `start`
     /// and stops before the subkey `end`.
@@ -157,9 +161,19 @@ impl SlotTransaction<'_> {
         };
         let end = end.map_or_else(|| end_behind(&head), stored);
         let moment = (&**self.vnode.clock(), self.snapshot());
-        let walk = Walk::new((self.store, self.table), moment, (head, mask), (start, end));
+        let walk =
+            Walk::new((self.store, self.table), moment, (head, mask), (start.clone(), end.clone()));
+        let cache = (&self.store.dead_ranges, self.table.def.id, &*self.vnode);
+        let walk = SkipDead::new(cache, walk, (start, end), &self.has_skipped);
         let prefix = key.head.len();
         Box::new(walk.map(move |row| row.map(|(stored, row)| (stored.slice(prefix..), row))))
+    }
+
+    /// Whether a scan has left out tombstones that another replica may lack. The rows that the
+    /// transaction has read then do not explain its result; only the clock does.
+    #[must_use]
+    pub fn has_skipped_tombstones(&self) -> bool {
+        self.has_skipped.get()
     }
 
     pub(super) fn snapshot(&self) -> &Snapshot {

@@ -96,6 +96,11 @@ pub(crate) fn token_from_high(high: u64) -> Token {
     Token(u128::from(high) << 64)
 }
 
+/// The lowest stored key above `stored`.
+pub(crate) fn successor(stored: &[u8]) -> Bytes {
+    [stored, &[0]].concat().into()
+}
+
 /// The first stored key that a token can have.
 pub(crate) fn first_of(token: u64) -> Bytes {
     Bytes::copy_from_slice(&token.to_be_bytes())

@@ -333,6 +333,9 @@ impl Inner {
         has_context: Option<bool>,
     ) {
         let table = place.table.def.id;
+        if place.table.is_typed() {
+            self.dead_ranges.row_written(vnode.1, table, &place.key);
+        }
         self.recent.applied(vnode, dots, table, &place.key);
         if let Some(has_context) = has_context
             && place.table.policy() == ConflictPolicy::Siblings

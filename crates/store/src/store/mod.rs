@@ -29,6 +29,7 @@ use crate::rows::write_ids::WriteIds;
 use crate::tables::hlc::{Carried, Stamps};
 use crate::tables::stats::Counters;
 use crate::tables::view::{Place, View};
+use crate::vnode::dead_ranges::DeadRangeCache;
 use crate::vnode::heat::{Heat, TopKeys};
 use crate::vnode::locks::Vnodes;
 use crate::vnode::member_index::Orders;
@@ -103,6 +104,7 @@ pub(crate) struct Inner {
     driver: Mutex<Option<LogDriver>>,
     pub(crate) counters: Counters,
     pub(crate) orders: Orders,
+    pub(crate) dead_ranges: DeadRangeCache,
     pub(crate) row_observer: std::sync::OnceLock<Arc<dyn crate::RowObserver>>,
     top_keys: Mutex<TopKeys>,
 }

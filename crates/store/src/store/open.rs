@@ -36,6 +36,7 @@ use crate::tables::dropped;
 use crate::tables::hlc::Stamps;
 use crate::tables::stats::Counters;
 use crate::tables::view::View;
+use crate::vnode::dead_ranges::DeadRangeCache;
 use crate::vnode::member_index::Orders;
 use crate::vnode::recent_dots::Recent;
 use crate::vnode::session_waiters::WaitingRoom;
@@ -288,6 +289,7 @@ impl Start<'_> {
             driver: Mutex::new(None),
             counters: Counters::default(),
             orders: Orders::default(),
+            dead_ranges: DeadRangeCache::default(),
             row_observer: std::sync::OnceLock::new(),
             top_keys: Mutex::default(),
             ack_mark,

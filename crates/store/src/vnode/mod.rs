@@ -8,6 +8,7 @@
 //! - `clock_history`: earlier vnode clocks, for incremental pulls.
 //! - `recent_dots`: the index from recently applied dots to their rows.
 //! - `cardinality_cache`: the cached sizes of collections.
+//! - `dead_ranges`: the ranges of collections that hold no live element.
 //! - `member_index`: the cache of ordered members of sets and sorted sets.
 //! - `member_selection`: the members of one set, and selections from them.
 //! - `ranked_list`: a sorted list with lookup by rank.
@@ -17,6 +18,7 @@
 
 pub(crate) mod cardinality_cache;
 mod clock_history;
+pub(crate) mod dead_ranges;
 pub(crate) mod full_sync_progress;
 pub(crate) mod gc_state;
 pub(crate) mod heat;

@@ -190,8 +190,7 @@ impl Finder<'_> {
 
     /// The position after a row, and after the other rows of its key if that was found.
     fn after(&self, stored: &Bytes) -> Bytes {
-        let successor = || [&stored[..], &[0]].concat().into();
-        self.found(stored).map_or_else(successor, |head| end_behind(head))
+        self.found(stored).map_or_else(|| key::successor(stored), |head| end_behind(head))
     }
 
     fn examine(&mut self, stored: &Bytes, value: Option<Bytes>) -> Result<(), StoreError> {

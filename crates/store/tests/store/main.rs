@@ -9,6 +9,7 @@ mod basics;
 mod closing;
 mod compaction;
 mod damage;
+mod dead_ranges;
 mod driven;
 mod dropped;
 mod forgetting;

@@ -41,7 +41,11 @@ impl Observed {
                 let (name, score) = match &selected.element {
                     Element::Scored(name, score) => (name, *score),
                     Element::Member(name) => (name, 0.0),
-                    _ => continue,
+                    // The timestamp stands for the field and its value.
+                    _ => {
+                        hasher.update(&selected.stamp.0.to_be_bytes());
+                        continue;
+                    }
                 };
                 hasher.update(&(name.len() as u64).to_be_bytes());
                 hasher.update(name);

@@ -74,11 +74,14 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         head: (&[u8], Mask),
         range: (Bound<&[u8]>, Option<&[u8]>),
     ) -> Rows<'a> {
-        let (rows, key) = (self.slot.scan(key, head, range), key.clone());
-        let rows = rows.inspect(move |row| {
-            if let Ok((subkey, row)) = row {
+        let (mut rows, key) = (self.slot.scan(key, head, range), key.clone());
+        let rows = std::iter::from_fn(move || {
+            let next = rows.next();
+            if let Some(Ok((subkey, row))) = &next {
                 self.note_read(&key, subkey, row);
             }
+            self.observe(|observed| observed.is_summary |= self.slot.has_skipped_tombstones());
+            next
         });
         Box::new(rows.map(|row| row.map_err(|error| self.error(&error))))
     }

@@ -203,6 +203,8 @@ impl<'a> Joining<'a> {
                 vnode.forgetting.note(&after);
                 if place.table.may_clear(&place.key)? {
                     vnode.forgetting.set_debris(true);
+                    // Unlike a write, a join can shrink a mask.
+                    inner.dead_ranges.take(place.vnode, place.table.def.id, &place.key);
                 }
                 put_stored(batch, &place.table.tree, &place.key, &after);
                 inner.note_forgotten(batch, vnode, &place, (&before, &after));
