@@ -6,7 +6,7 @@ use bytes::Bytes;
 use meridian_crdt::{Actor, DecodeError, Dot};
 use meridian_types::{Epoch, KeyspaceId, StampTooFarAhead, TableId, TableName, VnodeId};
 
-use crate::meta::metadata::MetadataError;
+use crate::metadata::MetadataError;
 
 /// An operation of the store failed.
 #[derive(Debug, thiserror::Error)]

@@ -12,7 +12,7 @@ use meridian_types::Catalog;
 use crate::format::merge_operators::{RecordMerge, RowMerge, SharedPolicy};
 use crate::format::{key, records};
 use crate::logs::hints::{Hint, Intent};
-use crate::meta::identity::{Life, Record};
+use crate::node::identity::{Life, Record};
 use crate::tables::catalog as definitions;
 
 /// A decoder's body.

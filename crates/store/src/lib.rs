@@ -1,23 +1,11 @@
-//! A replica's own room: rows on the storage engine, vnode clocks, recent writes; identity, hints
-//! and metadata.
-//!
-//! A table is a tree of the engine, ordered by the ring, so a vnode is one range of it. Every write
-//! goes with the dot that names it, in one batch: the clock of a vnode says exactly which writes
-//! its rows hold, also after a power cut. Mint, apply and join are one critical section per vnode
-//! (`vnode`); whoever reads takes row and clock of one moment.
-//!
-//! The way of a write: find the table and the vnode (`tables`), lock the vnode, mint the dot and the
-//! stamp, encode, hand the batch to the engine (`rows/write.rs`), note the dot, unlock; wait for
-//! durability outside.
-//!
-//! Knows: rows, clocks, tables, the engine, this node's identity; what waits for other replicas.
-//! Must not know: how other replicas are reached, consistency levels, who asked.
+//! One replica's data: rows and vnode clocks on the storage engine, and the node's identity, hints and
+//! metadata. It knows nothing of the network or of consistency levels. `docs/internals/store.md`
+//! describes its parts.
 //!
 //! Invariants:
-//! - a dot is in the clock of a vnode if and only if its row holds its effect (rules 4 and 6);
-//! - a dot is never minted twice: a new incarnation begins after anything but a tidy stop, durable
-//!   before its first dot (rule 3, `meta/identity.rs`);
-//! - a row that cannot be read is an error, never a missing row.
+//! - A dot is in a vnode's clock if and only if its row holds its effect, even after a power cut.
+//! - A dot is never minted twice. Any start but one after a clean shutdown takes a new incarnation.
+//! - A row that cannot be read is an error, never a missing row.
 //!
 //! ```
 //! use std::{collections::BTreeMap, path::Path, sync::Arc};
@@ -73,7 +61,9 @@
 
 #![deny(missing_docs)]
 
+mod cache;
 mod collections;
+mod engine;
 mod error;
 mod format;
 #[cfg(any(test, fuzzing))]
@@ -81,24 +71,26 @@ mod format;
 pub mod fuzzing;
 mod gc;
 mod logs;
-mod meta;
+mod metadata;
+mod mint;
+mod node;
 mod options;
 mod recovery;
+mod replica_state;
 mod rows;
-mod split;
 mod store;
 mod sync;
 mod tables;
 mod vnode;
 mod watch;
+mod write;
 
-pub use collections::cardinality::Counted;
-pub use collections::lookup::{Field, Look};
-pub use collections::operations::{KEY_ROWS_EXAMINED, KeyPage, TypedError, TypedWrite};
-pub use collections::slot::{SlotKey, SlotTransaction, SlotWrite};
-pub use collections::staging::StagedFor;
+pub use cache::member_selection::Members;
+pub use collections::cache_build::Counted;
+pub use collections::slot::{SlotKey, SlotTransaction, SlotWrite, StagedFor};
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
-pub use gc::stability::{Asked, MAX_EVIDENCE_VNODES};
+pub use format::key::PagePosition;
+pub use gc::peer_reports::{Asked, MAX_EVIDENCE_VNODES};
 pub use gc::tombstones::{Collected, Collecting};
 pub use gc::typed::{Reclaimed, Reclaiming};
 pub use logs::batchlog::{
@@ -106,35 +98,35 @@ pub use logs::batchlog::{
 };
 pub use logs::hints::{
     Fulfilment, GroupHint, HINT_WINDOW_MS, Hint, HintCounters, HintError, HintId, HintLimits,
-    HintLog, HintMemory, Hints, Intent, Undelivered,
+    HintLog, Hints, Intent, Undelivered,
 };
 pub use logs::registers::{KeptVotes, RegisterError, Registers, VnodeRegisters};
-pub use meta::identity::{Identity, require_new_incarnation};
-pub use meta::metadata::{MemMetadata, Metadata, MetadataError, SledMetadata};
+pub use metadata::{HintMemory, MemMetadata, Metadata, MetadataError, SledMetadata};
+pub use mint::write_ids::{KnownGroup, KnownWrite, SavedReply};
+pub use node::identity::{Identity, require_new_incarnation};
 pub use options::{LogMode, StoreOptions};
 pub use recovery::orphans::REISSUED_ROWS;
 pub use recovery::ownership::{DROPPED_ROWS, Promise};
 pub use recovery::rebuild::{Before, Mark, Progress};
-pub use rows::mint_group::NewValue;
-pub use rows::observer::{ChangeSource, RowObserver};
-pub use rows::read::Read;
+pub use recovery::startup::Opened;
+pub use replica_state::{
+    EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
+};
+pub use rows::apply::Applied;
+pub use rows::read::{KEY_ROWS_EXAMINED, KeyPage, PAGE_BYTES, PAGE_ROWS_EXAMINED, Read, StorePage};
 pub use rows::reserve_dots::{Reserved, ReservedDot, Reserving};
-pub use rows::scan::{PAGE_BYTES, PAGE_ROWS_EXAMINED, StorePage};
-pub use rows::write::{Applied, LocalWrite, Minted, WriteContext};
-pub use rows::write_ids::{KnownGroup, KnownWrite, SavedReply};
-pub use store::{Opened, Store};
-pub use sync::full_sync::{FullPull, PagePosition, Swept};
+pub use rows::write::{LocalWrite, Minted, NewValue, WriteContext};
+pub use store::Store;
+pub use store::stats::{StoreStats, TableStats};
+pub use store::sync::FullPull;
+pub use sync::full_sync::Swept;
 pub use sync::pull::{PULL_ROWS_EXAMINED, VnodePage};
 pub use sync::span_digests::HeldSpan;
 pub use sync::verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verifying};
-pub use tables::stats::{StoreStats, TableStats};
+pub use vnode::feed::{ChangedVnodes, NextChanges};
 pub use vnode::heat::{COUNTED_KEYS, Heat, VnodeLoad};
-pub use vnode::member_selection::Members;
-pub use vnode::replica_state::{
-    EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
-};
 pub use vnode::session_waiters::{Awaited, MAX_WAITING};
 pub use watch::changes::{ChangePage, Changes, ChangesSince};
-pub use watch::feed::{ChangedVnodes, NextChanges};
+pub use write::{ChangeSource, RowObserver};
 
 pub use meridian_lsm::{Commit, LogDriver, RateLimit, SyncPolicy, Unsynced};

@@ -8,10 +8,10 @@ use meridian_crdt::typed::TOMBSTONE_EXPIRY;
 use meridian_crdt::{CounterSet, DotSet, Entry, Row};
 use meridian_types::TableId;
 
-use super::skip_cleared::Walk;
+use crate::cache::dead_ranges::{DeadRangeCache, DeadRanges};
 use crate::error::StoreError;
 use crate::format::key;
-use crate::vnode::dead_ranges::{DeadRangeCache, DeadRanges};
+use crate::tables::skip_cleared::Walk;
 use crate::vnode::locks::Vnode;
 
 /// Fewer consecutive dead rows do not start a range.
@@ -70,7 +70,7 @@ impl<'a> SkipDead<'a> {
                 self.position = Bound::Included(end.clone());
                 self.run.known_ranges += 1;
                 self.is_done = *end >= self.end;
-                if !self.known.dots().is_subset(self.vnode.forgetting.agreed().dots()) {
+                if !self.known.dots().is_subset(self.vnode.gc.agreed().dots()) {
                     self.has_skipped.set(true);
                 }
             }
@@ -96,7 +96,7 @@ impl<'a> SkipDead<'a> {
         let Run { start, rows, dots, known_ranges } = &self.run;
         let extends_known = *known_ranges > 0 && known_ranges + rows > 1;
         // A later clock can reveal an orphaned entry without a write to its row.
-        if (*rows >= MIN_ROWS || extends_known) && !self.vnode.may_have_loose() {
+        if (*rows >= MIN_ROWS || extends_known) && !self.vnode.may_have_orphans() {
             self.known.add((first_key(start), first_key(&self.position)), *rows, dots);
         }
         self.run = Run::at(next);

@@ -11,23 +11,30 @@ use bytes::Bytes;
 use meridian_crdt::typed::Mask;
 use meridian_crdt::{Delta, Dot, DotSet, LiveEntry, Row, VnodeClock};
 use meridian_lsm::{Commit, Snapshot};
-use meridian_types::{Epoch, Hlc, Limits, Millis, RowKey, TableId, Token, VnodeId, WriteId};
-use parking_lot::MutexGuard;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use meridian_types::{
+    BatchId, Epoch, Hlc, KeptAs, Limits, Millis, NodeId, RowKey, TableId, Token, VnodeId, WriteId,
+};
 
-use super::operations::end_behind;
-use super::skip_cleared::Walk;
+use super::generation::younger_than_life;
 use super::skip_dead::SkipDead;
 use super::slot_caches::OpenIndexes;
+use crate::cache::CollectionCaches;
+use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::format::key::{self, StoredKey};
-use crate::recovery::orphans::proven;
-use crate::rows::group::StagedGroup;
-use crate::rows::write_ids::{KnownWrite, SavedReply};
-use crate::store::{Inner, Store};
-use crate::tables::hlc::Carried;
-use crate::tables::view::{Place, Table};
-use crate::vnode::locks::Vnode;
+use crate::format::key::{self, StoredKey, end_behind};
+use crate::mint::Minter;
+use crate::mint::hlc::HlcBounds;
+use crate::mint::reservations::{Kept, MAX_RESERVED, Reservation};
+use crate::mint::write_ids::{KnownWrite, SavedReply};
+use crate::node::LocalNode;
+use crate::tables::Tables;
+use crate::tables::hot_keys::HotKeys;
+use crate::tables::skip_cleared::Walk;
+use crate::tables::table::{Place, Table, proven};
+use crate::vnode::recent_dots::RecentDots;
+use crate::write::Writer;
+use crate::write::group::StagedGroup;
+use crate::write::guard::VnodeGuard;
 
 /// A key in the vnode of a [`SlotTransaction`].
 #[derive(Debug)]
@@ -64,48 +71,51 @@ pub struct SlotWrite {
     pub stored: Option<Row>,
 }
 
-/// Reads and writes the rows of one vnode under its lock. See [`Store::with_slot`].
+/// Reads and writes the rows of one vnode under its lock. See [`crate::Store::with_slot`].
 pub struct SlotTransaction<'a> {
-    pub(super) store: &'a Inner,
+    pub(super) store: &'a Slots<'a>,
     pub(super) table: &'a Arc<Table>,
-    pub(super) vnode: MutexGuard<'a, Vnode>,
+    pub(super) vnode: VnodeGuard<'a>,
     pub(super) indexes: OpenIndexes,
     /// Only range scans need a snapshot.
     snapshot: OnceCell<Snapshot>,
     has_skipped: Cell<bool>,
-    carried: Carried,
+    bounds: HlcBounds,
     pub(super) now: Millis,
 }
 
-impl Store {
-    /// Locks a vnode of a table and runs `body` on it. `body` must not call the store in any other
-    /// way. `epoch` is the layout that the caller planned with, as in [`crate::LocalWrite::epoch`].
-    ///
-    /// # Errors
-    /// The table is unknown, the store is closed or the layout is outdated. `body` has not run.
-    pub fn with_slot<T>(
+/// Opens slot transactions.
+pub(crate) struct Slots<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) node: &'a LocalNode,
+    pub(crate) tables: &'a Tables,
+    pub(crate) minter: &'a Minter,
+    pub(crate) caches: &'a CollectionCaches,
+    pub(crate) writer: &'a Writer,
+    pub(crate) recent: &'a RecentDots,
+    pub(crate) hot_keys: &'a HotKeys,
+}
+
+impl Slots<'_> {
+    pub(crate) fn with_slot<T>(
         &self,
         (table, vnode): (TableId, VnodeId),
         epoch: Option<Epoch>,
         now: Millis,
         body: impl FnOnce(&mut SlotTransaction<'_>) -> T,
     ) -> Result<T, StoreError> {
-        let store = &*self.inner;
-        let table = store.view().tables.get(&table).cloned().ok_or(StoreError::UnknownTable(table));
-        let table = table?;
+        let table = self.tables.get(table)?;
         table.vnodes.check(vnode)?;
-        let locked = table.vnodes.lock(vnode);
-        store.check_open()?;
-        table.vnodes.admit(vnode, epoch)?;
+        let locked = self.writer.lock_in_epoch(&table.vnodes, vnode, epoch)?;
         table.vnodes.check_here(vnode)?;
         let mut slot = SlotTransaction {
-            store,
+            store: self,
             table: &table,
             vnode: locked,
             indexes: OpenIndexes::default(),
             snapshot: OnceCell::new(),
             has_skipped: Cell::new(false),
-            carried: Carried::default(),
+            bounds: HlcBounds::default(),
             now,
         };
         let result = body(&mut slot);
@@ -126,8 +136,8 @@ impl SlotTransaction<'_> {
     /// # Errors
     /// The key belongs to another vnode.
     pub fn locate(&self, key: &[u8]) -> Result<SlotKey, StoreError> {
-        let token = self.store.partitioner.token(key);
-        let (given, actual) = (self.vnode.id().1, self.store.count.vnode_of(token));
+        let token = self.store.tables.token(key);
+        let (given, actual) = (self.vnode.id().1, self.store.tables.count().vnode_of(token));
         if given != actual {
             return Err(StoreError::WrongVnode { given, actual });
         }
@@ -161,9 +171,13 @@ impl SlotTransaction<'_> {
         };
         let end = end.map_or_else(|| end_behind(&head), stored);
         let moment = (&**self.vnode.clock(), self.snapshot());
-        let walk =
-            Walk::new((self.store, self.table), moment, (head, mask), (start.clone(), end.clone()));
-        let cache = (&self.store.dead_ranges, self.table.def.id, &*self.vnode);
+        let walk = Walk::new(
+            (self.store.recent, self.table),
+            moment,
+            (head, mask),
+            (start.clone(), end.clone()),
+        );
+        let cache = (self.store.caches.dead_ranges(), self.table.def.id, &*self.vnode);
         let walk = SkipDead::new(cache, walk, (start, end), &self.has_skipped);
         let prefix = key.head.len();
         Box::new(walk.map(move |row| row.map(|(stored, row)| (stored.slice(prefix..), row))))
@@ -177,7 +191,7 @@ impl SlotTransaction<'_> {
     }
 
     pub(super) fn snapshot(&self) -> &Snapshot {
-        self.snapshot.get_or_init(|| self.store.db.snapshot())
+        self.snapshot.get_or_init(|| self.store.engine.snapshot())
     }
 
     /// Adds the entries of a stored row that no replica may have collected, unless they are masked.
@@ -189,10 +203,11 @@ impl SlotTransaction<'_> {
         (key, subkey, row): (&SlotKey, &[u8], &Row),
         live: &mut Vec<LiveEntry>,
     ) -> Result<(), StoreError> {
-        let (stored, now) = (key.stored(subkey), self.now.max(self.store.stamps.last().millis()));
+        let (stored, now) =
+            (key.stored(subkey), self.now.max(self.store.minter.hlc().last().millis()));
         let cut = self.table.live_cut((&stored, row), now, || self.snapshot().clone())?;
         let position = self.table.position(&Bytes::copy_from_slice(&stored));
-        let position = position.map_err(|it| self.table.corrupt(&stored, None, it.to_string()))?;
+        let position = position.map_err(self.table.undecodable(&stored))?;
         live.extend(LiveEntry::of(&position.key, row, cut));
         Ok(())
     }
@@ -203,7 +218,8 @@ impl SlotTransaction<'_> {
     /// A row cannot be read.
     pub fn written_after_expiry(&self, key: &SlotKey, head: &Row) -> Result<DotSet, StoreError> {
         let place = self.place(key, key.head.clone());
-        let younger = self.store.younger_than_life(&place, head, self.store.actor, self.now)?;
+        let Slots { engine, recent, node, .. } = *self.store;
+        let younger = younger_than_life((engine, recent), &place, head, node.actor(), self.now)?;
         Ok(younger.unwrap_or_default())
     }
 
@@ -212,32 +228,26 @@ impl SlotTransaction<'_> {
     /// # Errors
     /// This replica has no counter left.
     pub fn first_dot(&self) -> Result<Dot, StoreError> {
-        self.store.next_dot(&self.vnode, self.vnode.clock())
+        self.store.minter.dots(&self.vnode).peek()
     }
 
     /// The timestamp for the next delta.
     pub fn next_stamp(&mut self) -> Hlc {
-        let (stamp, carried) = self.store.stamps.tick(self.now);
-        self.carried = self.carried.max(carried);
+        let (stamp, bounds) = self.store.minter.hlc().tick(self.now);
+        self.bounds = self.bounds.max(bounds);
         stamp
     }
 
     /// Returns a number that stays the same until a row of the key changes on this replica. Other
     /// replicas, and this one after a restart, return different numbers.
     pub fn watch(&mut self, key: &SlotKey) -> u128 {
-        let (fresh, _) = self.store.stamps.tick(self.now);
-        let version = self.vnode.watches.watch(self.table.def.id, key.token, fresh);
-        let actor = self.store.actor;
-        let issuer = xxh3_64_with_seed(&actor.node.0.to_be_bytes(), actor.incarnation.0);
-        u128::from(issuer) << 64 | u128::from(version.0)
+        self.store.minter.key_version(&mut self.vnode, self.table.def.id, key.token, self.now)
     }
 
     /// What an earlier attempt with this write ID wrote, if `key` was its first key.
     #[must_use]
     pub fn known_write(&self, id: WriteId, key: &SlotKey) -> Option<KnownWrite> {
-        let known = self.store.write_ids.find_any((id, self.table.def.id, key.token), self.now)?;
-        self.store.counters.retries.add();
-        Some(known)
+        self.store.minter.earlier_attempt((id, self.table.def.id, key.token), self.now)
     }
 
     /// Stores the deltas in one WAL batch, and returns them with their rows.
@@ -250,35 +260,28 @@ impl SlotTransaction<'_> {
             return Ok(Vec::new());
         }
         let ((keyspace, vnode), table) = (self.vnode.id(), self.table.def.id);
-        let mut staged = StagedGroup::new(self.store);
+        self.mint(&writes)?;
+        let mut staged = StagedGroup::default();
         let mut group = Vec::with_capacity(writes.len());
         for SlotWrite { key, name, delta, stored } in writes {
-            Limits::TYPED_ROW.check_key(&name)?;
-            Limits::TYPED_ROW.check_value(delta.entry.value.as_ref().map_or(0, Bytes::len))?;
-            let dot = delta.entry.dot;
-            if delta.context.contains(dot) || self.vnode.clock().contains(dot) {
-                return Err(StoreError::ForgottenDot { keyspace, vnode, dot });
-            }
             let place = self.place(&key, key::encode_name(key.token.high(), &name));
             // `row` omits orphaned entries, which must stay in the stored row.
-            let stored = stored.filter(|_| !self.vnode.may_have_loose());
+            let stored = stored.filter(|_| !self.vnode.may_have_orphans());
             staged.add(&self.vnode, place, delta.clone(), stored)?;
             group.push((RowKey { keyspace, table, vnode, key: name }, delta));
         }
-        self.store.store_group(&mut self.vnode, staged, std::mem::take(&mut self.carried))?;
+        staged.store(&mut self.vnode, std::mem::take(&mut self.bounds))?;
         self.snapshot.take();
         Ok(group)
     }
 
-    /// Holds the dots of the deltas instead of storing them; see [`Store::propose`].
+    /// Holds the dots of the deltas instead of storing them; see [`crate::Store::propose`].
     ///
     /// # Errors
     /// No dot is held.
     pub fn propose(&self, writes: Vec<SlotWrite>) -> Result<Vec<(Bytes, Delta)>, StoreError> {
-        for SlotWrite { name, .. } in &writes {
-            Limits::TYPED_ROW.check_key(name)?;
-        }
-        self.store.hold_dots(&self.vnode, writes.iter().map(|write| &write.delta))?;
+        self.mint(&writes)?;
+        self.store.minter.hold(&self.vnode, writes.iter().map(|write| write.delta.entry.dot))?;
         Ok(writes.into_iter().map(|write| (write.name, write.delta)).collect())
     }
 
@@ -290,7 +293,7 @@ impl SlotTransaction<'_> {
         reply: SavedReply,
     ) {
         let name = (id, self.table.def.id, key.token);
-        self.store.write_ids.note_group(name, group, Some(reply), self.now);
+        self.store.minter.write_ids().note_group(name, group, Some(reply), self.now);
     }
 
     /// Counts a transaction that wrote nothing as a read of `key` in the load statistics.
@@ -298,7 +301,7 @@ impl SlotTransaction<'_> {
         if self.vnode.load.read()
             && let Ok(key) = self.locate(key)
         {
-            self.store.note_key(&self.place(&key, key.head.clone()));
+            self.store.hot_keys.note(&self.place(&key, key.head.clone()));
         }
     }
 
@@ -306,11 +309,60 @@ impl SlotTransaction<'_> {
     #[must_use]
     pub fn last_commit(&self, has_written: bool) -> Commit {
         let commit = self.vnode.commit();
-        if has_written { commit } else { self.store.for_readers(commit) }
+        if has_written { commit } else { self.store.engine.for_readers(commit) }
     }
 
     fn place(&self, key: &SlotKey, stored: StoredKey) -> Place {
         let (table, vnode) = (Arc::clone(self.table), self.vnode.id().1);
         Place { table, vnode, token: key.token, key: stored }
     }
+
+    /// Checks the writes and mints their dots, before they are stored, proposed or reserved.
+    fn mint(&self, writes: &[SlotWrite]) -> Result<(), StoreError> {
+        let mut dots = self.store.minter.dots(&self.vnode);
+        writes.iter().try_for_each(|SlotWrite { name, delta, .. }| {
+            Limits::TYPED_ROW.check_key(name)?;
+            dots.mint_for(delta)
+        })
+    }
+
+    /// Reserves the dots of the deltas instead of storing them, and returns them with their rows.
+    /// [`crate::Store::apply_group`] stores them later.
+    ///
+    /// # Errors
+    /// [`StoreError::TooManyReserved`]. Nothing was reserved.
+    pub fn reserve(
+        &mut self,
+        writes: Vec<SlotWrite>,
+        staged: StagedFor<'_>,
+        now: Millis,
+    ) -> Result<Vec<(RowKey, Delta)>, StoreError> {
+        let ((keyspace, vnode), table) = (self.vnode.id(), self.table.def.id);
+        self.mint(&writes)?;
+        let (reservations, kept_as) =
+            (self.store.minter.reservations(), KeptAs::Batch(staged.batch));
+        let place = |write: &SlotWrite| (keyspace, vnode, write.delta.entry.dot.counter);
+        for (done, write) in writes.iter().enumerate() {
+            // No later request asks for the same dot again, so the name needs no token.
+            let kept = Kept { keeper: staged.coordinator, kept_as, table, token: Token(0) };
+            let reservation = Reservation { kept, holders: staged.holders.to_vec(), since: now };
+            if !reservations.insert(place(write), reservation) {
+                writes[..done].iter().for_each(|write| reservations.remove(place(write)));
+                return Err(StoreError::TooManyReserved { limit: MAX_RESERVED });
+            }
+        }
+        let row = |key: Bytes| RowKey { keyspace, table, vnode, key };
+        Ok(writes.into_iter().map(|write| (row(write.name), write.delta)).collect())
+    }
+}
+
+/// The batch for which a group's dots are reserved.
+#[derive(Clone, Copy, Debug)]
+pub struct StagedFor<'a> {
+    /// The batch.
+    pub batch: BatchId,
+    /// Its coordinator.
+    pub coordinator: NodeId,
+    /// The nodes that may log it.
+    pub holders: &'a [NodeId],
 }

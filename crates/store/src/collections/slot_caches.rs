@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::DecodeError;
 use meridian_crdt::typed::{Element, Expired, Kind, Selected, Selection, Subkey, Tally};
 
-use super::cardinality::of_kind;
 use super::slot::{SlotKey, SlotTransaction};
+use crate::cache::member_index::{Found, Order};
+use crate::cache::of_kind;
 use crate::error::StoreError;
 use crate::vnode::cardinality_cache::TalliedKey;
-use crate::vnode::member_index::{Found, Order};
 
 /// A collection with more rows than this is not indexed under the vnode lock.
 const INLINE_ROWS: usize = 1_024;
@@ -36,7 +35,7 @@ impl SlotTransaction<'_> {
     /// The number of a key's stored elements of one kind, if a cache has it.
     #[must_use]
     pub fn cached_count(&self, key: &SlotKey, kind: Kind) -> Option<Tally> {
-        if self.vnode.tallies.is_empty() && !self.vnode.has_orders {
+        if !self.vnode.has_caches() {
             return None;
         }
         let (head, key) = (&key.head, self.cache_key(key, kind));
@@ -48,7 +47,7 @@ impl SlotTransaction<'_> {
         let borrowed = borrowed.and_then(|open| open.order.tally());
         borrowed
             .or_else(|| self.vnode.tallies.known(&key))
-            .or_else(|| self.store.orders.tally(&key))
+            .or_else(|| self.store.caches.indexes().tally(&key))
             .filter(is_current)
     }
 
@@ -66,8 +65,8 @@ impl SlotTransaction<'_> {
         let cache_key = self.cache_key(key, kind);
         self.close_index(&cache_key);
         let expired =
-            self.store.expire_caches((self.table, &mut self.vnode), &key.head, self.now)?;
-        let order = match self.store.orders.borrow(&cache_key) {
+            self.store.caches.expire_caches((self.table, &mut self.vnode), &key.head, self.now)?;
+        let order = match self.store.caches.indexes().borrow(&cache_key) {
             Some(order) => order,
             None => match self.index_inline(key, (kind, selection), &expired)? {
                 Some(order) => order,
@@ -128,7 +127,7 @@ impl SlotTransaction<'_> {
         (kind, selection): (Kind, &Selection),
         expired: &Expired,
     ) -> Result<Option<Box<Order>>, StoreError> {
-        let corrupt = |cause: DecodeError| self.table.corrupt(&key.head, None, cause.to_string());
+        let corrupt = self.table.undecodable(&key.head);
         let mask = self.table.mask(&key.head, self.row(key, b"")?.entries())?;
         let (start, end) = ([kind as u8], [kind as u8 + 1]);
         let rows = self.scan(key, (b"", mask.clone()), (Bound::Included(&start), Some(&end)));
@@ -152,7 +151,7 @@ impl SlotTransaction<'_> {
         for (member, is_present) in edits.into_iter().rev() {
             order.note(member, !is_present);
         }
-        self.store.orders.give_back(key.clone(), order);
+        self.store.caches.indexes().give_back(key.clone(), order);
     }
 
     pub(super) fn close_indexes(&mut self) {

@@ -5,9 +5,12 @@
 //! bytes is that of (token, key, subkey), so a vnode is one contiguous range, and so are the rows of a
 //! key. `docs/formats/store.md`.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use meridian_crdt::DecodeError;
-use meridian_types::{RingPosition, RowName, Token};
+use meridian_topology::VnodeCount;
+use meridian_types::{RingPosition, RowName, TableId, Token, VnodeId};
 use smallvec::SmallVec;
 
 /// A stored key; keys of up to about 50 bytes stay on the stack.
@@ -104,6 +107,35 @@ pub(crate) fn successor(stored: &[u8]) -> Bytes {
 /// The first stored key that a token can have.
 pub(crate) fn first_of(token: u64) -> Bytes {
     Bytes::copy_from_slice(&token.to_be_bytes())
+}
+
+/// Where a page of a pull ended: a table, and the key as the store orders it inside the table.
+pub type PagePosition = (TableId, Bytes);
+
+/// The end of a range that includes every key with this token.
+pub(crate) fn last_bound(token: u64) -> Bound<Bytes> {
+    token.checked_add(1).map_or(Bound::Unbounded, |next| Bound::Excluded(first_of(next)))
+}
+
+/// The first key after all that start with `head`.
+pub(crate) fn end_behind(head: &[u8]) -> Bytes {
+    let mut end = head.to_vec();
+    while let Some(last) = end.pop() {
+        if let Some(next) = last.checked_add(1) {
+            end.push(next);
+            break;
+        }
+    }
+    end.into()
+}
+
+/// The stored keys of a vnode; an empty range if the ring does not have it.
+pub(crate) fn stored_range(count: VnodeCount, vnode: VnodeId) -> (Bound<Bytes>, Bound<Bytes>) {
+    let Some(tokens) = count.token_range(vnode) else {
+        return (Bound::Excluded(Bytes::new()), Bound::Excluded(Bytes::new()));
+    };
+    let first = first_of(tokens.start().high());
+    (Bound::Included(first), last_bound(tokens.end().high()))
 }
 
 #[cfg(test)]

@@ -7,8 +7,7 @@ use meridian_topology::Gate;
 use meridian_types::varint::{DecodeError, Reader};
 use meridian_types::{Epoch, Hlc, Incarnation, KeyspaceId, NodeId, VnodeId};
 
-use crate::vnode::replica_state::VnodeState;
-use crate::vnode::retirement_fences::Fence;
+use crate::replica_state::VnodeState;
 
 /// The tree's name.
 pub(crate) const CLOCKS_TREE: &str = "clocks";
@@ -321,6 +320,15 @@ pub(crate) fn lives_from_bytes(bytes: &[u8]) -> Result<Vec<Incarnation>, DecodeE
 
 pub(crate) fn stamp_to_bytes(stamp: Hlc) -> [u8; 9] {
     number_to_bytes(stamp.0)
+}
+
+/// The lives of a node of which nothing is taken that is not here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fence {
+    /// The last of them.
+    pub(crate) last: Incarnation,
+    /// The last one behind an older fence of which it is not known what was decided.
+    pub(crate) before: Option<Incarnation>,
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
-//! Forgetting: markers and expired entries that all replicas durably know leave (rules 8 and 12).
+//! Collects the tombstones and expired entries that every replica durably has.
 //!
-//! A walk over a vnode reads a snapshot without the lock, and takes the lock for each row that has
-//! something to forget: there it looks at the row again, and whether what it heard still holds.
-//! A crash undoes a part of that, which does no harm. The engine's compaction forgets nothing: it
-//! knows no clocks.
+//! A pass reads a snapshot, and locks the vnode for each row with garbage. It then rereads the row and
+//! checks that the reports are still valid. A crash may undo part of a pass, which is harmless.
+//! Compaction cannot collect, because the engine knows no clocks.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -11,19 +10,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::typed::{Horizon, goes_with_row};
 use meridian_crdt::{Actor, ConflictPolicy, Dot, Entry, Evidence, Promise, Row, VnodeClock};
-use meridian_lsm::{Snapshot, WriteBatch};
-use meridian_types::{Hlc, KeyspaceId, Millis, Mutation, NodeId, TableId, VnodeId, broken};
+use meridian_lsm::Snapshot;
+use meridian_types::{Hlc, KeyspaceId, Millis, Mutation, NodeId, VnodeId, broken};
 
+use super::peer_reports::PeerReports;
+use super::stability::Reporter;
 use super::typed::{Reclaimed, Reclaiming, TypedPass};
-use crate::collections::operations::Cleared;
+use crate::cache::CollectionCaches;
+use crate::engine::Engine;
+use crate::engine::counters::Counters;
 use crate::error::StoreError;
-use crate::format::records;
-use crate::store::{Inner, Store};
-use crate::sync::full_sync::PagePosition;
-use crate::tables::hlc::Carried;
-use crate::tables::view::Table;
-use crate::vnode::gc_state::is_debris;
+use crate::format::key::PagePosition;
+use crate::mint::Minter;
+use crate::tables::Tables;
+use crate::tables::masks::Cleared;
+use crate::tables::table::Table;
+use crate::vnode::gc_state::is_garbage;
 use crate::vnode::locks::{Vnode, Vnodes};
+use crate::watch::history::CollectedKeys;
+use crate::write::Writer;
 
 /// A part of a walk.
 #[derive(Clone, Debug)]
@@ -37,7 +42,7 @@ pub struct Collecting<'a> {
     /// The layout that says so.
     pub layout: u64,
     /// What nodes promise that hold the vnode no more and have written to it
-    /// ([`Store::parting_evidence`]).
+    /// ([`crate::Store::parting_evidence`]).
     pub parted: &'a [(Actor, Promise)],
     /// Where the part before ended; `None` begins a walk.
     pub after: Option<PagePosition>,
@@ -144,85 +149,38 @@ impl Judged {
     }
 }
 
-impl Store {
-    /// Vnodes that may have something to forget, behind `after`, at most `limit`. After a start
-    /// these are all that have anything: a walk finds out.
-    #[must_use]
-    pub fn collectable(
-        &self,
-        after: Option<(KeyspaceId, VnodeId)>,
-        limit: usize,
-    ) -> Vec<(KeyspaceId, VnodeId)> {
-        let view = self.inner.view.load_full();
-        let from = after.map_or(KeyspaceId(0), |(keyspace, _)| keyspace);
-        let mut found = Vec::new();
-        for (keyspace, vnodes) in view.keyspaces.range(from..) {
-            let behind = after.filter(|(last, _)| last == keyspace).map(|(_, vnode)| vnode);
-            let left = limit - found.len();
-            let some = vnodes.find(behind, left, |vnode| {
-                vnode.forgetting.has_debris() && !vnode.clock().is_empty()
-            });
-            found.extend(some.into_iter().map(|at| (*keyspace, at)));
-        }
-        found
-    }
-
-    /// Whether a replica with this clock lacks something that it durably had when something was forgotten here.
-    /// Its disk is older than that: it was put back from a copy. What was forgotten is on no page of a pull, so it
-    /// learns of it by pulling in full alone.
-    #[must_use]
-    pub fn lacks_forgotten(
-        &self,
-        keyspace: KeyspaceId,
-        vnode: VnodeId,
-        clock: &VnodeClock,
-    ) -> bool {
-        let vnodes = self.inner.vnodes(keyspace).ok().filter(|it| it.check(vnode).is_ok());
-        vnodes.is_some_and(|it| !it.lock(vnode).forgetting.agreed().is_covered_by(clock))
-    }
-
-    /// Forgets what all replicas of a vnode durably know, in a part of its rows, by what was heard
-    /// of them.
-    ///
-    /// # Errors
-    /// A row that cannot be read; what was forgotten before it stays forgotten.
-    pub fn collect(&self, part: &Collecting<'_>) -> Result<Collected, StoreError> {
-        self.inner.collect(part, None).map(|done| done.collected)
-    }
-
-    /// As [`Self::collect`], and also frees the space of deleted and expired typed keys.
-    ///
-    /// # Errors
-    /// As [`Self::collect`].
-    pub fn reclaim(
-        &self,
-        part: &Collecting<'_>,
-        reclaiming: Reclaiming<'_>,
-    ) -> Result<Reclaimed, StoreError> {
-        self.inner.collect(part, Some(reclaiming))
-    }
+/// Runs collection passes.
+pub(crate) struct Collector<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) tables: &'a Tables,
+    pub(crate) minter: &'a Minter,
+    pub(crate) caches: &'a CollectionCaches,
+    pub(crate) writer: &'a Writer,
+    pub(crate) counters: &'a Counters,
+    pub(crate) collected_keys: &'a CollectedKeys,
+    pub(crate) reports: &'a PeerReports,
+    pub(crate) reporter: Reporter<'a>,
 }
 
-impl Inner {
-    fn collect(
+impl Collector<'_> {
+    pub(crate) fn collect(
         &self,
         part: &Collecting<'_>,
         reclaiming: Option<Reclaiming<'_>>,
     ) -> Result<Reclaimed, StoreError> {
-        let vnodes = self.vnodes(part.keyspace)?;
-        vnodes.check(part.vnode)?;
+        let vnodes = self.tables.vnodes_with(part.keyspace, &[part.vnode])?;
         let mut done = Reclaimed::default();
         let Some(judged) = self.judge_evidence(&vnodes, part, reclaiming)? else {
             return Ok(done);
         };
         match part.after {
-            None => vnodes.lock(part.vnode).forgetting.begin_pass(judged.horizon.stable()),
-            Some(_) => vnodes.lock(part.vnode).forgetting.continue_pass(judged.horizon.stable()),
+            None => vnodes.lock(part.vnode).gc.begin_pass(judged.horizon.stable()),
+            Some(_) => vnodes.lock(part.vnode).gc.continue_pass(judged.horizon.stable()),
         }
         let walked = self.walk(part, &judged, &mut done).and_then(|holds| {
             if holds && judged.reclaims && done.collected.next.is_none() {
                 let is_stable = |dot| judged.horizon.stable().contains(dot);
-                let trimmed = self.trim_counter_history((part.keyspace, part.vnode), is_stable)?;
+                let trimmed = self.writer.trim_counter_history(&vnodes, part.vnode, is_stable)?;
                 done.collected.entries += trimmed.removed;
                 done.collected.left += trimmed.kept;
             }
@@ -230,11 +188,11 @@ impl Inner {
         });
         let mut vnode = vnodes.lock(part.vnode);
         if walked.is_err() || done.collected.left > 0 {
-            vnode.forgetting.set_debris(true);
+            vnode.gc.set_garbage(true);
         }
         if walked? && done.collected.next.is_none() {
             let seqno = vnode.commit().seqno();
-            vnode.forgetting.end_pass(seqno);
+            vnode.gc.end_pass(seqno);
         }
         Ok(done)
     }
@@ -245,11 +203,12 @@ impl Inner {
         part: &Collecting<'_>,
         reclaiming: Option<Reclaiming<'_>>,
     ) -> Result<Option<Judged>, StoreError> {
-        let Some(heard) = self.heard((part.keyspace, part.vnode), part.others, part.layout) else {
+        let Some(heard) = self.reports.heard((part.keyspace, part.vnode), part.others, part.layout)
+        else {
             return Ok(None);
         };
-        let promised = self.promise(part.now)?;
-        let Some(own) = self.say(vnodes, part.vnode, promised) else { return Ok(None) };
+        let promised = self.minter.promise(part.now)?;
+        let Some(own) = self.reporter.say(vnodes, part.vnode, promised) else { return Ok(None) };
         // Who holds the vnode no more does not know what was closed since.
         let closed = own.clock.clone();
         let parted = part.parted.iter().filter(|(life, _)| !closed.dots().is_closed(*life));
@@ -267,7 +226,12 @@ impl Inner {
             reported.0.saturating_sub(max_skew_ms).min(now.0.saturating_sub(3 * max_skew_ms));
         let horizon = reclaiming.and_then(|it| {
             let told: Vec<&Evidence> = told.iter().map(|told| &**told).collect();
-            self.horizon(&vnodes.lock(part.vnode), (&told, &agreed), part.parted, it.reports)
+            self.reporter.horizon(
+                &vnodes.lock(part.vnode),
+                (&told, &agreed),
+                part.parted,
+                it.reports,
+            )
         });
         let horizon = horizon.unwrap_or_default();
         Ok(Some(Judged {
@@ -291,11 +255,8 @@ impl Inner {
         judged: &Judged,
         done: &mut Reclaimed,
     ) -> Result<bool, StoreError> {
-        let view = self.view.load_full();
-        let from = part.after.as_ref().map_or(TableId(0), |(table, _)| *table);
-        let (snapshot, mut rows_left) = (self.db.snapshot(), part.rows);
-        let tables = view.tables.range(from..).map(|(_, table)| table);
-        for table in tables.filter(|table| table.def.keyspace == part.keyspace) {
+        let (snapshot, mut rows_left) = (self.engine.snapshot(), part.rows);
+        for table in &self.tables.of_keyspace(part.keyspace, part.after.as_ref()) {
             if !self.walk_table((table, part, judged), &snapshot, &mut rows_left, done)? {
                 return Ok(false);
             }
@@ -313,7 +274,7 @@ impl Inner {
         rows_left: &mut usize,
         done: &mut Reclaimed,
     ) -> Result<bool, StoreError> {
-        let (first, end) = self.stored_range(part.vnode);
+        let (first, end) = self.tables.stored_range(part.vnode);
         let start = match &part.after {
             Some((last, key)) if *last == table.def.id => Bound::Excluded(key.clone()),
             _ => first,
@@ -358,7 +319,7 @@ impl Inner {
         // Revisit a row whose clear some replica lacks.
         let waits = |entry: &Entry| cleared.hides(entry) && !cleared.removes(entry);
         done.left += u64::from(cleared.waits() || row.entries().iter().any(waits));
-        if !is_debris(row) && !row.entries().iter().any(|entry| cleared.hides(entry)) {
+        if !is_garbage(row) && !row.entries().iter().any(|entry| cleared.hides(entry)) {
             return Ok(Outcome::Stays);
         }
         let subkey = table.subkey(key)?;
@@ -380,10 +341,9 @@ impl Inner {
         is_dead: &IsDead<'_>,
         done: &mut Collected,
     ) -> Result<Outcome, StoreError> {
-        let mut vnode = table.vnodes.lock(part.vnode);
-        self.check_open()?;
+        let mut vnode = self.writer.lock(&table.vnodes, part.vnode)?;
         if !self.still_holds(&vnode, part, judged) {
-            vnode.forgetting.set_debris(true);
+            vnode.gc.set_garbage(true);
             return Ok(Outcome::Void);
         }
         let policy = table.policy();
@@ -397,27 +357,16 @@ impl Inner {
             after.remember(&dead.iter().map(|entry| entry.dot).collect());
         }
         after.strip(vnode.clock());
-        done.left += u64::from(is_debris(&after));
+        done.left += u64::from(is_garbage(&after));
         let outcome = if after.entries().is_empty() { Outcome::Gone } else { Outcome::Stays };
         if after == before {
             return Ok(outcome);
         }
-        let mut batch = WriteBatch::new();
-        if after.is_empty() {
-            batch.delete(&table.tree, key);
-        } else {
-            batch.put(&table.tree, key, after.to_bytes());
-        }
         if !dead.is_empty() {
             let dots = dead.iter().map(|entry| entry.dot).collect();
             self.collected_keys.note(&vnode, table.def.id, key, &dots);
-            self.note_agreed(&mut batch, &mut vnode, &judged.agreed);
         }
-        self.write_in(&mut vnode, batch, Carried::default())?;
-        if policy == ConflictPolicy::Siblings {
-            let has_context = !after.context().is_empty();
-            self.recent.stored(vnode.id(), table.def.id, key, has_context);
-        }
+        vnode.replace_row((table, key), &after, (!dead.is_empty()).then_some(&judged.agreed))?;
         done.entries += dead.len() as u64;
         done.rows += u64::from(after.is_empty());
         self.counters.forgotten_entries.add_many(dead.len() as u64);
@@ -425,33 +374,20 @@ impl Inner {
         Ok(outcome)
     }
 
-    /// Notes what every replica durably had when something was forgotten ([`Store::lacks_forgotten`]), in the batch
-    /// that forgets it. Where that fails it is known here all the same, which asks too much of others and not too little.
-    pub(crate) fn note_agreed(&self, batch: &mut WriteBatch, vnode: &mut Vnode, had: &VnodeClock) {
-        if had.is_covered_by(vnode.forgetting.agreed()) {
-            return;
-        }
-        let mut agreed = vnode.forgetting.agreed().clone();
-        agreed.join(had);
-        let (keyspace, id) = vnode.id();
-        batch.put(&self.clocks, records::agreed_key(keyspace, id), agreed.to_bytes());
-        vnode.forgetting.set_agreed(agreed);
-    }
-
-    /// Whether what a walk goes by has not become void since. To be called under the vnode's lock,
-    /// which whoever begins to pull in full takes after it was made void.
+    /// Whether the reports of a pass are still valid. Call it under the vnode lock, which a full
+    /// sync takes after it has discarded them.
     pub(super) fn still_holds(
         &self,
         vnode: &Vnode,
         part: &Collecting<'_>,
         judged: &Judged,
     ) -> bool {
-        let heard = self.heard((part.keyspace, part.vnode), part.others, part.layout);
+        let heard = self.reports.heard((part.keyspace, part.vnode), part.others, part.layout);
         let is_same = heard.is_some_and(|heard| {
             let used = judged.told.iter().skip(1);
             heard.len() == part.others.len()
                 && heard.iter().zip(used).all(|(a, b)| Arc::ptr_eq(a, b))
         });
-        is_same && self.is_proven(vnode)
+        is_same && vnode.is_proven()
     }
 }

@@ -17,10 +17,8 @@ use meridian_types::{BatchId, Millis, NodeId, RowKey, WriteId};
 use parking_lot::Mutex;
 
 use super::hints::codec::{put_row, read_row, read_write_id};
-use crate::meta::metadata::{
-    MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata,
-};
-use crate::split::locator::Locator;
+use crate::logs::locator::Locator;
+use crate::metadata::{MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata};
 use crate::store::Store;
 
 /// Bytes of batches that a node keeps, its own and others'; beyond it they are refused. A batch is

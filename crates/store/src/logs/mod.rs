@@ -6,4 +6,7 @@
 
 pub(crate) mod batchlog;
 pub(crate) mod hints;
+mod locator;
 pub(crate) mod registers;
+#[cfg(test)]
+mod tiered_tests;

@@ -22,13 +22,12 @@ use meridian_types::{
     Catalog, Hlc, Incarnation, KeyspaceId, Millis, Mutation, TableDef, VnodeId, broken,
 };
 
-use super::orphans;
 use super::startup::{FoundVnodes, VnodeName};
 use crate::error::{CorruptRow, StoreError};
-use crate::format::key;
+use crate::format::key::{self, stored_range};
 use crate::format::merge_operators::{RowMerge, SharedPolicy};
 use crate::format::records::{self, AHEAD_KEY, CLOCKS_TREE, MARK_KEY};
-use crate::tables::view::stored_range;
+use crate::tables::table::put_stored;
 
 /// Rows in one batch of a reset, at most.
 const RESET_ROWS: usize = 1_000;
@@ -222,7 +221,7 @@ impl Room<'_> {
                 continue;
             }
             let without = Row::new(row.entries().iter().cloned(), Context::default());
-            orphans::put_stored(&mut batch, tree, &key, &without);
+            put_stored(&mut batch, tree, &key, &without);
             rows += 1;
             if rows % RESET_ROWS == 0 {
                 self.db.write(std::mem::take(&mut batch))?;

@@ -1,9 +1,8 @@
-//! What this replica has promised of each vnode to those who change its owners, and its end here
+//! Ownership records and epoch fences, and the removal of vnodes that have moved away
 //! (`docs/internals/topology-changes.md`).
 //!
-//! INVARIANT: a promise is in force when [`Store::promise`] returns, and durable when the caller has
-//! synced; nobody hears of it before. Whoever acknowledges a write looks at [`Store::gate`] after the
-//! write was applied. So a write that a pull behind the promise does not bring was not acknowledged.
+//! INVARIANT: a fence is in force when it is written, and is announced only once it is durable. A
+//! replica checks it after applying a write, so a later pull brings every acknowledged write.
 
 use std::ops::Bound;
 
@@ -12,14 +11,20 @@ use meridian_lsm::WriteBatch;
 use meridian_topology::Gate;
 use meridian_types::{KeyspaceId, VnodeId};
 
+use crate::cache::CollectionCaches;
+use crate::engine::Engine;
 use crate::error::StoreError;
+use crate::format::key::PagePosition;
 use crate::format::records::{self, TENURES};
-use crate::store::{Inner, Store};
-use crate::tables::hlc::Carried;
+use crate::mint::Minter;
+use crate::node::LocalNode;
+use crate::replica_state::{Standing, VnodeKind, VnodeState};
+use crate::tables::Tables;
 use crate::vnode::locks::Vnodes;
-use crate::vnode::replica_state::{Standing, VnodeKind, VnodeState};
+use crate::write::Writer;
+use crate::write::guard::VnodeGuard;
 
-/// Rows that one step of [`Store::drop_vnode`] deletes, at most.
+/// Rows that one step of [`crate::Store::drop_vnode`] deletes, at most.
 pub const DROPPED_ROWS: usize = 1_000;
 
 /// What is promised of a vnode.
@@ -34,31 +39,26 @@ pub struct Promise<'a> {
     pub record: &'a [u8],
 }
 
-impl Store {
-    /// What was promised of a vnode; `None` if its owners never changed while it was here. Costs one look
-    /// into memory.
-    #[must_use]
-    pub fn gate(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Option<Gate> {
-        self.inner.view().keyspaces.get(&keyspace)?.gate(vnode)
-    }
+/// Stores ownership records and drops vnodes.
+pub(crate) struct Ownership<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) node: &'a LocalNode,
+    pub(crate) tables: &'a Tables,
+    pub(crate) minter: &'a Minter,
+    pub(crate) caches: &'a CollectionCaches,
+    pub(crate) writer: &'a Writer,
+}
 
-    /// How often a vnode was dropped since the store was opened: whoever brings it rows one by one must not
-    /// go on after that, for those before are gone.
-    #[must_use]
-    pub fn drops(&self, keyspace: KeyspaceId, vnode: VnodeId) -> u64 {
-        self.inner.view().keyspaces.get(&keyspace).map_or(0, |vnodes| vnodes.drops(vnode))
-    }
-
-    /// The records of all promises of a keyspace.
-    ///
-    /// # Errors
-    /// A record that cannot be read.
-    pub fn promises(&self, keyspace: KeyspaceId) -> Result<Vec<(VnodeId, Bytes)>, StoreError> {
+impl Ownership<'_> {
+    pub(crate) fn promises(
+        &self,
+        keyspace: KeyspaceId,
+    ) -> Result<Vec<(VnodeId, Bytes)>, StoreError> {
         let first = Bytes::copy_from_slice(&records::tenure_key(keyspace, VnodeId(0)));
         let last = Bytes::copy_from_slice(&records::tenure_key(keyspace, VnodeId(u32::MAX)));
         debug_assert!(first[..1] == TENURES.0);
         let range = (Bound::Included(first), Bound::Included(last));
-        let stored = self.inner.clocks.scan(range, &self.inner.db.snapshot());
+        let stored = self.engine.records().scan(range, &self.engine.snapshot());
         let read = |stored: Result<(Bytes, Bytes), meridian_lsm::Error>| {
             let (key, value) = stored?;
             let read = records::read_tenure(&key, &value);
@@ -69,99 +69,89 @@ impl Store {
         stored.map(read).collect()
     }
 
-    /// Promises something of a vnode; whether that made it sound. Durable with the next [`Store::sync`].
-    ///
-    /// # Errors
-    /// Nothing was changed, but for an error of the storage engine that says otherwise.
-    pub fn promise(
+    pub(crate) fn promise(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         promise: Promise<'_>,
     ) -> Result<bool, StoreError> {
-        let inner = &*self.inner;
-        let vnodes = inner.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
-        let mut locked = vnodes.lock(vnode);
-        inner.check_open()?;
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let mut locked = self.writer.lock(&vnodes, vnode)?;
         let Promise { gate, sound, record } = promise;
         let mut batch = WriteBatch::new();
         let key = records::tenure_key(keyspace, vnode);
-        batch.put(&inner.clocks, key, records::tenure_to_bytes(gate, record));
-        let becomes_sound = sound && locked.state(inner.actor.incarnation).kind != VnodeKind::Sound;
+        batch.put(self.engine.records(), key, records::tenure_to_bytes(gate, record));
+        let becomes_sound = sound && locked.state().kind != VnodeKind::Sound;
         if becomes_sound {
             let state = VnodeState::sound();
             let goods = state.goods_unjudged();
-            inner.write_state(&mut locked, batch, Carried::default(), state.clone())?;
+            locked.write_with_state(batch, state.clone())?;
             vnodes.publish(vnode, Standing::new(&state, goods));
         } else {
-            inner.write(batch, Carried::default())?;
+            locked.write_unseen(batch)?;
         }
         vnodes.promise(vnode, Some(gate));
         Ok(becomes_sound)
     }
 
-    /// Forgets a vnode that has left this node: its rows, [`DROPPED_ROWS`] at a time, then its clock and
-    /// what was promised. The gate must be closed, durably. After a power cut it is begun again.
-    ///
-    /// # Errors
-    /// Some of the rows may be gone; the rest is as it was.
-    pub fn drop_vnode(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Result<(), StoreError> {
-        let inner = &*self.inner;
-        let vnodes = inner.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
-        while inner.drop_some(&vnodes, vnode)? {}
-        inner.trim_counter_history((keyspace, vnode), |_| true)?;
-        let mut locked = vnodes.lock(vnode);
-        inner.check_open()?;
-        // What came since the last look is nobody's: the gate is closed.
-        while inner.drop_some_locked(&vnodes, vnode)? {}
-        let reserved = inner.reservations.highest(keyspace, vnode);
-        let used = locked.clock().highest(inner.actor).max(reserved).max(locked.minted);
+    pub(crate) fn drop_vnode(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+    ) -> Result<(), StoreError> {
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let mut after = None;
+        while self.drop_some(&self.writer.lock(&vnodes, vnode)?, &mut after)? {}
+        self.writer.trim_counter_history(&vnodes, vnode, |_| true)?;
+        let mut locked = self.writer.lock(&vnodes, vnode)?;
+        // Rows that arrived meanwhile were never acknowledged, because the fence is closed.
+        after = None;
+        while self.drop_some(&locked, &mut after)? {}
+        let used = self.minter.last_counter(&locked, locked.clock()).max(locked.minted);
         let mut batch = WriteBatch::new();
         let delete = [records::clock_key, records::state_key, records::tenure_key];
-        delete.iter().for_each(|key| batch.delete(&inner.clocks, key(keyspace, vnode)));
+        delete.iter().for_each(|key| batch.delete(self.engine.records(), key(keyspace, vnode)));
         for node in locked.closings.fenced_nodes() {
-            batch.delete(&inner.clocks, records::fence_key(keyspace, vnode, node));
+            batch.delete(self.engine.records(), records::fence_key(keyspace, vnode, node));
         }
         if used > 0 {
-            let minted = records::minted_to_bytes(inner.actor.incarnation, used);
-            batch.put(&inner.clocks, records::minted_key(keyspace, vnode), minted);
+            let minted = records::minted_to_bytes(self.node.actor().incarnation, used);
+            batch.put(self.engine.records(), records::minted_key(keyspace, vnode), minted);
         }
-        inner.write(batch, Carried::default())?;
+        locked.write_unseen(batch)?;
         locked.dropped(used);
-        inner.count_anew(&mut locked);
+        self.caches.invalidate_vnode(&mut locked);
         vnodes.publish(vnode, Vnodes::nothing_known());
         vnodes.dropped(vnode);
         Ok(())
     }
-}
 
-impl Inner {
-    fn drop_some(&self, vnodes: &Vnodes, vnode: VnodeId) -> Result<bool, StoreError> {
-        let _locked = vnodes.lock(vnode);
-        self.check_open()?;
-        self.drop_some_locked(vnodes, vnode)
-    }
-
-    /// Deletes some rows of a vnode; whether there may be more. To be called under its lock.
-    fn drop_some_locked(&self, vnodes: &Vnodes, vnode: VnodeId) -> Result<bool, StoreError> {
-        let view = self.view.load_full();
-        let snapshot = self.db.snapshot();
+    /// Deletes the next rows after a position, advances it, and returns whether there may be more.
+    fn drop_some(
+        &self,
+        locked: &VnodeGuard<'_>,
+        after: &mut Option<PagePosition>,
+    ) -> Result<bool, StoreError> {
+        let (keyspace, vnode) = locked.id();
+        let snapshot = self.engine.snapshot();
         let (mut batch, mut rows) = (WriteBatch::new(), 0);
-        for table in view.tables.values().filter(|it| it.def.keyspace == vnodes.keyspace) {
-            for stored in table.tree.scan(self.stored_range(vnode), &snapshot) {
+        for table in self.tables.of_keyspace(keyspace, after.as_ref()) {
+            let (first, end) = self.tables.stored_range(vnode);
+            let last = after.take().filter(|(id, _)| *id == table.def.id);
+            let start = last.map_or(first, |(_, key)| Bound::Excluded(key));
+            for stored in table.tree.scan((start, end), &snapshot) {
                 let (key, _) = stored.map_err(|cause| table.failed(b"", cause))?;
                 batch.delete(&table.tree, &key);
                 rows += 1;
                 if rows == DROPPED_ROWS {
-                    self.write(batch, Carried::default())?;
+                    locked.write_unseen(batch)?;
+                    *after = Some((table.def.id, key));
                     return Ok(true);
                 }
             }
         }
         if rows > 0 {
-            self.write(batch, Carried::default())?;
+            locked.write_unseen(batch)?;
         }
         Ok(false)
     }

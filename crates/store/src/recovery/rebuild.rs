@@ -1,20 +1,24 @@
-//! What this replica can prove of each vnode (rule 10): verbs for whoever makes good what was lost.
+//! Tracks how a vnode that may have lost data becomes healthy again (rule 10).
 //!
-//! Changes for the better ride on the log with the rows that they speak of: whatever a power cut
-//! takes back, it takes back together. Changes for the worse are a start's (`startup`), but for the
-//! first record of a vnode, which goes into the batch of its first change.
+//! An improvement of the replica state shares a WAL batch with the rows that justify it. Only a start
+//! makes the state worse.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_crdt::VnodeClock;
 use meridian_lsm::WriteBatch;
 use meridian_types::{KeyspaceId, NodeId, VnodeId};
 
+use super::orphans::Orphans;
+use crate::cache::CollectionCaches;
+use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::store::{Inner, Store};
-use crate::tables::hlc::Carried;
-use crate::vnode::locks::{Vnode, Vnodes};
-use crate::vnode::replica_state::{
-    EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
-};
+use crate::node::LocalNode;
+use crate::replica_state::{EndedPull, Goods, OtherReplicas, Standing, VnodeKind, VnodeState};
+use crate::tables::Tables;
+use crate::vnode::locks::Vnodes;
+use crate::write::Writer;
+use crate::write::guard::VnodeGuard;
 
 /// What a vnode lacks until it is sound.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +31,7 @@ pub struct Progress {
     pub todo: Vec<NodeId>,
     /// Those among them that it heard nothing of yet.
     pub unheard: Vec<NodeId>,
-    /// Whether it waits for nothing but [`Store::end_rebuild`].
+    /// Whether it waits for nothing but [`crate::Store::end_rebuild`].
     pub through: bool,
 }
 
@@ -42,154 +46,69 @@ pub struct Before {
     pub is_stuck: bool,
 }
 
-/// See [`Store::mark`].
+/// See [`crate::Store::mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
-    written: u64,
-    published: u64,
+    pub(crate) written: u64,
+    pub(crate) published: u64,
 }
 
-impl Store {
-    /// A mark of how things are with the vnodes of a keyspace. As long as it stays the same, so do their clocks and what
-    /// this replica is good for; to be taken before one looks at either. `None` if the keyspace is not known.
-    #[must_use]
-    pub fn mark(&self, keyspace: KeyspaceId) -> Option<Mark> {
-        let view = self.inner.view();
-        let published = view.keyspaces.get(&keyspace)?.published();
-        Some(Mark { written: self.inner.db.latest().seqno(), published })
-    }
+/// Advances the replica states of vnodes.
+pub(crate) struct Rebuilds<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) node: &'a LocalNode,
+    pub(crate) tables: &'a Tables,
+    pub(crate) caches: &'a CollectionCaches,
+    pub(crate) writer: &'a Writer,
+    pub(crate) orphans: Orphans<'a>,
+}
 
-    /// What reads a vnode is good for; costs one look into memory. The vnode must be one of the
-    /// ring's.
-    #[must_use]
-    pub fn standing(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Standing {
-        let view = self.inner.view();
-        view.keyspaces
-            .get(&keyspace)
-            .map_or_else(Vnodes::nothing_known, |vnodes| vnodes.standing(vnode))
-    }
-
-    /// Those of some vnodes that may lack something.
-    #[must_use]
-    pub fn unsound(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> Vec<VnodeId> {
-        let view = self.inner.view();
-        let Some(known) = view.keyspaces.get(&keyspace) else { return vnodes.to_vec() };
-        let is_sound = |vnode: &VnodeId| known.standing(*vnode).kind() == VnodeKind::Sound;
-        vnodes.iter().copied().filter(|vnode| !is_sound(vnode)).collect()
-    }
-
-    /// Whether all vnodes from `first` to `last`, included, may answer a read of this class.
-    #[must_use]
-    pub fn all_answer(
-        &self,
-        keyspace: KeyspaceId,
-        first: VnodeId,
-        last: VnodeId,
-        class: ReadClass,
-    ) -> bool {
-        let view = self.inner.view();
-        let Some(vnodes) = view.keyspaces.get(&keyspace) else { return false };
-        (first.0..=last.0).all(|vnode| vnodes.standing(VnodeId(vnode)).answers(class))
-    }
-
-    /// What this replica can prove of a vnode.
-    #[must_use]
-    pub fn state(&self, keyspace: KeyspaceId, vnode: VnodeId) -> VnodeState {
-        let life = self.inner.actor.incarnation;
-        match self.inner.vnodes(keyspace) {
-            Ok(vnodes) if vnodes.check(vnode).is_ok() => {
-                vnodes.lock(vnode).state(life).into_owned()
-            }
-            Ok(_) | Err(_) => VnodeState::begun(VnodeKind::Fresh, life),
-        }
-    }
-
-    /// What this replica says of a vnode to those who compare or pull.
-    #[must_use]
-    pub fn peer_standing(&self, keyspace: KeyspaceId, vnode: VnodeId) -> PeerStanding {
-        let life = self.inner.actor.incarnation;
-        match self.inner.vnodes(keyspace) {
-            Ok(vnodes) if vnodes.check(vnode).is_ok() => {
-                vnodes.peer_standing(&vnodes.lock(vnode), life)
-            }
-            Ok(_) | Err(_) => {
-                let (kind, goods) = (VnodeKind::Fresh, Goods::NONE);
-                PeerStanding { kind, goods, loss: life }
-            }
-        }
-    }
-
-    /// What a comparison that begins must remember of a vnode.
-    ///
-    /// # Errors
-    /// As [`Self::progress`].
-    pub fn before(
+impl Rebuilds<'_> {
+    pub(crate) fn before(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         others: &OtherReplicas,
     ) -> Result<Before, StoreError> {
-        let vnodes = self.inner.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let locked = vnodes.lock(vnode);
-        let state = locked.state(self.inner.actor.incarnation);
+        let state = locked.state();
         let is_stuck = state.kind.is_unproven()
             && state.todo(others).next().is_none()
             && !state.is_through(others);
         Ok(Before { kind: state.kind, round: state.round(), is_stuck })
     }
 
-    /// What a vnode lacks. Changes nothing.
-    ///
-    /// # Errors
-    /// The keyspace or the vnode is not known here.
-    pub fn progress(
+    pub(crate) fn progress(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         others: &OtherReplicas,
     ) -> Result<Progress, StoreError> {
-        let vnodes = self.inner.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let locked = vnodes.lock(vnode);
-        Ok(progress(&locked.state(self.inner.actor.incarnation), others))
+        Ok(progress(&locked.state(), others))
     }
 
-    /// Says who the other replicas are: after a start nothing is good for a read before that, but
-    /// what is sound. Ends a suspicion that nothing speaks for any more.
-    ///
-    /// # Errors
-    /// Nothing was changed, but for an error of the storage engine that says otherwise.
-    pub fn judge(
+    pub(crate) fn judge(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         others: &OtherReplicas,
     ) -> Result<Progress, StoreError> {
-        let inner = &*self.inner;
-        let vnodes = inner.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
-        let mut locked = vnodes.lock(vnode);
-        let mut state = locked.state(inner.actor.incarnation).into_owned();
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let locked = vnodes.lock(vnode);
+        let mut state = locked.state().into_owned();
         if state.kind == VnodeKind::Suspect && state.is_through(others) {
-            inner.check_open()?;
+            let mut locked = VnodeGuard::new(self.writer, locked)?;
             state.end(others);
-            let batch = WriteBatch::new();
-            inner.write_state(&mut locked, batch, Carried::default(), state.clone())?;
+            locked.write_with_state(WriteBatch::new(), state.clone())?;
+            return Ok(show(&vnodes, vnode, &state, others));
         }
         Ok(show(&vnodes, vnode, &state, others))
     }
 
-    /// Notes a pull that has ended: joins the clock that the peer had at its start, after the last
-    /// of its rows was joined and never before, together with what the pull says of the vnode. For
-    /// a vnode that is sound it is the join of the clock and nothing more.
-    ///
-    /// Of an LWW table everything that is here is proven by a full pull: its rows have no context
-    /// that could be missing.
-    ///
-    /// # Errors
-    /// As [`Self::judge`]; a row that cannot be read.
-    pub fn pull_ended(
+    pub(crate) fn pull_ended(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
@@ -197,17 +116,13 @@ impl Store {
         peer: &VnodeClock,
         others: &OtherReplicas,
     ) -> Result<Progress, StoreError> {
-        let inner = &*self.inner;
-        let vnodes = inner.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let proven = match pull.full {
-            true => inner.loose_lww(&vnodes, vnode)?,
+            true => self.orphans.orphaned_lww_dots(&vnodes, vnode)?,
             false => VnodeClock::default(),
         };
-        let mut locked = vnodes.lock(vnode);
-        inner.check_open()?;
-        vnodes.check_here(vnode)?;
-        let mut state = locked.state(inner.actor.incarnation).into_owned();
+        let mut locked = self.writer.lock_owned(&vnodes, vnode)?;
+        let mut state = locked.state().into_owned();
         let changed = state.pull_ended(pull);
         if state.kind == VnodeKind::Suspect && state.is_through(others) {
             state.end(others);
@@ -215,32 +130,20 @@ impl Store {
         let mut clock = VnodeClock::clone(locked.clock());
         clock.join(peer);
         clock.join(&proven);
-        inner.join_clock_in(
-            &mut locked,
-            WriteBatch::new(),
-            clock,
-            changed.then(|| state.clone()),
-        )?;
+        locked.join_clock(WriteBatch::new(), clock, changed.then(|| state.clone()))?;
         Ok(show(&vnodes, vnode, &state, others))
     }
 
-    /// An operator accepts what is lost: these vnodes answer reads from now on as they are. Those
-    /// that were fresh or rebuilding go on pulling. Durable when it returns.
-    ///
-    /// # Errors
-    /// As [`Self::pull_ended`]; some of the vnodes may have been accepted.
-    pub fn accept_loss(
+    pub(crate) fn accept_loss(
         &self,
         keyspace: KeyspaceId,
         accepted: &[VnodeId],
     ) -> Result<(), StoreError> {
-        let inner = &*self.inner;
-        let vnodes = inner.vnodes_with(keyspace, accepted)?;
+        let vnodes = self.tables.vnodes_with(keyspace, accepted)?;
         for vnode in accepted {
-            let proven = inner.loose_lww(&vnodes, *vnode)?;
-            let mut locked = vnodes.lock(*vnode);
-            inner.check_open()?;
-            let mut state = locked.state(inner.actor.incarnation).into_owned();
+            let proven = self.orphans.orphaned_lww_dots(&vnodes, *vnode)?;
+            let mut locked = self.writer.lock(&vnodes, *vnode)?;
+            let mut state = locked.state().into_owned();
             if state.kind == VnodeKind::Sound {
                 continue;
             }
@@ -251,20 +154,117 @@ impl Store {
             }
             let mut clock = VnodeClock::clone(locked.clock());
             clock.join(&proven);
-            inner.join_clock_in(&mut locked, WriteBatch::new(), clock, Some(state.clone()))?;
+            locked.join_clock(WriteBatch::new(), clock, Some(state.clone()))?;
             vnodes.publish(*vnode, Standing::new(&state, state.goods(&nobody)));
         }
-        self.sync()
+        self.engine.sync()
+    }
+
+    pub(crate) fn end_rebuild(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        others: &OtherReplicas,
+    ) -> Result<Progress, StoreError> {
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let proven = self.orphans.orphaned_lww_dots(&vnodes, vnode)?;
+        let mut from = None;
+        loop {
+            let (rows, next) = self.orphans.orphaned_rows(&vnodes, vnode, from)?;
+            let mut locked = self.writer.lock(&vnodes, vnode)?;
+            let mut state = locked.state().into_owned();
+            if !(state.kind.is_unproven() && state.is_through(others)) {
+                return Ok(show(&vnodes, vnode, &state, others));
+            }
+            self.caches.drop_vnode_caches(&mut locked);
+            // A new vnode has no orphans to reveal, so its watched keys are unchanged.
+            if locked.may_have_orphans() || !rows.is_empty() {
+                locked.watches.clear();
+            }
+            let is_last = next.is_none();
+            if is_last {
+                state.end(others);
+            }
+            let mut batch = WriteBatch::new();
+            let mut clock = VnodeClock::clone(locked.clock());
+            clock.join(&proven);
+            for row in &rows {
+                self.orphans.reissue(&mut batch, &locked, &mut clock, row)?;
+            }
+            locked.join_clock(batch, clock, is_last.then(|| state.clone()))?;
+            if !rows.is_empty() {
+                self.engine.sync()?;
+            }
+            if is_last {
+                return Ok(show(&vnodes, vnode, &state, others));
+            }
+            from = next;
+        }
+    }
+
+    pub(crate) fn compared(
+        &self,
+        keyspace: KeyspaceId,
+        shown: &BTreeMap<VnodeId, EndedPull>,
+        others: &dyn Fn(VnodeId) -> OtherReplicas,
+    ) -> Result<(), StoreError> {
+        let vnodes: Vec<VnodeId> = shown.keys().copied().collect();
+        self.prove(keyspace, &vnodes, others, |vnode, others, state| {
+            let can_tell = matches!(state.kind, VnodeKind::Suspect | VnodeKind::Fresh);
+            let has_ended =
+                can_tell && state.pull_ended(&shown[&vnode]) && state.is_through(others);
+            has_ended.then(|| {
+                let mut ended = state.clone();
+                ended.end(others);
+                ended
+            })
+        })
+    }
+
+    pub(crate) fn begin(&self, keyspace: KeyspaceId, begun: &[VnodeId]) -> Result<(), StoreError> {
+        let life = self.node.actor().incarnation;
+        let nobody = |_| OtherReplicas::default();
+        let begun: BTreeSet<VnodeId> = begun.iter().copied().collect();
+        let begun: Vec<VnodeId> = begun.into_iter().collect();
+        self.prove(keyspace, &begun, &nobody, |_, _, state| {
+            (state.kind == VnodeKind::Fresh && state.loss == life).then(VnodeState::sound)
+        })
+    }
+
+    /// Updates and publishes the states of ascending `vnodes`. This is the only function that locks
+    /// several vnodes. `note` may edit a state in memory, or return the next one, which is stored
+    /// if it is healthy.
+    fn prove(
+        &self,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+        others: &dyn Fn(VnodeId) -> OtherReplicas,
+        note: impl Fn(VnodeId, &OtherReplicas, &mut VnodeState) -> Option<VnodeState>,
+    ) -> Result<(), StoreError> {
+        let known = self.tables.vnodes_with(keyspace, vnodes)?;
+        for together in vnodes.chunks(TOGETHER) {
+            let others: Vec<_> = together.iter().map(|vnode| others(*vnode)).collect();
+            let locked = together.iter().map(|vnode| self.writer.lock(&known, *vnode));
+            let (mut locked, mut sound) = (locked.collect::<Result<Vec<_>, _>>()?, Vec::new());
+            for ((vnode, others), locked) in together.iter().zip(&others).zip(&mut locked) {
+                match note(*vnode, others, locked.heard()) {
+                    Some(state) if state.kind == VnodeKind::Sound => sound.push((locked, state)),
+                    Some(state) => *locked.heard() = state,
+                    None => {}
+                }
+            }
+            VnodeGuard::write_states(sound)?;
+            for ((vnode, others), locked) in together.iter().zip(&others).zip(&locked) {
+                let state = locked.state();
+                known.publish(*vnode, Standing::new(&state, state.goods(others)));
+            }
+        }
+        Ok(())
     }
 }
 
 /// Shows readers what a vnode is good for, and says what it lacks. To be called under its lock.
-pub(super) fn show(
-    vnodes: &Vnodes,
-    vnode: VnodeId,
-    state: &VnodeState,
-    others: &OtherReplicas,
-) -> Progress {
+fn show(vnodes: &Vnodes, vnode: VnodeId, state: &VnodeState, others: &OtherReplicas) -> Progress {
     let progress = progress(state, others);
     vnodes.publish(vnode, Standing::new(state, progress.goods));
     progress
@@ -277,30 +277,5 @@ fn progress(state: &VnodeState, others: &OtherReplicas) -> Progress {
     Progress { kind: state.kind, goods: state.goods(others), todo, unheard, through }
 }
 
-impl Inner {
-    /// Replaces the clock of a vnode by one that has more, and its state, if there is a new one: in
-    /// one batch with rows.
-    pub(crate) fn join_clock_in(
-        &self,
-        vnode: &mut Vnode,
-        mut batch: WriteBatch,
-        clock: VnodeClock,
-        state: Option<VnodeState>,
-    ) -> Result<(), StoreError> {
-        let news = clock.beyond(vnode.clock());
-        self.refuse_fenced(vnode, &news)?;
-        if !news.is_empty() {
-            let (keyspace, id) = vnode.id();
-            self.add_dots(&mut batch, keyspace, id, &news);
-        }
-        match state {
-            Some(state) => self.write_state(vnode, batch, Carried::default(), state)?,
-            None if batch.is_empty() => return Ok(()),
-            None => self.write_in(vnode, batch, Carried::default())?,
-        };
-        if !news.is_empty() {
-            vnode.replace(clock);
-        }
-        Ok(())
-    }
-}
+/// Vnodes that are locked and recorded together: their writers wait for one batch.
+const TOGETHER: usize = 256;

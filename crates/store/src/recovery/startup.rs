@@ -9,7 +9,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::VnodeClock;
+use meridian_crdt::{DecodeError, VnodeClock};
 use meridian_lsm::{Db, Snapshot, Tree, WriteBatch};
 use meridian_topology::{Gate, VnodeCount};
 use meridian_types::{Hlc, Incarnation, KeyspaceId, Mutation, NodeId, VnodeId, broken};
@@ -17,12 +17,10 @@ use meridian_vfs::Fs;
 
 use crate::error::StoreError;
 use crate::format::records::{
-    self, ALL_AGREED, ALL_MINTED, CLOCKS, CLOSINGS, FENCES, STATES, TENURES,
+    self, ALL_AGREED, ALL_MINTED, CLOCKS, CLOSINGS, FENCES, Fence, STATES, TENURES,
 };
-use crate::store::Opened;
+use crate::replica_state::{Standing, VnodeKind, VnodeState};
 use crate::vnode::locks::Vnodes;
-use crate::vnode::replica_state::{Standing, VnodeKind, VnodeState};
-use crate::vnode::retirement_fences::Fence;
 
 /// A vnode's keyspace, and its number there.
 pub(crate) type VnodeName = (KeyspaceId, VnodeId);
@@ -59,66 +57,32 @@ impl FoundVnodes {
         count: VnodeCount,
     ) -> Result<Self, StoreError> {
         let mut found = Self::default();
-        let check = |vnode: VnodeId| match count.contains(vnode) {
-            true => Ok(()),
-            false => Err(StoreError::NoSuchVnode { vnode, count: count.get() }),
-        };
-        let records = |kinds, what: &'static str| {
-            let failed = move |key: &[u8], cause: &_| {
-                StoreError::record(format!("{what} {key:02x?}"), cause)
-            };
-            let with_cause = move |stored| Ok::<_, StoreError>((stored?, failed));
-            clocks.scan(range(kinds), at).map(with_cause)
-        };
-        for stored in records(CLOCKS, "clock") {
-            let ((key, value), failed) = stored?;
-            let read = records::read_clock(&key, &value);
-            let (keyspace, vnode, clock) = read.map_err(|cause| failed(&key, &cause))?;
-            check(vnode)?;
-            found.clocks.insert((keyspace, vnode), clock);
-        }
-        for stored in records(STATES, "state") {
-            let ((key, value), failed) = stored?;
-            let read = records::read_state(&key, &value);
-            let (keyspace, vnode, state) = read.map_err(|cause| failed(&key, &cause))?;
-            check(vnode)?;
-            found.states.insert((keyspace, vnode), state);
-        }
-        for stored in records(FENCES, "fence") {
-            let ((key, value), failed) = stored?;
-            let read = records::read_fence(&key, &value);
-            let (keyspace, vnode, node, fence) = read.map_err(|cause| failed(&key, &cause))?;
-            check(vnode)?;
-            found.fences.insert(((keyspace, vnode), node), fence);
-        }
-        for stored in records(CLOSINGS, "closing") {
-            let ((key, value), failed) = stored?;
-            let read = records::read_closing(&key, &value);
-            let (keyspace, vnode, closing) = read.map_err(|cause| failed(&key, &cause))?;
-            check(vnode)?;
-            found.closings.insert(((keyspace, vnode), closing.node), closing.last);
-        }
-        for stored in records(TENURES, "tenure") {
-            let ((key, value), failed) = stored?;
-            let read = records::read_tenure(&key, &value);
-            let (keyspace, vnode, gate, _) = read.map_err(|cause| failed(&key, &cause))?;
-            check(vnode)?;
-            found.tenures.insert((keyspace, vnode), gate);
-        }
-        for stored in records(ALL_MINTED, "counter") {
-            let ((key, value), failed) = stored?;
-            let read = records::read_minted(&key, &value);
-            let (keyspace, vnode, life, last) = read.map_err(|cause| failed(&key, &cause))?;
-            check(vnode)?;
-            found.minted.insert((keyspace, vnode), (life, last));
-        }
-        for stored in records(ALL_AGREED, "forgetting") {
-            let ((key, value), failed) = stored?;
-            let read = records::read_agreed(&key, &value);
-            let (keyspace, vnode, clock) = read.map_err(|cause| failed(&key, &cause))?;
-            check(vnode)?;
-            found.agreed.insert((keyspace, vnode), clock);
-        }
+        let source = (clocks, at, count);
+        found
+            .clocks
+            .extend(read_all(source, CLOCKS, "clock", |key, it| records::read_clock(key, it))?);
+        found
+            .states
+            .extend(read_all(source, STATES, "state", |key, it| records::read_state(key, it))?);
+        let fences = read_all(source, FENCES, "fence", |key, value| {
+            let (keyspace, vnode, node, fence) = records::read_fence(key, value)?;
+            Ok((keyspace, vnode, (node, fence)))
+        })?;
+        found.fences.extend(fences.into_iter().map(|(name, (node, it))| ((name, node), it)));
+        let closings =
+            read_all(source, CLOSINGS, "closing", |key, it| records::read_closing(key, it))?;
+        found.closings.extend(closings.into_iter().map(|(name, it)| ((name, it.node), it.last)));
+        found.tenures.extend(read_all(source, TENURES, "tenure", |key, value| {
+            let (keyspace, vnode, gate, _) = records::read_tenure(key, value)?;
+            Ok((keyspace, vnode, gate))
+        })?);
+        found.minted.extend(read_all(source, ALL_MINTED, "counter", |key, value| {
+            let (keyspace, vnode, life, last) = records::read_minted(key, value)?;
+            Ok((keyspace, vnode, (life, last)))
+        })?);
+        found.agreed.extend(read_all(source, ALL_AGREED, "forgetting", |key, it| {
+            records::read_agreed(key, it)
+        })?);
         Ok(found)
     }
 
@@ -257,7 +221,7 @@ impl FoundVnodes {
         let mut keyspaces: BTreeMap<KeyspaceId, Arc<Vnodes>> = BTreeMap::new();
         for name in self.all_names() {
             let (keyspace, vnode) = name;
-            let new = || Arc::new(Vnodes::new(keyspace, count, floor, fs.clone()));
+            let new = || Arc::new(Vnodes::new(keyspace, count, floor, life, fs.clone()));
             let vnodes = keyspaces.entry(keyspace).or_insert_with(new);
             let mut locked = vnodes.lock(vnode);
             if let Some(clock) = self.clocks.remove(&name) {
@@ -270,7 +234,7 @@ impl FoundVnodes {
                 locked.minted = *last;
             }
             if let Some(agreed) = self.agreed.remove(&name) {
-                locked.forgetting.set_agreed(agreed);
+                locked.gc.set_agreed(agreed);
             }
             vnodes.promise(vnode, self.tenures.remove(&name));
             let nodes = (name, NodeId(0))..=(name, NodeId(u32::MAX));
@@ -282,7 +246,7 @@ impl FoundVnodes {
             }
             let closed = locked.clock().clone();
             closed.dots().closings().for_each(|(node, last)| locked.closings.closed(node, last));
-            let state = locked.state(life);
+            let state = locked.state();
             vnodes.publish(vnode, Standing::new(&state, state.goods_unjudged()));
         }
         keyspaces
@@ -292,4 +256,53 @@ impl FoundVnodes {
 fn range((first, end): ([u8; 1], [u8; 1])) -> (Bound<Bytes>, Bound<Bytes>) {
     let key = |key: [u8; 1]| Bytes::copy_from_slice(&key);
     (Bound::Included(key(first)), Bound::Excluded(key(end)))
+}
+/// What a start found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Opened {
+    /// The incarnation that dots are minted under from now on.
+    pub incarnation: Incarnation,
+    /// Whether it is a new one.
+    pub new_incarnation: bool,
+    /// Whether the directory is new: neither the data nor the metadata know of an earlier start.
+    pub first: bool,
+    /// Whether the last start was closed in order; true for the first one.
+    pub clean: bool,
+    /// Whether the metadata remember a start that the data directory knows nothing of: the data
+    /// were wiped, or an older copy was put back. What other replicas hold must be pulled.
+    pub data_lost: bool,
+    /// Whether the data know of a start and the metadata do not: the metadata were wiped, or
+    /// whoever put back a copy said so ([`crate::require_new_incarnation`]). Nothing says that the
+    /// data are the newest that there were.
+    pub unproven: bool,
+    /// Whether acknowledged writes may be missing at the end of the WAL: the last process crashed,
+    /// did not sync before acknowledging, and left no proof that the WAL is complete.
+    pub tail_lost: bool,
+    /// What the disk had and cannot be read any more, for the operator. Those vnodes are rebuilt.
+    pub lost: Vec<String>,
+    /// Vnodes that begin anew because of it.
+    pub reset_vnodes: usize,
+    /// Writes found in the log.
+    pub recovered_records: u64,
+    /// Bytes at the end of the log that no sync had covered and that were cut.
+    pub torn_bytes: u64,
+}
+
+/// Decodes all vnode records of one kind.
+fn read_all<T>(
+    (clocks, at, count): (&Tree, &Snapshot, VnodeCount),
+    kind: ([u8; 1], [u8; 1]),
+    what: &str,
+    decode: impl Fn(&[u8], &Bytes) -> Result<(KeyspaceId, VnodeId, T), DecodeError>,
+) -> Result<Vec<(VnodeName, T)>, StoreError> {
+    let all = clocks.scan(range(kind), at).map(|stored| {
+        let (key, value) = stored?;
+        let corrupt = |cause| StoreError::record(format!("{what} {:02x?}", &key[..]), &cause);
+        let (keyspace, vnode, record) = decode(&key, &value).map_err(corrupt)?;
+        match count.contains(vnode) {
+            true => Ok(((keyspace, vnode), record)),
+            false => Err(StoreError::NoSuchVnode { vnode, count: count.get() }),
+        }
+    });
+    all.collect()
 }

@@ -1,14 +1,19 @@
-//! Dots for writes that somebody keeps until they are done (rule 14): see [`super::reservation_table`].
+//! Reserves dots for writes that are logged before they are stored, and releases unused ones.
 
 use meridian_crdt::{Context, Delta, Dot};
-use meridian_lsm::{Commit, WriteBatch};
+use meridian_lsm::Commit;
 use meridian_types::{Hlc, KeptAs, KeyspaceId, Millis, NodeId, RowKey, Token, VnodeId, WriteId};
 
-use super::reservation_table::{Kept, MAX_RESERVED, Reservation};
-use super::write::WriteContext;
+use super::write::{WriteContext, context_of};
+use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::store::Store;
-use crate::tables::hlc::Carried;
+use crate::mint::Minter;
+use crate::mint::future_timestamps::top_stamp;
+use crate::mint::reservations::{Kept, MAX_RESERVED, Reservation};
+use crate::node::LocalNode;
+use crate::tables::Tables;
+use crate::vnode::retired::RetiredActors;
+use crate::write::Writer;
 
 /// A dot that this replica gave out and has not seen used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,126 +73,102 @@ pub enum Reserved {
     },
 }
 
-impl Store {
-    /// Gives a dot out for a write that somebody keeps. Asked again for the same write it gives the
-    /// same dot, as long as this life knows and the keeper was not asked about it
-    /// ([`Self::unused_reservations`]).
-    ///
-    /// # Errors
-    /// [`StoreError::TooManyReserved`]: ask another replica, or later. Nothing was reserved.
-    pub fn reserve(&self, asked: Reserving<'_>, now: Millis) -> Result<Reserved, StoreError> {
-        self.reserve_as_of(asked, None, now)
-    }
+/// Reserves and releases dots.
+pub(crate) struct DotReserver<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) node: &'a LocalNode,
+    pub(crate) tables: &'a Tables,
+    pub(crate) minter: &'a Minter,
+    pub(crate) writer: &'a Writer,
+    pub(crate) retired: &'a RetiredActors,
+}
 
-    /// As [`Self::reserve`]. A write that was `accepted` earlier keeps that timestamp, and replaces
-    /// nothing that was written after it. Its holder must have kept collection below that timestamp
-    /// ([`crate::Reclaiming::pending_since`]).
-    ///
-    /// # Errors
-    /// As [`Self::reserve`].
-    pub fn reserve_as_of(
+impl DotReserver<'_> {
+    pub(crate) fn reserve_as_of(
         &self,
         asked: Reserving<'_>,
         accepted: Option<Hlc>,
         now: Millis,
     ) -> Result<Reserved, StoreError> {
-        let inner = &*self.inner;
         let Reserving { row, write_id, keeper, kept_as, holders, over_what_is_here, must_win } =
             asked;
-        let place = inner.locate(row)?;
-        let mut vnode = place.table.vnodes.lock(place.vnode);
-        inner.check_open()?;
-        if let Some(delta) = inner.write_ids.find(write_id, row.table, place.token, now) {
-            inner.counters.retries.add();
-            return Ok(Reserved::Written { delta: Delta::clone(&delta), commit: vnode.commit() });
+        let place = self.tables.locate(row)?;
+        let mut vnode = self.writer.lock(&place.table.vnodes, place.vnode)?;
+        if let Some(delta) = self.minter.earlier_delta(Some(write_id), &place, now) {
+            return Ok(Reserved::Written { delta, commit: vnode.commit() });
         }
         let over = if over_what_is_here { WriteContext::WhatIsHere } else { WriteContext::None };
-        let context = match (inner.context_of(&place, &vnode, over)?, accepted) {
+        let context = match (context_of(&place, &vnode, over)?, accepted) {
             ((seen, Some(row)), Some(accepted)) => row.context_as_of(&seen, accepted),
             ((seen, _), _) => seen,
         };
         let is_batch = matches!(kept_as, KeptAs::Batch(_));
-        let mut not_below = inner.above_future_row(&place, &vnode, is_batch, now)?;
+        let mut not_below = self.minter.above_future_row(&place, &vnode, is_batch, now)?;
         if accepted.is_none() {
-            not_below = not_below.max(inner.above_promises(&place, &vnode));
+            not_below = not_below.max(self.minter.above_promises(&place, &vnode));
         }
-        if must_win && let Some(there) = inner.top_stamp(&place)? {
+        if must_win && let Some(there) = top_stamp(&place)? {
             // One that is too far ahead to be followed is in the way.
-            inner.stamps.observe(there, now)?;
+            self.minter.hlc().observe(there, now)?;
             not_below = not_below.max(there.next());
         }
         // The rows of a typed key share a token, and a group may write one of them twice.
         let name = Token(u128::from_be_bytes(write_id.to_bytes()));
         let token = if place.table.is_typed() { name } else { place.token };
         let kept = Kept { keeper, kept_as, table: row.table, token };
-        if let Some(counter) = inner.reservations.find(kept) {
-            let dot = Dot::new(inner.actor, counter);
+        if let Some(counter) = self.minter.reservations().find(kept) {
+            let dot = Dot::new(self.node.actor(), counter);
             return Ok(Reserved::Dot { dot, context, not_below });
         }
-        let dot = inner.next_dot(&vnode, vnode.clock())?;
+        let dot = self.minter.dots(&vnode).mint(&Context::default())?;
         if let Some(accepted) = accepted {
-            vnode.forgetting.admit_late_write(dot.counter, accepted);
+            vnode.gc.admit_late_write(dot.counter, accepted);
         }
         let at = (row.keyspace, row.vnode, dot.counter);
-        match inner.reservations.insert(at, Reservation { kept, holders, since: now }) {
+        match self.minter.reservations().insert(at, Reservation { kept, holders, since: now }) {
             true => Ok(Reserved::Dot { dot, context, not_below }),
             false => Err(StoreError::TooManyReserved { limit: MAX_RESERVED }),
         }
     }
 
-    /// For each of these dots, whether this store's disk has it: what is in memory only is synced
-    /// first.
-    ///
-    /// # Errors
-    /// The disk refuses; the node must stop.
-    pub fn holds(&self, dots: &[(KeyspaceId, VnodeId, Dot)]) -> Result<Vec<bool>, StoreError> {
-        let inner = &*self.inner;
-        let durable = inner.db.durable_seqno();
+    pub(crate) fn holds(
+        &self,
+        dots: &[(KeyspaceId, VnodeId, Dot)],
+    ) -> Result<Vec<bool>, StoreError> {
+        let durable = self.engine.durable_seqno();
         let mut to_sync = false;
         let held = dots.iter().map(|(keyspace, id, dot)| {
-            let Some(vnodes) = inner.vnodes(*keyspace).ok().filter(|it| it.check(*id).is_ok())
-            else {
+            let Ok(vnodes) = self.tables.vnodes_with(*keyspace, &[*id]) else {
                 return Ok(false);
             };
             let vnode = vnodes.lock(*id);
-            let held = inner.has_applied(&vnode, *dot)?;
+            let held = self.retired.has_applied(&vnode, *dot)?;
             to_sync |= held && vnode.commit().seqno() > durable;
             Ok(held)
         });
         let held = held.collect::<Result<_, StoreError>>()?;
         if to_sync {
-            self.sync()?;
+            self.engine.sync()?;
         }
         Ok(held)
     }
 
-    /// Whether dots were given out whose deltas have not come, as far as that was looked at.
-    #[must_use]
-    pub fn has_reservations(&self) -> bool {
-        !self.inner.reservations.is_empty()
-    }
-
-    /// Dots that were given out `age_ms` ago or longer and whose deltas have not come, at most
-    /// `limit` of them behind `after`: their keepers are to be asked. They are not given out again,
-    /// because an answer that is on its way may be about another write.
-    #[must_use]
-    pub fn unused_reservations(
+    pub(crate) fn unused_reservations(
         &self,
         after: Option<&ReservedDot>,
         limit: usize,
         age_ms: u64,
         now: Millis,
     ) -> Vec<ReservedDot> {
-        let inner = &*self.inner;
         let after = after.map(|last| (last.keyspace, last.vnode, last.dot.counter));
-        let asked = inner.reservations.ask(after, limit, age_ms, now);
+        let asked = self.minter.reservations().ask(after, limit, age_ms, now);
         let unused = asked.into_iter().filter_map(|(place, reservation)| {
             let (keyspace, vnode, counter) = place;
             let Reservation { kept, holders, since: _ } = reservation;
-            let dot = Dot::new(inner.actor, counter);
+            let dot = Dot::new(self.node.actor(), counter);
             // A delta of it may have come through a pull.
-            if self.clock(keyspace, vnode).contains(dot) {
-                inner.reservations.remove(place);
+            if self.tables.clock(keyspace, vnode).contains(dot) {
+                self.minter.reservations().remove(place);
                 return None;
             }
             let Kept { keeper, kept_as, .. } = kept;
@@ -196,30 +177,39 @@ impl Store {
         unused.collect()
     }
 
-    /// Counts a reserved dot as seen: its keeper has given it up, so no delta will ever have it.
-    /// A dot of another life is left alone.
-    ///
-    /// # Errors
-    /// Nothing was changed, but for an error of the storage engine that says otherwise.
-    pub fn give_up_reserved(&self, reserved: &ReservedDot) -> Result<(), StoreError> {
-        let inner = &*self.inner;
+    pub(crate) fn give_up_reserved(&self, reserved: &ReservedDot) -> Result<(), StoreError> {
         let ReservedDot { keyspace, vnode: id, dot, .. } = *reserved;
-        if dot.actor != inner.actor {
-            return Ok(());
-        }
-        let vnodes = inner.vnodes(keyspace)?;
-        vnodes.check(id)?;
-        let mut vnode = vnodes.lock(id);
-        inner.check_open()?;
-        inner.reservations.remove((keyspace, id, dot.counter));
-        if vnode.clock().contains(dot) {
-            return Ok(());
-        }
-        let mut batch = WriteBatch::new();
-        inner.add_dots(&mut batch, keyspace, id, &[dot].into_iter().collect());
-        inner.write_in(&mut vnode, batch, Carried::default())?;
-        vnode.clock_stored(false);
-        vnode.insert(dot);
+        if dot.actor == self.node.actor() { self.release_dot(keyspace, id, dot) } else { Ok(()) }
+    }
+
+    pub(crate) fn release_dot(
+        &self,
+        keyspace: KeyspaceId,
+        id: VnodeId,
+        dot: Dot,
+    ) -> Result<(), StoreError> {
+        let vnodes = self.tables.vnodes_with(keyspace, &[id])?;
+        let mut vnode = self.writer.lock(&vnodes, id)?;
+        vnode.skip_dot(dot)?;
+        self.minter.release(vnode.id(), dot);
         Ok(())
+    }
+
+    /// Releases the dots of a staged group. If they are the vnode's last, they are minted again.
+    pub(crate) fn unreserve(
+        &self,
+        id: (KeyspaceId, VnodeId),
+        dots: &[Dot],
+    ) -> Result<(), StoreError> {
+        let Some(last) = dots.last() else { return Ok(()) };
+        let vnodes = self.tables.vnodes_with(id.0, &[id.1])?;
+        let locked = vnodes.lock(id.1);
+        if self.minter.dots(&locked).peek()?.counter - 1 == last.counter {
+            dots.iter().for_each(|dot| self.minter.release(id, *dot));
+            return Ok(());
+        }
+        drop(locked);
+        let mut own = dots.iter().filter(|dot| dot.actor == self.node.actor());
+        own.try_for_each(|dot| self.release_dot(id.0, id.1, *dot))
     }
 }

@@ -1,77 +1,44 @@
 //! Opening and closing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use arc_swap::ArcSwap;
-use meridian_crdt::Actor;
-use meridian_lsm::{Db, Recovery, SyncPolicy, Tree, TreeConfig, Workers, WriteBatch};
+use meridian_lsm::{Db, Recovery, SyncPolicy, Tree, TreeConfig, WriteBatch};
 use meridian_topology::VnodeCount;
-use meridian_types::{Hlc, Incarnation, Millis, Mutation, NodeId, broken};
+use meridian_types::{Hlc, Incarnation, Millis, Mutation, broken};
 use meridian_vfs::Fs;
-use parking_lot::Mutex;
 
-use super::{Inner, Store};
-use crate::collections::counter_history::CounterHistory;
+use super::{Owners, Store};
+use crate::cache::CollectionCaches;
+use crate::cache::persisted_counts::{load_counts, save_counts};
+use crate::cache::persisted_indexes::{load_list_indexes, save_list_indexes};
+use crate::engine::Engine;
+use crate::engine::ack_mark::{AckMark, PreviousMark};
 use crate::error::StoreError;
 use crate::format::merge_operators::RecordMerge;
 use crate::format::records::{
     self, AHEAD_KEY, CLOCKS_TREE, ENDED_KEY, IDENTITY_KEY, LIFE_BEFORE_KEY, LIFE_KEY, MARK_KEY,
     PROMISED_KEY,
 };
-use crate::meta::ack_mark::{AckMark, PreviousMark};
-use crate::meta::identity::{self, Identity, Life, Record};
-use crate::meta::metadata::Metadata;
-use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, LogMode, StoreOptions};
+use crate::gc::peer_reports::PeerReports;
+use crate::metadata::Metadata;
+use crate::mint::Minter;
+use crate::node::LocalNode;
+use crate::node::identity::{self, Identity, Life, Record};
+use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, StoreOptions};
 use crate::recovery::data_loss::{Losses, Room};
-use crate::recovery::startup::FoundVnodes;
-use crate::rows::reservation_table::Reservations;
-use crate::rows::write_ids::WriteIds;
-use crate::split::clocks::ClocksTree;
-use crate::split::count_after;
+use crate::recovery::split::{ClocksTree, count_after};
+use crate::recovery::startup::{FoundVnodes, Opened};
+use crate::sync::persisted_contexts::{load_contexts, save_contexts};
 use crate::tables::catalog::FoundCatalog;
-use crate::tables::dropped;
-use crate::tables::hlc::Stamps;
-use crate::tables::stats::Counters;
-use crate::tables::view::View;
-use crate::vnode::dead_ranges::DeadRangeCache;
-use crate::vnode::member_index::Orders;
-use crate::vnode::recent_dots::Recent;
+use crate::tables::{Tables, TablesConfig, dropped};
+use crate::vnode::recent_dots::RecentDots;
+use crate::vnode::retired::RetiredActors;
 use crate::vnode::session_waiters::WaitingRoom;
 use crate::watch::history::CollectedKeys;
-
-/// What a start found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opened {
-    /// The incarnation that dots are minted under from now on.
-    pub incarnation: Incarnation,
-    /// Whether it is a new one.
-    pub new_incarnation: bool,
-    /// Whether the directory is new: neither the data nor the metadata know of an earlier start.
-    pub first: bool,
-    /// Whether the last start was closed in order; true for the first one.
-    pub clean: bool,
-    /// Whether the metadata remember a start that the data directory knows nothing of: the data
-    /// were wiped, or an older copy was put back. What other replicas hold must be pulled.
-    pub data_lost: bool,
-    /// Whether the data know of a start and the metadata do not: the metadata were wiped, or
-    /// whoever put back a copy said so ([`crate::require_new_incarnation`]). Nothing says that the
-    /// data are the newest that there were.
-    pub unproven: bool,
-    /// Whether acknowledged writes may be missing at the end of the WAL: the last process crashed,
-    /// did not sync before acknowledging, and left no proof that the WAL is complete.
-    pub tail_lost: bool,
-    /// What the disk had and cannot be read any more, for the operator. Those vnodes are rebuilt.
-    pub lost: Vec<String>,
-    /// Vnodes that begin anew because of it.
-    pub reset_vnodes: usize,
-    /// Writes found in the log.
-    pub recovered_records: u64,
-    /// Bytes at the end of the log that no sync had covered and that were cut.
-    pub torn_bytes: u64,
-}
+use crate::write::counter_history::CounterHistory;
+use crate::write::{Derived, Writer};
 
 impl Store {
     /// Opens the store in `dir`, or creates it. `fresh_incarnation` is a random number; `now` the
@@ -92,26 +59,16 @@ impl Store {
     ) -> Result<(Self, Opened), StoreError> {
         let count = options.vnode_count()?;
         options.check_log()?;
-        let actor_node = identity.node;
         let mut record = Record::new(identity, &options);
         if let Some(recorded) = identity::load_record(&*metadata)? {
             record.check(&recorded, dir)?;
             record.splits = recorded.splits;
         }
-        let mut start = Start {
-            fs,
-            dir,
-            metadata,
-            actor_node,
-            record,
-            options,
-            count,
-            fresh: fresh_incarnation,
-            now,
-        };
+        let mut start =
+            Start { fs, dir, metadata, record, options, count, fresh: fresh_incarnation, now };
         let mut suspects = BTreeSet::new();
         loop {
-            let (db, recovery) = start.engine()?;
+            let (db, recovery) = start.open_engine()?;
             let damage = match start.store(db.clone(), &recovery) {
                 Ok(opened) => return Ok(opened),
                 Err(damage) => damage,
@@ -125,44 +82,29 @@ impl Store {
         }
     }
 
-    /// Closes the store in order: everything is durable, and the next start keeps the incarnation, but after
-    /// [`Self::end_life`].
-    /// Waits for writes that have begun; later ones are refused.
-    ///
-    /// # Errors
-    /// The disk refuses: the next start is as after a crash.
+    /// Shuts down cleanly: it waits for running writes, refuses later ones and makes everything
+    /// durable. The next start keeps the incarnation, except after an error or [`Self::end_life`].
     pub fn close(self) -> Result<(), StoreError> {
-        let inner = &*self.inner;
-        if inner.closed.swap(true, Ordering::SeqCst) {
+        let Owners { engine, node, tables, minter, caches, recent, .. } = &*self.owners;
+        if !engine.refuse_writes() {
             return Err(StoreError::Closed);
         }
-        // Whoever looked before the swap holds the lock of a vnode, or that of catalog changes.
-        drop(inner.catalog_change.lock());
-        inner.view().keyspaces.values().for_each(|vnodes| vnodes.drain());
-        inner.view().dropped_keyspaces.values().for_each(|vnodes| vnodes.drain());
-        let mut batch = WriteBatch::new();
-        let mark = inner.stamps.last();
-        batch.put(&inner.clocks, MARK_KEY, records::stamp_to_bytes(mark));
-        inner.db.write(batch)?;
-        let workers = inner.workers.lock().take();
-        drop(workers);
-        drop(inner.driver.lock().take());
-        inner.db.clone().close()?;
-        // A dot that was given out is known to nobody here afterwards; another life cannot reuse it.
-        let reserved = !inner.reservations.is_empty();
-        inner.save_counts()?;
-        inner.save_list_indexes()?;
-        inner.save_contexts()?;
-        let closed = !inner.life_ends.load(Ordering::SeqCst);
-        Life { closed, reserved, ..inner.life }.save(&*inner.metadata)?;
-        inner.ack_mark.remove();
+        tables.drain();
+        minter.save_last_stamp()?;
+        engine.close()?;
+        let reserved = !minter.reservations().is_empty();
+        save_counts(node, tables)?;
+        save_list_indexes(node, tables, caches.indexes())?;
+        save_contexts(node, recent)?;
+        node.record_shutdown(reserved)?;
+        engine.ack_mark().remove();
         Ok(())
     }
 
-    /// Has the next start begin another life, as after a crash, also when this one is closed in order: for a node that the
-    /// others have forgotten. They close its last life, which it must not go on with (rule 13).
+    /// Makes the next start take a new incarnation even after a clean shutdown. The cluster retires
+    /// the last incarnation of a node that it has removed.
     pub fn end_life(&self) {
-        self.inner.life_ends.store(true, Ordering::SeqCst);
+        self.owners.node.end_incarnation();
     }
 }
 
@@ -171,7 +113,6 @@ pub(super) struct Start<'a> {
     pub(super) fs: Arc<dyn Fs>,
     pub(super) dir: &'a Path,
     pub(super) metadata: Arc<dyn Metadata>,
-    pub(super) actor_node: NodeId,
     pub(super) record: Record,
     pub(super) options: StoreOptions,
     pub(super) count: VnodeCount,
@@ -180,7 +121,7 @@ pub(super) struct Start<'a> {
 }
 
 impl Start<'_> {
-    fn engine(&self) -> Result<(Db, Recovery), StoreError> {
+    fn open_engine(&self) -> Result<(Db, Recovery), StoreError> {
         let clocks = TreeConfig {
             memtable_bytes: CLOCKS_MEMTABLE_BYTES.min(self.options.memtable_bytes),
             ..TreeConfig::new(CLOCKS_TREE).with_merge(Arc::new(RecordMerge))
@@ -218,11 +159,11 @@ impl Start<'_> {
         let vnodes;
         (vnodes, found.mark, found.ahead) = self.vnodes(&room, &losses, &mut found, &mut opened)?;
         let ack_mark = previous_mark.renew(life.life);
-        let inner = self.inner((db, clocks), (&found, vnodes), (last, life), ack_mark);
+        let owners = self.owners((db, clocks), (&found, vnodes), (last, life), ack_mark);
         // Cached counts and contexts name the vnodes of the ring that they were saved on.
         let has_caches = opened.clean && !opened.data_lost && !was_split;
-        self.activate(&inner, found_catalog, last, has_caches)?;
-        Ok((Store { inner: Arc::new(inner) }, opened))
+        self.activate(&owners, found_catalog, last, has_caches)?;
+        Ok((Store { owners: Arc::new(owners) }, opened))
     }
 
     /// Brings the clocks tree to the recorded ring, and returns whether that changed it.
@@ -245,84 +186,81 @@ impl Start<'_> {
     }
 
     /// The in-memory state of a store that has no catalog yet.
-    pub(super) fn inner(
+    pub(super) fn owners(
         &self,
         (db, clocks): (Db, Tree),
         (found, vnodes): (&Found, FoundVnodes),
         (last, life): (Option<Life>, Life),
         ack_mark: Arc<AckMark>,
-    ) -> Inner {
-        let (mark, options) = (found.mark, &self.options);
-        let floor = mark.max(found.ahead);
-        Inner {
-            stamps: Stamps::new(mark.max(found.promised), options.max_clock_ahead_ms, self.now),
-            reservations: Reservations::default(),
-            waiting: WaitingRoom::default(),
-            told: Mutex::default(),
-            ended: ended_lives(found, last, life),
-            promised_before: found.promised,
-            write_ids: WriteIds::new(options.write_id_table_bytes, options.write_id_ttl_ms),
-            counted_anew: options.counted_anew,
-            recent: Recent::new(options.recent_dots),
-            collected_keys: CollectedKeys::default(),
-            clocks_apart: options.recent_dots as u64 / CLOCKS_PER_RECENT,
-            actor: Actor { node: self.actor_node, incarnation: life.incarnation },
-            view: ArcSwap::from_pointee(View {
-                catalog: Arc::default(),
-                tables: BTreeMap::new(),
-                dropped: BTreeSet::new(),
-                multi_dc: BTreeSet::new(),
-                dropped_keyspaces: BTreeMap::new(),
-                keyspaces: vnodes.into_keyspaces(self.count, floor, life.incarnation, &self.fs),
-            }),
-            floor,
-            fs: self.fs.clone(),
+    ) -> Owners {
+        let Self { fs, options, count, .. } = self;
+        let engine = Arc::new(Engine::new(db.clone(), clocks.clone(), ack_mark, life.synced));
+        let storage = || (db.clone(), engine.clone());
+        let (record, ended) = (self.record.clone(), ended_lives(found, last, life));
+        let node = Arc::new(LocalNode::new(storage(), self.metadata.clone(), record, life, ended));
+        let config = TablesConfig {
+            fs: fs.clone(),
             dir: self.dir.to_owned(),
             partitioner: options.partitioner,
+            count: *count,
             memtable_bytes: options.memtable_bytes,
-            catalog_change: Mutex::new(()),
-            closed: AtomicBool::new(false),
-            life_ends: AtomicBool::new(false),
-            all_upgraded: AtomicBool::new(false),
-            damage: Mutex::new(None),
-            workers: Mutex::new(None),
-            driver: Mutex::new(None),
-            counters: Counters::default(),
-            orders: Orders::default(),
-            dead_ranges: DeadRangeCache::default(),
-            row_observer: std::sync::OnceLock::new(),
-            top_keys: Mutex::default(),
-            ack_mark,
+            floor: found.mark.max(found.ahead),
+        };
+        let keyspaces = vnodes.into_keyspaces(*count, config.floor, life.incarnation, fs);
+        let tables = Arc::new(Tables::new(storage(), node.clone(), config, keyspaces));
+        let marks = (found.mark, found.promised);
+        let minter = Arc::new(Minter::new(storage(), node.actor(), marks, options, self.now));
+        let derived = Derived {
+            caches: Arc::new(CollectionCaches::new(engine.clone(), options.counted_anew)),
+            recent: Arc::new(RecentDots::new(options.recent_dots)),
+            counter_history: Arc::new(CounterHistory::new(clocks.clone(), tables.clone())),
+            hot_keys: Arc::default(),
+            counters: Arc::default(),
+            clocks_apart: self.clocks_apart(),
+        };
+        Owners {
+            caches: derived.caches.clone(),
+            recent: derived.recent.clone(),
+            counter_history: derived.counter_history.clone(),
+            hot_keys: derived.hot_keys.clone(),
+            counters: derived.counters.clone(),
+            writer: Writer::new(storage(), node.clone(), minter.clone(), derived),
+            retired: RetiredActors::new(clocks),
+            reports: PeerReports::default(),
+            collected_keys: CollectedKeys::default(),
+            waiting: WaitingRoom::default(),
             db,
-            counter_history: CounterHistory::new(clocks.clone()),
-            clocks,
-            metadata: self.metadata.clone(),
-            count: self.count,
-            record: self.record.clone(),
-            life,
+            engine,
+            node,
+            tables,
+            minter,
         }
+    }
+
+    const fn clocks_apart(&self) -> u64 {
+        self.options.recent_dots as u64 / CLOCKS_PER_RECENT
     }
 
     /// Installs the catalog, makes this start durable and starts the background threads.
     fn activate(
         &self,
-        inner: &Inner,
+        Owners { db, engine, node, tables, caches, recent, .. }: &Owners,
         catalog: FoundCatalog,
         last: Option<Life>,
         has_caches: bool,
     ) -> Result<(), StoreError> {
         let catalog = catalog.save(&*self.metadata, &*self.fs, self.dir)?;
-        inner.db.set_row_cache_bytes(self.options.block_cache_bytes);
-        inner.install(Arc::new(catalog))?;
-        inner.remove_dropped_keyspaces()?;
+        db.set_row_cache_bytes(self.options.block_cache_bytes);
+        tables.install(Arc::new(catalog))?;
+        tables.remove_dropped_keyspaces()?;
         if let Some(last) = last.filter(|_| has_caches) {
-            inner.take_up_counts(last)?;
-            inner.load_list_indexes(last)?;
-            inner.take_up_contexts(last)?;
+            load_counts(node, tables, last)?;
+            load_list_indexes(node, tables, caches.indexes(), last)?;
+            let history = (db.snapshot().seqno(), self.clocks_apart());
+            load_contexts((node, tables, recent), history, last)?;
         }
-        inner.begin_life(&self.record, last)?;
-        inner.ack_mark.follow(&inner.db);
-        inner.begin_work(&self.options)
+        node.record_start(last)?;
+        engine.start(&self.options)
     }
 
     /// What is there of each vnode, and the marks of stamps, when losses are dealt with.
@@ -439,40 +377,6 @@ fn opened(
         reset_vnodes: 0,
         recovered_records: recovery.replayed_batches,
         torn_bytes: recovery.torn_tail_bytes,
-    }
-}
-
-impl Inner {
-    fn begin_work(&self, options: &StoreOptions) -> Result<(), StoreError> {
-        if options.workers > 0 {
-            let workers = Workers::start(&self.db, options.workers).map_err(StoreError::Threads)?;
-            *self.workers.lock() = Some(workers);
-        }
-        if options.log == LogMode::Driven {
-            *self.driver.lock() = self.db.log_driver();
-        }
-        Ok(())
-    }
-
-    /// Makes this start's life durable on both sides, before the first dot. `last` is what the
-    /// metadata name.
-    pub(super) fn begin_life(&self, record: &Record, last: Option<Life>) -> Result<(), StoreError> {
-        let mut batch = WriteBatch::new();
-        batch.put(&self.clocks, IDENTITY_KEY, record.to_bytes());
-        batch.put(&self.clocks, LIFE_KEY, records::number_to_bytes(self.life.life));
-        match last {
-            Some(last) => {
-                batch.put(&self.clocks, LIFE_BEFORE_KEY, records::number_to_bytes(last.life));
-            }
-            None => batch.delete(&self.clocks, LIFE_BEFORE_KEY),
-        }
-        if !self.ended.is_empty() {
-            batch.put(&self.clocks, ENDED_KEY, records::lives_to_bytes(&self.ended));
-        }
-        self.db.write(batch)?;
-        self.db.sync()?;
-        identity::save_record(&*self.metadata, record)?;
-        self.life.save(&*self.metadata)
     }
 }
 

@@ -10,12 +10,15 @@ use meridian_lsm::{Seqno, Snapshot};
 use meridian_types::{Epoch, KeyspaceId, TableId, VnodeId};
 
 use super::span_digests::HeldSpan;
+use crate::engine::Engine;
+use crate::engine::counters::Counters;
 use crate::error::StoreError;
-use crate::recovery::orphans;
-use crate::store::{Inner, Store};
-use crate::tables::view::Table;
-use crate::vnode::recent_dots::{Scan, StoredRow};
-use crate::vnode::replica_state::{PeerStanding, VnodeKind};
+use crate::replica_state::{PeerStanding, VnodeKind};
+use crate::tables::Tables;
+use crate::tables::table::{Table, proven};
+use crate::vnode::locks::Vnode;
+use crate::vnode::recent_dots::{RecentDots, Scan, StoredRow};
+use crate::vnode::retired::{RetiredActors, missing_dots};
 
 /// Rows that one page of a pull looks at, at most: where the puller has nearly everything, a page
 /// ends with few rows or none, so that a pull never holds a thread for long.
@@ -33,7 +36,7 @@ pub struct VnodePage {
     pub clock: Arc<VnodeClock>,
     /// What this replica can prove of the vnode at that moment.
     pub standing: PeerStanding,
-    /// What it has promised by then ([`Store::promise`]).
+    /// What it has promised by then ([`crate::Store::promise`]).
     pub fence: Epoch,
     /// Tables, keys and rows that the puller needs, without the context that the clock's base
     /// covers. Of siblings tables without what the clock does not prove (rule 10).
@@ -59,79 +62,101 @@ impl VnodePage {
     }
 }
 
-impl Store {
-    /// A page of the rows of a vnode that have a dot which the puller lacks, or a context that no
-    /// clock covers yet; of all its rows, if `full`. No more than `max_bytes` of them, but at least
-    /// one where there is one among those looked at; a page may be empty and not be the last.
-    ///
-    /// Nothing is looked at where the puller's clock has all that this one has: replicas with equal
-    /// clocks show equal rows, and joining these would leave the puller's clock as it is. Where few
-    /// dots are missing and it is known which rows they are in, these are looked up; otherwise the
-    /// vnode is scanned.
-    ///
-    /// # Errors
-    /// A row that cannot be read fails the page: the puller must not join the clock that covers it.
-    pub fn pull_page(
+/// Serves the pages of pulls.
+pub(crate) struct PullServer<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) tables: &'a Tables,
+    pub(crate) recent: &'a RecentDots,
+    pub(crate) retired: &'a RetiredActors,
+    pub(crate) counters: &'a Counters,
+}
+
+impl PullServer<'_> {
+    pub(crate) fn pull_page(
         &self,
-        keyspace: KeyspaceId,
-        vnode: VnodeId,
-        puller: &VnodeClock,
-        after: Option<(TableId, Bytes)>,
-        full: bool,
-        max_bytes: usize,
+        wanted: Wanted<'_>,
+        after: Option<StoredRow>,
+        search: Search,
     ) -> Result<VnodePage, StoreError> {
-        let wanted = Wanted { keyspace, vnode, puller, full, max_bytes, held: &[] };
-        self.inner.pull_page(wanted, after, Search::Known)
+        let Wanted { keyspace, vnode, puller, full, max_bytes, held } = wanted;
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let place = (keyspace, vnode);
+        let (clock, standing, fence, snapshot, rows, closings) = {
+            let locked = vnodes.lock(vnode);
+            let closings = self.retired.closings_for(place, locked.clock(), puller)?;
+            let standing = vnodes.peer_standing(&locked);
+            let is_proven = standing.kind != VnodeKind::Rebuilding;
+            let rows = if full || !is_proven || search == Search::Scan {
+                Rows::All(None)
+            } else {
+                let missing = missing_dots(locked.clock(), puller, &closings);
+                let most = (locked.clock().dots().len() / 2).max(ALWAYS_LOOKED_UP);
+                let few = missing.len() <= most;
+                let known = || few.then(|| self.rows_for(&locked, puller, &missing)).flatten();
+                match missing.is_empty() {
+                    true => Rows::None,
+                    false => known().unwrap_or_else(|| {
+                        Rows::All(self.recent.scan_begins(place, after.as_ref()))
+                    }),
+                }
+            };
+            let fence = vnodes.gate(vnode).map_or(Epoch(0), |gate| gate.fence);
+            (locked.clock().clone(), standing, fence, self.engine.snapshot(), rows, closings)
+        };
+        let mut page = Pulling {
+            page: VnodePage { closings, ..VnodePage::empty(clock, standing, fence) },
+            puller,
+            full,
+            bytes_left: max_bytes,
+            rows_left: PULL_ROWS_EXAMINED,
+            last: after,
+            contexts: Vec::new(),
+        };
+        if page.begin_behind(self.tables, place, &snapshot, held)? {
+            return Ok(page.page);
+        }
+        match rows {
+            Rows::None => {}
+            Rows::Some(rows) => page.look_up(self.tables, rows, &snapshot)?,
+            Rows::Since(since, contexts) => {
+                page.look_at_changed(self.tables, place, (since, contexts), &snapshot)?;
+            }
+            Rows::All(scan) => {
+                page.scan(self.tables, keyspace, vnode, &snapshot)?;
+                if let Some(scan) = scan {
+                    let contexts = std::mem::take(&mut page.contexts);
+                    self.recent.scan_saw(place, scan, contexts, page.page.next.as_ref());
+                }
+            }
+        }
+        page.page.rows_examined += PULL_ROWS_EXAMINED - page.rows_left;
+        self.counters.pull_rows_examined.add_many(page.page.rows_examined as u64);
+        Ok(page.page)
     }
 
-    /// As [`Self::pull_page`] of all rows, without those that the puller has alike: `held` is what it says of its own
-    /// ([`Self::held`]).
-    ///
-    /// # Errors
-    /// As [`Self::pull_page`].
-    pub fn pull_differing(
-        &self,
-        keyspace: KeyspaceId,
-        vnode: VnodeId,
-        puller: &VnodeClock,
-        after: Option<(TableId, Bytes)>,
-        held: &[HeldSpan],
-        max_bytes: usize,
-    ) -> Result<VnodePage, StoreError> {
-        let wanted = Wanted { keyspace, vnode, puller, full: true, max_bytes, held };
-        self.inner.pull_page(wanted, after, Search::Known)
-    }
-
-    /// As [`Self::pull_page`], by a scan whatever is known: what it says is what is stored.
-    ///
-    /// # Errors
-    /// As [`Self::pull_page`].
-    pub fn scan_page(
-        &self,
-        keyspace: KeyspaceId,
-        vnode: VnodeId,
-        puller: &VnodeClock,
-        after: Option<(TableId, Bytes)>,
-        max_bytes: usize,
-    ) -> Result<VnodePage, StoreError> {
-        let wanted = Wanted { keyspace, vnode, puller, full: false, max_bytes, held: &[] };
-        self.inner.pull_page(wanted, after, Search::Scan)
+    /// The rows that a puller may lack, if they are known without a scan. The caller holds the
+    /// vnode lock.
+    fn rows_for(&self, vnode: &Vnode, puller: &VnodeClock, missing: &DotSet) -> Option<Rows> {
+        if let Some(rows) = self.recent.find(vnode.id(), missing) {
+            return Some(Rows::Some(rows));
+        }
+        Some(Rows::Since(vnode.seen_by(puller)?, self.recent.with_context(vnode.id())?))
     }
 }
 
 /// What a page is asked for with.
-struct Wanted<'a> {
-    keyspace: KeyspaceId,
-    vnode: VnodeId,
-    puller: &'a VnodeClock,
-    full: bool,
-    max_bytes: usize,
-    held: &'a [HeldSpan],
+pub(crate) struct Wanted<'a> {
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) vnode: VnodeId,
+    pub(crate) puller: &'a VnodeClock,
+    pub(crate) full: bool,
+    pub(crate) max_bytes: usize,
+    pub(crate) held: &'a [HeldSpan],
 }
 
 /// How a page's rows are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Search {
+pub(crate) enum Search {
     /// By what is known of the dots that the puller lacks.
     Known,
     /// By looking at all rows.
@@ -146,80 +171,6 @@ pub(crate) enum Rows {
     Since(Seqno, BTreeSet<StoredRow>),
     /// All of them; and whoever needs to know of rows with a context.
     All(Option<Scan>),
-}
-
-impl Inner {
-    fn pull_page(
-        &self,
-        wanted: Wanted<'_>,
-        after: Option<StoredRow>,
-        search: Search,
-    ) -> Result<VnodePage, StoreError> {
-        let Wanted { keyspace, vnode, puller, full, max_bytes, held } = wanted;
-        let vnodes = self.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
-        let place = (keyspace, vnode);
-        let (clock, standing, fence, snapshot, rows, closings) = {
-            let locked = vnodes.lock(vnode);
-            let closings = self.closings_for(place, locked.clock(), puller)?;
-            let standing = vnodes.peer_standing(&locked, self.actor.incarnation);
-            let is_proven = standing.kind != VnodeKind::Rebuilding;
-            let rows = if full || !is_proven || search == Search::Scan {
-                Rows::All(None)
-            } else {
-                let missing = missing(locked.clock(), puller, &closings);
-                let most = (locked.clock().dots().len() / 2).max(ALWAYS_LOOKED_UP);
-                let few = missing.len() <= most;
-                let known = || few.then(|| self.rows_for(&locked, puller, &missing)).flatten();
-                match missing.is_empty() {
-                    true => Rows::None,
-                    false => known().unwrap_or_else(|| {
-                        Rows::All(self.recent.scan_begins(place, after.as_ref()))
-                    }),
-                }
-            };
-            let fence = vnodes.gate(vnode).map_or(Epoch(0), |gate| gate.fence);
-            (locked.clock().clone(), standing, fence, self.db.snapshot(), rows, closings)
-        };
-        let mut page = Pulling {
-            page: VnodePage { closings, ..VnodePage::empty(clock, standing, fence) },
-            puller,
-            full,
-            bytes_left: max_bytes,
-            rows_left: PULL_ROWS_EXAMINED,
-            last: after,
-            contexts: Vec::new(),
-        };
-        if page.begin_behind(self, place, &snapshot, held)? {
-            return Ok(page.page);
-        }
-        match rows {
-            Rows::None => {}
-            Rows::Some(rows) => page.look_up(self, rows, &snapshot)?,
-            Rows::Since(since, contexts) => {
-                page.look_at_changed(self, place, (since, contexts), &snapshot)?;
-            }
-            Rows::All(scan) => {
-                page.scan(self, keyspace, vnode, &snapshot)?;
-                if let Some(scan) = scan {
-                    let contexts = std::mem::take(&mut page.contexts);
-                    self.recent.scan_saw(place, scan, contexts, page.page.next.as_ref());
-                }
-            }
-        }
-        page.page.rows_examined += PULL_ROWS_EXAMINED - page.rows_left;
-        self.counters.pull_rows_examined.add_many(page.page.rows_examined as u64);
-        Ok(page.page)
-    }
-}
-
-/// The dots that were applied here and that the puller lacks.
-pub(crate) fn missing(clock: &VnodeClock, puller: &VnodeClock, closings: &[Closing]) -> DotSet {
-    let mut missing = clock.beyond(puller).counted();
-    closings.iter().for_each(|closing| {
-        missing.union_with(&closing.applied.difference(puller.dots()));
-    });
-    missing
 }
 
 pub(crate) struct Pulling<'a> {
@@ -238,11 +189,11 @@ impl Pulling<'_> {
     /// Looks at rows by name, in the order that a scan meets them in.
     fn look_up(
         &mut self,
-        inner: &Inner,
+        tables: &Tables,
         rows: BTreeSet<StoredRow>,
         snapshot: &Snapshot,
     ) -> Result<(), StoreError> {
-        let view = inner.view.load_full();
+        let view = tables.pinned_view();
         let start = self.last.clone().map_or(Bound::Unbounded, Bound::Excluded);
         for (id, key) in rows.range((start, Bound::Unbounded)) {
             let Some(table) = view.tables.get(id) else { continue };
@@ -272,15 +223,13 @@ impl Pulling<'_> {
     /// Looks at the vnode's rows, table by table.
     fn scan(
         &mut self,
-        inner: &Inner,
+        tables: &Tables,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         snapshot: &Snapshot,
     ) -> Result<(), StoreError> {
-        let view = inner.view.load_full();
-        let from = self.last.as_ref().map_or(TableId(0), |(table, _)| *table);
-        for table in view.tables.range(from..).map(|(_, table)| table) {
-            if table.def.keyspace == keyspace && self.scan_table(table, inner, vnode, snapshot)? {
+        for table in &tables.of_keyspace(keyspace, self.last.as_ref()) {
+            if self.scan_table(table, tables, vnode, snapshot)? {
                 self.page.next = self.last.take();
                 return Ok(());
             }
@@ -292,11 +241,11 @@ impl Pulling<'_> {
     fn scan_table(
         &mut self,
         table: &Table,
-        inner: &Inner,
+        tables: &Tables,
         vnode: VnodeId,
         snapshot: &Snapshot,
     ) -> Result<bool, StoreError> {
-        let range = self.range(table.def.id, inner, vnode);
+        let range = self.range(table.def.id, tables, vnode);
         for stored in table.tree.scan(range, snapshot) {
             let (key, value) = stored.map_err(|cause| {
                 let seen = self.last.as_ref().map_or(&b""[..], |(_, key)| key);
@@ -327,9 +276,7 @@ impl Pulling<'_> {
             }
             self.bytes_left = self.bytes_left.saturating_sub(size);
             self.page.bytes += size;
-            let position = table
-                .position(&key)
-                .map_err(|cause| table.corrupt(&key, None, cause.to_string()))?;
+            let position = table.position(&key).map_err(table.undecodable(&key))?;
             self.page.rows.push((id, position.key, row));
         }
         self.last = Some((id, key));
@@ -342,7 +289,7 @@ impl Pulling<'_> {
         // An LWW row has no context that could be missing.
         let is_siblings = table.policy() == ConflictPolicy::Siblings;
         if is_siblings && self.page.standing.kind == VnodeKind::Rebuilding {
-            row = orphans::proven(row, &self.page.clock);
+            row = proven(row, &self.page.clock);
         }
         row.strip(&self.page.clock);
         Ok(row)
@@ -352,10 +299,10 @@ impl Pulling<'_> {
     pub(crate) fn range(
         &self,
         table: TableId,
-        inner: &Inner,
+        tables: &Tables,
         vnode: VnodeId,
     ) -> (Bound<Bytes>, Bound<Bytes>) {
-        let (first, end) = inner.stored_range(vnode);
+        let (first, end) = tables.stored_range(vnode);
         // What a peer gives back as a position may be anything; it never leads out of the vnode.
         let start = match (&self.last, &first) {
             (Some((last, key)), Bound::Included(first)) if *last == table && *key >= first => {

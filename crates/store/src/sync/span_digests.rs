@@ -2,19 +2,21 @@
 //!
 //! The puller digests its rows span by span, and its peer compares. Rows with equal entries are where neither side
 //! has a row: there is nothing to join, and what comes to them before the pull ends is refused
-//! ([`super::full_sync::FullPull::pass`]).
+//! ([`crate::FullPull::pass`]).
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use meridian_crdt::{RangeDigest, Row, VnodeClock};
 use meridian_lsm::Snapshot;
-use meridian_types::{KeyspaceId, TableId, VnodeId};
+use meridian_types::{KeyspaceId, VnodeId};
 
-use super::full_sync::{PagePosition, Span};
+use super::full_sync::Span;
 use super::pull::{PULL_ROWS_EXAMINED, Pulling};
+use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::store::{Inner, Store};
+use crate::format::key::PagePosition;
+use crate::tables::Tables;
 
 /// Rows of a span, at most.
 const SPAN_ROWS: usize = 1_000;
@@ -23,33 +25,31 @@ const SPAN_ROWS: usize = 1_000;
 /// of their entries.
 pub type HeldSpan = (Option<PagePosition>, u128);
 
-impl Store {
-    /// Digests what is here of a vnode behind a position, in `most` spans of about `span_bytes`, and says what clock it
-    /// had before that. It ends before a row that the clock does not prove.
-    ///
-    /// # Errors
-    /// There is no such keyspace or vnode; a row that cannot be read.
-    pub fn held(
+/// Digests the puller's rows.
+pub(crate) struct SpanDigests<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) tables: &'a Tables,
+}
+
+impl SpanDigests<'_> {
+    pub(crate) fn held(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         after: Option<&PagePosition>,
         (most, span_bytes): (usize, usize),
     ) -> Result<(Arc<VnodeClock>, Vec<HeldSpan>), StoreError> {
-        let inner = &*self.inner;
-        let vnodes = inner.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let (clock, snapshot) = {
             let locked = vnodes.lock(vnode);
-            (locked.clock().clone(), inner.db.snapshot())
+            (locked.clock().clone(), self.engine.snapshot())
         };
-        let (Bound::Included(first), end) = inner.stored_range(vnode) else {
+        let (Bound::Included(first), end) = self.tables.stored_range(vnode) else {
             return Ok((clock, Vec::new()));
         };
         let mut holding = Holding::new(&clock, most, span_bytes);
         let span = Span { after, until: None };
-        let view = inner.view.load_full();
-        for table in view.tables.values().filter(|table| table.def.keyspace == keyspace) {
+        for table in self.tables.of_keyspace(keyspace, None) {
             let Some(range) = span.of(table.def.id, (first.clone(), end.clone())) else { continue };
             for stored in table.tree.scan(range, &snapshot) {
                 let (key, value) = stored.map_err(|cause| table.failed(b"", cause))?;
@@ -123,12 +123,12 @@ impl Pulling<'_> {
     /// Goes by the spans that the puller has alike, as far as they are the first ones; whether that is the whole page.
     pub(crate) fn begin_behind(
         &mut self,
-        inner: &Inner,
+        tables: &Tables,
         place: (KeyspaceId, VnodeId),
         snapshot: &Snapshot,
         held: &[HeldSpan],
     ) -> Result<bool, StoreError> {
-        let same = self.count_same(inner, place, snapshot, held)?;
+        let same = self.count_same(tables, place, snapshot, held)?;
         let Some((until, _)) = same.checked_sub(1).and_then(|last| held.get(last)) else {
             return Ok(false);
         };
@@ -143,7 +143,7 @@ impl Pulling<'_> {
 
     fn count_same(
         &mut self,
-        inner: &Inner,
+        tables: &Tables,
         (keyspace, vnode): (KeyspaceId, VnodeId),
         snapshot: &Snapshot,
         held: &[HeldSpan],
@@ -154,13 +154,8 @@ impl Pulling<'_> {
         let mut comparing = Comparing { held, same: 0, digest: RangeDigest::default() };
         // There may be more of them here than the puller has.
         let mut rows_left = PULL_ROWS_EXAMINED.min(held.len() * SPAN_ROWS) + SPAN_ROWS;
-        let from = self.last.as_ref().map_or(TableId(0), |(table, _)| *table);
-        let view = inner.view.load_full();
-        for table in view.tables.range(from..).map(|(_, table)| table) {
-            if table.def.keyspace != keyspace {
-                continue;
-            }
-            for stored in table.tree.scan(self.range(table.def.id, inner, vnode), snapshot) {
+        for table in &tables.of_keyspace(keyspace, self.last.as_ref()) {
+            for stored in table.tree.scan(self.range(table.def.id, tables, vnode), snapshot) {
                 let (key, value) = stored.map_err(|cause| table.failed(b"", cause))?;
                 self.page.rows_examined += 1;
                 rows_left -= 1;

@@ -8,17 +8,23 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{ConflictPolicy, DotSet, RangeDigest, Row, VnodeClock};
-use meridian_lsm::{Snapshot, WriteBatch};
+use meridian_crdt::{Context, Coverage, DotSet, Entry, LiveEntry, RangeDigest, Row, VnodeClock};
+use meridian_lsm::Snapshot;
 use meridian_types::{KeyspaceId, Millis, RowKey, TableId, VnodeId};
 
-use super::full_sync::{PagePosition, Span};
-use crate::collections::operations::Cleared;
+use super::full_sync::Span;
+use crate::cache::CollectionCaches;
+use crate::engine::Engine;
+use crate::engine::counters::Counters;
 use crate::error::StoreError;
-use crate::recovery::orphans::put_stored;
-use crate::store::{Inner, Store};
-use crate::tables::hlc::Carried;
-use crate::tables::view::{Place, Table};
+use crate::format::key::PagePosition;
+use crate::tables::Tables;
+use crate::tables::masks::Cleared;
+use crate::tables::table::{Place, Table};
+use crate::vnode::recent_dots::RecentDots;
+use crate::vnode::retired::RetiredActors;
+use crate::write::Writer;
+use crate::write::guard::VnodeGuard;
 
 /// Rows of a part where it is not said where it ends, at most: about a millisecond.
 pub const VERIFIED_ROWS: usize = 1_000;
@@ -66,30 +72,32 @@ pub struct Digested {
 /// A vnode's clock and some of its rows, of one moment.
 pub type Inspected = (Arc<VnodeClock>, Vec<Row>);
 
-impl Store {
-    /// Digests a part of a vnode as it is stored; `None` of a vnode whose clock proves nothing
-    /// (rule 10).
-    ///
-    /// # Errors
-    /// There is no such keyspace or vnode; a row that cannot be read.
-    pub fn digest_part(&self, part: &Verifying) -> Result<Option<Digested>, StoreError> {
-        let inner = &*self.inner;
-        let Some((clock, snapshot)) = inner.proven_moment(part.keyspace, part.vnode)? else {
+/// Digests, inspects and restores stored rows.
+pub(crate) struct Verifier<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) tables: &'a Tables,
+    pub(crate) caches: &'a CollectionCaches,
+    pub(crate) writer: &'a Writer,
+    pub(crate) recent: &'a RecentDots,
+    pub(crate) retired: &'a RetiredActors,
+    pub(crate) counters: &'a Counters,
+}
+
+impl Verifier<'_> {
+    pub(crate) fn digest_part(&self, part: &Verifying) -> Result<Option<Digested>, StoreError> {
+        let Some((clock, snapshot)) = self.proven_moment(part.keyspace, part.vnode)? else {
             return Ok(None);
         };
         if part.after.is_none() {
             // They are read so seldom that nobody else would find them damaged.
             for (node, _) in clock.dots().closings() {
-                inner.closing_of((part.keyspace, part.vnode), node)?;
+                self.retired.closing_of((part.keyspace, part.vnode), node)?;
             }
         }
         let mut done = Digesting { part, all: Digested::default(), digest: RangeDigest::default() };
-        let view = inner.view.load_full();
-        let of_part = |table: &&Arc<Table>| {
-            table.def.keyspace == part.keyspace && part.table.is_none_or(|id| id == table.def.id)
-        };
-        for table in view.tables.values().filter(of_part) {
-            if done.scan(inner, table, &snapshot)? {
+        let tables = self.tables.of_keyspace(part.keyspace, None);
+        for table in tables.iter().filter(|it| part.table.is_none_or(|id| id == it.def.id)) {
+            if done.scan(self.tables, table, &snapshot)? {
                 break;
             }
         }
@@ -99,20 +107,14 @@ impl Store {
         Ok(Some(all))
     }
 
-    /// Rows of a vnode and its clock, all of one moment; `None` of a vnode whose clock proves
-    /// nothing. The first of those that are asked for, until they have so many bytes; one at least.
-    ///
-    /// # Errors
-    /// As [`Self::digest_part`]; a key that is not of the vnode.
-    pub fn inspect(
+    pub(crate) fn inspect(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         rows: &[(TableId, Bytes)],
         max_bytes: usize,
     ) -> Result<Option<Inspected>, StoreError> {
-        let inner = &*self.inner;
-        let Some((clock, snapshot)) = inner.proven_moment(keyspace, vnode)? else {
+        let Some((clock, snapshot)) = self.proven_moment(keyspace, vnode)? else {
             return Ok(None);
         };
         let (mut read, mut bytes) = (Vec::with_capacity(rows.len()), 0);
@@ -122,7 +124,7 @@ impl Store {
                 break;
             }
             let name = RowKey { keyspace, table: *table, vnode, key: key.clone() };
-            let place = inner.locate(&name)?;
+            let place = self.tables.locate(&name)?;
             cleared.go_to(&place.table, &Bytes::copy_from_slice(&place.key), &snapshot)?;
             let row = cleared.left_of(place.table.row_at(&place.key, &snapshot)?);
             let values = row.entries().iter().filter_map(|entry| entry.value.as_ref());
@@ -132,30 +134,20 @@ impl Store {
         Ok(Some((clock, read)))
     }
 
-    /// Gives a row back what it has lost against its clock; whether it has it now. `whole` has the
-    /// entries that are missing here, or stored differently, and covers those that must not be here;
-    /// `clock` is that of a replica which has the row so. The row is left as it is where something
-    /// has been written to it that this clock does not have: that may be what took the entries away.
-    /// The own clock stays as it is: it has all of these dots.
-    ///
-    /// # Errors
-    /// Nothing was changed, but for an error of the storage engine that says otherwise.
-    pub fn put_back(
+    pub(crate) fn put_back(
         &self,
         row: &RowKey,
         whole: &Row,
         clock: &VnodeClock,
     ) -> Result<bool, StoreError> {
-        let inner = &*self.inner;
-        let place = inner.locate(row)?;
-        let mut vnode = place.table.vnodes.lock(place.vnode);
-        inner.check_open()?;
-        let before = place.table.row_at(&place.key, &inner.db.snapshot().uncached())?;
+        let place = self.tables.locate(row)?;
+        let mut vnode = self.writer.lock(&place.table.vnodes, place.vnode)?;
+        let before = place.table.row_at(&place.key, &self.engine.snapshot().uncached())?;
         let news = vnode.clock().beyond(clock);
         let knows_all = before.context().dots().is_subset(clock.dots())
-            && inner.is_touched_by_none(vnode.id(), &place, &news);
+            && self.is_touched_by_none(vnode.id(), &place, &news);
         let has_seen = whole.entries().iter().all(|entry| vnode.clock().contains(entry.dot));
-        if !inner.is_proven(&vnode) || !knows_all || !has_seen {
+        if !vnode.is_proven() || !knows_all || !has_seen {
             return Ok(false);
         }
         let kept = before.entries().iter().filter(|entry| whole.entry(entry.dot).is_none());
@@ -164,39 +156,30 @@ impl Store {
         after.absorb(place.table.policy(), whole.clone());
         after.strip(vnode.clock());
         if after != before {
-            inner.replace_row(&place, &mut vnode, &after)?;
+            self.replace_row(&place, &mut vnode, &after)?;
             whole.entries().iter().for_each(|entry| vnode.raise(entry.stamp));
-            inner.counters.put_back.add();
+            self.counters.put_back.add();
         }
         Ok(true)
     }
 
-    /// Replaces what is stored of a row and nothing else, as a bug or a disk that lies would: for
-    /// simulators and tests. A node that is told so loses data.
-    ///
-    /// # Errors
-    /// As [`Self::put_back`].
-    pub fn forge(&self, row: &RowKey, forged: &Row) -> Result<(), StoreError> {
-        let place = self.inner.locate(row)?;
-        let mut vnode = place.table.vnodes.lock(place.vnode);
-        self.inner.check_open()?;
-        self.inner.replace_row(&place, &mut vnode, forged)
+    pub(crate) fn forge(&self, row: &RowKey, forged: &Row) -> Result<(), StoreError> {
+        let place = self.tables.locate(row)?;
+        let mut vnode = self.writer.lock(&place.table.vnodes, place.vnode)?;
+        self.replace_row(&place, &mut vnode, forged)
     }
-}
 
-impl Inner {
     /// The clock and the snapshot of a moment, where the clock can be believed. The snapshot bypasses
     /// the row cache, which could hide what the files have lost.
-    pub(super) fn proven_moment(
+    fn proven_moment(
         &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
     ) -> Result<Option<(Arc<VnodeClock>, Snapshot)>, StoreError> {
-        let vnodes = self.vnodes(keyspace)?;
-        vnodes.check(vnode)?;
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let locked = vnodes.lock(vnode);
-        let is_proven = self.is_proven(&locked);
-        Ok(is_proven.then(|| (locked.clock().clone(), self.db.snapshot().uncached())))
+        let is_proven = locked.is_proven();
+        Ok(is_proven.then(|| (locked.clock().clone(), self.engine.snapshot().uncached())))
     }
 
     /// Whether it is known that none of these dots was written to a row. To be asked under the
@@ -214,19 +197,53 @@ impl Inner {
     fn replace_row(
         &self,
         place: &Place,
-        vnode: &mut crate::vnode::locks::Vnode,
+        vnode: &mut VnodeGuard<'_>,
         row: &Row,
     ) -> Result<(), StoreError> {
-        self.count_anew(vnode);
-        let mut batch = WriteBatch::new();
-        put_stored(&mut batch, &place.table.tree, &place.key, row);
-        vnode.forgetting.note(row);
-        self.write_in(vnode, batch, Carried::default())?;
-        if place.table.policy() == ConflictPolicy::Siblings {
-            let has_context = !row.context().is_empty();
-            self.recent.stored(vnode.id(), place.table.def.id, &place.key, has_context);
+        self.caches.invalidate_vnode(vnode);
+        vnode.gc.note(row);
+        vnode.replace_row((&place.table, &place.key), row, None)
+    }
+
+    pub(crate) fn live_cut(&self, name: &RowKey, row: &Row, cut: Millis) -> Millis {
+        let renewed = self.tables.locate(name).and_then(|place| {
+            place.table.live_cut((&place.key, row), cut, || self.engine.snapshot())
+        });
+        renewed.unwrap_or(cut)
+    }
+
+    pub(crate) fn lost_rows(
+        &self,
+        (keyspace, table, vnode): (KeyspaceId, TableId, VnodeId),
+        entries: &[LiveEntry],
+        holder: &VnodeClock,
+    ) -> Result<Vec<RowKey>, StoreError> {
+        let mut lost = Vec::new();
+        let Some((clock, at)) = self.proven_moment(keyspace, vnode)? else { return Ok(lost) };
+        let applied = Coverage { clock: Some(holder), context: &Context::default() };
+        let mut cleared = Cleared::new(|_| true);
+        for &LiveEntry { ref row, dot, stamp } in entries {
+            // The holder may not know yet that its entry is void.
+            let may_be_void =
+                clock.dots().is_closed(dot.actor) && !holder.dots().is_closed(dot.actor);
+            if !clock.contains(dot) || may_be_void {
+                continue;
+            }
+            let name = RowKey { keyspace, table, vnode, key: row.clone() };
+            let place = self.tables.locate(&name)?;
+            let own = place.table.row_at(&place.key, &at)?;
+            let entry = Entry { dot, stamp, expires: None, value: None };
+            if own.entry(dot).is_some()
+                || own.may_have_replaced(place.table.policy(), &entry, &applied)
+            {
+                continue;
+            }
+            cleared.go_to(&place.table, &Bytes::copy_from_slice(&place.key), &at)?;
+            if !cleared.hides(&entry) {
+                lost.push(name);
+            }
         }
-        Ok(())
+        Ok(lost)
     }
 }
 
@@ -240,12 +257,12 @@ impl Digesting<'_> {
     /// Digests the rows of a table that lie in the part; whether it is long enough.
     fn scan(
         &mut self,
-        inner: &Inner,
+        tables: &Tables,
         table: &Table,
         snapshot: &Snapshot,
     ) -> Result<bool, StoreError> {
         let part = self.part;
-        let (Bound::Included(first), end) = inner.stored_range(part.vnode) else {
+        let (Bound::Included(first), end) = tables.stored_range(part.vnode) else {
             return Ok(true);
         };
         let span = Span { after: part.after.as_ref(), until: part.until.as_ref() };
@@ -282,9 +299,7 @@ impl Digesting<'_> {
         let Some(digest) = live else { return Ok(()) };
         self.digest.add(table.def.id.0, stored_key, digest);
         if self.part.listed {
-            let position = table
-                .position(stored_key)
-                .map_err(|cause| table.corrupt(stored_key, None, cause.to_string()))?;
+            let position = table.position(stored_key).map_err(table.undecodable(stored_key))?;
             self.all.list.push((table.def.id, position.key, digest));
         }
         Ok(())

@@ -3,26 +3,15 @@
 //! INVARIANT: a definition is durable in the metadata before its tree exists, and its tree exists
 //! before anybody sees the definition.
 
-use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 
-use meridian_lsm::{Blobs, Compaction, Compression, Tiers, TreeConfig};
-use meridian_types::{
-    Catalog, Compaction as TableCompaction, Compression as TableCompression, TableDef,
-    TableSettings,
-};
+use meridian_lsm::{Compaction, Tiers};
+use meridian_types::{Catalog, Compaction as TableCompaction, TableDef};
 use meridian_vfs::Fs;
 
-use super::view::{Table, View};
-use super::{catalog_copy, dropped};
+use super::catalog_copy;
 use crate::error::StoreError;
-use crate::format::merge_operators::{RowMerge, SharedPolicy};
-use crate::format::{key, records};
-use crate::meta::metadata::Metadata;
-use crate::options::ZSTD_LEVEL;
-use crate::store::{Inner, Store};
-use crate::vnode::locks::Vnodes;
+use crate::metadata::Metadata;
 
 const CATALOG_KEY: &[u8] = b"store/catalog";
 /// The first byte of the record; JSON follows.
@@ -97,105 +86,9 @@ pub(crate) fn to_bytes(catalog: &Catalog) -> Result<Vec<u8>, StoreError> {
     Ok(bytes)
 }
 
-fn save(metadata: &dyn Metadata, catalog: &Catalog) -> Result<(), StoreError> {
+pub(super) fn save(metadata: &dyn Metadata, catalog: &Catalog) -> Result<(), StoreError> {
     metadata.put(CATALOG_KEY, &to_bytes(catalog)?)?;
     Ok(metadata.flush()?)
-}
-
-impl Store {
-    /// Takes the definitions of another catalog that are new here; whether there were any. Durable,
-    /// with trees for new tables, when it returns.
-    ///
-    /// # Errors
-    /// Metadata or storage refuse. Nobody sees the new definitions then; joining again is harmless.
-    pub fn join_catalog(&self, other: &Catalog) -> Result<bool, StoreError> {
-        let _change = self.inner.catalog_change.lock();
-        self.inner.check_open()?;
-        let mut catalog = Catalog::clone(&self.inner.view().catalog);
-        if !catalog.join(other) {
-            return Ok(false);
-        }
-        save(&*self.inner.metadata, &catalog)?;
-        catalog_copy::save(&*self.inner.fs, &self.inner.dir, &catalog)?;
-        self.inner.install(Arc::new(catalog))?;
-        Ok(true)
-    }
-}
-
-impl Inner {
-    /// Creates what the catalog needs and shows it. To be called by one thread at a time.
-    pub(crate) fn install(&self, catalog: Arc<Catalog>) -> Result<(), StoreError> {
-        let before = self.view.load_full();
-        let mut keyspaces = before.keyspaces.clone();
-        let mut dropped_keyspaces = before.dropped_keyspaces.clone();
-        dropped_keyspaces
-            .extend(keyspaces.extract_if(.., |id, _| catalog.is_dropped_keyspace(*id)));
-        for def in catalog.keyspaces_in_use().into_values() {
-            let new = || Arc::new(Vnodes::new(def.id, self.count, self.floor, self.fs.clone()));
-            keyspaces.entry(def.id).or_insert_with(new);
-        }
-        let mut tables = BTreeMap::new();
-        for def in catalog.tables_in_use().into_values() {
-            // The keyspace of a table may arrive after it.
-            let Some(vnodes) = keyspaces.get(&def.keyspace) else { continue };
-            let (known, settings) = (before.tables.get(&def.id), catalog.table_settings(&def.name));
-            let table = match known.filter(|it| *it.def == *def && it.settings == settings) {
-                Some(table) => table.clone(),
-                None => Arc::new(self.table(def, settings, known, vnodes.clone())?),
-            };
-            tables.insert(def.id, table);
-        }
-        let dropped = catalog.dropped_tables().filter(|id| !tables.contains_key(id)).collect();
-        let multi_dc = (catalog.keyspaces())
-            .filter(|it| it.replicas().values().filter(|n| **n > 0).count() > 1)
-            .map(|it| it.id)
-            .collect();
-        let view = View {
-            catalog: catalog.clone(),
-            tables,
-            dropped,
-            keyspaces,
-            multi_dc,
-            dropped_keyspaces,
-        };
-        self.view.store(Arc::new(view));
-        // Nobody finds them any more.
-        dropped::remove(&self.db, &catalog)
-    }
-
-    fn table(
-        &self,
-        def: &TableDef,
-        settings: TableSettings,
-        before: Option<&Arc<Table>>,
-        vnodes: Arc<Vnodes>,
-    ) -> Result<Table, StoreError> {
-        let policy = match before {
-            Some(table) => table.policy.clone(),
-            None => SharedPolicy::new(def.options.policy),
-        };
-        let defaults = TreeConfig::new(records::tree_name(def.id));
-        let blobs = |threshold| Blobs { threshold, ..Blobs::default() };
-        let config = TreeConfig {
-            memtable_bytes: settings
-                .bytes(TableSettings::MEMTABLE_SIZE)
-                .unwrap_or(self.memtable_bytes),
-            block_bytes: settings.bytes(TableSettings::BLOCK_SIZE).unwrap_or(defaults.block_bytes),
-            blobs: settings.bytes(TableSettings::BLOB_THRESHOLD).map(blobs),
-            compression: match def.options.compression {
-                TableCompression::None => Compression::None,
-                TableCompression::Lz4 => Compression::Lz4,
-                TableCompression::Snappy => Compression::Snappy,
-                TableCompression::Zstd => Compression::Zstd(ZSTD_LEVEL),
-            },
-            compaction: compaction_of(def),
-            ..defaults.with_merge(Arc::new(RowMerge::new(policy.clone())))
-        };
-        let tree = self.db.create_tree(config)?;
-        self.db.cache_rows(&tree, key::head_len)?;
-        policy.set(def.options.policy);
-        Ok(Table { def: Arc::new(def.clone()), settings, tree, policy, vnodes })
-    }
 }
 
 /// A table's default TTL spans this many windows: few enough runs for a read, and what expires
@@ -209,7 +102,7 @@ const SHORTEST_WINDOW: u64 = 60_000;
 const HYBRID_RUN_BYTES: u64 = 256 << 20;
 const HYBRID_FACTOR: u64 = 10;
 
-fn compaction_of(def: &TableDef) -> Compaction {
+pub(super) fn compaction_of(def: &TableDef) -> Compaction {
     let tiers = Tiers::default();
     match def.options.compaction {
         TableCompaction::Leveled => Compaction::default(),

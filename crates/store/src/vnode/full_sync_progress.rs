@@ -10,7 +10,7 @@ use std::sync::Arc;
 use meridian_crdt::{Dot, DotSet, VnodeClock};
 use meridian_types::TableId;
 
-use crate::sync::full_sync::PagePosition;
+use crate::format::key::PagePosition;
 
 /// Those of one vnode.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ pub(crate) const PROMISE_AGE_MS: u64 = 500;
 
 /// What is remembered of one vnode.
 #[derive(Debug)]
-pub(crate) struct Forgetting {
+pub(crate) struct GcState {
     said: Option<Box<Said>>,
     /// This life gives no stamp up to here to a write of the vnode any more.
     promised: Hlc,
@@ -49,7 +49,7 @@ pub(crate) struct PromisedStamp {
     pub(crate) now: Millis,
 }
 
-impl Default for Forgetting {
+impl Default for GcState {
     /// What a start finds must be looked through once.
     fn default() -> Self {
         Self {
@@ -62,7 +62,7 @@ impl Default for Forgetting {
     }
 }
 
-impl Forgetting {
+impl GcState {
     pub(crate) fn promised(&self) -> Hlc {
         self.promised
     }
@@ -81,7 +81,7 @@ impl Forgetting {
         }
     }
 
-    pub(crate) fn has_debris(&self) -> bool {
+    pub(crate) fn has_garbage(&self) -> bool {
         self.debris
     }
 
@@ -97,7 +97,7 @@ impl Forgetting {
 
     /// Notes a row as it is stored.
     pub(crate) fn note(&mut self, row: &Row) {
-        self.debris |= is_debris(row);
+        self.debris |= is_garbage(row);
     }
 
     /// Notes the entry of a write.
@@ -106,7 +106,7 @@ impl Forgetting {
     }
 
     /// Notes whether something to forget is there or may be.
-    pub(crate) fn set_debris(&mut self, debris: bool) {
+    pub(crate) fn set_garbage(&mut self, debris: bool) {
         self.debris = debris;
     }
 
@@ -179,7 +179,7 @@ impl Forgetting {
 
 /// Whether a row has something that may be forgotten some day: a marker, a value that expires, a
 /// context.
-pub(crate) fn is_debris(row: &Row) -> bool {
+pub(crate) fn is_garbage(row: &Row) -> bool {
     !row.context().is_empty() || row.entries().iter().any(passes)
 }
 

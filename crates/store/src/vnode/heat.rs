@@ -24,7 +24,7 @@ pub struct VnodeLoad {
     pub writes: u64,
     /// Bytes of the rows that were read, from a sample, and of the values that were written.
     pub bytes: u64,
-    /// How long that took in all, as far as whoever asked says ([`Store::note_time`](crate::Store::note_time)).
+    /// How long that took in all, as far as whoever asked says ([`crate::Store::note_time`](crate::Store::note_time)).
     pub nanos: u64,
 }
 

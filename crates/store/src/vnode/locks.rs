@@ -23,16 +23,16 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::cardinality_cache::Tallies;
 use super::clock_history::Past;
+use super::feed::Feed;
 use super::full_sync_progress::Passing;
-use super::gc_state::Forgetting;
+use super::gc_state::GcState;
 use super::heat::VnodeLoad;
-use super::replica_state::{Goods, PeerStanding, Standing, VnodeKind, VnodeState};
 use super::retirement_fences::Closings;
 use super::session_waiters::Waiters;
 use super::watches::Watches;
 use crate::error::StoreError;
 use crate::format::key::StoredKey;
-use crate::watch::feed::Feed;
+use crate::replica_state::{Goods, PeerStanding, Standing, VnodeKind, VnodeState};
 
 /// Dots added one by one to the stored clock, after which it is stored whole: fewer than the engine
 /// lets operands pile up before it reads and merges them on the writer's thread.
@@ -45,11 +45,13 @@ const SHORT_WAIT: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(crate) struct Vnode {
     id: (KeyspaceId, VnodeId),
+    /// This node's incarnation.
+    life: Incarnation,
     clock: Arc<VnodeClock>,
     /// `None` until the first change: see [`Self::state`].
     state: Option<Box<VnodeState>>,
     is_recorded: bool,
-    may_have_loose: bool,
+    may_have_orphans: bool,
     /// Of the clock as it is.
     digest: Option<u128>,
     /// No entry of its rows has a higher stamp.
@@ -59,7 +61,7 @@ pub(crate) struct Vnode {
     /// The last write of this life.
     last: Commit,
     /// What those who forget must know.
-    pub(crate) forgetting: Forgetting,
+    pub(crate) gc: GcState,
     /// What it knows of the closing of ended lives.
     pub(crate) closings: Closings,
     /// Readers that wait for the clock.
@@ -94,21 +96,41 @@ impl Vnode {
     }
 
     /// What the replica can prove of it. Without a record and without a clock nothing was ever
-    /// here, as far as anybody knows; `life` is the incarnation of this start. With a clock alone it
+    /// here, as far as anybody knows. With a clock alone it
     /// is from before there were such records.
-    pub(crate) fn state(&self, life: Incarnation) -> Cow<'_, VnodeState> {
+    pub(crate) fn state(&self) -> Cow<'_, VnodeState> {
         match &self.state {
             Some(state) => Cow::Borrowed(state),
-            None if self.clock.is_empty() => Cow::Owned(VnodeState::begun(VnodeKind::Fresh, life)),
+            None if self.clock.is_empty() => {
+                Cow::Owned(VnodeState::begun(VnodeKind::Fresh, self.life))
+            }
             None => Cow::Owned(VnodeState::sound()),
         }
+    }
+
+    /// Whether the clock accounts for all rows: the replica is neither fresh nor rebuilding.
+    pub(crate) fn is_proven(&self) -> bool {
+        !self.state().kind.is_unproven()
+    }
+
+    /// Whether any key may have a cached count or a member index.
+    pub(crate) fn has_caches(&self) -> bool {
+        !self.tallies.is_empty() || self.has_orders
+    }
+
+    /// What the caches of the key with this head row leave out.
+    pub(crate) fn expired_in_caches(&self, table: TableId, head: &[u8]) -> Expired {
+        if self.expired.is_empty() {
+            return Expired::default();
+        }
+        self.expired.get(&(table, Bytes::copy_from_slice(head))).cloned().unwrap_or_default()
     }
 
     /// Forgets everything, but for the counters that were used and what is known of closed lives.
     pub(crate) fn dropped(&mut self, minted: u64) {
         (self.clock, self.digest, self.operands) = (Arc::default(), None, 0);
-        (self.state, self.is_recorded, self.may_have_loose) = (None, false, false);
-        (self.forgetting, self.passing) = (Forgetting::default(), Passing::default());
+        (self.state, self.is_recorded, self.may_have_orphans) = (None, false, false);
+        (self.gc, self.passing) = (GcState::default(), Passing::default());
         self.past = Past::default();
         self.closings.forget_fences();
         self.minted = minted;
@@ -121,14 +143,14 @@ impl Vnode {
     }
 
     /// Whether its rows may hold entries whose dots the clock does not have.
-    pub(crate) fn may_have_loose(&self) -> bool {
-        self.may_have_loose
+    pub(crate) fn may_have_orphans(&self) -> bool {
+        self.may_have_orphans
     }
 
     /// Notes what was recorded; the standing is the caller's ([`Vnodes::publish`]).
     pub(crate) fn recorded(&mut self, state: VnodeState) {
-        self.may_have_loose = state.kind == VnodeKind::Rebuilding;
-        if self.may_have_loose {
+        self.may_have_orphans = state.kind == VnodeKind::Rebuilding;
+        if self.may_have_orphans {
             self.past = Past::default();
         }
         self.state = Some(Box::new(state));
@@ -137,9 +159,9 @@ impl Vnode {
 
     /// The state, to note in it what a start may find out again: it finds the state that was recorded
     /// last.
-    pub(crate) fn heard(&mut self, life: Incarnation) -> &mut VnodeState {
+    pub(crate) fn heard(&mut self) -> &mut VnodeState {
         if self.state.is_none() {
-            self.state = Some(Box::new(self.state(life).into_owned()));
+            self.state = Some(Box::new(self.state().into_owned()));
         }
         self.state.get_or_insert_with(|| Box::new(VnodeState::sound()))
     }
@@ -200,7 +222,7 @@ impl Vnode {
     /// Remembers the clock as it is after a write of the store, the last one or that of this vnode. Clocks are so many
     /// writes apart.
     pub(crate) fn remember(&mut self, now: Seqno, apart: u64) {
-        if !self.may_have_loose {
+        if !self.may_have_orphans {
             self.past.remember(now, &self.clock, apart);
         }
     }
@@ -247,6 +269,7 @@ pub(crate) struct Vnodes {
     published: AtomicU64,
     /// No entry that was there when the store was opened has a higher stamp.
     floor: Hlc,
+    life: Incarnation,
     /// Rows that a replica may have lost, until verification takes them.
     pub(crate) suspected: Mutex<BTreeSet<(VnodeId, TableId, Bytes)>>,
     /// Announces long waits for a lock.
@@ -260,12 +283,17 @@ impl Vnodes {
         keyspace: KeyspaceId,
         count: VnodeCount,
         floor: Hlc,
+        life: Incarnation,
         fs: Arc<dyn Fs>,
     ) -> Self {
         let slots = count.vnodes().map(|_| OnceLock::new()).collect();
         let (published, suspected) = (AtomicU64::new(0), Mutex::default());
         let (empty, feed) = Default::default();
-        Self { keyspace, count, slots, empty, published, floor, suspected, fs, feed }
+        Self { keyspace, count, slots, empty, published, floor, life, suspected, fs, feed }
+    }
+
+    pub(crate) const fn count(&self) -> VnodeCount {
+        self.count
     }
 
     pub(crate) fn check(&self, vnode: VnodeId) -> Result<(), StoreError> {
@@ -284,15 +312,16 @@ impl Vnodes {
         let (clock, last) = (self.empty.clone(), Commit::default());
         let vnode = Vnode {
             id,
+            life: self.life,
             clock,
             state: None,
             is_recorded: false,
-            may_have_loose: false,
+            may_have_orphans: false,
             digest: None,
             top: self.floor,
             operands: 0,
             last,
-            forgetting: Forgetting::default(),
+            gc: GcState::default(),
             closings: Closings::default(),
             waiters: Waiters::default(),
             feed: Arc::clone(&self.feed),
@@ -451,8 +480,8 @@ impl Vnodes {
     }
 
     /// What is said of a vnode to other replicas; `locked` is its vnode.
-    pub(crate) fn peer_standing(&self, locked: &Vnode, life: Incarnation) -> PeerStanding {
-        let state = locked.state(life);
+    pub(crate) fn peer_standing(&self, locked: &Vnode) -> PeerStanding {
+        let state = locked.state();
         let goods = self.standing(locked.id.1).goods();
         PeerStanding { kind: state.kind, goods, loss: state.loss }
     }

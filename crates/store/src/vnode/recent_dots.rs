@@ -37,7 +37,7 @@ pub(crate) type StoredRow = (TableId, Bytes);
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Recent(Box<[Mutex<Stripe>]>);
+pub(crate) struct RecentDots(Box<[Mutex<Stripe>]>);
 
 #[derive(Debug, Default)]
 struct Stripe {
@@ -77,7 +77,7 @@ enum Contexts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Scan(u64);
 
-impl Recent {
+impl RecentDots {
     /// Remembers so many dots, all together.
     pub(crate) fn new(dots: usize) -> Self {
         let stripe = || Stripe { most: dots / STRIPES, ..Stripe::default() };
@@ -326,13 +326,16 @@ mod tests {
         (TableId(1), Bytes::copy_from_slice(key.as_bytes()))
     }
 
-    fn found(recent: &Recent, counters: impl IntoIterator<Item = u64>) -> Option<Vec<StoredRow>> {
+    fn found(
+        recent: &RecentDots,
+        counters: impl IntoIterator<Item = u64>,
+    ) -> Option<Vec<StoredRow>> {
         Some(recent.find(PLACE, &dots(counters))?.into_iter().collect())
     }
 
     #[test]
     fn finds_rows_of_dots_where_all_are_known() {
-        let recent = Recent::new(DOTS * STRIPES);
+        let recent = RecentDots::new(DOTS * STRIPES);
         recent.begun(PLACE);
         recent.applied(PLACE, &dots([1]), TableId(1), b"a");
         recent.applied(PLACE, &dots([2, 3]), TableId(1), b"b");
@@ -344,7 +347,7 @@ mod tests {
 
     #[test]
     fn finds_rows_of_dots_whoever_has_a_context() {
-        let recent = Recent::new(DOTS * STRIPES);
+        let recent = RecentDots::new(DOTS * STRIPES);
         assert_eq!(recent.rows_of(PLACE, &dots([1])), None);
         recent.applied(PLACE, &dots([1, 2]), TableId(1), b"a");
         assert_eq!(found(&recent, [1]), None, "contexts are not known");
@@ -354,7 +357,7 @@ mod tests {
 
     #[test]
     fn remembers_the_last_of_them_and_takes_no_more_memory() {
-        let recent = Recent::new(DOTS * STRIPES);
+        let recent = RecentDots::new(DOTS * STRIPES);
         let other = (KeyspaceId(1), VnodeId(2 + u32::try_from(STRIPES).unwrap()));
         recent.begun(PLACE);
         recent.applied(PLACE, &dots([1]), TableId(1), b"a");
@@ -370,7 +373,7 @@ mod tests {
 
     #[test]
     fn rows_with_a_context_come_always_and_are_unknown_until_all_were_seen() {
-        let recent = Recent::new(DOTS * STRIPES);
+        let recent = RecentDots::new(DOTS * STRIPES);
         recent.applied(PLACE, &dots([1]), TableId(1), b"a");
         assert_eq!(found(&recent, [1]), None);
         let scan = recent.scan_begins(PLACE, None).unwrap();
@@ -389,7 +392,7 @@ mod tests {
 
     #[test]
     fn a_scan_that_another_one_overtook_says_nothing() {
-        let recent = Recent::new(DOTS * STRIPES);
+        let recent = RecentDots::new(DOTS * STRIPES);
         let first = recent.scan_begins(PLACE, None).unwrap();
         let second = recent.scan_begins(PLACE, None).unwrap();
         recent.scan_saw(PLACE, first, vec![], None);
@@ -400,7 +403,7 @@ mod tests {
 
     #[test]
     fn too_many_rows_with_a_context_are_none_that_are_known() {
-        let recent = Recent::new(DOTS * STRIPES);
+        let recent = RecentDots::new(DOTS * STRIPES);
         recent.begun(PLACE);
         for n in 0..CONTEXT_ROWS {
             recent.stored(PLACE, TableId(1), n.to_string().as_bytes(), true);

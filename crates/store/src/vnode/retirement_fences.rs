@@ -9,14 +9,7 @@ use std::collections::BTreeMap;
 use meridian_crdt::Actor;
 use meridian_types::{Incarnation, NodeId};
 
-/// The lives of a node of which nothing is taken that is not here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Fence {
-    /// The last of them.
-    pub(crate) last: Incarnation,
-    /// The last one behind an older fence of which it is not known what was decided.
-    pub(crate) before: Option<Incarnation>,
-}
+use crate::format::records::Fence;
 
 /// Whether dots of a life may come that the clock does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,9 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use meridian_crdt::{Context, VnodeClock};
-use meridian_types::{KeyspaceId, Mutation, VnodeId, broken};
-
-use crate::store::Store;
 
 /// Readers that wait at once, of all vnodes together. Each holds a context of some hundred bytes at
 /// most; more are told at once that they would wait.
@@ -22,7 +19,7 @@ pub const MAX_WAITING: usize = 1_024;
 pub enum Awaited {
     /// The vnode has it. It is not told again.
     IsThere,
-    /// The reader will be told. This is its number, for [`Store::stop_waiting`].
+    /// The reader will be told. This is its number, for [`crate::Store::stop_waiting`].
     Waits(u64),
     /// As many wait as may.
     Full,
@@ -57,7 +54,7 @@ impl Waiters {
         }
     }
 
-    fn remove(&mut self, number: u64) {
+    pub(crate) fn remove(&mut self, number: u64) {
         self.0.retain(|waiter| waiter.number != number);
     }
 }
@@ -79,56 +76,26 @@ impl Drop for Room {
 }
 
 impl WaitingRoom {
+    pub(crate) fn count(&self) -> usize {
+        self.taken.load(Ordering::Relaxed)
+    }
+
+    /// Adds a reader to a vnode's waiters, unless too many wait.
+    pub(crate) fn wait(
+        &self,
+        waiters: &mut Waiters,
+        seen: &Context,
+        tell: Box<dyn FnOnce() + Send>,
+    ) -> Awaited {
+        let Some(place) = self.enter() else { return Awaited::Full };
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        waiters.0.push(Waiter { number, seen: seen.clone(), tell, _room: place });
+        Awaited::Waits(number)
+    }
+
     fn enter(&self) -> Option<Room> {
         let more = |taken| (taken < MAX_WAITING).then_some(taken + 1);
         let entered = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
         entered.is_ok().then(|| Room(Arc::clone(&self.taken)))
-    }
-}
-
-impl Store {
-    /// Whether a vnode has everything that a session has seen of it. What is read from now on shows
-    /// all of it, or what replaced it.
-    #[must_use]
-    pub fn has_seen(&self, keyspace: KeyspaceId, vnode: VnodeId, seen: &Context) -> bool {
-        broken(Mutation::IgnoreSession) || self.clock(keyspace, vnode).has_all(seen)
-    }
-
-    /// Calls `tell` once when [`Self::has_seen`] has come to hold, unless it does already. `tell`
-    /// must be quick and must not use the store: it runs under the vnode's lock.
-    ///
-    /// A vnode that this replica's ring does not have is never waited for: it counts as full.
-    #[must_use]
-    pub fn when_seen(
-        &self,
-        keyspace: KeyspaceId,
-        vnode: VnodeId,
-        seen: &Context,
-        tell: Box<dyn FnOnce() + Send>,
-    ) -> Awaited {
-        let Some(vnodes) = self.vnodes_of(keyspace, vnode) else { return Awaited::Full };
-        let mut state = vnodes.lock(vnode);
-        if state.clock().has_all(seen) || broken(Mutation::IgnoreSession) {
-            return Awaited::IsThere;
-        }
-        let room = self.waiting_room();
-        let Some(place) = room.enter() else { return Awaited::Full };
-        let number = room.numbers.fetch_add(1, Ordering::Relaxed);
-        let waiter = Waiter { number, seen: seen.clone(), tell, _room: place };
-        state.waiters().0.push(waiter);
-        Awaited::Waits(number)
-    }
-
-    /// Forgets a reader that waits no longer. One that was told already is not known any more.
-    pub fn stop_waiting(&self, keyspace: KeyspaceId, vnode: VnodeId, number: u64) {
-        if let Some(vnodes) = self.vnodes_of(keyspace, vnode) {
-            vnodes.lock(vnode).waiters().remove(number);
-        }
-    }
-
-    /// How many readers wait.
-    #[must_use]
-    pub fn waiting(&self) -> usize {
-        self.waiting_room().taken.load(Ordering::Relaxed)
     }
 }

@@ -8,20 +8,25 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Entry, VnodeClock};
-use meridian_lsm::{Looked, Seqno, Snapshot};
-use meridian_types::{TableId, VnodeId};
+use meridian_crdt::{DotSet, Entry, VnodeClock};
+use meridian_lsm::{Looked, Seqno, Snapshot, WriteBatch};
+use meridian_types::{KeyspaceId, TableId, VnodeId};
 
-use super::history::{head_of, overlap};
-use crate::collections::operations::end_behind;
+use super::history::{CollectedKeys, head_of, overlap, up_to_highest};
+use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::format::key;
-use crate::store::{Inner, Store};
-use crate::sync::pull::{PULL_ROWS_EXAMINED, missing};
-use crate::tables::view::Table;
+use crate::format::key::{self, end_behind};
+use crate::format::records;
+use crate::tables::Tables;
+use crate::tables::table::Table;
+use crate::vnode::recent_dots::RecentDots;
+use crate::vnode::retired::{RetiredActors, missing_dots};
+use crate::write::Writer;
 
 /// The number of keys after which a page ends.
 const PAGE_KEYS: usize = 1_000;
+/// The number of examined rows after which a page ends.
+const PAGE_ROWS: usize = 10_000;
 
 /// A request for a page of changed keys.
 #[derive(Clone, Copy, Debug)]
@@ -72,26 +77,34 @@ enum Search {
     Scan,
 }
 
-impl Store {
-    /// Lists a page of the keys that changed since a clock. It may list unchanged keys too.
-    ///
-    /// # Errors
-    /// There is no such table or vnode, or a row cannot be read.
-    pub fn changes_since(&self, wanted: &ChangesSince<'_>) -> Result<Changes, StoreError> {
-        let inner = &*self.inner;
-        let table = inner.view().tables.get(&wanted.table).cloned();
-        let table = table.ok_or(StoreError::UnknownTable(wanted.table))?;
+/// Finds changed keys, and records which changes this replica cannot find.
+pub(crate) struct ChangeFinder<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) tables: &'a Tables,
+    pub(crate) writer: &'a Writer,
+    pub(crate) recent: &'a RecentDots,
+    pub(crate) retired: &'a RetiredActors,
+    pub(crate) collected_keys: &'a CollectedKeys,
+}
+
+impl ChangeFinder<'_> {
+    pub(crate) fn changes_since(&self, wanted: &ChangesSince<'_>) -> Result<Changes, StoreError> {
+        let table = self.tables.get(wanted.table)?;
         table.vnodes.check(wanted.vnode)?;
         let vnode = table.vnodes.lock(wanted.vnode);
         let (place, clock) = (vnode.id(), Arc::clone(vnode.clock()));
         if !wanted.seen.is_covered_by(&clock) {
             return Ok(Changes::Behind(clock));
         }
-        let unseen = missing(&clock, wanted.seen, &inner.closings_for(place, &clock, wanted.seen)?);
-        let Some(mut heads) = inner.collected_keys.find(&vnode, wanted.table, &unseen) else {
+        let unseen = missing_dots(
+            &clock,
+            wanted.seen,
+            &self.retired.closings_for(place, &clock, wanted.seen)?,
+        );
+        let Some(mut heads) = self.collected_keys.find(&vnode, wanted.table, &unseen) else {
             return Ok(Changes::Expired);
         };
-        if !unseen.is_empty() && overlap(&unseen, &inner.never_stored(place)?) {
+        if !unseen.is_empty() && overlap(&unseen, &self.never_stored(place)?) {
             return Ok(Changes::Expired);
         }
         let Some(from) = wanted.from else {
@@ -99,17 +112,17 @@ impl Store {
         };
         let search = if wanted.initial {
             Search::Scan
-        } else if let Some(rows) = inner.recent.rows_of(place, &unseen) {
+        } else if let Some(rows) = self.recent.rows_of(place, &unseen) {
             let rows = rows.iter().filter(|(of, _)| *of == wanted.table);
             heads.extend(rows.map(|(_, stored)| head_of(stored)));
             Search::Done
         } else {
             vnode.seen_by(wanted.seen).map_or(Search::Scan, Search::WrittenAfter)
         };
-        let snapshot = inner.db.snapshot();
+        let snapshot = self.engine.snapshot();
         drop(vnode);
         let mut finder = Finder { table: &table, wanted, snapshot, heads: BTreeSet::new() };
-        let next = match (search, inner.watched_range(wanted, from)) {
+        let next = match (search, self.watched_range(wanted, from)) {
             (Search::Done, _) | (_, None) => None,
             (Search::WrittenAfter(since), Some(range)) => finder.written_after(range, since)?,
             (Search::Scan, Some(range)) => finder.scan(range)?,
@@ -123,25 +136,50 @@ impl Store {
         }
         finder.into_page(clock, next).map(Changes::Page)
     }
-}
 
-type Range = (Bound<Bytes>, Bound<Bytes>);
-
-impl Inner {
     /// The stored keys of the watched rows from a position on, if any are left.
     fn watched_range(&self, wanted: &ChangesSince<'_>, from: &Bytes) -> Option<Range> {
         let (first, end) = if wanted.is_key {
-            let head = key::encode(self.partitioner.token(wanted.prefix).high(), wanted.prefix);
+            let head = key::encode(self.tables.token(wanted.prefix).high(), wanted.prefix);
             (Bound::Included(Bytes::copy_from_slice(&head)), Bound::Excluded(end_behind(&head)))
         } else {
-            self.stored_range(wanted.vnode)
+            self.tables.stored_range(wanted.vnode)
         };
         let Bound::Included(first) = first else { return None };
         let start = first.max(from.clone());
         let is_empty = matches!(&end, Bound::Excluded(end) if *end <= start);
         (!is_empty).then_some((Bound::Included(start), end))
     }
+
+    pub(crate) fn note_copied(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        peer: &VnodeClock,
+    ) -> Result<(), StoreError> {
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let locked = self.writer.lock(&vnodes, vnode)?;
+        let skipped = peer.beyond(locked.clock());
+        if skipped.is_empty() {
+            return Ok(());
+        }
+        let mut unseen = self.never_stored((keyspace, vnode))?;
+        unseen.union_with(&up_to_highest(&skipped).intersection(peer.dots()));
+        let mut batch = WriteBatch::new();
+        batch.put(self.engine.records(), records::copied_key(keyspace, vnode), unseen.to_bytes());
+        locked.write_unseen(batch)
+    }
+
+    /// Covers the dots that [`crate::Store::note_copied`] found without a row.
+    fn never_stored(&self, (keyspace, vnode): (KeyspaceId, VnodeId)) -> Result<DotSet, StoreError> {
+        let stored = self.engine.records().get_latest(&records::copied_key(keyspace, vnode))?;
+        let dots = stored.map(|bytes| DotSet::from_bytes(&bytes)).transpose();
+        let corrupt = |cause| StoreError::record(format!("copy record of vnode {vnode}"), &cause);
+        Ok(dots.map_err(corrupt)?.unwrap_or_default())
+    }
 }
+
+type Range = (Bound<Bytes>, Bound<Bytes>);
 
 /// Collects the keys of one page. Its searches return where the next page starts.
 struct Finder<'a> {
@@ -157,7 +195,7 @@ impl Finder<'_> {
         for (examined, found) in self.table.tree.scan(range, &self.snapshot).enumerate() {
             let (stored, value) = found.map_err(|cause| self.table.failed(b"", cause))?;
             self.examine(&stored, Some(value))?;
-            if examined >= PULL_ROWS_EXAMINED || self.heads.len() >= PAGE_KEYS {
+            if examined >= PAGE_ROWS || self.heads.len() >= PAGE_KEYS {
                 return Ok(Some(self.after(&stored)));
             }
         }
@@ -166,8 +204,7 @@ impl Finder<'_> {
 
     fn written_after(&mut self, range: Range, since: Seqno) -> Result<Option<Bytes>, StoreError> {
         let tree = &self.table.tree;
-        let (mut changed, mut entries) =
-            (tree.changed(range, since, &self.snapshot), PULL_ROWS_EXAMINED);
+        let (mut changed, mut entries) = (tree.changed(range, since, &self.snapshot), PAGE_ROWS);
         let failed = |cause| self.table.failed(b"", cause);
         loop {
             let stored = match changed.look(&mut entries).map_err(failed)? {
@@ -207,7 +244,7 @@ impl Finder<'_> {
     }
 
     fn key_of(&self, stored: &Bytes) -> Result<Bytes, StoreError> {
-        key::key_of(stored).map_err(|cause| self.table.corrupt(stored, None, cause.to_string()))
+        key::key_of(stored).map_err(self.table.undecodable(stored))
     }
 
     fn is_watched(&self, stored: &Bytes) -> Result<bool, StoreError> {

@@ -7,15 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use meridian_crdt::{CounterSet, DotSet, VnodeClock};
-use meridian_lsm::WriteBatch;
-use meridian_types::{KeyspaceId, RowName, TableId, VnodeId};
+use meridian_crdt::{CounterSet, DotSet};
+use meridian_types::{RowName, TableId, VnodeId};
 use parking_lot::Mutex;
 
-use crate::error::StoreError;
-use crate::format::records;
-use crate::store::{Inner, Store};
-use crate::tables::hlc::Carried;
 use crate::vnode::locks::Vnode;
 use crate::vnode::recent_dots::Place;
 
@@ -61,7 +56,7 @@ impl CollectedKeys {
     /// Notes that entries left a row. Call it under the vnode's lock, before `note_agreed`.
     pub(crate) fn note(&self, vnode: &Vnode, table: TableId, stored: &[u8], dots: &DotSet) {
         if !dots.is_empty() {
-            let agreed = vnode.forgetting.agreed().dots();
+            let agreed = vnode.gc.agreed().dots();
             self.0.lock().push(vnode.id(), agreed, (table, head_of(stored)), up_to_highest(dots));
         }
     }
@@ -98,7 +93,7 @@ impl CollectedKeys {
         table: TableId,
         missing: &DotSet,
     ) -> Option<Vec<Bytes>> {
-        self.0.lock().find(vnode.id(), vnode.forgetting.agreed().dots(), table, missing)
+        self.0.lock().find(vnode.id(), vnode.gc.agreed().dots(), table, missing)
     }
 }
 
@@ -157,44 +152,6 @@ impl Log {
     }
 }
 
-impl Store {
-    /// Records that a pull is about to add the peer's clock to a copy of the vnode. The peer may
-    /// have collected the writes that came without a row, so watchers must already have them.
-    ///
-    /// # Errors
-    /// Nothing was recorded, and the clock must not be joined.
-    pub fn note_copied(
-        &self,
-        keyspace: KeyspaceId,
-        vnode: VnodeId,
-        peer: &VnodeClock,
-    ) -> Result<(), StoreError> {
-        let inner = &*self.inner;
-        let vnodes = inner.vnodes_with(keyspace, &[vnode])?;
-        let locked = vnodes.lock(vnode);
-        inner.check_open()?;
-        let skipped = peer.beyond(locked.clock());
-        if skipped.is_empty() {
-            return Ok(());
-        }
-        let mut unseen = inner.never_stored((keyspace, vnode))?;
-        unseen.union_with(&up_to_highest(&skipped).intersection(peer.dots()));
-        let mut batch = WriteBatch::new();
-        batch.put(&inner.clocks, records::copied_key(keyspace, vnode), unseen.to_bytes());
-        inner.write(batch, Carried::default()).map(drop)
-    }
-}
-
-impl Inner {
-    /// Covers the dots that [`Store::note_copied`] found without a row.
-    pub(super) fn never_stored(&self, (keyspace, vnode): Place) -> Result<DotSet, StoreError> {
-        let stored = self.clocks.get_latest(&records::copied_key(keyspace, vnode))?;
-        let dots = stored.map(|bytes| DotSet::from_bytes(&bytes)).transpose();
-        let corrupt = |cause| StoreError::record(format!("copy record of vnode {vnode}"), &cause);
-        Ok(dots.map_err(corrupt)?.unwrap_or_default())
-    }
-}
-
 /// Whether `other` has one of the dots of `counted`, which names no retired incarnation.
 pub(super) fn overlap(counted: &DotSet, other: &DotSet) -> bool {
     counted.difference(other) != *counted
@@ -213,7 +170,7 @@ pub(super) fn head_of(stored: &[u8]) -> Bytes {
 }
 
 /// Adds all lower counters of each actor.
-fn up_to_highest(dots: &DotSet) -> DotSet {
+pub(super) fn up_to_highest(dots: &DotSet) -> DotSet {
     let mut filled = dots.clone();
     for (actor, counters) in dots.actors() {
         filled.insert_counters(actor, &CounterSet::up_to(counters.highest()));
@@ -224,7 +181,7 @@ fn up_to_highest(dots: &DotSet) -> DotSet {
 #[cfg(test)]
 mod tests {
     use meridian_crdt::{Actor, Dot};
-    use meridian_types::{Incarnation, NodeId};
+    use meridian_types::{Incarnation, KeyspaceId, NodeId};
 
     use super::*;
 

@@ -130,3 +130,26 @@ fn every_path_of_a_write_changes_the_version_of_its_key_only() {
     }
     assert_eq!(version("{k}neighbour"), neighbour);
 }
+
+#[test]
+fn the_version_of_a_plain_key_changes_with_each_write_to_it() {
+    for table in ["ks.lww", "ks.siblings"] {
+        let (node, peer) = (Node::new(1), Node::new(2));
+        let row = node.row(table, "k");
+        let mut last = node.store.key_version(&row, NOW).unwrap();
+        let mut has_changed = || {
+            let version = node.store.key_version(&row, NOW).unwrap();
+            std::mem::replace(&mut last, version) != version
+        };
+        node.put(table, "other", "v", WriteContext::None);
+        assert!(!has_changed());
+        node.put(table, "k", "v", WriteContext::None);
+        assert!(has_changed());
+        let delta = peer.put(table, "k", "w", WriteContext::None).delta;
+        node.store.apply(&row, &delta, None, NOW).unwrap();
+        assert!(has_changed());
+        peer.store.mint(&row, write("x", WriteContext::None), NOW.plus(9)).unwrap();
+        node.store.join(&row, &peer.read(table, "k"), &peer.token(table, "k")).unwrap();
+        assert!(has_changed() && !has_changed());
+    }
+}

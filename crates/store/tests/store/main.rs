@@ -17,6 +17,7 @@ mod groups;
 mod lives;
 mod lost;
 mod model;
+mod operation;
 mod orders;
 mod process_crash;
 mod pulls;

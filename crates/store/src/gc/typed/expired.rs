@@ -8,8 +8,8 @@ use meridian_crdt::typed::{Expiry, Mask, Part, Seen, Subkey};
 use meridian_types::Millis;
 
 use super::{OpenHead, Reclaimed, TypedPass};
-use crate::collections::operations::end_behind;
 use crate::error::StoreError;
+use crate::format::key::end_behind;
 
 /// What has finally expired of a key.
 pub(super) struct KeyExpiry {
@@ -37,7 +37,11 @@ impl TypedPass<'_> {
             let row = self.table.row_at(&head, self.snapshot)?;
             if !row.entries().is_empty() {
                 let mut vnode = self.table.vnodes.lock(self.part.vnode);
-                self.store.drop_outdated_caches((self.table, &mut *vnode), &head, self.part.now)?;
+                self.collector.caches.drop_outdated_caches(
+                    (self.table, &mut *vnode),
+                    &head,
+                    self.part.now,
+                )?;
             }
             let settled = Expiry::settled(row.entries(), closed).map_err(self.corrupt(&head))?;
             let settled = self.horizon().covers(&row).then_some(settled);

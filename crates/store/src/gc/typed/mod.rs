@@ -12,11 +12,11 @@ use meridian_lsm::{Commit, Snapshot};
 use meridian_types::RowKey;
 
 use self::expired::KeyExpiry;
-use super::tombstones::{Collected, Collecting, Judged, Outcome};
-use crate::collections::operations::Cleared;
+use super::tombstones::{Collected, Collecting, Collector, Judged, Outcome};
 use crate::error::StoreError;
-use crate::store::Inner;
-use crate::tables::view::{Place, Table};
+use crate::tables::masks::Cleared;
+use crate::tables::table::{Place, Table};
+use crate::write::group::store_delta;
 
 /// What a pass needs to free the space of typed keys. Every node must be upgraded.
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +56,7 @@ struct OpenHead {
 
 /// The state of a pass within one typed table.
 pub(super) struct TypedPass<'a> {
-    store: &'a Inner,
+    collector: &'a Collector<'a>,
     table: &'a Table,
     part: &'a Collecting<'a>,
     judged: &'a Judged,
@@ -71,12 +71,12 @@ pub(super) struct TypedPass<'a> {
 
 impl<'a> TypedPass<'a> {
     pub(super) fn new(
-        (store, table): (&'a Inner, &'a Table),
+        (collector, table): (&'a Collector<'a>, &'a Table),
         (part, judged): (&'a Collecting<'a>, &'a Judged),
         snapshot: &'a Snapshot,
     ) -> Self {
         let hidden = Cleared::<fn(Dot) -> bool>::new(|_| true);
-        Self { store, table, part, judged, snapshot, heads: Vec::new(), key: None, hidden }
+        Self { collector, table, part, judged, snapshot, heads: Vec::new(), key: None, hidden }
     }
 
     /// Collects what may go of one row. `cleared` must be at this row.
@@ -92,7 +92,7 @@ impl<'a> TypedPass<'a> {
         let outcome = match self.apply(reclaim, (stored, row), done)? {
             Outcome::Stays => {
                 let (pass, done) = ((self.table, self.part, self.judged), &mut done.collected);
-                self.store.collect_entries(pass, (stored, row), cleared, done)?
+                self.collector.collect_entries(pass, (stored, row), cleared, done)?
             }
             other => other,
         };
@@ -142,7 +142,7 @@ impl<'a> TypedPass<'a> {
     }
 
     fn corrupt<'s>(&'s self, stored: &'s [u8]) -> impl Fn(DecodeError) -> StoreError + 's {
-        move |cause| self.table.corrupt(stored, None, cause.to_string())
+        self.table.undecodable(stored)
     }
 
     /// Judges the heads that `next` does not lie behind; with `None`, all of them.
@@ -199,7 +199,7 @@ impl<'a> TypedPass<'a> {
             Reclaim::Drop => {
                 let is_dead = |now: &Row, _: &Entry| now.entries() == row.entries();
                 let pass = (self.table, self.part, self.judged);
-                let outcome = self.store.forget(pass, stored, &is_dead, &mut done.collected)?;
+                let outcome = self.collector.forget(pass, stored, &is_dead, &mut done.collected)?;
                 done.collected.left += u64::from(outcome == Outcome::Stays);
                 return Ok(outcome);
             }
@@ -216,7 +216,7 @@ impl<'a> TypedPass<'a> {
         let key = self.table.position(stored).map_err(self.corrupt(stored))?.key;
         let Collecting { keyspace, vnode, .. } = *self.part;
         let name = RowKey { keyspace, table: self.table.def.id, vnode, key };
-        let place = self.store.locate(&name)?;
+        let place = self.collector.tables.locate(&name)?;
         Ok((name, place))
     }
 
@@ -230,20 +230,23 @@ impl<'a> TypedPass<'a> {
         if !self.judged.rewrites {
             return Ok(());
         }
-        let (store, (name, place)) = (self.store, self.place(stored)?);
-        let mut vnode = self.table.vnodes.lock(place.vnode);
-        store.check_open()?;
+        let (collector, (name, place)) = (self.collector, self.place(stored)?);
+        let mut vnode = collector.writer.lock(&self.table.vnodes, place.vnode)?;
         let found = self.table.row_now(stored)?;
-        if found.entries() != row.entries() || !store.still_holds(&vnode, self.part, self.judged) {
+        if found.entries() != row.entries()
+            || !collector.still_holds(&vnode, self.part, self.judged)
+        {
             return Ok(());
         }
         self.table.vnodes.check_here(place.vnode)?;
         let (clock, spared) = (vnode.clock(), &DotSet::default());
-        let (dot, (stamp, carried)) =
-            (store.next_dot(&vnode, clock)?, store.stamps.tick(self.part.now));
+        let mut dots = collector.minter.dots(&vnode);
+        let (dot, (stamp, bounds)) = (dots.peek()?, collector.minter.hlc().tick(self.part.now));
         let delta = build(&Seen { row: &found, masks: &[], clock, dot, stamp, spared })?;
-        let Some(delta) = delta.filter(|delta| !delta.context.contains(dot)) else { return Ok(()) };
-        done.commit = store.store_delta(&place, &mut vnode, &delta, Some(found), carried)?;
+        let Some(delta) = delta.filter(|delta| dots.mint(&delta.context).is_ok()) else {
+            return Ok(());
+        };
+        done.commit = store_delta(&mut vnode, &place, &delta, Some(found), bounds)?;
         done.written.push((name, delta));
         Ok(())
     }

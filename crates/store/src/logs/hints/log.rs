@@ -19,10 +19,10 @@ use super::{
     Fulfilment, GroupHint, Hint, HintCounters, HintError, HintId, HintLimits, HintLog, HintMemory,
     Intent, Undelivered,
 };
-use crate::meta::metadata::{
+use crate::logs::locator::Locator;
+use crate::metadata::{
     HINT_TREE_PREFIX, MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata, Usage,
 };
-use crate::split::locator::Locator;
 use crate::store::Store;
 
 const INTENTS: &str = "intents";

@@ -13,14 +13,12 @@ use bytes::Bytes;
 use meridian_crdt::{Context, Delta, Dot, Entry};
 use meridian_types::{Hlc, KeyspaceId, Millis, NodeId, RowKey, WriteId};
 
-use crate::meta::metadata::MetadataError;
+use crate::metadata::{HintMemory, MetadataError};
 
 pub(crate) mod codec;
 mod log;
-mod memory;
 
 pub use log::Hints;
-pub use memory::HintMemory;
 
 /// How long a hint is worth delivering, in milliseconds: three hours. A node that is away for
 /// longer has missed so much that comparing clocks is cheaper.
@@ -263,7 +261,7 @@ pub trait HintLog: Send + Sync + Debug {
 
     /// Makes the log return intents with their vnodes in this store's ring, although they may have
     /// been logged before a split. For hints, see [`crate::Store::locate_hint`].
-    fn follow_ring(&self, _store: &crate::Store) {}
+    fn follow_ring(&self, _store: &crate::store::Store) {}
 
     /// The memory budget, which the log shares with the caller's queue.
     fn memory(&self) -> HintMemory {

@@ -3,7 +3,7 @@ use meridian_types::{Incarnation, KeyspaceId, TableId, VnodeId};
 use proptest::prelude::*;
 
 use super::*;
-use crate::meta::metadata::{MemMetadata, SledMetadata};
+use crate::metadata::{MemMetadata, SledMetadata};
 
 fn row(key: &str) -> RowKey {
     let key = Bytes::copy_from_slice(key.as_bytes());
@@ -272,7 +272,7 @@ fn unflushed_hints_may_go_with_the_power_and_flushed_ones_may_not() {
 
 #[test]
 fn a_damaged_hint_is_dropped_and_counted_and_a_damaged_intent_is_an_error() {
-    use crate::meta::metadata::MetadataTrees;
+    use crate::metadata::MetadataTrees;
     let metadata = MemMetadata::new();
     metadata.tree("hints/1").unwrap().insert(&5u64.to_be_bytes(), b"\x01garbage").unwrap();
     metadata.tree("intents").unwrap().insert(&6u64.to_be_bytes(), b"\x09").unwrap();
@@ -347,7 +347,7 @@ proptest! {
                 Step::Remove(target, id, why) => log.remove(target, &[HintId(id)], why).unwrap(),
                 Step::Expire(now) => drop(log.expire(Millis(now), &nobody).unwrap()),
                 Step::Damage(target) => {
-                    use crate::meta::metadata::MetadataTrees;
+                    use crate::metadata::MetadataTrees;
                     let tree = metadata.tree(&format!("hints/{}", target.0)).unwrap();
                     let mut first = None;
                     tree.visit(std::ops::Bound::Unbounded, &mut |key, value| {

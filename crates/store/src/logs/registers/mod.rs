@@ -19,7 +19,7 @@ use meridian_types::{Incarnation, KeyspaceId, RowKey, SplitVnode, TableId, Vnode
 use parking_lot::{Mutex, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::meta::metadata::{
+use crate::metadata::{
     MemMetadata, MetadataError, MetadataTree, MetadataTrees, REGISTERS_TREE, SledMetadata,
 };
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use meridian_types::{SplitVnode, TableId, VnodeId};
 
 use super::{KeptVotes, RegisterError, Registers, SEAT, VnodeRegisters};
-use crate::meta::metadata::MetadataError;
+use crate::metadata::MetadataError;
 
 /// The length of a seat's name, with which the names of its vnode's votes begin.
 const SEAT_NAME_BYTES: usize = 10;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{Context, Coverage, DotSet, Entry, Row, RowVersion, VnodeClock};
-use meridian_types::{RowKey, TableId, VnodeId};
+use meridian_types::{TableId, VnodeId};
 
-use crate::store::{Inner, Store};
-use crate::tables::view::Place;
+use crate::engine::Engine;
+use crate::mint::Minter;
+use crate::tables::table::Place;
 use crate::vnode::locks::{Vnode, Vnodes};
 
 /// Rows of one keyspace that wait for verification, at most. Further ones are left to its next round.
@@ -26,77 +27,10 @@ pub(crate) enum Source<'a> {
     FullPull(&'a VnodeClock),
 }
 
-impl Store {
-    /// Queues a row that some replica may have lost, for [`Self::take_suspected_rows`].
-    pub fn suspect_loss(&self, row: &RowKey) {
-        if let Some(vnodes) = self.vnodes_of(row.keyspace, row.vnode) {
-            queue(&vnodes, (row.vnode, row.table, row.key.clone()));
-        }
-    }
-
-    /// Takes the rows that reads and joins found suspicious, ordered by keyspace and vnode.
-    #[must_use]
-    pub fn take_suspected_rows(&self) -> Vec<RowKey> {
-        let mut rows = Vec::new();
-        for (&keyspace, vnodes) in &self.inner.view().keyspaces {
-            let taken = std::mem::take(&mut *vnodes.suspected.lock());
-            let row = |(vnode, table, key)| RowKey { keyspace, table, vnode, key };
-            rows.extend(taken.into_iter().map(row));
-        }
-        rows
-    }
-}
-
-fn queue(vnodes: &Vnodes, row: (VnodeId, TableId, Bytes)) {
+pub(crate) fn queue_suspected(vnodes: &Vnodes, row: (VnodeId, TableId, Bytes)) {
     let mut suspected = vnodes.suspected.lock();
     if suspected.len() < MAX_SUSPECTED_ROWS {
         suspected.insert(row);
-    }
-}
-
-impl Inner {
-    /// Returns to `after` the live entries of `before` that a join with `other` dropped although no
-    /// write can have replaced them.
-    pub(super) fn keep_unreplaced(
-        &self,
-        (place, vnode): (&Place, &Vnode),
-        (other, source): (&Row, Source<'_>),
-        before: &Row,
-        after: &mut Row,
-    ) {
-        let seen = Coverage { clock: Some(vnode.clock()), context: before.context() };
-        let is_unreplaced = |entry: &&Entry| {
-            after.entry(entry.dot).is_none()
-                && vnode.clock().contains(entry.dot)
-                && !other.may_have_replaced(place.table.policy(), entry, &seen)
-        };
-        let mut dropped: Vec<&Entry> = before.entries().iter().filter(is_unreplaced).collect();
-        if dropped.is_empty() {
-            return;
-        }
-        let now = self.stamps.last().millis();
-        let cut = place.table.live_cut((&place.key, before), now, || self.db.snapshot());
-        let cut = cut.unwrap_or(now);
-        let live: DotSet = before.live(cut).map(|entry| entry.dot).collect();
-        dropped.retain(|entry| live.contains(entry.dot));
-        if let Some(clock) = source.clock() {
-            let own = RowVersion { row: before.clone(), clock: vnode.clock().clone() };
-            let peer = RowVersion { row: other.clone(), clock: Arc::new(clock) };
-            let lost = own.contradictions(&peer, cut).unwrap_or_default();
-            dropped.retain(|entry| lost.contains(&entry.dot));
-        }
-        if dropped.is_empty() {
-            return;
-        }
-        if let Ok(position) = place.table.position(&Bytes::copy_from_slice(&place.key)) {
-            queue(&place.table.vnodes, (place.vnode, place.table.def.id, position.key));
-        }
-        if self.is_proven(vnode) && !matches!(source, Source::FullPull(_)) {
-            let entries = after.entries().iter().chain(dropped).cloned();
-            *after = Row::new(entries, after.context().clone());
-            after.copy_write_contexts(before);
-            after.copy_write_contexts(other);
-        }
     }
 }
 
@@ -108,5 +42,48 @@ impl Source<'_> {
             Self::ReadRepair(coverage) => Some(coverage.dots().clone().into()),
             Self::FullPull(clock) => Some(clock.clone()),
         }
+    }
+}
+/// Returns to `after` the live entries of `before` that a join with `other` dropped although no
+/// write can have replaced them.
+pub(super) fn keep_unreplaced(
+    (engine, minter): (&Engine, &Minter),
+    (place, vnode): (&Place, &Vnode),
+    (other, source): (&Row, Source<'_>),
+    before: &Row,
+    after: &mut Row,
+) {
+    let seen = Coverage { clock: Some(vnode.clock()), context: before.context() };
+    let is_unreplaced = |entry: &&Entry| {
+        after.entry(entry.dot).is_none()
+            && vnode.clock().contains(entry.dot)
+            && !other.may_have_replaced(place.table.policy(), entry, &seen)
+    };
+    let mut dropped: Vec<&Entry> = before.entries().iter().filter(is_unreplaced).collect();
+    if dropped.is_empty() {
+        return;
+    }
+    let now = minter.hlc().last().millis();
+    let cut = place.table.live_cut((&place.key, before), now, || engine.snapshot());
+    let cut = cut.unwrap_or(now);
+    let live: DotSet = before.live(cut).map(|entry| entry.dot).collect();
+    dropped.retain(|entry| live.contains(entry.dot));
+    if let Some(clock) = source.clock() {
+        let own = RowVersion { row: before.clone(), clock: vnode.clock().clone() };
+        let peer = RowVersion { row: other.clone(), clock: Arc::new(clock) };
+        let lost = own.contradictions(&peer, cut).unwrap_or_default();
+        dropped.retain(|entry| lost.contains(&entry.dot));
+    }
+    if dropped.is_empty() {
+        return;
+    }
+    if let Ok(position) = place.table.position(&Bytes::copy_from_slice(&place.key)) {
+        queue_suspected(&place.table.vnodes, (place.vnode, place.table.def.id, position.key));
+    }
+    if vnode.is_proven() && !matches!(source, Source::FullPull(_)) {
+        let entries = after.entries().iter().chain(dropped).cloned();
+        *after = Row::new(entries, after.context().clone());
+        after.copy_write_contexts(before);
+        after.copy_write_contexts(other);
     }
 }

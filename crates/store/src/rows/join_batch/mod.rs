@@ -1,26 +1,23 @@
-//! Rows of a vnode that are joined together: under its lock once, and stored in one batch with their
-//! dots. A pull of a whole vnode would else copy and store its clock for every row.
+//! Joins many rows of a vnode as one group, so that a pull does not store the clock for each row.
 
-mod loss;
+pub(crate) mod loss;
 
 use meridian_crdt::typed::may_lose_boundary;
 use meridian_crdt::{ConflictPolicy, Context, Dot, DotSet, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, VnodeId};
-use parking_lot::MutexGuard;
 
-use super::observer::ChangeSource;
-use super::write::refuse_behind_pull;
-use crate::collections::cardinality::Tallied;
+use self::loss::{Source, keep_unreplaced};
+use super::repair::Joiner;
+use crate::cache::ChangedRow;
 use crate::error::StoreError;
-use crate::recovery::orphans::put_stored;
-use crate::store::Inner;
-use crate::tables::hlc::Carried;
-use crate::tables::view::Place;
+use crate::mint::hlc::HlcBounds;
+use crate::tables::table::Place;
 use crate::vnode::gc_state::passes;
-use crate::vnode::locks::{Vnode, Vnodes};
-
-pub(crate) use self::loss::Source;
+use crate::vnode::locks::Vnodes;
+use crate::watch::history::CollectedKeys;
+use crate::write::ChangeSource;
+use crate::write::guard::{Group, NewClock, VnodeGuard, refuse_behind_pull};
 
 /// Rows that are joined together at most: writers of the vnode wait for as long.
 const JOINED_TOGETHER: usize = 64;
@@ -30,14 +27,14 @@ const JOINED_TOGETHER: usize = 64;
 const JOINED_BYTES: usize = 256 << 10;
 
 /// A row may be stored no sooner than [`Self::store`] is called; after an error some are, and others not.
-pub(crate) struct Joining<'a> {
-    inner: &'a Inner,
+pub(crate) struct JoinBatch<'a> {
+    joiner: &'a Joiner<'a>,
     vnodes: &'a Vnodes,
-    vnode: MutexGuard<'a, Vnode>,
+    vnode: VnodeGuard<'a>,
     /// The vnode's, with the dots of the rows.
     clock: VnodeClock,
     batch: WriteBatch,
-    carried: Carried,
+    bounds: HlcBounds,
     /// No entry that comes has a higher stamp.
     top: Hlc,
     rows: Vec<JoinedRow>,
@@ -55,7 +52,8 @@ struct JoinedRow {
     /// Its dots that the clock did not have.
     news: DotSet,
     has_context: bool,
-    tallied: Tallied,
+    /// The row before and after, if the vnode has caches to update.
+    versions: Option<(Row, Row)>,
 }
 
 /// What a join does to a row.
@@ -72,21 +70,21 @@ impl Joined {
     }
 }
 
-impl<'a> Joining<'a> {
+impl<'a> JoinBatch<'a> {
     /// Locks the vnode until the rows are stored.
     pub(crate) fn begin(
-        inner: &'a Inner,
+        joiner: &'a Joiner<'a>,
         vnodes: &'a Vnodes,
         id: VnodeId,
         by: Option<u64>,
     ) -> Result<Self, StoreError> {
         let mut joining = Self {
-            inner,
+            joiner,
             vnodes,
-            vnode: vnodes.lock(id),
+            vnode: joiner.writer.lock(vnodes, id)?,
             clock: VnodeClock::default(),
             batch: WriteBatch::new(),
-            carried: Carried::default(),
+            bounds: HlcBounds::default(),
             top: Hlc::ZERO,
             rows: Vec::new(),
             room: 0,
@@ -99,12 +97,10 @@ impl<'a> Joining<'a> {
 
     /// The vnode as it is, when its lock was taken.
     fn look(&mut self) -> Result<(), StoreError> {
-        self.inner.check_open()?;
         self.vnodes.check_here(self.vnode.id().1)?;
         self.clock.clone_from(self.vnode.clock());
-        // Elements of typed keys are summed up from what is stored before and after a row changes.
-        let is_summed_up = !self.vnode.tallies.is_empty() || self.vnode.has_orders;
-        self.room = if is_summed_up { 1 } else { JOINED_TOGETHER };
+        // The caches need the rows of a group in storage order, which a peer may not keep.
+        self.room = if self.vnode.has_caches() { 1 } else { JOINED_TOGETHER };
         Ok(())
     }
 
@@ -113,23 +109,23 @@ impl<'a> Joining<'a> {
     fn make_room(&mut self, next_slot: u16) -> Result<(), StoreError> {
         self.store()?;
         if self.slot != Some(next_slot) {
-            MutexGuard::bump(&mut self.vnode);
+            self.vnode.yield_lock()?;
         }
         self.look()
     }
 
-    /// Stores the boundaries that a head row with new entries needs; see [`Inner::missing_boundaries`].
+    /// Stores the boundaries that a head row with new entries needs.
     fn restore_boundaries(&mut self, place: &Place, other: &Row) -> Result<(), StoreError> {
         if other.entries().iter().all(|entry| self.clock.contains(entry.dot)) {
             return Ok(());
         }
         let at = (place, &*self.vnode);
-        let missing = self.inner.missing_boundaries(at, other.entries(), |_| false)?;
+        let missing = self.joiner.boundaries.missing_boundaries(at, other.entries(), |_| false)?;
         if missing.is_empty() {
             return Ok(());
         }
         self.store()?;
-        self.inner.store_boundaries(&mut self.vnode, &missing)?;
+        self.joiner.boundaries.store_boundaries(&mut self.vnode, &missing)?;
         self.look()
     }
 
@@ -170,7 +166,7 @@ impl<'a> Joining<'a> {
         self.restore_boundaries(&place, other)?;
         self.slot = Some(place.token.slot());
         self.room -= 1;
-        let Self { inner, vnode, clock, batch, by, .. } = self;
+        let Self { joiner, vnode, clock, batch, by, .. } = self;
         let before = place.table.row_now(&place.key)?;
         let dots = || other.entries().iter().map(|entry| entry.dot);
         for dot in dots().filter(|dot| before.entry(*dot).is_none()) {
@@ -180,14 +176,15 @@ impl<'a> Joining<'a> {
         }
         let mut after = before.clone();
         join(place.table.policy(), &mut after, clock);
-        inner.keep_unreplaced((&place, &**vnode), (other, source), &before, &mut after);
+        let owners = (joiner.engine, joiner.minter);
+        keep_unreplaced(owners, (&place, &**vnode), (other, source), &before, &mut after);
         let mut known: Vec<Dot> = before.entries().iter().map(|entry| entry.dot).collect();
         if place.table.is_typed()
             && after != before
             && after.entries().iter().any(may_lose_boundary)
         {
-            let minting = (&mut *clock, &mut self.carried);
-            for copy in inner.keep_boundaries((&place, &**vnode), &after, minting)? {
+            let minting = (&mut *clock, &mut self.bounds);
+            for copy in joiner.boundaries.keep_boundaries((&place, &**vnode), &after, minting)? {
                 known.push(copy.entry.dot);
                 self.top = self.top.max(copy.entry.stamp);
                 after.apply(ConflictPolicy::Typed, copy);
@@ -197,32 +194,30 @@ impl<'a> Joining<'a> {
         let news: DotSet = dots().chain(known).filter(is_new).collect();
         let has_dots = !news.is_empty();
         if after != before || has_dots {
-            inner.refuse_fenced(vnode, &news)?;
-            let tallied = inner.tally_before(&place, vnode)?;
+            joiner.retired.refuse_fenced(vnode, &news)?;
             if after != before {
-                vnode.forgetting.note(&after);
+                vnode.put_row(batch, &place, &after)?;
                 if place.table.may_clear(&place.key)? {
-                    vnode.forgetting.set_debris(true);
                     // Unlike a write, a join can shrink a mask.
-                    inner.dead_ranges.take(place.vnode, place.table.def.id, &place.key);
+                    joiner.caches.dead_ranges().take(place.vnode, place.table.def.id, &place.key);
                 }
-                put_stored(batch, &place.table.tree, &place.key, &after);
-                inner.note_forgotten(batch, vnode, &place, (&before, &after));
+                note_collected(joiner.collected_keys, batch, vnode, &place, (&before, &after));
             }
             for stamp in other.entries().iter().map(|entry| entry.stamp) {
-                self.carried = self.carried.max(inner.stamps.follow(stamp));
+                self.bounds = self.bounds.max(joiner.minter.hlc().follow(stamp));
                 self.top = self.top.max(stamp);
             }
             let has_context = !after.context().is_empty();
-            self.rows.push(JoinedRow { place, news, has_context, tallied });
+            let versions = vnode.has_caches().then(|| (before.clone(), after.clone()));
+            self.rows.push(JoinedRow { place, news, has_context, versions });
         }
         Ok(Joined { before, after, has_dots })
     }
 
     /// Stores the rows; settled when what they are now is.
     pub(crate) fn store(&mut self) -> Result<Commit, StoreError> {
-        let Self { inner, vnode, clock, .. } = self;
-        let (rows, mut batch) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.batch));
+        let Self { joiner, vnode, clock, .. } = self;
+        let (rows, batch) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.batch));
         if rows.is_empty() {
             return Ok(vnode.commit());
         }
@@ -230,44 +225,37 @@ impl<'a> Joining<'a> {
         self.room = 0;
         let mut news = DotSet::default();
         rows.iter().for_each(|row| news.union_with(&row.news));
-        let (has_news, whole) = (!news.is_empty(), vnode.is_clock_due());
-        if has_news {
-            inner.store_dots(&mut batch, vnode.id(), &news, whole.then_some(&*clock));
-        }
-        let commit = inner.write_in(vnode, batch, std::mem::take(&mut self.carried))?;
-        if has_news {
-            vnode.clock_stored(whole);
-            vnode.replace(std::mem::take(clock));
-            vnode.remember(commit.seqno(), inner.clocks_apart);
-        }
-        vnode.raise(self.top);
-        for JoinedRow { place, news, has_context, tallied } in rows {
-            inner.note_stored(vnode.id(), &place, &news, Some(has_context));
-            inner.report_change(&place, ChangeSource::Repair);
-            inner.counters.joined.add();
-            inner.tally_after(&place, vnode, tallied)?;
-        }
+        let changed = rows.iter().map(|row| ChangedRow {
+            place: &row.place,
+            dots: &row.news,
+            has_context: Some(row.has_context),
+            value_bytes: 0,
+            versions: row.versions.as_ref().map(|(before, after)| (before, after)),
+        });
+        let (clock, bounds) =
+            (NewClock::Whole(std::mem::take(clock)), std::mem::take(&mut self.bounds));
+        let group = Group { batch, dots: &news, clock, top: self.top, bounds };
+        let commit = vnode.write_group(group, changed, ChangeSource::Repair)?;
+        joiner.counters.joined.add_many(rows.len() as u64);
         Ok(commit)
     }
 }
 
-impl Inner {
-    /// What others forgot goes here as well when their row is joined: who lacks it must see it go from this replica,
-    /// too ([`crate::Store::lacks_forgotten`]). The record is stored with the row.
-    fn note_forgotten(
-        &self,
-        batch: &mut WriteBatch,
-        vnode: &mut Vnode,
-        place: &Place,
-        (before, after): (&Row, &Row),
-    ) {
-        let went = before.entries().iter().filter(|entry| after.entry(entry.dot).is_none());
-        let went: DotSet = went.filter(|entry| passes(entry)).map(|entry| entry.dot).collect();
-        self.collected_keys.note(vnode, place.table.def.id, &place.key, &went);
-        // What was overwritten is covered by what came.
-        if after.entries().iter().any(|entry| before.entry(entry.dot).is_none()) {
-            return;
-        }
-        self.note_agreed(batch, vnode, &went.into());
+/// Records the tombstones that a join removed because the peer had collected them, as if they
+/// had been collected here.
+fn note_collected(
+    collected_keys: &CollectedKeys,
+    batch: &mut WriteBatch,
+    vnode: &mut VnodeGuard<'_>,
+    place: &Place,
+    (before, after): (&Row, &Row),
+) {
+    let went = before.entries().iter().filter(|entry| after.entry(entry.dot).is_none());
+    let went: DotSet = went.filter(|entry| passes(entry)).map(|entry| entry.dot).collect();
+    collected_keys.note(vnode, place.table.def.id, &place.key, &went);
+    // What was overwritten is covered by what came.
+    if after.entries().iter().any(|entry| before.entry(entry.dot).is_none()) {
+        return;
     }
+    vnode.note_agreed(batch, &went.into());
 }

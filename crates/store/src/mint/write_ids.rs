@@ -1,0 +1,267 @@
+//! Recent writes by the name that their client gave them: a retry gets the dot of the first try
+//! (rule 11).
+//!
+//! INVARIANT: an entry is looked up and noted under the lock of its row's vnode, so two tries of
+//! one write never mint twice while the table holds the first.
+
+use std::any::Any;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Delta, Entry};
+use meridian_types::{Millis, Mutation, RowKey, TableId, Token, WriteId, broken};
+use parking_lot::Mutex;
+
+/// Stripes of the table, each with its own lock and its part of the bytes.
+const STRIPES: usize = 16;
+
+/// What an entry costs besides its value, in bytes: two map nodes, the delta, its context.
+const ENTRY_BYTES: usize = 256;
+
+/// A client may write several rows under one name (a batch), so the row is part of the name.
+pub(crate) type Name = (WriteId, TableId, Token);
+
+/// What an earlier attempt of a write stored.
+#[derive(Clone, Debug)]
+pub enum KnownWrite {
+    /// A delta that was minted or applied on its own.
+    Delta(Arc<Delta>),
+    /// The group of a transaction.
+    Group(Arc<KnownGroup>),
+}
+
+impl KnownWrite {
+    pub(crate) fn first_delta(self) -> Option<Arc<Delta>> {
+        match self {
+            Self::Delta(delta) => Some(delta),
+            Self::Group(group) => Some(Arc::new(group.deltas.first()?.1.clone())),
+        }
+    }
+}
+
+/// A remembered transaction.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct KnownGroup {
+    /// The deltas; empty if they were too large to keep.
+    pub deltas: Vec<(RowKey, Delta)>,
+    /// The reply, if this replica evaluated the transaction and the reply was small enough to keep.
+    pub reply: Option<SavedReply>,
+}
+
+/// The reply to a transaction. The store does not interpret it.
+#[derive(Debug)]
+pub struct SavedReply {
+    /// The reply.
+    pub value: Box<dyn Any + Send + Sync>,
+    /// Its approximate size in memory.
+    pub bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Stripe {
+    /// Each write with its cost in bytes.
+    deltas: BTreeMap<Name, (KnownWrite, usize)>,
+    oldest_first: VecDeque<(Millis, Name)>,
+    bytes: usize,
+}
+
+/// The table, bounded in bytes and age.
+#[derive(Debug)]
+pub(crate) struct WriteIds {
+    stripes: Vec<Mutex<Stripe>>,
+    stripe_bytes: usize,
+    ttl_ms: u64,
+}
+
+impl WriteIds {
+    pub(crate) fn new(bytes: usize, ttl_ms: u64) -> Self {
+        let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
+        Self { stripes, stripe_bytes: bytes / STRIPES, ttl_ms }
+    }
+
+    fn stripe(&self, id: WriteId) -> &Mutex<Stripe> {
+        // The last byte is random in every version of UUID that clients use.
+        &self.stripes[usize::from(id.to_bytes()[15]) % STRIPES]
+    }
+
+    /// The delta of an earlier try.
+    pub(crate) fn find(
+        &self,
+        id: WriteId,
+        table: TableId,
+        token: Token,
+        now: Millis,
+    ) -> Option<Arc<Delta>> {
+        self.find_any((id, table, token), now)?.first_delta()
+    }
+
+    /// The delta or group of an earlier attempt.
+    pub(crate) fn find_any(&self, name: Name, now: Millis) -> Option<KnownWrite> {
+        let mut stripe = self.stripe(name.0).lock();
+        stripe.forget_before(now, self.ttl_ms);
+        let known = stripe.deltas.get(&name).map(|(known, _)| known.clone());
+        known.filter(|_| !broken(Mutation::ForgetWriteIds))
+    }
+
+    /// Remembers a delta. One that is larger than a stripe's part is not kept: a retry of it is a
+    /// second write with equal bytes, which readers see once.
+    pub(crate) fn note(
+        &self,
+        id: WriteId,
+        table: TableId,
+        token: Token,
+        delta: &Delta,
+        now: Millis,
+    ) {
+        let cost = cost(delta);
+        if cost > self.stripe_bytes {
+            return;
+        }
+        self.insert((id, table, token), KnownWrite::Delta(Arc::new(detached(delta))), cost, now);
+    }
+
+    /// Remembers a group. Of an oversized one only the name is kept, which still prevents a second
+    /// evaluation.
+    pub(crate) fn note_group(
+        &self,
+        name: Name,
+        group: &[(RowKey, Delta)],
+        reply: Option<SavedReply>,
+        now: Millis,
+    ) {
+        let bytes: usize = group.iter().map(|(row, delta)| row.key.len() + cost(delta)).sum();
+        let (mut known, mut total) = (KnownGroup { deltas: Vec::new(), reply: None }, ENTRY_BYTES);
+        if bytes <= self.stripe_bytes {
+            let copy = |(row, delta): &(RowKey, Delta)| {
+                (RowKey { key: Bytes::copy_from_slice(&row.key), ..*row }, detached(delta))
+            };
+            known.deltas = group.iter().map(copy).collect();
+            known.reply = reply.filter(|reply| bytes + reply.bytes <= self.stripe_bytes);
+            total = bytes + known.reply.as_ref().map_or(0, |reply| reply.bytes);
+        }
+        self.insert(name, KnownWrite::Group(Arc::new(known)), total, now);
+    }
+
+    fn insert(&self, name: Name, known: KnownWrite, cost: usize, now: Millis) {
+        let mut stripe = self.stripe(name.0).lock();
+        stripe.forget_before(now, self.ttl_ms);
+        if stripe.deltas.contains_key(&name) {
+            return;
+        }
+        stripe.bytes += cost;
+        stripe.deltas.insert(name, (known, cost));
+        stripe.oldest_first.push_back((now, name));
+        while stripe.bytes > self.stripe_bytes && stripe.forget_oldest() {}
+    }
+
+    /// Takes over the entries of the store that a split has replaced. `locate` gives a row its new
+    /// address. A group that now spans vnodes keeps only its name, like an oversized one.
+    pub(crate) fn inherit(&self, parent: &Self, locate: impl Fn(&RowKey) -> Option<RowKey>) {
+        for (stripe, old) in self.stripes.iter().zip(&parent.stripes) {
+            let mut old = std::mem::take(&mut *old.lock());
+            for (known, _) in old.deltas.values_mut() {
+                let KnownWrite::Group(group) = known else { continue };
+                let moved = |(row, delta): &(RowKey, Delta)| Some((locate(row)?, delta.clone()));
+                let deltas: Option<Vec<_>> = group.deltas.iter().map(moved).collect();
+                let deltas =
+                    deltas.filter(|all| all.iter().all(|(row, _)| row.vnode == all[0].0.vnode));
+                let reply = Arc::get_mut(group).and_then(|group| group.reply.take());
+                let reply = reply.filter(|_| deltas.is_some());
+                *group = Arc::new(KnownGroup { deltas: deltas.unwrap_or_default(), reply });
+            }
+            *stripe.lock() = old;
+        }
+    }
+
+    /// Entries, and their bytes.
+    pub(crate) fn size(&self) -> (usize, usize) {
+        self.stripes.iter().fold((0, 0), |(entries, bytes), stripe| {
+            let stripe = stripe.lock();
+            (entries + stripe.deltas.len(), bytes + stripe.bytes)
+        })
+    }
+}
+
+/// Copies a delta, whose value may be a view into a large buffer that must not live for minutes.
+fn detached(delta: &Delta) -> Delta {
+    let value = delta.entry.value.as_deref().map(Bytes::copy_from_slice);
+    Delta { entry: Entry { value, ..delta.entry }, context: delta.context.clone() }
+}
+
+fn cost(delta: &Delta) -> usize {
+    let actors = delta.context.dots().actors().count();
+    ENTRY_BYTES + delta.entry.value.as_ref().map_or(0, Bytes::len) + actors * 48
+}
+
+impl Stripe {
+    fn forget_before(&mut self, now: Millis, ttl_ms: u64) {
+        while self.oldest_first.front().is_some_and(|(noted, _)| now.since(*noted) > ttl_ms) {
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) -> bool {
+        let Some((_, name)) = self.oldest_first.pop_front() else { return false };
+        if let Some((_, cost)) = self.deltas.remove(&name) {
+            self.bytes -= cost;
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_crdt::{Actor, Context, Dot};
+    use meridian_types::{Hlc, Incarnation, NodeId};
+
+    use super::*;
+
+    fn delta(counter: u64, bytes: usize) -> Delta {
+        let actor = Actor { node: NodeId(1), incarnation: Incarnation(1) };
+        let entry = Entry {
+            dot: Dot::new(actor, counter),
+            stamp: Hlc(counter),
+            expires: None,
+            value: Some(vec![7; bytes].into()),
+        };
+        Delta { entry, context: Context::default() }
+    }
+
+    fn id(n: u8) -> WriteId {
+        // All in one stripe.
+        let mut bytes = [0; 16];
+        bytes[0] = n;
+        WriteId::from_bytes(bytes)
+    }
+
+    const TABLE: TableId = TableId(1);
+
+    #[test]
+    fn finds_the_first_try_of_the_same_row_within_its_time() {
+        let ids = WriteIds::new(1 << 20, 1000);
+        ids.note(id(1), TABLE, Token(5), &delta(1, 10), Millis(100));
+        ids.note(id(1), TABLE, Token(5), &delta(2, 10), Millis(100));
+        let find = |table, token, now| ids.find(id(1), table, Token(token), Millis(now));
+        assert_eq!(find(TABLE, 5, 200).as_deref(), Some(&delta(1, 10)));
+        assert_eq!(find(TABLE, 6, 200), None);
+        assert_eq!(find(TableId(2), 5, 200), None);
+        assert_eq!(find(TABLE, 5, 1101), None);
+        assert_eq!(ids.size(), (0, 0));
+    }
+
+    #[test]
+    fn stays_within_its_bytes_and_forgets_the_oldest() {
+        let ids = WriteIds::new(STRIPES * 2000, 1_000_000);
+        for n in 1..=20 {
+            ids.note(id(n), TABLE, Token(1), &delta(u64::from(n), 100), Millis(1));
+            assert!(ids.size().1 <= 2000);
+        }
+        assert!(ids.find(id(1), TABLE, Token(1), Millis(1)).is_none());
+        assert!(ids.find(id(20), TABLE, Token(1), Millis(1)).is_some());
+        ids.note(id(21), TABLE, Token(1), &delta(21, 5000), Millis(1));
+        assert!(ids.find(id(21), TABLE, Token(1), Millis(1)).is_none(), "larger than its part");
+        assert!(ids.find(id(20), TABLE, Token(1), Millis(1)).is_some());
+    }
+}

@@ -1,0 +1,86 @@
+//! Typed keys.
+
+use meridian_crdt::DotSet;
+use meridian_crdt::typed::{Kind, Selection, Subkey};
+use meridian_types::{Epoch, Millis, TableDef, TableId, VnodeId};
+
+use super::Store;
+use crate::collections::cache_build::Counted;
+use crate::collections::slot::SlotTransaction;
+use crate::error::StoreError;
+
+impl Store {
+    /// The rows of a key to which any of `dots` was applied. Returns `None` if the index of recent
+    /// dots lacks one of them.
+    #[must_use]
+    pub fn rows_written_by(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        dots: &DotSet,
+    ) -> Option<Vec<Subkey>> {
+        if dots.is_empty() {
+            return Some(Vec::new());
+        }
+        let place = self.owners.tables.locate_head(table, key).ok()?;
+        let rows = self.owners.recent.rows_of((table.keyspace, place.vnode), dots)?;
+        let of_key = rows.iter().filter(|(of, row)| *of == table.id && row.starts_with(&place.key));
+        of_key.map(|(_, row)| Subkey::from_bytes(&row.slice(place.key.len()..)).ok()).collect()
+    }
+
+    /// Counts a key's elements. A large key is scanned once, and writes then keep its count
+    /// current.
+    pub fn count(&self, table: &TableDef, key: &[u8], now: Millis) -> Result<Counted, StoreError> {
+        self.cache_builder().count(table, key, now)
+    }
+
+    /// Counts a key's elements of one kind and caches the number, however small it is, for
+    /// [`crate::SlotTransaction::cached_count`].
+    pub fn cache_count(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        kind: Kind,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        self.cache_builder().cache_count(table, key, kind, now)
+    }
+
+    /// Builds the member index of a key, unless it can already serve the selection.
+    pub fn arrange(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        kind: Kind,
+        selection: &Selection,
+    ) -> Result<(), StoreError> {
+        self.cache_builder().arrange(table, key, kind, selection)
+    }
+
+    /// Selects and counts the members of a key of this kind. Returns `None` if [`Self::arrange`]
+    /// must run first.
+    pub fn select(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        (kind, selection): (Kind, &Selection),
+        now: Millis,
+    ) -> Result<Option<Counted>, StoreError> {
+        self.cache_builder().select(table, key, (kind, selection), now)
+    }
+
+    /// Locks a vnode of a table and runs `body` on it. `body` must not call the store in any other
+    /// way. `epoch` is the layout that the caller planned with, as in [`crate::LocalWrite::epoch`].
+    ///
+    /// # Errors
+    /// The table is unknown, the store is closed or the layout is outdated. `body` has not run.
+    pub fn with_slot<T>(
+        &self,
+        (table, vnode): (TableId, VnodeId),
+        epoch: Option<Epoch>,
+        now: Millis,
+        body: impl FnOnce(&mut SlotTransaction<'_>) -> T,
+    ) -> Result<T, StoreError> {
+        self.slots().with_slot((table, vnode), epoch, now, body)
+    }
+}

@@ -1,0 +1,126 @@
+//! Durability, maintenance and failures of the storage engine.
+
+use meridian_lsm::{CacheStats, Commit, LogDriver, RateLimit};
+use meridian_types::{Millis, TableId};
+
+use super::Store;
+use crate::error::StoreError;
+
+impl Store {
+    /// Whether the WAL cannot be written because the disk is full.
+    #[must_use]
+    pub fn is_log_full(&self) -> bool {
+        self.owners.db.is_log_full()
+    }
+
+    /// Makes all writes durable, whatever the sync policy. After an error the node must stop.
+    pub fn sync(&self) -> Result<(), StoreError> {
+        self.owners.engine.sync()
+    }
+
+    /// Takes the WAL driver of a store opened with [`crate::LogMode::Driven`]. The driver keeps the
+    /// data directory open, even after the store is dropped.
+    #[must_use]
+    pub fn log_driver(&self) -> Option<LogDriver> {
+        self.owners.engine.log_driver()
+    }
+
+    /// Durably marks the corrupt file that an error names, and returns whether it names one. The
+    /// next start checks the file, and rebuilds its rows from other replicas if necessary.
+    pub fn note_damage(&self, error: &StoreError) -> Result<bool, StoreError> {
+        self.owners.engine.note_damage(error)
+    }
+
+    /// Why the node must restart, if it must: for example, the engine refuses writes or a file is
+    /// corrupt.
+    #[must_use]
+    pub fn must_stop(&self) -> Option<String> {
+        self.owners.engine.must_stop()
+    }
+
+    /// Blocks until a commit is as durable as the sync policy requires. After a WAL error the node
+    /// must stop. With [`crate::LogMode::Driven`] it fails instead of waiting for a sync.
+    pub fn wait(&self, commit: &Commit) -> Result<(), StoreError> {
+        Ok(self.owners.db.wait(commit)?)
+    }
+
+    /// The commit that covers everything that readers can see now.
+    #[must_use]
+    pub fn latest(&self) -> Commit {
+        self.owners.engine.for_readers(self.owners.db.latest())
+    }
+
+    /// Settles queued commits as soon as possible; see [`meridian_lsm::Db::expedite`].
+    pub fn expedite(&self) {
+        self.owners.db.expedite();
+    }
+
+    /// Whether [`Self::wait`] would return at once.
+    #[must_use]
+    pub fn is_settled(&self, commit: &Commit) -> bool {
+        self.owners.db.is_settled(commit)
+    }
+
+    /// Calls `call` when [`Self::wait`] would return: at once on this thread if it holds already,
+    /// otherwise on the thread that writes the log, or that of its driver. `call` must be quick and
+    /// must not use the store.
+    pub fn on_settled(
+        &self,
+        commit: &Commit,
+        call: Box<dyn FnOnce(Result<(), meridian_lsm::Error>) + Send>,
+    ) {
+        self.owners.db.on_settled(commit, call);
+    }
+
+    /// Tells the storage engine the time, for the removal of expired rows. Stores with workers
+    /// look at the clock themselves; the others know the time that they were opened at.
+    pub fn set_time(&self, now: Millis) {
+        self.owners.db.set_time(now.0);
+    }
+
+    /// Writes every memtable to a file, and waits for that.
+    pub fn flush(&self) -> Result<(), StoreError> {
+        Ok(self.owners.db.flush()?)
+    }
+
+    /// Flushes, and merges a table's files into one run.
+    pub fn compact(&self, table: TableId) -> Result<(), StoreError> {
+        Ok(self.owners.db.compact(self.owners.tables.get(table)?.tree.name())?)
+    }
+
+    /// Runs one pending flush or compaction of a store without workers, and returns whether there
+    /// was one. A failed job stays pending.
+    pub fn poll_job(&self) -> Result<bool, StoreError> {
+        Ok(self.owners.db.poll_job()?)
+    }
+
+    /// Checks every file against its checksums, and reports the first corruption.
+    pub fn verify(&self) -> Result<(), StoreError> {
+        Ok(self.owners.db.verify()?)
+    }
+
+    /// The error that made the storage engine refuse writes, if one did: the node must stop.
+    #[must_use]
+    pub fn poisoned(&self) -> Option<meridian_lsm::Error> {
+        self.owners.db.poisoned()
+    }
+
+    /// Empties the row cache and sets its size; 0 disables it. It starts as large as the block cache.
+    pub fn set_row_cache_bytes(&self, bytes: u64) {
+        self.owners.db.set_row_cache_bytes(bytes);
+    }
+
+    /// The size and the counters of the row cache.
+    #[must_use]
+    pub fn row_cache_stats(&self) -> CacheStats {
+        self.owners.db.row_cache_stats()
+    }
+
+    /// Limits how fast compactions write. A store starts without a limit.
+    ///
+    /// # Errors
+    /// The rate is below 1 MiB/s. The limit is unchanged.
+    pub fn limit_compaction(&self, limit: RateLimit) -> Result<(), StoreError> {
+        Ok(self.owners.db.set_rate_limit(limit)?)
+    }
+}

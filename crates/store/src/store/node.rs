@@ -1,0 +1,129 @@
+//! The node's identity and the facts in its metadata store.
+
+use bytes::Bytes;
+use meridian_crdt::Actor;
+use meridian_types::{Millis, ModuleId};
+
+use super::Store;
+use crate::error::StoreError;
+
+impl Store {
+    /// Lets the store write row formats that the previous release cannot decode, until it closes.
+    pub fn allow_current_formats(&self) {
+        self.owners.node.allow_current_formats()
+    }
+
+    /// The actor of the dots that this store mints.
+    #[must_use]
+    pub fn actor(&self) -> Actor {
+        self.owners.node.actor()
+    }
+
+    /// Records durably that every member supports this protocol version.
+    ///
+    /// # Errors
+    /// The metadata store failed; the record may or may not exist.
+    pub fn record_cluster_protocol(&self, protocol: u32) -> Result<(), StoreError> {
+        self.owners.node.save(protocol_key(protocol).as_bytes(), b"")
+    }
+
+    /// Whether [`Self::record_cluster_protocol`] was called with this version.
+    pub fn has_cluster_protocol(&self, protocol: u32) -> Result<bool, StoreError> {
+        Ok(self.owners.node.metadata().get(protocol_key(protocol).as_bytes())?.is_some())
+    }
+
+    /// Records durably whether this node has only ever been in a cluster of the current version.
+    ///
+    /// # Errors
+    /// The metadata store failed; the record may or may not have changed.
+    pub fn record_new_member(&self, is_new: bool) -> Result<(), StoreError> {
+        self.owners.node.save(NEW_MEMBER_KEY, &[u8::from(is_new)])
+    }
+
+    /// What [`Self::record_new_member`] recorded last; `false` for a store of the first release.
+    pub fn is_new_member(&self) -> Result<bool, StoreError> {
+        Ok(self.owners.node.metadata().get(NEW_MEMBER_KEY)?.is_some_and(|value| value[..] == [1]))
+    }
+
+    /// Records durably when the last pause of hinted handoff ended; `u64::MAX` while it lasts.
+    ///
+    /// # Errors
+    /// The metadata store failed; the record may or may not have changed.
+    pub fn record_handoff_pause(&self, end: Millis) -> Result<(), StoreError> {
+        self.owners.node.save(HANDOFF_PAUSE_KEY, &end.0.to_be_bytes())
+    }
+
+    /// What [`Self::record_handoff_pause`] recorded last; 0 if it was never called.
+    pub fn handoff_pause(&self) -> Result<Millis, StoreError> {
+        let stored = self.owners.node.metadata().get(HANDOFF_PAUSE_KEY)?.unwrap_or_default();
+        Ok(Millis(<[u8; 8]>::try_from(&stored[..]).map_or(0, u64::from_be_bytes)))
+    }
+
+    /// Replaces the encoded user directory durably.
+    ///
+    /// # Errors
+    /// The metadata store cannot be written; either version may be there after a restart.
+    pub fn record_users(&self, directory: &[u8]) -> Result<(), StoreError> {
+        self.owners.node.save(USERS_KEY, directory)
+    }
+
+    /// What [`Self::record_users`] recorded last; empty if it was never called.
+    pub fn users(&self) -> Result<Bytes, StoreError> {
+        Ok(self.owners.node.metadata().get(USERS_KEY)?.unwrap_or_default())
+    }
+
+    /// Durably replaces the encoded list of this node's starts. After an error either may be there.
+    pub fn record_starts(&self, starts: &[u8]) -> Result<(), StoreError> {
+        self.owners.node.save(STARTS_KEY, starts)
+    }
+
+    /// What [`Self::record_starts`] recorded last; empty if it was never called.
+    pub fn starts(&self) -> Result<Bytes, StoreError> {
+        Ok(self.owners.node.metadata().get(STARTS_KEY)?.unwrap_or_default())
+    }
+
+    /// Stores the package of a merge module durably.
+    pub fn keep_module(&self, id: ModuleId, package: &[u8]) -> Result<(), StoreError> {
+        self.owners.node.save(module_key(id).as_bytes(), package)
+    }
+
+    /// The package of a merge module, if this node has it.
+    pub fn module(&self, id: ModuleId) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.owners.node.metadata().get(module_key(id).as_bytes())?)
+    }
+
+    /// Deletes the modules that the catalog does not need. Call it before any module is registered,
+    /// because a new one is stored before it enters the catalog.
+    pub fn drop_other_modules(&self) -> Result<(), StoreError> {
+        let catalog = self.catalog();
+        let needed: Vec<String> = catalog
+            .functions()
+            .flat_map(|function| function.needed().map(|module| module_key(module.id)))
+            .collect();
+        for (key, _) in self.owners.node.metadata().scan(MODULE_PREFIX.as_bytes())? {
+            if !needed.iter().any(|needed| needed.as_bytes() == key) {
+                self.owners.node.metadata().remove(&key)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Holds 1 while a store that this version created has met no node of an older one.
+const NEW_MEMBER_KEY: &[u8] = b"cluster/new-member";
+
+const HANDOFF_PAUSE_KEY: &[u8] = b"hints/paused-until";
+
+const STARTS_KEY: &[u8] = b"node/starts";
+
+const USERS_KEY: &[u8] = b"cluster/users";
+
+const MODULE_PREFIX: &str = "merge/module/";
+
+fn module_key(id: ModuleId) -> String {
+    format!("{MODULE_PREFIX}{id}")
+}
+
+fn protocol_key(protocol: u32) -> String {
+    format!("cluster/protocol/{protocol}")
+}

@@ -1,0 +1,165 @@
+//! Reads of rows and clocks, session waits and watches.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Context, RowVersion, VnodeClock};
+use meridian_lsm::Commit;
+use meridian_types::{
+    KeyspaceId, Millis, Mutation, RingPosition, RowKey, TableDef, TableId, VnodeId, broken,
+};
+
+use super::Store;
+use crate::error::StoreError;
+use crate::rows::read::{KeyPage, Read, StorePage};
+use crate::vnode::feed::NextChanges;
+use crate::vnode::session_waiters::Awaited;
+use crate::watch::changes::{Changes, ChangesSince};
+
+impl Store {
+    /// As [`crate::SlotTransaction::watch`], for a row of any table.
+    pub fn key_version(&self, row: &RowKey, now: Millis) -> Result<u128, StoreError> {
+        let place = self.owners.tables.locate(row)?;
+        let mut vnode = self.owners.writer.lock_owned(&place.table.vnodes, place.vnode)?;
+        Ok(self.owners.minter.key_version(&mut vnode, row.table, place.token, now))
+    }
+
+    /// Waits until a vnode of the keyspace, or the `only` one, has changed after a position. Without
+    /// a position it answers at once.
+    pub fn next_changes(
+        &self,
+        keyspace: KeyspaceId,
+        since: Option<u64>,
+        only: Option<VnodeId>,
+    ) -> Result<NextChanges, StoreError> {
+        Ok(NextChanges::new(Arc::clone(&self.owners.tables.vnodes(keyspace)?.feed), since, only))
+    }
+
+    /// Whether a vnode has every write that a session has seen.
+    #[must_use]
+    pub fn has_seen(&self, keyspace: KeyspaceId, vnode: VnodeId, seen: &Context) -> bool {
+        broken(Mutation::IgnoreSession) || self.clock(keyspace, vnode).has_all(seen)
+    }
+
+    /// Calls `tell` once when [`Self::has_seen`] has come to hold, unless it does already. `tell`
+    /// must be quick and must not use the store: it runs under the vnode's lock.
+    ///
+    /// A vnode that this replica's ring does not have is never waited for: it counts as full.
+    #[must_use]
+    pub fn when_seen(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        seen: &Context,
+        tell: Box<dyn FnOnce() + Send>,
+    ) -> Awaited {
+        let Some(vnodes) = self.owners.tables.vnodes_of(keyspace, vnode) else {
+            return Awaited::Full;
+        };
+        let mut state = vnodes.lock(vnode);
+        if state.clock().has_all(seen) || broken(Mutation::IgnoreSession) {
+            return Awaited::IsThere;
+        }
+        self.owners.waiting.wait(state.waiters(), seen, tell)
+    }
+
+    /// Cancels a wait of [`Self::when_seen`], unless it has ended.
+    pub fn stop_waiting(&self, keyspace: KeyspaceId, vnode: VnodeId, number: u64) {
+        if let Some(vnodes) = self.owners.tables.vnodes_of(keyspace, vnode) {
+            vnodes.lock(vnode).waiters().remove(number);
+        }
+    }
+
+    /// How many readers wait.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.owners.waiting.count()
+    }
+
+    /// The clock of a vnode; empty where nothing was ever applied.
+    #[must_use]
+    pub fn clock(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Arc<VnodeClock> {
+        self.owners.tables.clock(keyspace, vnode)
+    }
+
+    /// Lists a page of the keys that changed since a clock. It may list unchanged keys too.
+    ///
+    /// # Errors
+    /// There is no such table or vnode, or a row cannot be read.
+    pub fn changes_since(&self, wanted: &ChangesSince<'_>) -> Result<Changes, StoreError> {
+        self.changes().changes_since(wanted)
+    }
+
+    /// Records that a pull is about to add the peer's clock to a copy of the vnode. The peer may
+    /// have collected the writes that came without a row, so watchers must already have them.
+    ///
+    /// # Errors
+    /// Nothing was recorded, and the clock must not be joined.
+    pub fn note_copied(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        peer: &VnodeClock,
+    ) -> Result<(), StoreError> {
+        self.changes().note_copied(keyspace, vnode, peer)
+    }
+
+    /// Reads a row and the vnode clock of the same instant. Orphaned entries are left out.
+    pub fn read(&self, row: &RowKey) -> Result<RowVersion, StoreError> {
+        Ok(self.read_with_commit(row)?.version)
+    }
+
+    /// As [`Self::read`], with the commit that a quorum read must wait for. A crash can undo an
+    /// uncommitted write, and a later quorum read would then return an older value.
+    pub fn read_with_commit(&self, row: &RowKey) -> Result<Read, StoreError> {
+        self.reader().read_with_commit(row)
+    }
+
+    /// Up to `limit` rows after `after` whose keys start with `prefix`, through the token whose top
+    /// 64 bits are `until`. Rows that a head row masks entirely are left out.
+    pub fn page(
+        &self,
+        table: TableId,
+        after: Option<&RingPosition>,
+        until: u64,
+        limit: usize,
+        prefix: &[u8],
+    ) -> Result<StorePage, StoreError> {
+        self.reader().page(table, after, until, limit, prefix)
+    }
+
+    /// Up to `limit` rows of a key after `after`, with the head row of the same instant.
+    pub fn key_page(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        after: Option<&Bytes>,
+        limit: usize,
+    ) -> Result<KeyPage, StoreError> {
+        self.reader().key_page(table, key, after, limit)
+    }
+
+    /// The clock of a vnode and the commit of its last change; `None` if the vnode is unknown.
+    #[must_use]
+    pub fn clock_with_commit(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+    ) -> Option<(Arc<VnodeClock>, Commit)> {
+        let vnodes = self.owners.tables.vnodes_of(keyspace, vnode)?;
+        let state = vnodes.lock(vnode);
+        Some((state.clock().clone(), state.commit()))
+    }
+
+    /// Digests of the clocks of some vnodes. Each is computed once until its clock changes.
+    #[must_use]
+    pub fn clock_digests(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> Vec<(VnodeId, u128)> {
+        let view = self.owners.tables.view();
+        let known = view.keyspaces.get(&keyspace);
+        let digest = |vnode: VnodeId| match known {
+            Some(vnodes) => vnodes.digest(vnode),
+            None => VnodeClock::default().digest(),
+        };
+        vnodes.iter().map(|vnode| (*vnode, digest(*vnode))).collect()
+    }
+}

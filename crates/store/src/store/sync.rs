@@ -1,0 +1,265 @@
+//! Read repair, anti-entropy and verification.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Context, LiveEntry, Row, VnodeClock};
+use meridian_lsm::Commit;
+use meridian_types::{KeyspaceId, Millis, RowKey, TableId, VnodeId};
+
+use super::Store;
+use crate::error::StoreError;
+use crate::format::key::PagePosition;
+use crate::rows::join_batch::loss::queue_suspected;
+use crate::sync::full_sync::{Swept, sweep_page};
+use crate::sync::pull::{Search, VnodePage, Wanted};
+use crate::sync::span_digests::HeldSpan;
+use crate::sync::verify::{Digested, Inspected, Verifying};
+use crate::vnode::full_sync_progress::Passed;
+
+impl Store {
+    /// Queues a row that some replica may have lost, for [`Self::take_suspected_rows`].
+    pub fn suspect_loss(&self, row: &RowKey) {
+        if let Some(vnodes) = self.owners.tables.vnodes_of(row.keyspace, row.vnode) {
+            queue_suspected(&vnodes, (row.vnode, row.table, row.key.clone()));
+        }
+    }
+
+    /// Takes the rows that reads and joins found suspicious, ordered by keyspace and vnode.
+    #[must_use]
+    pub fn take_suspected_rows(&self) -> Vec<RowKey> {
+        let mut rows = Vec::new();
+        for (&keyspace, vnodes) in &self.owners.tables.view().keyspaces {
+            let taken = std::mem::take(&mut *vnodes.suspected.lock());
+            let row = |(vnode, table, key)| RowKey { keyspace, table, vnode, key };
+            rows.extend(taken.into_iter().map(row));
+        }
+        rows
+    }
+
+    /// Joins a row for read repair. `coverage` is everything that the replicas covered, including
+    /// their entries.
+    pub fn join(
+        &self,
+        row: &RowKey,
+        version: &Row,
+        coverage: &Context,
+    ) -> Result<Commit, StoreError> {
+        self.joiner().join(row, version, coverage)
+    }
+
+    /// Joins the rows of a pulled page under the page's clock, and returns how many changed. After
+    /// an error some may be stored.
+    pub fn join_pulled(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        rows: &[(TableId, Bytes, Row)],
+        peer: &VnodeClock,
+    ) -> Result<usize, StoreError> {
+        self.joiner().join_pulled(keyspace, vnode, rows, peer)
+    }
+
+    /// Joins the clock that a peer had when a pull began. All rows of the pull must be joined
+    /// first.
+    pub fn join_clock(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        peer: &VnodeClock,
+    ) -> Result<(), StoreError> {
+        self.joiner().join_clock(keyspace, vnode, peer)
+    }
+
+    /// Starts a full sync from a peer whose first page has this clock. Keep the result until
+    /// [`Self::pull_ended`] has returned or the sync is abandoned.
+    pub fn begin_full_pull(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        peer: Arc<VnodeClock>,
+    ) -> Result<FullPull, StoreError> {
+        let vnodes = self.owners.tables.vnodes_with(keyspace, &[vnode])?;
+        let number = vnodes.lock(vnode).passing.begin(peer);
+        Ok(FullPull { store: self.clone(), keyspace, vnode, number })
+    }
+
+    /// As [`FullPull::sweep`], but without guarding the page's range.
+    pub fn sweep(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        after: Option<&PagePosition>,
+        rows: &[(TableId, Bytes, Row)],
+        until: Option<&PagePosition>,
+        peer: &VnodeClock,
+    ) -> Result<Swept, StoreError> {
+        sweep_page(&self.joiner(), (keyspace, vnode), (after, until), rows, peer, None)
+    }
+
+    /// A page of the rows that have a dot which the puller lacks, or a context that no clock
+    /// covers; of all rows, if `full`. It exceeds `max_bytes` only for a single row, and may be
+    /// empty without being the last. Few missing dots are looked up; otherwise the vnode is
+    /// scanned.
+    pub fn pull_page(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        puller: &VnodeClock,
+        after: Option<(TableId, Bytes)>,
+        full: bool,
+        max_bytes: usize,
+    ) -> Result<VnodePage, StoreError> {
+        let wanted = Wanted { keyspace, vnode, puller, full, max_bytes, held: &[] };
+        self.pull_server().pull_page(wanted, after, Search::Known)
+    }
+
+    /// A page of a full sync, without the leading spans that match the puller's digests from
+    /// [`Self::held`].
+    pub fn pull_differing(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        puller: &VnodeClock,
+        after: Option<(TableId, Bytes)>,
+        held: &[HeldSpan],
+        max_bytes: usize,
+    ) -> Result<VnodePage, StoreError> {
+        let wanted = Wanted { keyspace, vnode, puller, full: true, max_bytes, held };
+        self.pull_server().pull_page(wanted, after, Search::Known)
+    }
+
+    /// As [`Self::pull_page`], but always by a scan.
+    pub fn scan_page(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        puller: &VnodeClock,
+        after: Option<(TableId, Bytes)>,
+        max_bytes: usize,
+    ) -> Result<VnodePage, StoreError> {
+        let wanted = Wanted { keyspace, vnode, puller, full: false, max_bytes, held: &[] };
+        self.pull_server().pull_page(wanted, after, Search::Scan)
+    }
+
+    /// The vnode's clock, and digests of up to `most` spans of about `span_bytes` after a position.
+    /// They end before the first orphaned entry.
+    pub fn held(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        after: Option<&PagePosition>,
+        (most, span_bytes): (usize, usize),
+    ) -> Result<(Arc<VnodeClock>, Vec<HeldSpan>), StoreError> {
+        self.span_digests().held(keyspace, vnode, after, (most, span_bytes))
+    }
+
+    /// Digests the stored rows of a part of a vnode; `None` if the vnode is fresh or rebuilding.
+    pub fn digest_part(&self, part: &Verifying) -> Result<Option<Digested>, StoreError> {
+        self.verifier().digest_part(part)
+    }
+
+    /// The first of these rows, until they exceed `max_bytes`, with the clock of the same instant;
+    /// `None` if the vnode is fresh or rebuilding.
+    pub fn inspect(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        rows: &[(TableId, Bytes)],
+        max_bytes: usize,
+    ) -> Result<Option<Inspected>, StoreError> {
+        self.verifier().inspect(keyspace, vnode, rows, max_bytes)
+    }
+
+    /// Restores a row that lost entries although the clock has their dots, and returns whether it
+    /// is restored. `whole` and `clock` come from an intact replica. The row is left alone if it
+    /// has had a write beyond `clock`, which may have removed the entries.
+    pub fn put_back(
+        &self,
+        row: &RowKey,
+        whole: &Row,
+        clock: &VnodeClock,
+    ) -> Result<bool, StoreError> {
+        self.verifier().put_back(row, whole, clock)
+    }
+
+    /// Overwrites a stored row without touching the clock, to simulate corruption. It loses data.
+    pub fn forge(&self, row: &RowKey, forged: &Row) -> Result<(), StoreError> {
+        self.verifier().forge(row, forged)
+    }
+
+    /// The time to pass to [`Row::live`] instead of `cut`, for any replica's version of a row.
+    #[must_use]
+    pub fn live_cut(&self, name: &RowKey, row: &Row, cut: Millis) -> Millis {
+        self.verifier().live_cut(name, row, cut)
+    }
+
+    /// The rows in which this replica lacks one of another replica's `entries` although it has
+    /// received it, and although no write explains that. `holder` is the other replica's clock at
+    /// the time of its entries.
+    ///
+    /// # Errors
+    /// The table is unknown, or a row cannot be read.
+    pub fn lost_rows(
+        &self,
+        (keyspace, table, vnode): (KeyspaceId, TableId, VnodeId),
+        entries: &[LiveEntry],
+        holder: &VnodeClock,
+    ) -> Result<Vec<RowKey>, StoreError> {
+        self.verifier().lost_rows((keyspace, table, vnode), entries, holder)
+    }
+}
+
+/// A running full sync. Until it is dropped, the rows that it has passed refuse writes that the
+/// peer had seen, because the peer may have collected their tombstones.
+#[derive(Debug)]
+pub struct FullPull {
+    store: Store,
+    keyspace: KeyspaceId,
+    vnode: VnodeId,
+    number: u64,
+}
+
+impl FullPull {
+    /// Joins the page from `after` through `until`, whose clock is `peer`. Local rows in that range
+    /// that the page lacks are joined with an empty row. An error undoes nothing.
+    pub fn sweep(
+        &self,
+        after: Option<&PagePosition>,
+        rows: &[(TableId, Bytes, Row)],
+        until: Option<&PagePosition>,
+        peer: &VnodeClock,
+    ) -> Result<Swept, StoreError> {
+        let passed = until.map_or(Passed::Everything, |until| Passed::UpTo(until.clone()));
+        let vnodes = self.store.owners.tables.vnodes(self.keyspace)?;
+        vnodes.lock(self.vnode).passing.come_to(self.number, passed);
+        let (name, by) = ((self.keyspace, self.vnode), Some(self.number));
+        sweep_page(&self.store.joiner(), name, (after, until), rows, peer, by)
+    }
+
+    /// Skips rows through `until` whose digests matched when the clock was `then`. Returns false
+    /// instead if a write that the peer had seen has arrived since.
+    pub fn pass(
+        &self,
+        until: Option<&PagePosition>,
+        then: &VnodeClock,
+    ) -> Result<bool, StoreError> {
+        let passed = until.map_or(Passed::Everything, |until| Passed::UpTo(until.clone()));
+        let vnodes = self.store.owners.tables.vnodes(self.keyspace)?;
+        let mut vnode = vnodes.lock(self.vnode);
+        let came = vnode.clock().beyond(then);
+        let may = !vnode.passing.has_seen_any(self.number, &came);
+        if may {
+            vnode.passing.come_to(self.number, passed);
+        }
+        Ok(may)
+    }
+}
+
+impl Drop for FullPull {
+    fn drop(&mut self) {
+        if let Ok(vnodes) = self.store.owners.tables.vnodes(self.keyspace) {
+            vnodes.lock(self.vnode).passing.end(self.number);
+        }
+    }
+}

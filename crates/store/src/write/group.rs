@@ -1,0 +1,183 @@
+//! Turns deltas into the rows of a group.
+//!
+//! A single delta without a context is stored blind, as a merge operand. Any other delta is applied
+//! to the stored row, which is then replaced.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use bytes::Bytes;
+use meridian_crdt::{ConflictPolicy, Context, Delta, DotSet, Row, VnodeClock};
+use meridian_lsm::{Commit, WriteBatch};
+use meridian_types::{Hlc, TableId};
+
+use super::guard::{Group, NewClock, VnodeGuard};
+use super::{ChangeSource, Derived};
+use crate::cache::ChangedRow;
+use crate::error::StoreError;
+use crate::format::key::{self, StoredKey};
+use crate::mint::hlc::HlcBounds;
+use crate::tables::table::Place;
+
+/// The approximate bytes of a batch for each row, besides its key and values.
+const ROW_OVERHEAD: usize = 128;
+
+struct StagedRow {
+    place: Place,
+    /// The stored row. It is kept only while the vnode has collection caches to update.
+    before: Option<Row>,
+    after: Row,
+    dots: DotSet,
+    value_bytes: usize,
+}
+
+/// The deltas of a transaction before they are stored. The vnode must stay locked until then.
+#[derive(Default)]
+pub(crate) struct StagedGroup {
+    /// In storage order, so each head row precedes the rows that it masks.
+    rows: BTreeMap<(TableId, StoredKey), Box<StagedRow>>,
+    dots: DotSet,
+    top: Hlc,
+    bytes: usize,
+}
+
+impl StagedGroup {
+    pub(crate) const fn dots(&self) -> &DotSet {
+        &self.dots
+    }
+
+    /// A row as the group leaves it.
+    pub(crate) fn row(&self, place: &Place) -> Option<&Row> {
+        self.rows.get(&(place.table.def.id, key::copy(&place.key))).map(|row| &row.after)
+    }
+
+    /// Adds a delta whose dot the vnode's clock lacks. `stored` is the row, if the caller has
+    /// already read it under the same lock.
+    pub(crate) fn add(
+        &mut self,
+        vnode: &VnodeGuard<'_>,
+        place: Place,
+        delta: Delta,
+        stored: Option<Row>,
+    ) -> Result<(), StoreError> {
+        let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
+        self.bytes += ROW_OVERHEAD + place.key.len() + value_bytes;
+        let row = match self.rows.entry((place.table.def.id, key::copy(&place.key))) {
+            Entry::Occupied(row) => row.into_mut(),
+            Entry::Vacant(free) => {
+                let after = stored.map_or_else(|| place.table.row_now(&place.key), Ok)?;
+                let has_caches = vnode.has_caches();
+                let (before, dots) = (has_caches.then(|| after.clone()), DotSet::default());
+                free.insert(Box::new(StagedRow { place, before, after, dots, value_bytes: 0 }))
+            }
+        };
+        self.dots.insert(delta.entry.dot);
+        self.top = self.top.max(delta.entry.stamp);
+        row.dots.insert(delta.entry.dot);
+        row.value_bytes += value_bytes;
+        match vnode.writer().node.all_upgraded() {
+            true => row.after.apply_keeping_lineage(row.place.table.policy(), delta),
+            false => row.after.apply(row.place.table.policy(), delta),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn store(
+        self,
+        vnode: &mut VnodeGuard<'_>,
+        bounds: HlcBounds,
+    ) -> Result<Commit, StoreError> {
+        let Self { mut rows, dots, top, bytes } = self;
+        if rows.is_empty() {
+            return Ok(vnode.commit());
+        }
+        let Derived { counter_history, counters, .. } = &vnode.writer().derived;
+        let (mut clock, dots) = (VnodeClock::clone(vnode.clock()), VnodeClock::from(dots));
+        let mut batch = WriteBatch::with_capacity(bytes);
+        clock.join(&dots);
+        for row in rows.values_mut() {
+            let StagedRow { place, after, dots: new, .. } = &mut **row;
+            counter_history.record_checkpoints((&mut batch, vnode), (place, after), new)?;
+            after.strip(&clock);
+            vnode.put_row(&mut batch, place, after)?;
+        }
+        let changed = rows.values().map(|row| ChangedRow {
+            place: &row.place,
+            dots: &row.dots,
+            has_context: Some(!row.after.context().is_empty()),
+            value_bytes: row.value_bytes,
+            versions: row.before.as_ref().zip(Some(&row.after)),
+        });
+        let group = Group { batch, dots: dots.dots(), clock: NewClock::Whole(clock), top, bounds };
+        let commit = vnode.write_group(group, changed, ChangeSource::Write)?;
+        counters.applied.add_many(rows.len() as u64);
+        Ok(commit)
+    }
+}
+
+/// Stores a group of one delta whose dot the clock lacks. `stored` is as in [`StagedGroup::add`].
+pub(crate) fn store_delta(
+    vnode: &mut VnodeGuard<'_>,
+    place: &Place,
+    delta: &Delta,
+    stored: Option<Row>,
+    bounds: HlcBounds,
+) -> Result<Commit, StoreError> {
+    let (writer, table, dot) = (vnode.writer(), &*place.table, delta.entry.dot);
+    let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
+    let mut batch = WriteBatch::with_capacity(ROW_OVERHEAD + place.key.len() + value_bytes);
+    let is_blind = table.policy() == ConflictPolicy::Lww || delta.context.is_empty();
+    let has_caches = table.is_typed() && vnode.has_caches();
+    let (mut before, mut after, mut clock) = (None, None, NewClock::With(dot));
+    if has_caches || !is_blind {
+        let row = after.insert(stored.map_or_else(|| table.row_now(&place.key), Ok)?);
+        before = has_caches.then(|| row.clone());
+        match (writer.node.all_upgraded(), table.is_typed()) {
+            (false, _) => row.apply(table.policy(), delta.clone()),
+            (true, false) => row.apply_keeping_context(table.policy(), delta.clone()),
+            (true, true) => row.apply_keeping_lineage(table.policy(), delta.clone()),
+        }
+    }
+    let mut has_context = None;
+    if let Some(row) = after.as_mut().filter(|_| !is_blind) {
+        writer.derived.counters.applied.add();
+        let whole = vnode.clock_with(dot);
+        row.strip(&whole);
+        (clock, has_context) = (NewClock::Whole(whole), Some(!row.context().is_empty()));
+        vnode.put_row(&mut batch, place, row)?;
+    } else {
+        writer.derived.counters.blind.add();
+        store_blind(&mut batch, place, vnode, delta);
+        vnode.gc.note_entry(&delta.entry);
+        if table.may_clear(&place.key)? {
+            vnode.gc.set_garbage(true);
+        }
+    }
+    let (dots, versions) = (&DotSet::from_iter([dot]), before.as_ref().zip(after.as_ref()));
+    let row = ChangedRow { place, dots, has_context, value_bytes, versions };
+    let group = Group { batch, dots, clock, top: delta.entry.stamp, bounds };
+    vnode.write_group(group, std::iter::once(row), ChangeSource::Write)
+}
+
+/// Adds a delta to a batch without reading its row.
+fn store_blind(batch: &mut WriteBatch, place: &Place, vnode: &VnodeGuard<'_>, delta: &Delta) {
+    let operand =
+        if place.table.policy() != ConflictPolicy::Lww && vnode.writer().node.all_upgraded() {
+            let mut row = Row::default();
+            row.apply_keeping_context(place.table.policy(), delta.clone());
+            row.to_bytes()
+        } else if delta.context.is_empty() {
+            delta.to_bytes()
+        } else {
+            // An LWW row ignores the writer's context.
+            Row::new([delta.entry.clone()], Context::default()).to_bytes()
+        };
+    let table = &place.table;
+    let replaces = table.policy() == ConflictPolicy::Lww && !delta.entry.is_renewal();
+    if replaces && vnode.is_above_all(delta.entry.stamp) {
+        // A put spares readers the merge with older versions.
+        batch.put(&table.tree, &place.key, operand);
+    } else {
+        batch.merge(&table.tree, &place.key, operand);
+    }
+}

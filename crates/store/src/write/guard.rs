@@ -1,0 +1,301 @@
+//! A vnode that is locked for writing.
+
+use meridian_crdt::{ConflictPolicy, Dot, DotSet, Row, VnodeClock};
+use meridian_lsm::{Commit, Tree, WriteBatch};
+use meridian_types::{Hlc, Mutation, broken};
+use parking_lot::MutexGuard;
+
+use super::{ChangeSource, Derived, Writer};
+use crate::cache::ChangedRow;
+use crate::error::StoreError;
+use crate::format::records;
+use crate::mint::hlc::HlcBounds;
+use crate::replica_state::{VnodeKind, VnodeState};
+use crate::tables::table::{Place, Table, put_stored};
+use crate::vnode::locks::Vnode;
+
+/// Rows and their new dots, which are stored in one WAL batch or not at all.
+pub(crate) struct Group<'a> {
+    /// The encoded rows.
+    pub(crate) batch: WriteBatch,
+    pub(crate) dots: &'a DotSet,
+    pub(crate) clock: NewClock,
+    /// The highest timestamp in the rows.
+    pub(crate) top: Hlc,
+    pub(crate) bounds: HlcBounds,
+}
+
+/// The vnode's clock after a group.
+pub(crate) enum NewClock {
+    /// The present clock and one more dot. This spares a blind write a copy of the clock.
+    With(Dot),
+    Whole(VnodeClock),
+}
+
+pub(crate) struct VnodeGuard<'a> {
+    writer: &'a Writer,
+    vnode: MutexGuard<'a, Vnode>,
+}
+
+impl std::ops::Deref for VnodeGuard<'_> {
+    type Target = Vnode;
+
+    fn deref(&self) -> &Vnode {
+        &self.vnode
+    }
+}
+
+impl std::ops::DerefMut for VnodeGuard<'_> {
+    fn deref_mut(&mut self) -> &mut Vnode {
+        &mut self.vnode
+    }
+}
+
+impl<'a> VnodeGuard<'a> {
+    /// Fails if the store is closed. Otherwise closing it waits for this guard.
+    pub(crate) fn new(
+        writer: &'a Writer,
+        vnode: MutexGuard<'a, Vnode>,
+    ) -> Result<Self, StoreError> {
+        writer.engine.check_open().map(|()| Self { writer, vnode })
+    }
+
+    pub(super) const fn writer(&self) -> &'a Writer {
+        self.writer
+    }
+
+    /// Lets waiting threads take the lock, and takes it again.
+    pub(crate) fn yield_lock(&mut self) -> Result<(), StoreError> {
+        MutexGuard::bump(&mut self.vnode);
+        self.writer.engine.check_open()
+    }
+
+    /// A copy of the clock with one more dot.
+    pub(crate) fn clock_with(&self, dot: Dot) -> VnodeClock {
+        let mut clock = VnodeClock::clone(self.clock());
+        clock.insert(dot);
+        clock
+    }
+
+    /// Adds a whole row to the batch of a group.
+    pub(crate) fn put_row(
+        &mut self,
+        batch: &mut WriteBatch,
+        place: &Place,
+        row: &Row,
+    ) -> Result<(), StoreError> {
+        self.gc.note(row);
+        if place.table.may_clear(&place.key)? {
+            self.gc.set_garbage(true);
+        }
+        put_stored(batch, &place.table.tree, &place.key, row);
+        Ok(())
+    }
+
+    /// Writes a group: every local write, replica write and repaired row ends here.
+    ///
+    /// 1. The rows, their dots and the HLC's bounds go into one WAL batch.
+    /// 2. The indexes and caches follow the rows. Nothing can fail from here on.
+    /// 3. The clock gets the dots, which wakes sessions and watchers.
+    pub(crate) fn write_group<'r>(
+        &mut self,
+        group: Group<'_>,
+        rows: impl Iterator<Item = ChangedRow<'r>> + Clone,
+        source: ChangeSource,
+    ) -> Result<Commit, StoreError> {
+        let Group { mut batch, dots, clock, top, bounds } = group;
+        let (has_dots, is_whole) = (!dots.is_empty(), self.is_clock_due());
+        match &clock {
+            _ if !has_dots => {}
+            _ if !is_whole => self.add_dots(&mut batch, dots),
+            NewClock::With(dot) => self.put_clock(&mut batch, &self.clock_with(*dot)),
+            NewClock::Whole(clock) => self.put_clock(&mut batch, clock),
+        }
+        let commit = self.write_batch(batch, bounds, None)?;
+        let derived = &self.writer.derived;
+        rows.clone().for_each(|row| self.index_row(row, source));
+        derived.caches.update_caches(&mut self.vnode, rows);
+        self.raise(top);
+        if has_dots {
+            self.clock_stored(is_whole);
+            match clock {
+                NewClock::With(dot) => self.insert(dot),
+                NewClock::Whole(clock) => self.replace(clock),
+            }
+            self.remember(commit.seqno(), derived.clocks_apart);
+        }
+        Ok(commit)
+    }
+
+    fn index_row(&mut self, row: ChangedRow<'_>, source: ChangeSource) {
+        let Derived { recent, caches, hot_keys, .. } = &self.writer.derived;
+        let (place, table) = (row.place, row.place.table.def.id);
+        recent.applied(self.id(), row.dots, table, &place.key);
+        if let Some(has_context) = row.has_context {
+            self.index_context(&place.table, &place.key, has_context);
+        }
+        if place.table.is_typed() {
+            caches.dead_ranges().row_written(place.vnode, table, &place.key);
+        }
+        self.watches.invalidate(table, place.token);
+        self.writer.report_change(place, source);
+        if source == ChangeSource::Write && self.load.wrote(row.value_bytes) {
+            hot_keys.note(place);
+        }
+    }
+
+    fn index_context(&self, table: &Table, key: &[u8], has_context: bool) {
+        if table.policy() == ConflictPolicy::Siblings {
+            self.writer.derived.recent.stored(self.id(), table.def.id, key, has_context);
+        }
+    }
+
+    /// Replaces a row without a new dot. The caller drops the caches if its visible elements change.
+    /// `agreed` is as in [`Self::note_agreed`].
+    pub(crate) fn replace_row(
+        &mut self,
+        (table, key): (&Table, &[u8]),
+        row: &Row,
+        agreed: Option<&VnodeClock>,
+    ) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::new();
+        put_stored(&mut batch, &table.tree, key, row);
+        if let Some(agreed) = agreed {
+            self.note_agreed(&mut batch, agreed);
+        }
+        self.write(batch)?;
+        self.index_context(table, key, !row.context().is_empty());
+        Ok(())
+    }
+
+    /// Records which dots every replica had when `batch` collected tombstones. If the batch fails, the
+    /// record stays in memory, which at worst causes a needless full sync.
+    pub(crate) fn note_agreed(&mut self, batch: &mut WriteBatch, had: &VnodeClock) {
+        if !had.is_covered_by(self.gc.agreed()) {
+            let ((keyspace, id), mut agreed) = (self.id(), self.gc.agreed().clone());
+            agreed.join(had);
+            batch.put(self.records(), records::agreed_key(keyspace, id), agreed.to_bytes());
+            self.gc.set_agreed(agreed);
+        }
+    }
+
+    /// Adds a dot that will never have a delta to the clock.
+    pub(crate) fn skip_dot(&mut self, dot: Dot) -> Result<(), StoreError> {
+        if !self.clock().contains(dot) {
+            let mut batch = WriteBatch::new();
+            self.add_dots(&mut batch, &DotSet::from_iter([dot]));
+            self.write(batch)?;
+            self.clock_stored(false);
+            self.insert(dot);
+        }
+        Ok(())
+    }
+
+    /// Writes `batch` together with a clock that includes the present one, and any new replica state.
+    pub(crate) fn join_clock(
+        &mut self,
+        mut batch: WriteBatch,
+        clock: VnodeClock,
+        state: Option<VnodeState>,
+    ) -> Result<(), StoreError> {
+        let new = clock.beyond(self.clock());
+        self.writer.retired.refuse_fenced(self, &new)?;
+        if !new.is_empty() {
+            self.add_dots(&mut batch, &new);
+        }
+        if state.is_some() || !batch.is_empty() {
+            self.write_batch(batch, HlcBounds::default(), state)?;
+        }
+        if !new.is_empty() {
+            self.replace(clock);
+        }
+        Ok(())
+    }
+
+    /// Writes a batch that readers of the vnode must wait for.
+    pub(crate) fn write(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
+        self.write_batch(batch, HlcBounds::default(), None).map(drop)
+    }
+
+    /// As [`Self::write`], with a new replica state.
+    pub(crate) fn write_with_state(
+        &mut self,
+        batch: WriteBatch,
+        state: VnodeState,
+    ) -> Result<(), StoreError> {
+        self.write_batch(batch, HlcBounds::default(), Some(state)).map(drop)
+    }
+
+    /// Writes a batch that no reader sees, such as a fence or the deletes of a vnode that has left.
+    pub(crate) fn write_unseen(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        self.writer.write(batch, HlcBounds::default()).map(drop)
+    }
+
+    /// Writes the replica states of several vnodes in one batch.
+    pub(crate) fn write_states(states: Vec<(&mut Self, VnodeState)>) -> Result<(), StoreError> {
+        let Some((first, _)) = states.first() else { return Ok(()) };
+        let mut batch = WriteBatch::new();
+        states.iter().for_each(|(vnode, state)| vnode.put_state(&mut batch, state));
+        let commit = first.writer.write(batch, HlcBounds::default())?;
+        states.into_iter().for_each(|(vnode, state)| vnode.state_written(commit, state));
+        Ok(())
+    }
+
+    fn write_batch(
+        &mut self,
+        mut batch: WriteBatch,
+        bounds: HlcBounds,
+        state: Option<VnodeState>,
+    ) -> Result<Commit, StoreError> {
+        // A start would take a clock without a state record for that of a healthy replica.
+        if state.is_none() && !self.is_unrecorded() {
+            return self.writer.write(batch, bounds).inspect(|commit| self.written(*commit));
+        }
+        let state = state.unwrap_or_else(|| self.state().into_owned());
+        self.put_state(&mut batch, &state);
+        self.writer.write(batch, bounds).inspect(|commit| self.state_written(*commit, state))
+    }
+
+    fn state_written(&mut self, commit: Commit, state: VnodeState) {
+        // Without a record and a clock, only a rebuilding vnode can have rows.
+        if self.is_unrecorded() && state.kind != VnodeKind::Rebuilding {
+            self.writer.derived.recent.begun(self.id());
+        }
+        if state.kind.is_unproven() {
+            self.gc.forget_sweeps();
+        }
+        self.written(commit);
+        self.recorded(state);
+    }
+
+    fn records(&self) -> &Tree {
+        self.writer.engine.records()
+    }
+
+    fn put_state(&self, batch: &mut WriteBatch, state: &VnodeState) {
+        batch.put(self.records(), records::state_key(self.id().0, self.id().1), state.to_bytes());
+    }
+
+    fn put_clock(&self, batch: &mut WriteBatch, clock: &VnodeClock) {
+        batch.put(self.records(), records::clock_key(self.id().0, self.id().1), clock.to_bytes());
+    }
+
+    fn add_dots(&self, batch: &mut WriteBatch, dots: &DotSet) {
+        batch.merge(self.records(), records::clock_key(self.id().0, self.id().1), dots.to_bytes());
+    }
+}
+
+/// Refuses a write to a row that a running full sync has passed, if its peer had seen the write.
+pub(crate) fn refuse_behind_pull(
+    vnode: &Vnode,
+    place: &Place,
+    dot: Dot,
+    by: Option<u64>,
+) -> Result<(), StoreError> {
+    let is_refused = vnode.passing.refuses(place.table.def.id, &place.key, dot, by);
+    if is_refused && !broken(Mutation::ForgetWhatPullPassed) {
+        let (keyspace, vnode) = vnode.id();
+        return Err(StoreError::BehindPull { keyspace, vnode, dot });
+    }
+    Ok(())
+}
