@@ -24,7 +24,6 @@ pub(crate) struct LocalNode {
     ended: Vec<Incarnation>,
     /// Whether the next start takes a new incarnation even after a clean shutdown.
     is_ending: AtomicBool,
-    all_upgraded: AtomicBool,
 }
 
 impl LocalNode {
@@ -35,8 +34,7 @@ impl LocalNode {
         life: Life,
         ended: Vec<Incarnation>,
     ) -> Self {
-        let (is_ending, all_upgraded) = Default::default();
-        Self { db, engine, metadata, record, life, ended, is_ending, all_upgraded }
+        Self { db, engine, metadata, record, life, ended, is_ending: AtomicBool::new(false) }
     }
 
     pub(crate) const fn actor(&self) -> Actor {
@@ -65,15 +63,6 @@ impl LocalNode {
         self.engine.check_open()?;
         self.metadata.put(key, value)?;
         Ok(self.metadata.flush()?)
-    }
-
-    /// Whether every member of the cluster can decode the current formats.
-    pub(crate) fn all_upgraded(&self) -> bool {
-        self.all_upgraded.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn allow_current_formats(&self) {
-        self.all_upgraded.store(true, Ordering::Relaxed);
     }
 
     /// Records this start in the engine and the metadata store, before the first dot. `last` is the

@@ -8,10 +8,8 @@ use super::Store;
 use crate::error::StoreError;
 
 impl Store {
-    /// Lets the store write row formats that the previous release cannot decode, until it closes.
-    pub fn allow_current_formats(&self) {
-        self.owners.node.allow_current_formats()
-    }
+    /// Has no effect: the store always writes the current row formats.
+    pub fn allow_current_formats(&self) {}
 
     /// The actor of the dots that this store mints.
     #[must_use]

@@ -224,7 +224,7 @@ impl Start<'_> {
             counter_history: derived.counter_history.clone(),
             hot_keys: derived.hot_keys.clone(),
             counters: derived.counters.clone(),
-            writer: Writer::new(storage(), node.clone(), minter.clone(), derived),
+            writer: Writer::new(storage(), minter.clone(), derived),
             retired: RetiredActors::new(clocks),
             reports: PeerReports::default(),
             collected_keys: CollectedKeys::default(),

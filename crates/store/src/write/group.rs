@@ -75,10 +75,7 @@ impl StagedGroup {
         self.top = self.top.max(delta.entry.stamp);
         row.dots.insert(delta.entry.dot);
         row.value_bytes += value_bytes;
-        match vnode.writer().node.all_upgraded() {
-            true => row.after.apply_keeping_lineage(row.place.table.policy(), delta),
-            false => row.after.apply(row.place.table.policy(), delta),
-        }
+        row.after.apply_keeping_lineage(row.place.table.policy(), delta);
         Ok(())
     }
 
@@ -132,10 +129,9 @@ pub(crate) fn store_delta(
     if has_caches || !is_blind {
         let row = after.insert(stored.map_or_else(|| table.row_now(&place.key), Ok)?);
         before = has_caches.then(|| row.clone());
-        match (writer.node.all_upgraded(), table.is_typed()) {
-            (false, _) => row.apply(table.policy(), delta.clone()),
-            (true, false) => row.apply_keeping_context(table.policy(), delta.clone()),
-            (true, true) => row.apply_keeping_lineage(table.policy(), delta.clone()),
+        match table.is_typed() {
+            false => row.apply_keeping_context(table.policy(), delta.clone()),
+            true => row.apply_keeping_lineage(table.policy(), delta.clone()),
         }
     }
     let mut has_context = None;
@@ -161,17 +157,16 @@ pub(crate) fn store_delta(
 
 /// Adds a delta to a batch without reading its row.
 fn store_blind(batch: &mut WriteBatch, place: &Place, vnode: &VnodeGuard<'_>, delta: &Delta) {
-    let operand =
-        if place.table.policy() != ConflictPolicy::Lww && vnode.writer().node.all_upgraded() {
-            let mut row = Row::default();
-            row.apply_keeping_context(place.table.policy(), delta.clone());
-            row.to_bytes()
-        } else if delta.context.is_empty() {
-            delta.to_bytes()
-        } else {
-            // An LWW row ignores the writer's context.
-            Row::new([delta.entry.clone()], Context::default()).to_bytes()
-        };
+    let operand = if place.table.policy() != ConflictPolicy::Lww {
+        let mut row = Row::default();
+        row.apply_keeping_context(place.table.policy(), delta.clone());
+        row.to_bytes()
+    } else if delta.context.is_empty() {
+        delta.to_bytes()
+    } else {
+        // An LWW row ignores the writer's context.
+        Row::new([delta.entry.clone()], Context::default()).to_bytes()
+    };
     let table = &place.table;
     let replaces = table.policy() == ConflictPolicy::Lww && !delta.entry.is_renewal();
     if replaces && vnode.is_above_all(delta.entry.stamp) {

@@ -22,7 +22,6 @@ use crate::error::StoreError;
 use crate::format::key;
 use crate::mint::Minter;
 use crate::mint::hlc::HlcBounds;
-use crate::node::LocalNode;
 use crate::tables::dropped;
 use crate::tables::hot_keys::HotKeys;
 use crate::tables::table::Place;
@@ -59,7 +58,6 @@ pub(crate) struct Derived {
 pub(crate) struct Writer {
     db: Db,
     engine: Arc<Engine>,
-    node: Arc<LocalNode>,
     minter: Arc<Minter>,
     retired: RetiredActors,
     derived: Derived,
@@ -69,12 +67,11 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn new(
         (db, engine): (Db, Arc<Engine>),
-        node: Arc<LocalNode>,
         minter: Arc<Minter>,
         derived: Derived,
     ) -> Self {
         let retired = RetiredActors::new(engine.records().clone());
-        Self { db, engine, node, minter, retired, derived, observer: OnceLock::new() }
+        Self { db, engine, minter, retired, derived, observer: OnceLock::new() }
     }
 
     /// Locks a vnode of the ring for writing. Fails if the store is closed.
