@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use meridian_resp::Server;
 use meridian_service::Service;
 use meridian_telemetry::{Door, Metrics};
 use meridian_tls::{Mode, NodeTls};
@@ -15,9 +16,7 @@ use tokio_util::task::TaskTracker;
 use crate::front::Front;
 use crate::handshake::Handshake;
 use crate::listener::Hall;
-use crate::{
-    DevCluster, DoorAddresses, DoorsOptions, HealthSource, PipelineOrder, grpc, resp, rest,
-};
+use crate::{DevCluster, DoorAddresses, DoorsOptions, HealthSource, PipelineOrder, grpc, rest};
 
 /// A door that could not be opened. None is open then.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +96,15 @@ async fn bind(
     Ok(Some((listener, bound)))
 }
 
+fn open_resp(server: &Server, hall: &Hall, listener: TcpListener, in_cluster: bool) {
+    let port = server.port(in_cluster, hall.stopping.clone(), hall.metrics.clone());
+    hall.open(
+        listener,
+        move |stream, peer| port.serve(stream, peer),
+        meridian_resp::TOO_MANY_CLIENTS,
+    );
+}
+
 impl Doors {
     /// Binds all addresses, then lets clients in.
     ///
@@ -151,7 +159,7 @@ impl Doors {
         meridian_types::key::check_keyspace_name(&options.resp_keyspace)?;
         let options = Arc::new(options);
         let front = Front::new(service, metrics.requests().clone(), options.clone());
-        let door = resp::Resp::new(front.clone(), metrics.scripts(), settings.order);
+        let redis = Server::new(front.clone(), metrics.scripts(), settings.order);
         let resp = bind(&options, Door::Resp, options.resp).await?;
         let shard = bind(&options, Door::RespCluster, options.resp_cluster).await?;
         let rest = bind(&options, Door::Rest, options.rest).await?;
@@ -191,13 +199,13 @@ impl Doors {
         }
         if let Some((listener, bound)) = resp {
             let hall = hall(Door::Resp);
-            door.open(&hall, listener, false);
+            open_resp(&redis, &hall, listener, false);
             doors.addresses.resp = Some(bound);
             doors.halls.push(hall);
         }
         if let Some((listener, bound)) = shard {
             let hall = hall(Door::RespCluster);
-            door.open(&hall, listener, true);
+            open_resp(&redis, &hall, listener, true);
             let announced = options.resp_cluster_announced.clone();
             front.announce(announced.unwrap_or_else(|| bound.to_string()));
             doors.addresses.resp_cluster = Some(bound);

@@ -7,8 +7,9 @@ use meridian_auth::{Directory, Token};
 use crate::token::{parse_session, parse_token, session_text, token};
 
 /// A RESP stream, whose first byte chooses how it is split into reads.
+#[cfg(fuzzing)]
 pub fn resp(bytes: &[u8]) {
-    crate::resp::fuzzing::stream(bytes);
+    meridian_resp::fuzz(bytes);
 }
 
 /// Contexts, sessions and bearer tokens as text, and an imported user directory.
@@ -35,11 +36,7 @@ pub fn credentials(bytes: &[u8]) {
 mod tests {
     use meridian_base::random::SplitMix64;
 
-    const SAMPLES: [&[u8]; 7] = [
-        b"\x03*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\nvv\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n",
-        b"\x01MULTI\nZADD z NX 1.5 \"a\\x41\" 2 'b'\nZRANGE z (1 +inf BYSCORE LIMIT 0 9\nEXEC\n",
-        b"\x09HELLO 3 AUTH ann pw\nSESSION TOKEN new,Yg\nSCAN 7 MATCH a[b-c]* COUNT 5\nRESET\n",
-        b"\x02SETRANGE k 99 v\nEXPIRE k 100 GT\nZUNION 2 a b WEIGHTS 1 2\nCOMMAND GETKEYS DEL a\n",
+    const SAMPLES: [&[u8]; 3] = [
         b"new,AawCu-oNY6BRZeMB,Yg==",
         b"mrd_000000000000000a_abababababababababababababababababababababababababababababababab",
         br#"{"version":1,"users":{"ann":{"revocations":[7],"value":null}}}"#,
@@ -58,7 +55,6 @@ mod tests {
                     _ => _ = bytes.remove(at),
                 }
             }
-            super::resp(&bytes);
             super::credentials(&bytes);
         }
     }

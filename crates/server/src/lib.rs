@@ -21,13 +21,9 @@
 )]
 
 mod access;
-mod clock;
-mod codes;
-mod conditional;
 mod dev;
 mod doors;
 mod elements;
-mod front;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -37,18 +33,14 @@ mod health;
 mod http;
 mod listener;
 mod option_headers;
-mod options;
-mod password;
-mod resp;
 mod rest;
-mod token;
-mod trace;
-mod validate;
-mod watch;
+
+use meridian_front::{self as front, codes, token, validate};
 
 pub use dev::{DevAction, DevCluster, DevLink, DevNode, DevReply, DevStatus};
 pub use doors::{DoorError, Doors, ListenerSettings};
 pub use health::{Check, CheckStatus, Health, HealthSource, Readiness};
-pub use options::{DoorAddresses, DoorLimits, DoorsOptions, PipelineOrder, RespTransactions};
-pub use password::Password;
+pub use meridian_front::{
+    DoorAddresses, DoorLimits, DoorsOptions, Password, PipelineOrder, RespTransactions,
+};
 pub use rest::KeyContents;

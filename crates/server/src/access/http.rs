@@ -75,7 +75,7 @@ impl Gate {
             check_origin(&parts)?;
         } else {
             let principal = self.login(&parts, peer).await?;
-            principal.check(permission)?;
+            self.front.authorize(&principal, permission)?;
             parts.extensions.insert(principal);
         }
         let request = Request::from_parts(parts, body);

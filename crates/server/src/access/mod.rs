@@ -1,17 +1,8 @@
-//! Authentication and authorization for all protocols.
-//!
-//! The [`Authenticator`] turns credentials into a [`Principal`]. Every way from a listener to the
-//! service is a method of `Front` that takes a principal and checks it against [`permissions`].
+//! Authentication of HTTP requests.
 
-mod audit;
-mod authenticator;
 pub(crate) mod http;
-pub(crate) mod permissions;
-mod principal;
 
-pub(crate) use audit::Audit;
-pub(crate) use authenticator::{Authenticator, LoginError};
-pub(crate) use principal::Principal;
+pub(crate) use meridian_front::access::{Audit, LoginError, Principal, permissions};
 
 #[cfg(test)]
 pub(crate) mod tests;

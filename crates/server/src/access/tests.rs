@@ -4,7 +4,7 @@ use std::future::ready;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use meridian_auth::{Directory, PasswordHash, Permission, Token};
+use meridian_auth::{Directory, PasswordHash, Token};
 use meridian_service::{
     AdminCall, AdminServing, CallContext, Request, RequestError, Service, Serving, UserObserver,
 };
@@ -12,7 +12,7 @@ use meridian_telemetry::Metrics;
 use meridian_types::Millis;
 use parking_lot::Mutex;
 
-use super::{LoginError, Principal, permissions};
+use super::{LoginError, Principal};
 use crate::front::Front;
 use crate::{DoorsOptions, Password};
 
@@ -53,14 +53,6 @@ pub(crate) fn add_user(front: &Front, roles: &[&str]) -> String {
 
 async fn login(front: &Front, user: &str, secret: &str) -> Result<Principal, LoginError> {
     front.authenticator().login(PEER, (user.as_bytes(), secret.as_bytes()), Millis(100)).await
-}
-
-#[test]
-fn every_operation_declares_a_permission() {
-    for name in meridian_wire::operations::NAMES {
-        assert!(permissions::declared(name).is_some(), "add {name} to access/permissions.rs");
-    }
-    assert_eq!(permissions::of_operation("Undeclared"), Permission::CLUSTER_ADMIN);
 }
 
 #[tokio::test]

@@ -66,7 +66,7 @@ async fn apply(
     let (cluster, action) = (cluster(&desk)?, call.json::<DevAction>(&body?)?);
     let detail = format!("{action:?}");
     let mut audit = Audit::new(&call.caller, Some(call.context.id), "ApplyDevAction", detail);
-    let result = match call.caller.check(Permission::CLUSTER_ADMIN) {
+    let result = match desk.front.authorize(&call.caller, Permission::CLUSTER_ADMIN) {
         Ok(()) => cluster.apply(action).await,
         Err(denied) => Err(denied),
     };

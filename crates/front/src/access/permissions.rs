@@ -1,0 +1,188 @@
+//! The permission that each request and admin operation needs.
+
+use meridian_auth::{Level, Permission, Resource};
+use meridian_service::{
+    AdminCall, ChangeLayout, LayoutStep, MergeFunctions, Outcome, Program, Request, RequestError,
+    Transaction,
+};
+use meridian_types::TableName;
+use meridian_types::key::check_keyspace_name;
+use meridian_wire::operations::{
+    AdminOperation, GetRoutesRequest, InspectKeyRequest, InvalidateCacheRequest, WarmCacheRequest,
+};
+
+use super::Principal;
+
+/// The RPCs of `proto/meridian/v1/operations.proto`. One that is missing needs `admin:*`, and fails
+/// a test. Calls that need an admin role are audited.
+const OPERATIONS: &[(&str, Permission<'static>)] = &[
+    ("AlterTableSettings", Permission::CLUSTER_ADMIN),
+    ("AlterUser", Permission::CLUSTER_ADMIN),
+    ("CacheStats", Permission::Monitor),
+    ("Compact", Permission::CLUSTER_ADMIN),
+    ("ConvertSerial", Permission::CLUSTER_ADMIN),
+    ("CreateToken", Permission::CLUSTER_ADMIN),
+    ("CreateUser", Permission::CLUSTER_ADMIN),
+    ("DropKeyspace", Permission::CLUSTER_ADMIN),
+    ("DropUser", Permission::CLUSTER_ADMIN),
+    ("ExportModule", Permission::CLUSTER_ADMIN),
+    ("ExportRows", Permission::CLUSTER_ADMIN),
+    ("ExportUsers", Permission::CLUSTER_ADMIN),
+    ("Flush", Permission::CLUSTER_ADMIN),
+    ("GetHints", Permission::Monitor),
+    ("GetOverview", Permission::Monitor),
+    ("GetRoutes", Permission::Login),
+    ("GetTableSettings", Permission::Monitor),
+    ("GetVnodes", Permission::Monitor),
+    ("ImportRows", Permission::CLUSTER_ADMIN),
+    ("ImportUsers", Permission::CLUSTER_ADMIN),
+    ("InspectKey", Permission::CLUSTER_ADMIN),
+    ("InvalidateCache", Permission::CLUSTER_ADMIN),
+    ("ListNodes", Permission::Monitor),
+    ("ListUsers", Permission::CLUSTER_ADMIN),
+    ("PauseHints", Permission::CLUSTER_ADMIN),
+    ("Ping", Permission::Monitor),
+    ("PrepareExport", Permission::CLUSTER_ADMIN),
+    ("ResumeHints", Permission::CLUSTER_ADMIN),
+    ("RevokeToken", Permission::CLUSTER_ADMIN),
+    ("SplitVnodes", Permission::CLUSTER_ADMIN),
+    ("WarmCache", Permission::CLUSTER_ADMIN),
+];
+
+fn declared(operation: &str) -> Option<Permission<'static>> {
+    OPERATIONS.iter().find(|(name, _)| *name == operation).map(|(_, permission)| *permission)
+}
+
+pub(crate) fn of_operation(operation: &str) -> Permission<'static> {
+    declared(operation).unwrap_or(Permission::CLUSTER_ADMIN)
+}
+
+/// The table of an operation that needs a role on that table only, instead of the declared
+/// permission. Applications invalidate and warm keys, so the right to write them suffices.
+pub(crate) fn table_of_operation(call: &AdminCall) -> Option<(Level, TableName)> {
+    let request = call.request.clone();
+    let (table, all) = match call.operation.as_str() {
+        InvalidateCacheRequest::NAME => {
+            InvalidateCacheRequest::decode_request(request).map(|it| (it.table, it.all)).ok()?
+        }
+        WarmCacheRequest::NAME => {
+            WarmCacheRequest::decode_request(request).map(|it| (it.table, it.all)).ok()?
+        }
+        InspectKeyRequest::NAME => {
+            let table = InspectKeyRequest::decode_request(request).ok()?.table;
+            return Some((Level::Read, table.parse().ok()?));
+        }
+        _ => return None,
+    };
+    Some((if all { Level::Admin } else { Level::Write }, table.parse().ok()?))
+}
+
+/// Checks what an operation's arguments need beyond its declared permission.
+pub(crate) fn check_arguments(caller: &Principal, call: &AdminCall) -> Result<(), RequestError> {
+    if call.operation != GetRoutesRequest::NAME {
+        return Ok(());
+    }
+    match GetRoutesRequest::decode_request(call.request.clone())?.keyspace.as_str() {
+        "" => Ok(()),
+        keyspace => {
+            // The name appears in the error message.
+            check_keyspace_name(keyspace).map_err(|why| RequestError::InvalidArgument {
+                what: "keyspace",
+                why: why.to_string(),
+            })?;
+            caller.check(Permission::Describe(Resource::Keyspace(keyspace)))
+        }
+    }
+}
+
+/// The permission to read a table.
+pub fn read(table: &TableName) -> Permission<'_> {
+    Permission::Access(Level::Read, table.into())
+}
+
+/// The permission to write a table.
+pub fn write(table: &TableName) -> Permission<'_> {
+    Permission::Access(Level::Write, table.into())
+}
+
+/// Whether a request with this permission belongs in the audit log.
+pub fn is_admin(permission: Permission<'_>) -> bool {
+    matches!(permission, Permission::Access(Level::Admin, _))
+}
+
+/// The permission that decides whether `caller` may make a request. The match has no wildcard, so a
+/// new kind of request does not compile without one.
+pub(crate) fn of_request<'a>(caller: &Principal, request: &'a Request) -> Permission<'a> {
+    let keyspace_admin = |name: &'a str| Permission::Access(Level::Admin, Resource::Keyspace(name));
+    match request {
+        Request::Get(get) | Request::Replicas(get) => read(&get.table),
+        Request::MultiGet(get) => read(&get.table),
+        Request::ReadKey(get) => read(&get.table),
+        Request::Scan(scan) => read(&scan.table),
+        Request::Put(put) => write(&put.table),
+        Request::Delete(delete) => write(&delete.table),
+        Request::Touch(touch) => write(&touch.table),
+        Request::Batch(batch) => write(&batch.table),
+        Request::Change(change) => write(&change.table),
+        Request::AtomicBatch(batch) => {
+            let mut needed = batch.writes.iter().map(|it| write(&it.table));
+            needed.find(|permission| !caller.allows(*permission)).unwrap_or(Permission::Login)
+        }
+        Request::InSession(inside) => of_request(caller, &inside.request),
+        // `hide_tables` filters the list, and `WAIT` and Redis Cluster clients need the members.
+        Request::ListTables | Request::Cluster => Permission::Login,
+        Request::DescribeTable(table) => Permission::Describe(table.into()),
+        Request::Hot(_) | Request::Diagnose(_) | Request::MergeFunctions(MergeFunctions::List) => {
+            Permission::Monitor
+        }
+        Request::ChangeLayout(change) if only_shows(change) => Permission::Monitor,
+        Request::ChangeTable(change) => Permission::Access(Level::Admin, (&change.name).into()),
+        Request::CreateTable(create) => keyspace_admin(create.name.keyspace()),
+        Request::CreateKeyspace(create) => keyspace_admin(&create.name),
+        Request::Verify(verify) => keyspace_admin(&verify.keyspace),
+        Request::AcceptLoss(_) | Request::ChangeLayout(_) | Request::MergeFunctions(_) => {
+            Permission::CLUSTER_ADMIN
+        }
+    }
+}
+
+fn only_shows(change: &ChangeLayout) -> bool {
+    change.step == LayoutStep::Plan && change.edits.is_empty() && change.gone.is_empty()
+}
+
+/// Checks a transaction. The replica that runs commands confines them to the transaction's table,
+/// and refuses their writes if it is read-only.
+pub(crate) fn check_transaction(
+    caller: &Principal,
+    transaction: &Transaction,
+) -> Result<(), RequestError> {
+    let table = &transaction.table;
+    caller.check(if transaction.read_only { read(table) } else { write(table) })?;
+    match &transaction.program {
+        Program::Requests(requests) => {
+            requests.iter().try_for_each(|request| caller.check(of_request(caller, request)))
+        }
+        Program::Commands(_) | Program::List(_) => Ok(()),
+    }
+}
+
+/// Removes the keyspaces and tables that `caller` may not describe from a list of them.
+pub(crate) fn hide_tables(caller: &Principal, outcome: &mut Outcome) {
+    if let Outcome::Tables { keyspaces, tables } = outcome {
+        keyspaces.retain(|it| caller.allows(Permission::Describe(Resource::Keyspace(&it.name))));
+        tables.retain(|it| caller.allows(Permission::Describe((&it.name).into())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_operation_declares_a_permission() {
+        for name in meridian_wire::operations::NAMES {
+            assert!(declared(name).is_some(), "add {name} to access/permissions.rs");
+        }
+        assert_eq!(of_operation("Undeclared"), Permission::CLUSTER_ADMIN);
+    }
+}

@@ -1,0 +1,477 @@
+//! What all doors share: the service behind them, the permissions and limits in front of it, and
+//! the measuring.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use meridian_service::{
+    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyWait, MergeFailure,
+    Outcome, Publication, Reporting, Request, RequestError, Service, SessionOutcome, Shard,
+    Transaction, TransactionOutcome, UserObserver, Waiter, Watch,
+};
+use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RequestId, TableName};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::Instrument;
+use uuid::Uuid;
+
+use crate::access::{Audit, Authenticator, Principal, permissions};
+use crate::trace::{RequestSpan, TRACEPARENT};
+use crate::validate::{check, check_count, check_transaction};
+use crate::watch::ClientWatch;
+use crate::{DoorLimits, DoorsOptions};
+
+/// The service with its limits.
+#[derive(Clone)]
+pub struct Front {
+    service: Arc<dyn Service>,
+    authenticator: Arc<Authenticator>,
+    requests: Arc<Requests>,
+    /// The settings of the listeners.
+    pub options: Arc<DoorsOptions>,
+    /// Requests whose client may be gone already.
+    tasks: TaskTracker,
+    /// Cancelled when the listeners close.
+    stopping: CancellationToken,
+}
+
+impl Front {
+    /// Wraps a service, and follows its user directory.
+    pub fn new(
+        service: Arc<dyn Service>,
+        requests: Arc<Requests>,
+        options: Arc<DoorsOptions>,
+    ) -> Self {
+        let authenticator = Arc::new(Authenticator::new(options.password.clone()));
+        let observer: Arc<dyn UserObserver> = authenticator.clone();
+        service.watch_users(&observer);
+        let (tasks, stopping) = (TaskTracker::new(), CancellationToken::new());
+        Self { service, authenticator, requests, options, tasks, stopping }
+    }
+
+    /// Checks the credentials of clients.
+    pub fn authenticator(&self) -> &Arc<Authenticator> {
+        &self.authenticator
+    }
+
+    /// See [`Service::time`].
+    pub fn now(&self) -> Millis {
+        self.service.time().unwrap_or_else(crate::clock::now)
+    }
+
+    /// The limits of requests and connections.
+    pub fn limits(&self) -> &DoorLimits {
+        &self.options.limits
+    }
+
+    /// A context for a request that came without an id, or with a timeout of its own.
+    pub fn context(&self, id: Option<RequestId>, timeout: Option<Duration>) -> CallContext {
+        let limits = self.limits();
+        CallContext {
+            id: id.unwrap_or_else(|| RequestId(Uuid::now_v7())),
+            timeout: timeout.unwrap_or(limits.default_timeout).min(limits.max_timeout),
+        }
+    }
+
+    /// Makes a request part of the trace that its client names. `header` looks up an HTTP header.
+    pub fn continue_trace<'a>(
+        &self,
+        context: &CallContext,
+        header: impl FnOnce(&'static str) -> Option<&'a [u8]>,
+    ) {
+        let tracer = self.requests.tracer();
+        if let Some(traceparent) = tracer.is_enabled().then(|| header(TRACEPARENT)).flatten() {
+            tracer.continue_trace(context.id.0.as_u128(), traceparent);
+        }
+    }
+
+    /// See [`Service::report_merges`].
+    pub fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {
+        self.service.report_merges(calls)
+    }
+
+    /// See [`Service::publish`].
+    pub fn publish(&self, said: &Publication) {
+        self.service.publish(said);
+    }
+
+    /// See [`Service::attend`].
+    pub fn attend(&self, audience: Arc<dyn Audience>) {
+        self.service.attend(audience);
+    }
+
+    /// See [`Service::announce`].
+    pub fn announce(&self, address: String) {
+        self.service.announce(address);
+    }
+
+    /// See [`Service::shards`].
+    pub fn shards(&self, table: &TableName) -> Vec<Shard> {
+        self.service.shards(table)
+    }
+
+    /// See [`Service::start_write`].
+    pub fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
+        self.service.start_write(poll)
+    }
+
+    /// See [`Service::waiter`]. A waiter returns no data; each pop is checked as a request.
+    pub fn waiter(&self, context: CallContext, wait: KeyWait) -> Option<Box<dyn Waiter>> {
+        self.service.waiter(context, wait)
+    }
+
+    /// See [`Service::slot_of`].
+    pub fn slot_of(&self, key: &[u8]) -> Option<u16> {
+        self.service.slot_of(key)
+    }
+
+    /// See [`Service::policy_of`].
+    pub fn policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
+        self.service.policy_of(table)
+    }
+
+    /// See [`Service::set_interpreter`].
+    pub fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {
+        self.service.set_interpreter(interpreter);
+    }
+
+    /// Cancelled when the listeners close.
+    pub fn stopping(&self) -> &CancellationToken {
+        &self.stopping
+    }
+
+    /// The requests that may outlive their connections.
+    pub fn tasks(&self) -> &TaskTracker {
+        &self.tasks
+    }
+
+    /// As [`Self::call`], and goes on to the end although the caller is dropped: an HTTP client
+    /// that leaves takes its handler along, but a write that was begun has to reach its replicas
+    /// or become hints.
+    ///
+    /// # Panics
+    /// Where the service does.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn call_to_the_end(
+        &self,
+        caller: Principal,
+        context: CallContext,
+        request: Request,
+    ) -> Result<Outcome, RequestError> {
+        let front = self.clone();
+        self.to_the_end(async move { front.call(&caller, context, request).await }).await
+    }
+
+    /// As [`Self::call_to_the_end`], and also returns the report of a failed merge.
+    pub async fn call_reporting(
+        &self,
+        caller: Principal,
+        context: CallContext,
+        request: Request,
+    ) -> (Result<Outcome, RequestError>, Option<MergeFailure>) {
+        let front = self.clone();
+        let served = self.to_the_end(async move {
+            let mut report = None;
+            let result = front.serve(&caller, context, request, Some(&mut report)).await;
+            Ok((result, report))
+        });
+        served.await.unwrap_or_else(|error| (Err(error), None))
+    }
+
+    /// As [`Self::call_to_the_end`], for a request of several steps.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn to_the_end<T: Send + 'static>(
+        &self,
+        steps: impl Future<Output = Result<T, RequestError>> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        match self.tasks.spawn(steps).await {
+            Ok(result) => result,
+            Err(ended) => match ended.try_into_panic() {
+                Ok(panic) => std::panic::resume_unwind(panic),
+                // The tokio runtime is shutting down around us.
+                Err(_cancelled) => Err(RequestError::Storage {
+                    why: "the process is shutting down".to_owned(),
+                    effect: Effect::Unknown,
+                }),
+            },
+        }
+    }
+
+    /// Checks, serves and measures one request.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub fn call(
+        &self,
+        caller: &Principal,
+        context: CallContext,
+        request: Request,
+    ) -> impl Future<Output = Result<Outcome, RequestError>> {
+        self.serve(caller, context, request, None)
+    }
+
+    async fn serve(
+        &self,
+        caller: &Principal,
+        context: CallContext,
+        request: Request,
+        report: Option<&mut Option<MergeFailure>>,
+    ) -> Result<Outcome, RequestError> {
+        let started = Instant::now();
+        let (operation, level) = labels(&request);
+        let traced = RequestSpan::start(self.requests.tracer(), &context, operation, level);
+        let caller = &*self.current(caller);
+        let permission = permissions::of_request(caller, &request);
+        let audit = permissions::is_admin(permission)
+            .then(|| Audit::of_request(caller, context.id, &request));
+        let mut result =
+            match caller.check(permission).and_then(|()| check(self.limits(), &request)) {
+                Ok(()) => {
+                    let span = span_of(&context, &request, operation, level);
+                    let serving = match report {
+                        Some(report) => self.service.call_reporting(context, request, report),
+                        None => self.service.call(context, request),
+                    };
+                    serving.instrument(span).await
+                }
+                Err(refused) => Err(refused),
+            };
+        if let Some(mut audit) = audit {
+            audit.finish(result.as_ref().err());
+        }
+        if let Ok(outcome) = &mut result {
+            permissions::hide_tables(caller, outcome);
+        }
+        traced.end(self.requests.tracer(), result.as_ref().err());
+        let ended = result_label(&context, result.as_ref().err());
+        self.requests.observe(operation, level, started.elapsed(), ended);
+        result
+    }
+
+    /// Checks, runs and measures one transaction.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn transact(
+        &self,
+        caller: &Principal,
+        context: CallContext,
+        transaction: Transaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let operation = if transaction.read_only { Operation::Get } else { Operation::Put };
+        let labels = (operation, Level::from_number(transaction.consistency as u8));
+        let run = async {
+            permissions::check_transaction(&self.current(caller), &transaction)?;
+            check_transaction(self.limits(), &transaction)?;
+            self.service.transact(context, transaction).await
+        };
+        self.measured(&context, labels, run).await
+    }
+
+    /// As [`Self::transact`], in a task that outlives a client that disconnects.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn transact_to_the_end(
+        &self,
+        caller: Principal,
+        context: CallContext,
+        transaction: Transaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let front = self.clone();
+        self.to_the_end(async move { front.transact(&caller, context, transaction).await }).await
+    }
+
+    /// Checks, runs and measures transactions on several slots.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn transact_all(
+        &self,
+        caller: &Principal,
+        context: CallContext,
+        parts: Vec<Transaction>,
+    ) -> Result<Vec<TransactionOutcome>, RequestError> {
+        let level =
+            parts.first().map_or(Level::NONE, |it| Level::from_number(it.consistency as u8));
+        let run = async {
+            let caller = &*self.current(caller);
+            parts.iter().try_for_each(|part| permissions::check_transaction(caller, part))?;
+            check_count(self.limits().data.batch_keys, parts.len())?;
+            parts.iter().try_for_each(|part| check_transaction(self.limits(), part))?;
+            self.service.transact_all(context, parts).await
+        };
+        self.measured(&context, (Operation::Batch, level), run).await
+    }
+
+    async fn measured<T>(
+        &self,
+        context: &CallContext,
+        (operation, level): (Operation, Level),
+        run: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, RequestError> {
+        let started = Instant::now();
+        let span = tracing::debug_span!(
+            "request",
+            request_id = %context.id,
+            operation = operation.name(),
+            consistency = level.name(),
+        );
+        let traced = RequestSpan::start(self.requests.tracer(), context, operation, level);
+        let result = run.instrument(span).await;
+        traced.end(self.requests.tracer(), result.as_ref().err());
+        let ended = result_label(context, result.as_ref().err());
+        self.requests.observe(operation, level, started.elapsed(), ended);
+        result
+    }
+
+    /// Checks and opens a watch. Opening it is measured as a scan.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn watch(
+        &self,
+        caller: Principal,
+        context: CallContext,
+        watch: Watch,
+    ) -> Result<ClientWatch, RequestError> {
+        let table = watch.table.clone();
+        let open = async {
+            self.authorize(&caller, permissions::read(&table))?;
+            self.service.watch(context, watch).await
+        };
+        let events = self.measured(&context, (Operation::Scan, Level::NONE), open).await?;
+        Ok(ClientWatch::new(self.clone(), caller, table, events))
+    }
+
+    /// Checks, serves and measures one admin operation.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn admin(
+        &self,
+        caller: &Principal,
+        context: CallContext,
+        call: AdminCall,
+    ) -> Result<Bytes, RequestError> {
+        let started = Instant::now();
+        let span =
+            tracing::debug_span!("request", request_id = %context.id, operation = call.operation);
+        let caller = &*self.current(caller);
+        let table = permissions::table_of_operation(&call);
+        let permission = match &table {
+            Some((level, table)) => meridian_auth::Permission::Access(*level, table.into()),
+            None => permissions::of_operation(&call.operation),
+        };
+        let audit = permissions::is_admin(permission)
+            .then(|| Audit::of_operation(caller, context.id, &call));
+        let allowed = caller.check(permission);
+        let result = match allowed.and_then(|()| permissions::check_arguments(caller, &call)) {
+            Ok(()) => self.service.admin(context, call).instrument(span).await,
+            Err(denied) => Err(denied),
+        };
+        if let Some(mut audit) = audit {
+            audit.finish(result.as_ref().err());
+        }
+        let ended = result_label(&context, result.as_ref().err());
+        self.requests.observe(Operation::Admin, Level::NONE, started.elapsed(), ended);
+        result
+    }
+}
+
+/// Returns the `result` label of a request's metrics, and logs its error.
+fn result_label(context: &CallContext, error: Option<&RequestError>) -> RequestResult {
+    let Some(error) = error else { return RequestResult::Ok };
+    tracing::debug!(request_id = %context.id, code = error.code().id, "request failed: {error}");
+    RequestResult::Error(error.code().name)
+}
+
+/// A request as part of a session, where there is one.
+pub fn in_session(tokens: Option<Vec<Bytes>>, request: Request) -> Request {
+    match tokens {
+        None => request,
+        Some(tokens) => Request::InSession(InSession { tokens, request: Box::new(request) }),
+    }
+}
+
+/// What is answered, and the session's next token where it was answered in one.
+pub fn apart(outcome: Outcome) -> (Outcome, Option<Bytes>) {
+    match outcome {
+        Outcome::InSession(SessionOutcome { token, outcome }) => (*outcome, Some(token)),
+        plain => (plain, None),
+    }
+}
+
+fn labels(request: &Request) -> (Operation, Level) {
+    let level = |level: ConsistencyLevel| Level::from_number(level as u8);
+    match request {
+        Request::Get(get) => (Operation::Get, level(get.consistency)),
+        Request::Put(put) => (Operation::Put, level(put.consistency)),
+        Request::Delete(delete) => (Operation::Delete, level(delete.consistency)),
+        Request::Touch(touch) => (Operation::Touch, level(touch.consistency)),
+        Request::MultiGet(get) => (Operation::MultiGet, level(get.consistency)),
+        Request::Batch(batch) => (Operation::Batch, level(batch.consistency)),
+        Request::AtomicBatch(batch) => (Operation::Batch, level(batch.consistency)),
+        Request::Change(change) => (Operation::Put, level(change.consistency)),
+        Request::ReadKey(read) => (Operation::Get, level(read.consistency)),
+        Request::Scan(scan) => (Operation::Scan, level(scan.consistency)),
+        Request::Replicas(get) => (Operation::Replicas, level(get.consistency)),
+        Request::InSession(inside) => labels(&inside.request),
+        Request::CreateKeyspace(_)
+        | Request::CreateTable(_)
+        | Request::ChangeTable(_)
+        | Request::DescribeTable(_)
+        | Request::ListTables
+        | Request::Cluster
+        | Request::AcceptLoss(_)
+        | Request::Verify(_)
+        | Request::Hot(_)
+        | Request::Diagnose(_)
+        | Request::ChangeLayout(_)
+        | Request::MergeFunctions(_) => (Operation::Admin, Level::NONE),
+    }
+}
+
+/// The key that a request is about, for its span.
+fn key_of(request: &Request) -> Option<&[u8]> {
+    match request {
+        Request::Get(get) | Request::Replicas(get) => Some(&get.key),
+        Request::Put(put) => Some(&put.item.key),
+        Request::Delete(delete) => Some(&delete.key),
+        Request::Touch(touch) => Some(&touch.key),
+        Request::Change(change) => Some(&change.key),
+        Request::ReadKey(read) => Some(&read.key),
+        Request::InSession(inside) => key_of(&inside.request),
+        _ => None,
+    }
+}
+
+/// One span a request, at debug level: where that is off it costs a comparison.
+fn span_of(
+    context: &CallContext,
+    request: &Request,
+    operation: Operation,
+    level: Level,
+) -> tracing::Span {
+    if !tracing::enabled!(tracing::Level::DEBUG) {
+        return tracing::Span::none();
+    }
+    let span = tracing::debug_span!(
+        "request",
+        request_id = %context.id,
+        operation = operation.name(),
+        consistency = level.name(),
+        key_hash = tracing::field::Empty,
+    );
+    if let Some(key) = key_of(request) {
+        let hash = xxhash_rust::xxh3::xxh3_64(key);
+        span.record(span::KEY_HASH, tracing::field::display(format_args!("{hash:016x}")));
+    }
+    span
+}

@@ -1,0 +1,21 @@
+//! What all client protocols share. A listener reaches the service only through [`Front`], which
+//! checks the client's current rights and the limits, and measures the request.
+#![deny(missing_docs)]
+#![allow(clippy::disallowed_methods, reason = "requests and logins are timed")]
+
+pub mod access;
+pub mod clock;
+pub mod codes;
+mod conditional;
+mod front;
+mod options;
+mod password;
+pub mod token;
+mod trace;
+pub mod validate;
+mod watch;
+
+pub use front::{Front, apart, in_session};
+pub use options::{DoorAddresses, DoorLimits, DoorsOptions, PipelineOrder, RespTransactions};
+pub use password::Password;
+pub use watch::ClientWatch;

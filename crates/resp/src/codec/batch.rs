@@ -1,0 +1,69 @@
+//! Whole commands that were cut off a connection's input together.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::{Bytes, BytesMut};
+
+use super::args::Args;
+use super::frame::{Frame, FrameError, FrameLimits, Parser};
+
+/// The input after which a batch takes no more commands. Parsed commands are larger than their input.
+const BATCH_BYTES: usize = 256 << 10;
+
+#[derive(Default)]
+pub(crate) struct FrameBatch {
+    block: Bytes,
+    spans: Vec<Range<usize>>,
+    pub(crate) frames: VecDeque<Frame>,
+    /// The spans of the next frame start here.
+    at: usize,
+}
+
+impl FrameBatch {
+    /// Takes up to `most` commands, and returns the protocol error that follows them, if any.
+    pub(crate) fn fill(
+        &mut self,
+        parser: &mut Parser,
+        input: &mut BytesMut,
+        limits: &FrameLimits,
+        most: usize,
+    ) -> Option<FrameError> {
+        let mut fault = None;
+        while fault.is_none()
+            && self.frames.len() < most
+            && (self.frames.is_empty() || parser.whole() < BATCH_BYTES)
+        {
+            match parser.next(input, limits) {
+                Ok(Some(Frame::Empty)) => {}
+                Ok(Some(frame)) => self.frames.push_back(frame),
+                Ok(None) => break,
+                Err(error) => fault = Some(error),
+            }
+        }
+        self.at = 0;
+        self.block = input.split_to(parser.whole()).freeze();
+        parser.cut(&mut self.spans);
+        fault
+    }
+
+    /// The arguments of the frame that was just taken from [`Self::frames`].
+    pub(crate) fn take_args<'a>(&'a mut self, frame: &'a Frame) -> Option<Args<'a>> {
+        match frame {
+            Frame::Array(count) => {
+                let from = self.at;
+                self.at += count;
+                let spans = self.spans.get(from..self.at).unwrap_or_default();
+                Some(Args::Spans { block: &self.block, spans })
+            }
+            Frame::Inline(words) => Some(Args::Words(words)),
+            Frame::Empty => None,
+        }
+    }
+
+    /// The name of the next command, unless it is an inline one.
+    pub(crate) fn next_name(&self) -> Option<&[u8]> {
+        let name = self.spans.get(self.at).and_then(|span| self.block.get(span.clone()));
+        name.filter(|_| matches!(self.frames.front(), Some(Frame::Array(_))))
+    }
+}

@@ -1,0 +1,188 @@
+//! Error replies, with Redis's text where Redis has the same error.
+
+use bytes::Bytes;
+use meridian_front::access::LoginError;
+use meridian_front::codes;
+use meridian_service::{Effect, Mistyped, RequestError};
+
+use super::budget::MAX_REPLY_BYTES;
+use super::reply::Reply;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("ERR syntax error")]
+    Syntax,
+    #[error("ERR value is not an integer or out of range")]
+    NotANumber,
+    #[error("ERR value is not a valid float")]
+    NotAFloat,
+    #[error("ERR min or max is not a float")]
+    NotARange,
+    #[error("ERR min or max not valid string range item")]
+    NotALexRange,
+    #[error("ERR increment or decrement would overflow")]
+    Overflow,
+    #[error("ERR invalid expire time in '{0}' command")]
+    Expiry(&'static str),
+    #[error("ERR wrong number of arguments for '{0}' command")]
+    Arity(String),
+    #[error("ERR unknown command '{name}', with args beginning with: {args}")]
+    Unknown { name: String, args: String },
+
+    /// In RESP2, a subscriber could not tell the reply from a message.
+    #[error(
+        "ERR Can't execute '{0}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+         allowed in this context"
+    )]
+    SubscriberOnly(&'static str),
+    #[error("NOAUTH Authentication required.")]
+    NoAuth,
+    #[error(
+        "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
+         <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
+         RESP protocol version at the same time"
+    )]
+    NoAuthHello,
+    #[error("WRONGPASS invalid username-password pair or user is disabled.")]
+    WrongPassword,
+    #[error("ERR {} not_applied: {}", codes::LOGIN_THROTTLED.id, LoginError::Throttled)]
+    LoginThrottled,
+    #[error(
+        "ERR AUTH <password> called without any password configured for the default user. Are you \
+         sure your configuration is correct?"
+    )]
+    NoPassword,
+    #[error("NOPROTO unsupported protocol version")]
+    NoProtocol,
+    #[error("ERR {0}")]
+    Refused(String),
+    /// An error of the service, with its code and effect.
+    #[error("{}", error_line(_0))]
+    Request(#[from] RequestError),
+    /// Some or all keys of a multi-key command failed.
+    #[error(
+        "{} {} {}: {failed} of {of} keys failed, the first: {error}",
+        error.code().resp, error.code().id, effect.name()
+    )]
+    Partly {
+        error: RequestError,
+        /// The effect of the whole command.
+        effect: Effect,
+        failed: usize,
+        of: usize,
+    },
+    #[error(
+        "{}: the collection exceeds the limit of {MAX_REPLY_BYTES} bytes for a single read; \
+         page through it with SSCAN, HSCAN or ZSCAN",
+        too_large()
+    )]
+    TooLarge,
+    /// A command could not be queued.
+    #[error("EXECABORT Transaction discarded because of previous errors.")]
+    ExecAbort,
+    /// The block cannot run atomically.
+    #[error("EXECABORT Transaction discarded: {0}")]
+    Discarded(String),
+    /// A `MULTI` block has a command that needs several slots in one step.
+    #[error(
+        "CROSSSLOT Transaction discarded: the keys of {0} must be in one hash slot and database; \
+         give them the same hash tag, as in {{user1}}:a and {{user1}}:b"
+    )]
+    CrossSlot(String),
+    /// A command can run only as one transaction.
+    #[error(
+        "CROSSSLOT The keys of {0} must be in one hash slot; give them the same hash tag, as in \
+         {{user1}}:a and {{user1}}:b"
+    )]
+    NotOneSlot(&'static str),
+    #[error("ERR {} unknown: internal error: unexpected response type", codes::BUG.id)]
+    UnexpectedOutcome,
+}
+
+impl CommandError {
+    pub(crate) fn effect(&self) -> Effect {
+        match self {
+            Self::Request(error) => error.effect(),
+            Self::Partly { effect, .. } => *effect,
+            Self::UnexpectedOutcome => Effect::Unknown,
+            _ => Effect::NotApplied,
+        }
+    }
+
+    /// The error as the reason why a whole transaction was aborted.
+    pub(crate) fn into_request(self) -> RequestError {
+        match self {
+            Self::Request(error) | Self::Partly { error, .. } => error,
+            Self::TooLarge => RequestError::AnswerFull { limit: MAX_REPLY_BYTES },
+            Self::Refused(why) => RequestError::InvalidArgument { what: "command", why },
+            other => RequestError::InvalidArgument { what: "command", why: other.to_string() },
+        }
+    }
+}
+
+fn too_large() -> String {
+    let error = RequestError::AnswerFull { limit: MAX_REPLY_BYTES };
+    let code = error.code();
+    format!("{} {} {}", code.resp, code.id, error.effect().name())
+}
+
+/// Clients match on Redis's text, so it replaces ours where there is one.
+fn error_line(error: &RequestError) -> String {
+    let code = error.code();
+    let why = match error {
+        RequestError::InvalidArgument { what: ERROR_LINE, why } => {
+            return why.clone();
+        }
+        RequestError::Mistyped(Mistyped::OtherKind) => {
+            "Operation against a key holding the wrong kind of value".to_owned()
+        }
+        RequestError::Mistyped(Mistyped::NotANumber) => {
+            "value is not an integer or out of range".to_owned()
+        }
+        RequestError::Mistyped(Mistyped::Overflow) => {
+            "increment or decrement would overflow".to_owned()
+        }
+        other => other.to_string(),
+    };
+    format!("{} {} {}: {why}", code.resp, code.id, error.effect().name())
+}
+
+impl From<LoginError> for CommandError {
+    fn from(error: LoginError) -> Self {
+        match error {
+            LoginError::Wrong => Self::WrongPassword,
+            LoginError::Throttled => Self::LoginThrottled,
+            LoginError::Request(error) => Self::Request(error),
+        }
+    }
+}
+
+impl From<CommandError> for Reply {
+    fn from(error: CommandError) -> Self {
+        Self::Error(error.to_string())
+    }
+}
+
+pub(crate) type Result<T, E = CommandError> = std::result::Result<T, E>;
+pub(crate) type Replied = Result<Reply>;
+
+/// The `what` of an invalid argument whose `why` is a complete error line.
+pub(crate) const ERROR_LINE: &str = "script";
+
+pub(crate) fn refused(why: impl ToString) -> CommandError {
+    CommandError::Refused(why.to_string())
+}
+
+pub(crate) fn wrong_type() -> CommandError {
+    RequestError::from(Mistyped::OtherKind).into()
+}
+
+/// Corrects an encoded error of one step that becomes the reply of a command that has written.
+pub(crate) fn with_unknown_effect(reply: Bytes) -> Bytes {
+    match reply.splitn(4, |byte| *byte == b' ').collect::<Vec<_>>()[..] {
+        [kind @ [b'-', ..], id, b"not_applied:", why] if id.starts_with(b"MER-") => {
+            [kind, id, b"unknown:", why].join(&b' ').into()
+        }
+        _ => reply,
+    }
+}

@@ -1,0 +1,222 @@
+//! The only way from a command to the service. It records whether the command has written, so that
+//! no later step can fail as `not_applied`.
+
+use std::borrow::Cow;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use meridian_auth::Permission;
+use meridian_front::access::Principal;
+use meridian_front::token::{parse_session, session_text};
+use meridian_front::{Front, apart, in_session};
+use meridian_service::{
+    CallContext, Effect, InSession, ListCommand, ListOperation, Outcome, Program, Request,
+    RequestError, Results, SessionTokens, Transaction, TransactionOutcome,
+};
+use meridian_types::ConsistencyLevel;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::request::{has_effect, is_write, may_have_written};
+use crate::codec::error::{CommandError, Replied};
+use crate::codec::reply::Reply;
+
+/// The shortest timeout of a pop. A pop that times out may have removed elements that nobody
+/// receives, and a Redis client has no write ID with which to ask for them again.
+const POP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The tokens of a connection's `SESSION`, which its running commands share.
+#[derive(Debug)]
+pub(crate) struct CausalSession {
+    tokens: Mutex<SessionTokens>,
+    /// Limits concurrent requests to the number of tokens that one request can carry.
+    permits: Semaphore,
+}
+
+impl CausalSession {
+    fn of(tokens: Vec<Bytes>) -> Arc<Self> {
+        let (tokens, permits) = (SessionTokens::new(tokens), Semaphore::new(InSession::MAX_TOKENS));
+        Arc::new(Self { tokens: Mutex::new(tokens), permits })
+    }
+
+    pub(crate) fn begin() -> Arc<Self> {
+        Self::of(Vec::new())
+    }
+
+    /// Continues a session from any protocol.
+    pub(crate) fn resume(text: &[u8]) -> Result<Arc<Self>, RequestError> {
+        let tokens = parse_session(text)?;
+        let most = InSession::MAX_TOKENS;
+        if tokens.len() > most {
+            let why = format!("{} tokens; at most {most} are allowed", tokens.len());
+            return Err(RequestError::InvalidArgument { what: "session", why });
+        }
+        Ok(Self::of(tokens))
+    }
+
+    /// The text with which a client can resume the session.
+    pub(crate) fn text(&self) -> String {
+        session_text(&self.tokens.lock().to_send())
+    }
+
+    /// Makes one call with the session's tokens and keeps the token that it returns.
+    async fn around<T, F>(&self, call: impl FnOnce(Vec<Bytes>) -> F) -> Result<T, RequestError>
+    where
+        F: Future<Output = Result<(T, Option<Bytes>), RequestError>>,
+    {
+        // The semaphore is never closed, so this only waits for earlier calls.
+        let _permits = self.permits.acquire().await;
+        let sent = self.tokens.lock().to_send();
+        let (outcome, token) = call(sent.clone()).await?;
+        if let Some(token) = token {
+            self.tokens.lock().answered(&sent, token);
+        }
+        Ok(outcome)
+    }
+}
+
+/// The service, as one command calls it.
+pub(crate) struct Caller<'a> {
+    pub(crate) front: &'a Front,
+    pub(crate) principal: &'a Principal,
+    pub(crate) context: CallContext,
+    pub(crate) session: Option<&'a CausalSession>,
+    has_written: AtomicBool,
+}
+
+impl<'a> Caller<'a> {
+    pub(crate) fn new(
+        front: &'a Front,
+        principal: &'a Principal,
+        context: CallContext,
+        session: Option<&'a CausalSession>,
+    ) -> Self {
+        Self { front, principal, context, session, has_written: AtomicBool::new(false) }
+    }
+
+    /// A caller for a command of a `MULTI` block that runs by itself.
+    pub(crate) fn for_next_command(&self) -> Self {
+        Self::new(self.front, self.principal, self.context, self.session)
+    }
+
+    /// Ends the command. After a write, every error has the effect `unknown`.
+    pub(crate) fn finish(self, level: ConsistencyLevel, replied: Replied) -> Reply {
+        let error = match replied {
+            Ok(reply) => return reply,
+            Err(error) => error,
+        };
+        if !self.has_written.into_inner() || error.effect() == Effect::Unknown {
+            return error.into();
+        }
+        let why = format!("the command stopped after its first write: {}", error.into_request());
+        CommandError::from(RequestError::Failed { level, acks: Vec::new(), why, write: true })
+            .into()
+    }
+
+    fn record<T>(
+        &self,
+        writes: bool,
+        result: &Result<T, RequestError>,
+        wrote: impl FnOnce(&T) -> bool,
+    ) {
+        if writes && may_have_written(result, wrote) {
+            self.has_written.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// A command that has written keeps its rights, so that it can complete or undo the write.
+    fn rights(&self) -> Cow<'a, Principal> {
+        match self.has_written.load(Ordering::Relaxed) {
+            true => Cow::Owned(self.principal.frozen()),
+            false => Cow::Borrowed(self.principal),
+        }
+    }
+
+    pub(crate) fn authorize(&self, permission: Permission<'_>) -> Result<(), RequestError> {
+        self.front.authorize(&self.rights(), permission)
+    }
+
+    fn context_for(&self, is_pop: bool) -> CallContext {
+        match is_pop {
+            true => CallContext { timeout: self.context.timeout.max(POP_TIMEOUT), ..self.context },
+            false => self.context,
+        }
+    }
+
+    pub(crate) async fn call(&self, request: Request) -> Result<Outcome, RequestError> {
+        let is_pop = matches!(&request, Request::Change(change) if change.pop.is_some());
+        let (context, rights, writes) =
+            (self.context_for(is_pop), &*self.rights(), is_write(&request));
+        let result = match self.session {
+            Some(session) if request.may_be_in_session() => {
+                let call = |tokens| async move {
+                    let request = in_session(Some(tokens), request);
+                    self.front.call(rights, context, request).await.map(apart)
+                };
+                Box::pin(session.around(call)).await
+            }
+            _ => self.front.call(rights, context, request).await,
+        };
+        self.record(writes, &result, has_effect);
+        result
+    }
+
+    pub(crate) async fn transact(
+        &self,
+        mut transaction: Transaction,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let is_pop = matches!(
+            &transaction.program,
+            Program::List(ListCommand { operation: ListOperation::Pop { .. }, .. })
+        );
+        let (context, rights, writes) =
+            (self.context_for(is_pop), &*self.rights(), !transaction.read_only);
+        let result = match self.session {
+            Some(session) => {
+                let call = |tokens| async move {
+                    transaction.session = Some(tokens);
+                    let mut outcome = self.front.transact(rights, context, transaction).await?;
+                    let next = outcome.session.take();
+                    Ok((outcome, next))
+                };
+                Box::pin(session.around(call)).await
+            }
+            None => self.front.transact(rights, context, transaction).await,
+        };
+        self.record(writes, &result, has_committed);
+        result
+    }
+
+    /// Runs writing transactions on several slots, all or none.
+    pub(crate) async fn transact_all(
+        &self,
+        mut parts: Vec<Transaction>,
+    ) -> Result<Vec<TransactionOutcome>, RequestError> {
+        let rights = &*self.rights();
+        let result = match self.session {
+            Some(session) => {
+                let call = |tokens: Vec<Bytes>| async move {
+                    parts.iter_mut().for_each(|part| part.session = Some(tokens.clone()));
+                    let outcomes = self.front.transact_all(rights, self.context, parts).await?;
+                    // The service returns one token for all parts.
+                    let next = outcomes.iter().rev().find_map(|outcome| outcome.session.clone());
+                    Ok((outcomes, next))
+                };
+                Box::pin(session.around(call)).await
+            }
+            None => self.front.transact_all(rights, self.context, parts).await,
+        };
+        self.record(true, &result, |outcomes| outcomes.iter().any(has_committed));
+        result
+    }
+}
+
+fn has_committed(outcome: &TransactionOutcome) -> bool {
+    match &outcome.results {
+        Some(Results::List(list)) => list.changed > 0,
+        results => results.is_some(),
+    }
+}

@@ -1,0 +1,190 @@
+//! Runs a program on the replica that evaluates its transaction. It parses the commands with the
+//! same table and evaluates the same plans as a connection does.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use meridian_script::Budget;
+use meridian_service::{Interpreter, Slot};
+
+use super::db::slot::SlotCalls;
+use super::prelude::*;
+use super::scripts::call::ScriptCall;
+use super::scripts::host::ScriptHost;
+use super::shared::Shared;
+use super::spec::{Spec, unknown_command};
+use crate::codec::budget::MAX_REPLY_BYTES;
+use crate::codec::program;
+use crate::codec::program::{Decoded, Job};
+use crate::codec::reply::Protocol;
+
+pub(crate) struct RedisInterpreter(pub(crate) Arc<Shared>);
+
+impl Interpreter for RedisInterpreter {
+    fn run(
+        &self,
+        table: &TableName,
+        commands: &Bytes,
+        slot: &mut dyn Slot,
+    ) -> Result<Bytes, RequestError> {
+        let Decoded { job, seed, lists } =
+            program::decode(commands.clone()).ok_or_else(program::malformed)?;
+        let (session, now) = (&mut Session::of_table(table.clone(), &self.0.options), slot.time());
+        let cx = &mut Ctx { session, shared: &self.0, now: &|| now };
+        let output = match (job, &lists[..]) {
+            (Job::Commands(protocol), _) => run_commands(cx, (protocol, seed), &lists, slot)?,
+            (_, [words]) => vec![transfer(cx, job, words, slot)?],
+            _ => return Err(program::malformed()),
+        };
+        Ok(program::encode_output(&output))
+    }
+}
+
+/// Returns the encoded reply of each command.
+pub(crate) fn run_commands(
+    cx: &mut Ctx<'_>,
+    (protocol, seed): (Protocol, u64),
+    commands: &[Vec<Bytes>],
+    slot: &mut dyn Slot,
+) -> Result<Vec<Bytes>, RequestError> {
+    let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
+    // The leader's lease must outlast a trial.
+    let mut budget = if slot.is_trial() { Budget::BRIEF } else { Budget::default() };
+    for (n, words) in (0..).zip(commands) {
+        let seed = seed.wrapping_add(n);
+        let reply = match ScriptCall::decode(words) {
+            Some(call) => {
+                Reply::Encoded(ScriptHost::new(&call, cx, slot, seed).run(protocol, &mut budget)?)
+            }
+            None => match parse(cx, Args::Words(words)) {
+                Ok(Action::Run(plan)) => {
+                    let calls = SlotCalls::new((cx.now)(), seed);
+                    calls.drive(slot, plan.evaluate(cx.db(&calls)))?.unwrap_or_else(Reply::from)
+                }
+                Ok(Action::Reply(reply)) => reply,
+                Ok(_) => return Err(program::malformed()),
+                Err(error) => error.into(),
+            },
+        };
+        reply.encode(protocol, &mut out);
+        bytes += out.len();
+        if bytes > MAX_REPLY_BYTES {
+            return Err(RequestError::AnswerFull { limit: MAX_REPLY_BYTES });
+        }
+        replies.push(out.split().freeze());
+    }
+    Ok(replies)
+}
+
+fn parse(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+    let spec = Spec::find(args)?;
+    if !spec.command.is_data() {
+        return Err(unknown_command(args));
+    }
+    spec.check_arity(args)?;
+    spec.parse(cx, args)
+}
+
+/// Runs [`Job::Dump`] or [`Job::Restore`].
+fn transfer(
+    cx: &Ctx<'_>,
+    job: Job,
+    words: &[Bytes],
+    slot: &mut dyn Slot,
+) -> Result<Bytes, RequestError> {
+    let calls = SlotCalls::new(slot.time(), 0);
+    let result = match (job, words) {
+        (Job::Dump, [key, field @ ..]) => {
+            let db = Db { field: field.first(), ..cx.db(&calls) };
+            calls.drive(slot, db.contents(key))?.map(program::encode_contents)
+        }
+        (Job::Restore, [key, contents, only_new]) => {
+            let contents =
+                program::decode_contents(contents.clone()).ok_or_else(program::malformed)?;
+            let restore = cx.db(&calls).restore(key, contents, only_new == "1");
+            calls.drive(slot, restore)?.map(|done| if done { "1" } else { "0" }.into())
+        }
+        _ => return Err(program::malformed()),
+    };
+    result.map_err(CommandError::into_request)
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_service::{
+        ChangeOutcome, Effect, Program, Results, StepOutcome, TransactionOutcome,
+    };
+
+    use meridian_telemetry::ScriptMetrics;
+
+    use super::*;
+
+    /// Replies requests from a list.
+    struct Scripted(std::vec::IntoIter<Result<Outcome, RequestError>>);
+
+    impl Slot for Scripted {
+        fn run(&mut self, _: Request) -> Result<Outcome, RequestError> {
+            self.0.next().expect("an answer for each request")
+        }
+
+        fn time(&self) -> Millis {
+            Millis(1)
+        }
+    }
+
+    fn run(
+        lines: &[&str],
+        answers: Vec<Result<Outcome, RequestError>>,
+    ) -> Result<Vec<Bytes>, RequestError> {
+        let mut writer = program::Writer::new(Job::Commands(Protocol::Resp2), 0);
+        lines.iter().for_each(|line| writer.push(&line.split(' ').collect::<Vec<_>>()));
+        let Program::Commands(commands) = writer.finish() else { panic!("no commands") };
+        let (table, mut slot) = ("a.b".parse().unwrap(), Scripted(answers.into_iter()));
+        let replies =
+            RedisInterpreter(Arc::new(Shared::new(Arc::default(), ScriptMetrics::default())))
+                .run(&table, &commands, &mut slot)?;
+        let results = Some(Results::Replies(replies));
+        Ok(program::output(TransactionOutcome { results, ..Default::default() }).unwrap().unwrap())
+    }
+
+    fn added() -> Result<Outcome, RequestError> {
+        let steps = vec![StepOutcome { applied: true, ..StepOutcome::default() }];
+        Ok(Outcome::Changed(ChangeOutcome { applied: true, steps, ..ChangeOutcome::default() }))
+    }
+
+    #[test]
+    fn a_failed_command_is_a_reply_and_the_next_one_runs() {
+        let answers = vec![Err(Mistyped::OtherKind.into()), added()];
+        let replies = run(&["SADD a m", "FLUSHDB", "SADD b m"], answers).unwrap();
+        assert!(replies[0].starts_with(b"-WRONGTYPE") && replies[1].starts_with(b"-ERR"));
+        assert_eq!(replies[2], ":1\r\n");
+    }
+
+    #[test]
+    fn a_command_that_fails_after_an_empty_pop_is_a_reply() {
+        let nothing = Ok(Outcome::Changed(ChangeOutcome::default()));
+        let replies = run(&["ZMPOP 2 a b MIN"], vec![nothing, Err(Mistyped::OtherKind.into())]);
+        assert!(replies.unwrap()[0].starts_with(b"-WRONGTYPE"));
+    }
+
+    #[test]
+    fn a_storage_error_aborts_the_transaction() {
+        let error = RequestError::Storage { why: "disk".to_owned(), effect: Effect::NotApplied };
+        assert_eq!(run(&["SADD a m", "SADD b m"], vec![added(), Err(error.clone())]), Err(error));
+    }
+
+    #[test]
+    fn a_command_that_fails_after_a_write_aborts_the_transaction() {
+        let element = KeyElement {
+            field: None,
+            element: Element::Member("m".into()),
+            stamp: meridian_types::Hlc::ZERO,
+        };
+        let kind = Some(Kind::Set);
+        let source = KeyOutcome { kind, elements: vec![element], ..KeyOutcome::default() };
+        let error = RequestError::from(Mistyped::OtherKind);
+        let read = |key| Ok(Outcome::Key(key));
+        let answers = vec![read(source), read(KeyOutcome::default()), added(), Err(error.clone())];
+        assert_eq!(run(&["SMOVE a b m"], answers), Err(error));
+    }
+}

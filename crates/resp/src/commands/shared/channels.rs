@@ -1,0 +1,168 @@
+//! The subscriptions of this node. A message is in every subscriber's mailbox when
+//! [`Channels::deliver`] returns, so a publisher never waits for a subscriber.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use meridian_service::Publication;
+use parking_lot::RwLock;
+
+use super::subscriber::Mailbox;
+use crate::codec::error::{Result, refused};
+use crate::codec::glob;
+use crate::codec::reply::{Protocol, Reply};
+
+/// The size limit of all subscriptions.
+const MAX_NAME_BYTES: usize = 128 << 20;
+/// The approximate size of a subscription without its name.
+const NAME_WEIGHT: usize = 256;
+/// Every message is matched against each distinct pattern.
+const MAX_PATTERNS: usize = 4_096;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ChannelKind {
+    Channel,
+    Pattern,
+    /// A channel of `SSUBSCRIBE`. Here that is only a separate namespace.
+    Sharded,
+}
+
+impl ChannelKind {
+    /// The first word of the two confirmations and of a message.
+    pub(crate) fn words(self) -> [&'static str; 3] {
+        match self {
+            Self::Channel => ["subscribe", "unsubscribe", "message"],
+            Self::Pattern => ["psubscribe", "punsubscribe", "pmessage"],
+            Self::Sharded => ["ssubscribe", "sunsubscribe", "smessage"],
+        }
+    }
+}
+
+pub(crate) type Name = (ChannelKind, Bytes);
+
+#[derive(Debug, Default)]
+pub(crate) struct Channels(RwLock<Table>);
+
+#[derive(Debug, Default)]
+struct Table {
+    /// By name, then by connection.
+    subscribers: BTreeMap<Name, BTreeMap<u64, Arc<Mailbox>>>,
+    name_bytes: usize,
+}
+
+fn weight<'n>(names: impl IntoIterator<Item = &'n Name>) -> usize {
+    names.into_iter().map(|(_, name)| NAME_WEIGHT + name.len()).sum()
+}
+
+impl Table {
+    fn of(
+        &self,
+        kind: ChannelKind,
+    ) -> impl Iterator<Item = (&Bytes, &BTreeMap<u64, Arc<Mailbox>>)> {
+        let from = self.subscribers.range((kind, Bytes::new())..);
+        from.take_while(move |((of, _), _)| *of == kind)
+            .map(|((_, name), mailboxes)| (name, mailboxes))
+    }
+}
+
+/// Encodes a message. RESP2 and RESP3 differ only in the first byte.
+fn push(kind: ChannelKind, parts: &[&Bytes]) -> Bytes {
+    let word = Reply::word(kind.words()[2]);
+    let parts = parts.iter().map(|part| Reply::Bulk(Bytes::clone(part)));
+    let parts = std::iter::once(word).chain(parts).collect();
+    let mut out = BytesMut::new();
+    Reply::Push(parts).encode(Protocol::Resp2, &mut out);
+    out.freeze()
+}
+
+impl Channels {
+    /// Delivers a message, and returns the number of its receivers.
+    pub(crate) fn deliver(&self, publication: &Publication) -> usize {
+        let Publication { channel, message, sharded } = publication;
+        let kind = if *sharded { ChannelKind::Sharded } else { ChannelKind::Channel };
+        let table = self.0.read();
+        let mut receivers = 0;
+        let mut put = |mailboxes: &BTreeMap<u64, Arc<Mailbox>>, push: Bytes| {
+            receivers += mailboxes.len();
+            mailboxes.values().for_each(|mailbox| mailbox.put(push.clone()));
+        };
+        if let Some(mailboxes) = table.subscribers.get(&(kind, channel.clone())) {
+            put(mailboxes, push(kind, &[channel, message]));
+        }
+        if !sharded {
+            for (pattern, mailboxes) in table.of(ChannelKind::Pattern) {
+                if glob::matches(pattern, channel) {
+                    put(mailboxes, push(ChannelKind::Pattern, &[pattern, channel, message]));
+                }
+            }
+        }
+        receivers
+    }
+
+    /// The number that [`Self::deliver`] would return.
+    pub(crate) fn receivers(&self, Publication { channel, sharded, .. }: &Publication) -> usize {
+        if *sharded {
+            return self.count(&(ChannelKind::Sharded, channel.clone()));
+        }
+        let named = self.count(&(ChannelKind::Channel, channel.clone()));
+        let table = self.0.read();
+        let matching = table.of(ChannelKind::Pattern).filter(|(it, _)| glob::matches(it, channel));
+        named + matching.map(|(_, mailboxes)| mailboxes.len()).sum::<usize>()
+    }
+
+    /// Adds new subscriptions of a connection, all or none.
+    pub(crate) fn add(
+        &self,
+        connection: u64,
+        mailbox: &Arc<Mailbox>,
+        names: &BTreeSet<Name>,
+    ) -> Result<()> {
+        let mut table = self.0.write();
+        let is_new =
+            |name: &&Name| name.0 == ChannelKind::Pattern && !table.subscribers.contains_key(name);
+        let new = names.iter().filter(is_new).count();
+        if new > 0 && table.of(ChannelKind::Pattern).count() + new > MAX_PATTERNS {
+            let why =
+                format!("this node has reached its limit of {MAX_PATTERNS} pattern subscriptions");
+            return Err(refused(why));
+        }
+        let bytes = table.name_bytes + weight(names);
+        if bytes > MAX_NAME_BYTES {
+            let why = "this node has reached its limit for channel subscriptions";
+            return Err(refused(why));
+        }
+        table.name_bytes = bytes;
+        for name in names {
+            let mailboxes = table.subscribers.entry(name.clone()).or_default();
+            mailboxes.insert(connection, Arc::clone(mailbox));
+        }
+        Ok(())
+    }
+
+    /// Removes existing subscriptions of a connection.
+    pub(crate) fn remove(&self, connection: u64, names: &BTreeSet<Name>) {
+        let mut table = self.0.write();
+        table.name_bytes -= weight(names);
+        for name in names {
+            if let Some(mailboxes) = table.subscribers.get_mut(name) {
+                mailboxes.remove(&connection);
+                if mailboxes.is_empty() {
+                    table.subscribers.remove(name);
+                }
+            }
+        }
+    }
+
+    /// The subscribed names that match a pattern.
+    pub(crate) fn names(&self, kind: ChannelKind, pattern: &[u8]) -> Vec<Bytes> {
+        let table = self.0.read();
+        let names = table.of(kind).map(|(name, _)| name);
+        names.filter(|name| glob::matches(pattern, name)).cloned().collect()
+    }
+
+    /// The number of subscribers.
+    pub(crate) fn count(&self, name: &Name) -> usize {
+        self.0.read().subscribers.get(name).map_or(0, BTreeMap::len)
+    }
+}

@@ -1,0 +1,54 @@
+//! The state that all connections of a node share.
+
+pub(crate) mod channels;
+pub(crate) mod clients;
+pub(crate) mod script_cache;
+pub(crate) mod slow_log;
+pub(crate) mod stats;
+pub(crate) mod subscriber;
+
+use std::sync::Arc;
+
+use meridian_auth::{Level, Permission, Resource};
+use meridian_front::DoorsOptions;
+use meridian_telemetry::ScriptMetrics;
+use meridian_types::TableName;
+
+use self::channels::Channels;
+use self::clients::Clients;
+use self::script_cache::ScriptCache;
+use self::slow_log::SlowLog;
+use self::stats::Stats;
+use crate::codec::error::{Result, refused};
+
+/// The number of numbered databases, as in Redis.
+pub(crate) const DATABASES: u8 = 16;
+
+/// It has no handle to the service, because the service owns the interpreter, which owns this.
+pub(crate) struct Shared {
+    pub(crate) options: Arc<DoorsOptions>,
+    pub(crate) clients: Clients,
+    pub(crate) channels: Arc<Channels>,
+    pub(crate) scripts: ScriptCache,
+    pub(crate) script_metrics: ScriptMetrics,
+    pub(crate) stats: Stats,
+    pub(crate) slow: SlowLog,
+}
+
+impl Shared {
+    pub(crate) fn new(options: Arc<DoorsOptions>, script_metrics: ScriptMetrics) -> Self {
+        let scripts = ScriptCache::new(script_metrics.clone());
+        let (clients, channels, stats, slow) = Default::default();
+        Self { options, clients, channels, scripts, script_metrics, stats, slow }
+    }
+
+    /// The table of a numbered database.
+    pub(crate) fn database(&self, index: u8) -> Result<TableName> {
+        TableName::new(&self.options.resp_keyspace, &format!("db{index}")).map_err(refused)
+    }
+
+    /// Subscribing needs `Read`, and publishing `Write`. Roles treat all channels as one table.
+    pub(crate) fn channel_permission(&self, level: Level) -> Permission<'_> {
+        Permission::Access(level, Resource::Table(&self.options.resp_keyspace, "channels"))
+    }
+}

@@ -1,0 +1,548 @@
+//! The event loop of one connection.
+//!
+//! Replies are written once for each batch of input, which saves a system call per command. A batch
+//! that waits for other nodes holds finished replies back for at most [`FLUSH_AFTER`].
+
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use meridian_front::PipelineOrder;
+use meridian_types::RequestId;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::executor::{Executor, Task};
+use super::linger::linger;
+use super::pipeline::{Claim, Envelope, FLUSH_BYTES, KEYS_BESIDE_OTHERS, Pipeline};
+use super::read_ahead::ReadAhead;
+use super::series::Series;
+use super::server::{Port, Stream};
+use crate::codec::args::{Args, RawCommand};
+use crate::codec::batch::FrameBatch;
+use crate::codec::frame::{Frame, FrameError, FrameLimits, Parser};
+use crate::codec::reply::Reply;
+use crate::commands::Action;
+use crate::commands::connection::Login;
+use crate::commands::plan::{Flags, Plan};
+use crate::commands::session::{ReplyMode, Session};
+use crate::commands::shared::clients::{Client, Ending, Interrupt};
+use crate::commands::shared::subscriber::{Subscriber, Subscription};
+use crate::commands::spec::{Command, Spec, find_command};
+
+/// The buffer space that is reserved for a read.
+const READ_BYTES: usize = 16 << 10;
+/// An empty input buffer larger than this is freed.
+const KEEP_BYTES: usize = 64 << 10;
+/// The output at which pub/sub messages wait, so that replies still have room.
+const PUSH_BYTES: usize = FLUSH_BYTES / 2;
+/// How long finished replies wait for the rest of their batch.
+const FLUSH_AFTER: Duration = Duration::from_millis(1);
+/// How many commands a connection begins before it lets other tasks run. Long turns delay the
+/// node's timers, and admission control takes late timers for overload.
+const COMMANDS_PER_TURN: usize = 16;
+/// The limits of a command before the login: enough for `HELLO`.
+const BEFORE_LOGIN: FrameLimits =
+    FrameLimits { args: 16, arg_bytes: 16 << 10, inline_bytes: 32 << 10, command_bytes: 64 << 10 };
+
+pub(crate) async fn serve_client(port: Port, mut stream: Stream, peer: SocketAddr) {
+    let executor = &*port.executor;
+    let closing = port.stopping.child_token();
+    let client = Client {
+        peer,
+        local: stream.socket().local_addr().ok(),
+        since: Instant::now(),
+        is_subscribed: false,
+        blocked: None,
+        closing: closing.clone(),
+        principal: None,
+        name: String::new(),
+        library: String::new(),
+        library_version: String::new(),
+        database: "0".to_owned(),
+        protocol: 2,
+    };
+    let id = executor.shared.clients.enter(client);
+    match Session::new(id, port.in_cluster, &executor.shared) {
+        Ok(session) => {
+            let mut connection = Connection::new(executor, peer.ip(), session);
+            if let Err(error) = connection.run(&mut stream, &port, &closing).await {
+                tracing::debug!(%peer, "client disconnected: {error}");
+            }
+            connection.finish().await;
+            if connection.broken {
+                port.metrics.malformed.inc();
+                linger(&mut stream).await;
+            }
+        }
+        Err(error) => {
+            tracing::error!("cannot set up the Redis databases for the connection: {error}")
+        }
+    }
+    executor.shared.clients.leave(id);
+}
+
+/// A write that wrote nothing will never write anything.
+fn progress(written: usize) -> io::Result<()> {
+    if written == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) }
+}
+
+/// Resolves when the subscriber has messages or has overflowed.
+async fn messages(subscriber: Option<&Subscriber>) {
+    match subscriber {
+        Some(subscriber) => subscriber.changed().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// A parsed command that may have to wait for earlier ones.
+struct Next {
+    envelope: Envelope,
+    action: Action,
+    /// `None` if the command was refused.
+    spec: Option<Spec>,
+    raw: RawCommand,
+}
+
+impl Next {
+    fn is_login(&self) -> bool {
+        matches!(self.action, Action::Login(_))
+    }
+}
+
+struct Connection<'a> {
+    executor: &'a Executor,
+    peer: IpAddr,
+    session: Session,
+    pipeline: Pipeline<'a>,
+    parser: Parser,
+    limits: FrameLimits,
+    input: BytesMut,
+    output: BytesMut,
+    batch: FrameBatch,
+    /// The next command. Nothing more is parsed until it starts, so the session stays as it saw it.
+    waiting: Option<Next>,
+    /// The running command is a blocking one, and nothing else starts.
+    blocked: Option<Arc<Interrupt>>,
+    keys: Vec<u64>,
+    /// Ids of this connection's requests count up from a random one.
+    next_id: u128,
+    /// A protocol error, which is reported after the replies before it.
+    fault: Option<FrameError>,
+    /// When finished replies are written although others are outstanding.
+    flush_at: Option<Instant>,
+    reading: bool,
+    /// Whether the client broke the protocol.
+    broken: bool,
+}
+
+impl<'a> Connection<'a> {
+    fn new(executor: &'a Executor, peer: IpAddr, session: Session) -> Self {
+        let limits = executor.front.limits();
+        let limits = FrameLimits {
+            args: limits.data.batch_keys * 2 + 8,
+            arg_bytes: limits.data.value_bytes,
+            inline_bytes: limits.inline_bytes,
+            command_bytes: limits.request_bytes,
+        };
+        Self {
+            executor,
+            peer,
+            session,
+            pipeline: Pipeline::new(executor.order),
+            parser: Parser::default(),
+            limits,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            batch: FrameBatch::default(),
+            waiting: None,
+            blocked: None,
+            keys: Vec::new(),
+            next_id: Uuid::now_v7().as_u128(),
+            fault: None,
+            flush_at: None,
+            reading: true,
+            broken: false,
+        }
+    }
+
+    /// Runs until either side closes the connection.
+    async fn run(
+        &mut self,
+        stream: &mut Stream,
+        port: &Port,
+        closing: &CancellationToken,
+    ) -> io::Result<()> {
+        let is_logged_in = AtomicBool::new(false);
+        let stream = ReadAhead::new(stream, self.executor.front.limits(), &is_logged_in);
+        let (mut reader, mut writer) = tokio::io::split(stream);
+        let (mut login_by, patience) = (None, self.executor.front.limits().head_timeout);
+        loop {
+            poll_fn(|cx| self.advance(cx)).await;
+            self.make_room();
+            self.interrupt_blocked(closing);
+            if self.session.subscriber.as_ref().is_some_and(Subscriber::is_too_slow) {
+                port.metrics.slow.inc();
+                return Err(io::Error::other("the subscriber reads messages too slowly"));
+            }
+            let is_logging_in = self.waiting.as_ref().is_some_and(Next::is_login);
+            if self.pipeline.is_idle() && self.output.is_empty() && !self.reading && !is_logging_in
+            {
+                self.broken |= reader.unsplit(writer).close().await?;
+                return Ok(());
+            }
+            is_logged_in.store(self.session.principal.is_some(), Ordering::Relaxed);
+            if self.session.principal.is_some() {
+                login_by = None;
+                self.wait(&mut reader, &mut writer, closing).await?;
+                continue;
+            }
+            // The deadline also covers a client that keeps sending, or that never reads.
+            let deadline = *login_by.get_or_insert_with(|| Instant::now() + patience);
+            let wait = self.wait(&mut reader, &mut writer, closing);
+            let waited = Box::pin(tokio::time::timeout_at(deadline, wait)).await;
+            match waited {
+                Ok(waited) if self.session.principal.is_some() || Instant::now() < deadline => {
+                    waited?
+                }
+                _ => return Err(io::Error::other("the client did not log in in time")),
+            }
+        }
+    }
+
+    /// Waits for one event: input, room for output, a finished command or a checked login.
+    async fn wait(
+        &mut self,
+        reader: &mut (impl AsyncRead + Unpin),
+        writer: &mut (impl AsyncWrite + Unpin),
+        closing: &CancellationToken,
+    ) -> io::Result<()> {
+        if self.pipeline.is_idle() {
+            self.flush_at = None;
+            let login = self.waiting.take_if(|next| next.is_login());
+            if let Some(Next { envelope, action: Action::Login(login), .. }) = login {
+                Box::pin(self.log_in(envelope, *login)).await;
+                return Ok(());
+            }
+            if self.session.subscriber.is_none() && !self.output.is_empty() {
+                writer.write_all(&self.output).await?;
+                self.output.clear();
+                return Ok(());
+            }
+            let Self { input, output, reading, session, .. } = self;
+            let may_read = *reading && output.len() < FLUSH_BYTES;
+            tokio::select! {
+                biased;
+                // Input comes first, because messages may never stop.
+                read = reader.read_buf(input), if may_read => *reading = read? > 0,
+                written = writer.write_buf(output), if !output.is_empty() => progress(written?)?,
+                () = messages(session.subscriber.as_ref()) => {}
+                () = closing.cancelled(), if *reading => *reading = false,
+            }
+            return Ok(());
+        }
+        if self.output.is_empty() {
+            self.flush_at = None;
+        } else {
+            self.flush_at.get_or_insert_with(|| Instant::now() + FLUSH_AFTER);
+        }
+        let (full, flush_at) = (self.output.len() >= FLUSH_BYTES, self.flush_at);
+        let due = full || flush_at.is_some_and(|at| at <= Instant::now());
+        // A blocked connection keeps reading, so that it notices a disconnect.
+        let wants_input = match self.blocked {
+            Some(_) => self.input.len() < self.limits.command_bytes,
+            None => self.waiting.is_none() && !self.is_full(),
+        };
+        let may_read = self.reading && wants_input && !full;
+        let Self { pipeline, input, output, reading, session, .. } = self;
+        tokio::select! {
+            biased;
+            () = poll_fn(|cx| pipeline.poll_ended(cx)) => {}
+            written = writer.write_buf(output), if due => progress(written?)?,
+            read = reader.read_buf(input), if may_read => *reading = read? > 0,
+            () = async { tokio::time::sleep_until(flush_at.unwrap_or_else(Instant::now)).await },
+                if flush_at.is_some() && !due => {}
+            () = messages(session.subscriber.as_ref()) => {}
+            () = closing.cancelled(), if *reading => *reading = false,
+        }
+        Ok(())
+    }
+
+    fn interrupt_blocked(&self, closing: &CancellationToken) {
+        let Some(blocked) = &self.blocked else { return };
+        if !self.reading {
+            blocked.end(if closing.is_cancelled() {
+                Ending::Dismissed
+            } else {
+                Ending::Disconnected
+            });
+        } else if self.input.len() >= self.limits.command_bytes {
+            blocked.end(Ending::InputFull);
+        }
+    }
+
+    async fn log_in(&mut self, envelope: Envelope, login: Login) {
+        let replied = login.run(&self.executor.front, self.peer, &mut self.session).await;
+        self.session.register(&self.executor.shared.clients);
+        let reply = replied.unwrap_or_else(Reply::from);
+        self.pipeline.reply(self.envelope(envelope.silent), reply, &mut self.output);
+    }
+
+    /// Applies the client's current rights. It runs whenever the connection wakes, before any
+    /// command starts or message is sent.
+    fn check_login(&mut self) {
+        let Executor { front, shared, .. } = self.executor;
+        let Some(principal) = &mut self.session.principal else {
+            self.session.principal = front.authenticator().anonymous(self.peer);
+            if self.session.principal.is_some() {
+                self.session.register(&shared.clients);
+            }
+            return;
+        };
+        if !self.executor.may_stay(principal, self.session.subscriber.is_some()) {
+            (self.session.principal, self.session.subscriber, self.waiting) = (None, None, None);
+            self.hang_up();
+        } else if let Some(Next {
+            action: action @ (Action::Run(_) | Action::Subscribe(_)),
+            spec: Some(spec),
+            ..
+        }) = &mut self.waiting
+            && let Err(denied) = spec.authorize(front, shared, &self.session, Args::Words(&[]))
+        {
+            *action = Action::Reply(denied.into());
+        }
+    }
+
+    /// Completes the running commands after a disconnect, so that a write reaches all its replicas.
+    /// Their timeouts bound the wait.
+    async fn finish(&mut self) {
+        self.session.subscriber = None;
+        self.blocked.iter().for_each(|blocked| blocked.end(Ending::Disconnected));
+        while !self.pipeline.is_idle() {
+            poll_fn(|cx| self.pipeline.poll_ended(cx)).await;
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.pipeline.len() >= self.executor.front.limits().pipeline
+    }
+
+    /// Reserves space for the next read, and frees oversized buffers.
+    fn make_room(&mut self) {
+        if self.output.is_empty() && self.output.capacity() > FLUSH_BYTES {
+            self.output = BytesMut::new();
+        }
+        if self.input.is_empty() && self.input.capacity() > KEEP_BYTES {
+            self.input = BytesMut::new();
+        }
+        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
+            self.input.reserve(READ_BYTES);
+        }
+    }
+
+    /// Collects replies and starts commands, until one must wait or the pipeline or output is full.
+    /// `Pending` means that it has yielded before that.
+    fn advance(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.check_login();
+        self.pipeline.write_replies(&mut self.output);
+        if let Some(subscriber) = self.session.subscriber.as_ref().filter(|_| self.reading) {
+            subscriber.write(self.session.protocol, PUSH_BYTES, &mut self.output);
+        }
+        if self.pipeline.is_idle() && self.blocked.take().is_some_and(|it| it.is_unanswered()) {
+            self.hang_up();
+        }
+        let mut begun = 0;
+        while self.blocked.is_none() && self.output.len() < FLUSH_BYTES && !self.is_full() {
+            if begun == COMMANDS_PER_TURN && self.waiting.is_some() {
+                // The running commands must progress while the rest of the input is started.
+                _ = self.pipeline.poll_ended(cx);
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            if let Some(next) = self.waiting.take() {
+                if !self.begin(cx, next) {
+                    break;
+                }
+                begun += 1;
+            } else if let Some(frame) = self.batch.frames.pop_front() {
+                self.waiting = self.parse(&frame);
+                // `RESET` has logged the connection out.
+                if self.session.principal.is_none() {
+                    self.check_login();
+                }
+            } else if let Some(fault) = self.fault.take() {
+                self.broken = true;
+                let reply = Reply::Error(format!("ERR {fault}"));
+                self.pipeline.reply(self.envelope(false), reply, &mut self.output);
+                self.hang_up();
+            } else if !self.take_frames() {
+                break;
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn envelope(&self, silent: bool) -> Envelope {
+        Envelope { protocol: self.session.protocol, silent }
+    }
+
+    /// Takes nothing more from the client.
+    fn hang_up(&mut self) {
+        self.reading = false;
+        self.batch = FrameBatch::default();
+        self.input.clear();
+        self.parser = Parser::default();
+    }
+
+    /// Takes complete commands from the input, and returns whether there is anything to do.
+    fn take_frames(&mut self) -> bool {
+        let (limits, most) = if self.session.principal.is_some() {
+            (self.limits, self.executor.front.limits().pipeline.max(1))
+        } else {
+            // A command that follows `AUTH` in the same packet must get the normal limits.
+            (BEFORE_LOGIN, 1)
+        };
+        self.fault = self.batch.fill(&mut self.parser, &mut self.input, &limits, most);
+        self.executor.shared.stats.add(self.batch.frames.len());
+        !self.batch.frames.is_empty() || self.fault.is_some()
+    }
+
+    fn parse(&mut self, frame: &Frame) -> Option<Next> {
+        let args = self.batch.take_args(frame)?;
+        let before = self.session.reply_mode;
+        let (spec, action) = match self.executor.admit(&mut self.session, args) {
+            Ok(spec) => (Some(spec), self.executor.parse(&mut self.session, spec, args)),
+            Err(error) => (None, Err(error)),
+        };
+        let silent = match before {
+            ReplyMode::On => false,
+            ReplyMode::Off => self.session.reply_mode == ReplyMode::Off,
+            ReplyMode::SkipNext => {
+                self.session.reply_mode = ReplyMode::On;
+                true
+            }
+        };
+        let envelope = Envelope { protocol: self.session.protocol, silent };
+        let action = action.unwrap_or_else(|error| Action::Reply(error.into()));
+        Some(Next { envelope, action, spec, raw: args.raw() })
+    }
+
+    /// Begins a command, or returns `false` and leaves it waiting for an earlier one.
+    fn begin(&mut self, cx: &mut Context<'_>, next: Next) -> bool {
+        let envelope = next.envelope;
+        match next.action {
+            Action::Run(plan) if !self.pipeline.must_wait(&plan) => {
+                self.start(cx, envelope, plan, next.raw)
+            }
+            // A client tells messages from replies by their position.
+            Action::Subscribe(subscription) if self.pipeline.is_idle() => {
+                self.subscribe(envelope, subscription)
+            }
+            Action::Reply(reply) => self.pipeline.reply(envelope, reply, &mut self.output),
+            Action::Quit => {
+                self.pipeline.reply(envelope, Reply::OK, &mut self.output);
+                self.hang_up();
+            }
+            _ => {
+                self.waiting = Some(next);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Lets the next writes to the same slot share this write's round trip, and counts them all.
+    fn group_writes(&mut self, envelope: Envelope, plan: &mut Plan, raw: &RawCommand) -> usize {
+        let Executor { front, order, .. } = self.executor;
+        if *order != PipelineOrder::Ordered || !plan.has(Flags::GROUPED) || !self.is_write_next() {
+            return 1;
+        }
+        let Some(mut series) = Series::begin(front, &self.session, plan, raw) else { return 1 };
+        while self.is_write_next()
+            && let Some(frame) = self.batch.frames.pop_front()
+        {
+            // A write cannot change the connection's table, level or session.
+            match self.parse(&frame) {
+                Some(Next { envelope: other, action: Action::Run(plan), raw, .. })
+                    if other == envelope && series.add(&plan, &raw) => {}
+                next => {
+                    self.waiting = next;
+                    break;
+                }
+            }
+        }
+        series.finish(plan)
+    }
+
+    fn is_write_next(&self) -> bool {
+        self.batch.next_name().and_then(find_command).is_some_and(Command::writes_keys)
+    }
+
+    fn subscribe(&mut self, envelope: Envelope, subscription: Subscription) {
+        let (id, channels) = (self.session.id, &self.executor.shared.channels);
+        let subscriber =
+            self.session.subscriber.get_or_insert_with(|| Subscriber::new(id, channels));
+        let changed = subscriber.change(subscription, envelope.protocol, &mut self.output);
+        if subscriber.is_empty() {
+            self.session.subscriber = None;
+        }
+        let is_subscribed = self.session.subscriber.is_some();
+        self.executor.shared.clients.change(id, |client| client.is_subscribed = is_subscribed);
+        if let Err(error) = changed {
+            self.pipeline.reply(envelope, error.into(), &mut self.output);
+        }
+    }
+
+    fn start(&mut self, cx: &mut Context<'_>, envelope: Envelope, mut plan: Plan, raw: RawCommand) {
+        // No command makes a plan before the login.
+        let Some(principal) = self.session.principal.clone() else { return };
+        let commands = self.group_writes(envelope, &mut plan, &raw);
+        self.keys.clear();
+        plan.each_key(|key| {
+            if self.keys.len() <= KEYS_BESIDE_OTHERS {
+                self.keys.push(xxh3_64(key));
+            }
+        });
+        let (writes, is_one_write) = (plan.is_exclusive(), plan.has(Flags::ONE_WRITE));
+        let interrupt = plan.is_blocking().then(Arc::default);
+        let (executor, session) = (self.executor, &mut self.session);
+        if plan.writes() {
+            session.written.note(&session.table, session.level);
+        }
+        self.next_id = self.next_id.wrapping_add(1);
+        let mut run = executor.start(Task {
+            database: session.database.filter(|_| !plan.has(Flags::BARRIER)),
+            plan,
+            raw,
+            commands,
+            client: session.id,
+            principal,
+            context: executor.front.context(Some(RequestId(Uuid::from_u128(self.next_id))), None),
+            table: session.table.clone(),
+            level: session.level,
+            protocol: envelope.protocol,
+            session: session.causal.clone(),
+            is_watching: !session.watched.is_empty(),
+            faults: session.faults,
+            interrupt: interrupt.clone(),
+        });
+        let mut polled = Poll::Pending;
+        let is_sequenced = executor.front.start_write(&mut || polled = run.as_mut().poll(cx));
+        let claim = Claim { keys: &self.keys, writes, is_sequenced: is_sequenced && is_one_write };
+        match polled {
+            Poll::Ready(reply) => self.pipeline.reply(envelope, reply, &mut self.output),
+            Poll::Pending => {
+                self.pipeline.add(envelope, claim, run);
+                self.blocked = interrupt;
+            }
+        }
+    }
+}

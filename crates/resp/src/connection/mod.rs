@@ -1,0 +1,16 @@
+//! Connections: they read commands, decide when each may run, and write the replies in order.
+
+pub(crate) mod blocking;
+pub(crate) mod client;
+pub(crate) mod executor;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
+pub(crate) mod linger;
+pub(crate) mod merge_faults;
+pub(crate) mod multi;
+pub(crate) mod pipeline;
+pub(crate) mod read_ahead;
+pub(crate) mod series;
+pub(crate) mod server;
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,91 @@
+//! The entry point of the crate.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use futures::future::BoxFuture;
+use meridian_front::{Front, PipelineOrder};
+use meridian_service::{Audience, Publication};
+use meridian_telemetry::{DoorMetrics, ScriptMetrics};
+use tokio_util::sync::CancellationToken;
+
+use super::client::serve_client;
+use super::executor::Executor;
+use crate::commands::interpreter::RedisInterpreter;
+use crate::commands::shared::Shared;
+use crate::commands::shared::script_cache::SCRIPT_CHANNEL;
+
+/// The reply to a connection over the limit.
+pub const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+
+pub(crate) type Stream = meridian_tls::Stream<tokio::net::TcpStream>;
+
+/// The Redis server of one node. Its ports share clients, channels and scripts.
+pub struct Server(Arc<Executor>);
+
+impl Server {
+    /// Also installs the interpreter, which a node needs even if it has no RESP listener.
+    #[must_use]
+    pub fn new(front: Front, metrics: &ScriptMetrics, order: PipelineOrder) -> Self {
+        let shared = Arc::new(Shared::new(front.options.clone(), metrics.clone()));
+        front.set_interpreter(Arc::new(RedisInterpreter(shared.clone())));
+        let executor = Arc::new(Executor::new(front, shared, order));
+        executor.front.attend(Arc::new(PeerMessages(Arc::downgrade(&executor))));
+        Self(executor)
+    }
+
+    /// Opens a port until `stopping` is cancelled. `in_cluster` is for Redis Cluster clients.
+    #[must_use]
+    pub fn port(
+        &self,
+        in_cluster: bool,
+        stopping: CancellationToken,
+        metrics: DoorMetrics,
+    ) -> Port {
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(close_revoked(self.0.clone())));
+        Port { executor: self.0.clone(), in_cluster, stopping, metrics }
+    }
+}
+
+/// Serves the connections of one listener.
+#[derive(Clone)]
+pub struct Port {
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) in_cluster: bool,
+    pub(crate) stopping: CancellationToken,
+    pub(crate) metrics: DoorMetrics,
+}
+
+impl Port {
+    /// Serves one client until it disconnects, violates the protocol, or the port closes.
+    // The box keeps the connection's code from being compiled again in the calling crate.
+    pub fn serve(&self, stream: Stream, peer: SocketAddr) -> BoxFuture<'static, ()> {
+        Box::pin(serve_client(self.clone(), stream, peer))
+    }
+}
+
+/// Closes idle connections whose rights have ended. Busy ones check for themselves.
+async fn close_revoked(executor: Arc<Executor>) {
+    loop {
+        let change = executor.front.authenticator().next_change();
+        executor.shared.clients.dismiss(|_, client| {
+            let principal = client.principal.clone();
+            principal.is_some_and(|mut it| !executor.may_stay(&mut it, client.is_subscribed))
+        });
+        change.await;
+    }
+}
+
+/// Receives the messages of other nodes. The executor holds the service, which holds this.
+struct PeerMessages(Weak<Executor>);
+
+impl Audience for PeerMessages {
+    fn hear(&self, publication: &Publication) {
+        let Some(executor) = self.0.upgrade() else { return };
+        if publication.sharded && publication.channel == SCRIPT_CHANNEL {
+            executor.shared.scripts.receive(&executor.front, &publication.message);
+        } else {
+            executor.shared.channels.deliver(publication);
+        }
+    }
+}
