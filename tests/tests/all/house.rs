@@ -173,34 +173,41 @@ fn names_are_the_fields_own() {
     assert!(wrong.is_empty(), "say what it is: {wrong:#?}");
 }
 
-/// The subsystems of `crates/runtime/src`, lowest first.
-const RUNTIME_LAYERS: [&str; 15] = [
-    "env",
-    "cluster",
-    "net",
-    "load",
-    "replica",
-    "hints",
-    "repair",
-    "paxos",
-    "coordinate",
-    "cache",
-    "migration",
-    "api::data",
-    "api::admin",
-    "api",
-    "node",
+/// The crates whose folders import each other in one direction, with the folders lowest first. A
+/// nested folder comes before its parent.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("crates/resp", &["codec", "commands::shared", "commands::db", "commands", "connection"]),
+    (
+        "crates/runtime",
+        &[
+            "env",
+            "cluster",
+            "net",
+            "load",
+            "replica",
+            "hints",
+            "repair",
+            "paxos",
+            "coordinate",
+            "cache",
+            "migration",
+            "api::data",
+            "api::admin",
+            "api",
+            "node",
+        ],
+    ),
 ];
 
-/// The index of the runtime subsystem that contains a module or item.
-fn runtime_layer(path: &[&str]) -> Option<usize> {
-    RUNTIME_LAYERS.iter().position(|layer| path.starts_with(&Vec::from_iter(layer.split("::"))))
+/// The index of the layer that contains a module or item.
+fn layer_of(layers: &[&str], path: &[&str]) -> Option<usize> {
+    layers.iter().position(|layer| path.starts_with(&Vec::from_iter(layer.split("::"))))
 }
 
-/// The `crate::` and `super::` paths in a module that lead to a higher subsystem or to the crate
-/// root, whose re-exports would hide the subsystem.
-fn upward_paths(module: &[&str], source: &str) -> Vec<String> {
-    let own = runtime_layer(module);
+/// The `crate::` and `super::` paths in a module that lead to a higher layer or to the crate
+/// root, whose re-exports would hide the layer.
+fn upward_paths(layers: &[&str], module: &[&str], source: &str) -> Vec<String> {
+    let own = layer_of(layers, module);
     let (mut module, mut upward) = (module.to_vec(), Vec::new());
     for line in source.lines().filter(|line| !line.trim_start().starts_with("//")) {
         if line == "mod tests {" {
@@ -218,7 +225,7 @@ fn upward_paths(module: &[&str], source: &str) -> Vec<String> {
                     name => target.push(name),
                 }
             }
-            if runtime_layer(&target).is_none_or(|layer| Some(layer) > own) {
+            if layer_of(layers, &target).is_none_or(|layer| Some(layer) > own) {
                 upward.push(word.to_owned());
             }
         }
@@ -227,8 +234,12 @@ fn upward_paths(module: &[&str], source: &str) -> Vec<String> {
 }
 
 #[test]
-fn runtime_subsystems_import_only_lower_ones() {
-    let folder = root().join("crates/runtime/src");
+fn layers_import_only_lower_ones() {
+    LAYERS.iter().for_each(|(package, layers)| check_layers(package, layers));
+}
+
+fn check_layers(package: &str, layers: &[&str]) {
+    let folder = root().join(package).join("src");
     let (mut wrong, mut seen) = (Vec::new(), BTreeSet::new());
     for (path, text) in sources(&folder) {
         let file = path.strip_prefix(&folder).unwrap().with_extension("");
@@ -237,22 +248,25 @@ fn runtime_subsystems_import_only_lower_ones() {
         if module == ["lib"] {
             continue;
         }
-        let layer = runtime_layer(&module);
-        seen.insert(layer.unwrap_or_else(|| panic!("{} is in no subsystem", path.display())));
-        let upward = upward_paths(&module, &text).into_iter();
+        let layer = layer_of(layers, &module);
+        seen.insert(layer.unwrap_or_else(|| panic!("{} is in no layer", path.display())));
+        let upward = upward_paths(layers, &module, &text).into_iter();
         wrong.extend(upward.map(|used| format!("{}: {used}", path.display())));
     }
-    assert!(wrong.is_empty(), "a subsystem may import only lower ones: {wrong:#?}");
-    assert_eq!(seen.len(), RUNTIME_LAYERS.len(), "every listed subsystem exists");
+    assert!(wrong.is_empty(), "a layer may import only lower ones: {wrong:#?}");
+    assert_eq!(seen.len(), layers.len(), "every listed layer of {package} exists");
 }
 
 #[test]
-fn the_runtime_layer_check_finds_upward_imports() {
-    let finds = |module: &[&str], source| upward_paths(module, source).len() == 1;
+fn the_layer_check_finds_upward_imports() {
+    let layers = &["env", "net", "hints", "api::data", "api::admin", "api"];
+    let finds = |module: &[&str], source| upward_paths(layers, module, source).len() == 1;
     assert!(finds(&["net", "rpc"], "use crate::hints::Hints;"));
     assert!(finds(&["net", "rpc"], "let hints = super::super::hints::Hints::new();"));
     assert!(finds(&["net"], "use crate::{env::Env, hints::Hints};"));
     assert!(finds(&["net"], "use crate::Node;"));
     assert!(finds(&["api", "data", "read"], "use crate::api::admin::Schema;"));
-    assert!(upward_paths(&["net", "rpc"], "use crate::env::Env;\nuse super::Call;").is_empty());
+    assert!(
+        upward_paths(layers, &["net", "rpc"], "use crate::env::Env;\nuse super::Call;").is_empty()
+    );
 }

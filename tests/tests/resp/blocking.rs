@@ -11,7 +11,7 @@ use crate::client::{Client, Value};
 const PATIENT: &[&str] = &["replication.request_timeout_ms=60000"];
 
 /// The words of a reply, however deeply they are nested.
-fn words(reply: &Value) -> String {
+pub(crate) fn words(reply: &Value) -> String {
     match reply {
         Value::List(_, items) => items.iter().map(words).collect::<Vec<_>>().join(" "),
         Value::Bulk(text) | Value::Line(text) | Value::Error(text) => text.clone(),
@@ -108,6 +108,29 @@ fn timeouts_that_race_with_pushes_lose_nothing(nodes: &[Node], other: &mut Clien
 }
 
 /// Some of the keys are led by the node that dies.
+async fn a_client_that_leaves_during_its_first_pop_takes_nothing(
+    cluster: &Cluster,
+    nodes: &[Node],
+    other: &mut Client,
+) -> Result<()> {
+    let signal = |action| {
+        nodes[1..].iter().try_for_each(|it| cluster.meridian(&["dev", action, &it.name]).map(drop))
+    };
+    let keys: Vec<_> = (0..9).map(|n| format!("prompt{n}")).collect();
+    keys.iter().for_each(|key| assert_eq!(other.tell(&format!("RPUSH {key} job")), Integer(1)));
+    signal("pause")?;
+    for key in &keys {
+        let mut client = Client::connect(&nodes[0].resp);
+        client.write(&format!("CLIENT SETNAME leaver;BLPOP {key} 0"));
+        assert!(client.read().is_ok());
+    }
+    signal("resume")?;
+    let mut have_left = || !words(&other.tell("CLIENT LIST")).contains("leaver");
+    eventually("the pops have ended", || std::future::ready(have_left())).await?;
+    assert_eq!(other.tell(&format!("EXISTS {}", keys.join(" "))), Integer(9));
+    Ok(())
+}
+
 async fn waiters_survive_their_leader(cluster: &Cluster, nodes: &[Node]) -> Result<()> {
     let mut waiters = Vec::new();
     for key in 0..12 {
@@ -210,5 +233,5 @@ async fn a_blocking_pop_keeps_waiting_after_a_timeout_that_took_nothing() -> Res
         cluster.meridian(&["dev", "resume", &node.name])?;
     }
     assert_eq!(words(&waiter.read()), "list a");
-    Ok(())
+    a_client_that_leaves_during_its_first_pop_takes_nothing(&cluster, &nodes, &mut other).await
 }
