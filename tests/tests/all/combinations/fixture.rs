@@ -15,9 +15,13 @@ pub(super) const DEFAULT_TTL_HOURS: u64 = 9;
 
 const TOPOLOGY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/combinations/topology.toml");
 
-/// A busy machine must not cause a timeout or a failover.
-const SETTINGS: &[&str] =
-    &["replication.request_timeout_ms=60000", "internode.down_after_ms=60000"];
+const SETTINGS: &[&str] = &[
+    // A busy machine must not cause a timeout or a failover.
+    "replication.request_timeout_ms=60000",
+    "internode.down_after_ms=60000",
+    // The nodes share the cores, so more threads only add wake-ups.
+    "node.worker_threads=1",
+];
 
 pub(super) struct Fixture {
     _cluster: Cluster,
@@ -77,7 +81,7 @@ async fn create(
     let run = |op, key: u64| {
         let key = key.to_string();
         let call = Call { table: &name, keys: [&key; 2], level: Level::All, write_ids: None };
-        Rest::connect(&node.rest, false).run(op, call)
+        Rest::new(&node.rest, false).run(op, call)
     };
     eventually("every replica serves the table", async || run(Op::Scan, 0).is_ok()).await?;
     if table == Table::Scanned {

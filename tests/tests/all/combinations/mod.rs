@@ -26,7 +26,7 @@ use runner::Runner;
 use setting::Setting;
 
 /// Concurrent requests share internode frames and WAL writes, which saves CPU time.
-const CLIENTS: usize = 16;
+const CLIENTS: usize = 24;
 
 #[tokio::test]
 async fn every_combination_follows_the_model_or_is_refused() {

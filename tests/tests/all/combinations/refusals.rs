@@ -3,6 +3,7 @@
 
 use meridian_types::ConsistencyLevel as Level;
 
+use super::operation::Collection::List;
 use super::operation::Op::{self, *};
 use super::setting::{Policy, is_serial};
 
@@ -34,14 +35,16 @@ pub(super) const RULES: &[Rule] = &[
         reason: "Only a typed table interprets its values; the others store opaque bytes",
     },
     Rule {
-        applies: |op, _, level| op.is_read() && level == Level::Any,
+        applies: |op, policy, level| reads_replicas(op, policy) && level == Level::Any,
         code: LEVEL_REFUSED,
         reason: "`ANY` can be met without a replica, and a read needs one",
     },
     Rule {
-        applies: |op, _, level| needs_types(op) && is_serial(level),
+        applies: |op, policy, level| {
+            (needs_types(op) || op == Rename) && policy == Policy::Typed && is_serial(level)
+        },
         code: LEVEL_REFUSED,
-        reason: "Paxos decides a whole value, not a command on it",
+        reason: "Paxos decides a whole value, not a command on a typed key",
     },
     Rule {
         applies: |op, _, level| matches!(op, Scan | AtomicBatch(..)) && is_serial(level),
@@ -53,6 +56,15 @@ pub(super) const RULES: &[Rule] = &[
 fn needs_types(op: Op) -> bool {
     matches!(op, Add(..) | Remove(..) | Pop(_) | Elements(_) | Count(_) | Move)
         || matches!(op, Increment(_) | GetSet(_))
+}
+
+/// Whether the coordinator reads at the request's level. A command reads on its leading replica.
+fn reads_replicas(op: Op, policy: Policy) -> bool {
+    match op {
+        Elements(List) | Count(List) => false,
+        Rename => policy != Policy::Typed,
+        _ => op.is_read(),
+    }
 }
 
 fn runs_commands(policy: Policy, level: Level) -> bool {

@@ -1,7 +1,9 @@
 //! Operations as HTTP requests, on one persistent connection.
+#![allow(clippy::disallowed_methods, reason = "idle connections expire in real time")]
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -11,19 +13,31 @@ use super::operation::*;
 const NO_VALUE: &str = "MER-0006";
 const CONDITION_FAILED: &str = "MER-0007";
 
+/// A node closes an idle connection after ten seconds.
+const REUSE_WITHIN: Duration = Duration::from_secs(2);
+
 pub(super) struct Rest {
-    connection: BufReader<TcpStream>,
+    address: String,
+    /// The last request's connection and start.
+    idle: Option<(BufReader<TcpStream>, Instant)>,
     session: Option<String>,
     context: String,
     etags: String,
 }
 
 impl Rest {
-    pub(super) fn connect(address: &str, session: bool) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
+    pub(super) fn new(address: &str, session: bool) -> Self {
+        let (address, session) = (address.to_owned(), session.then(|| "new".to_owned()));
+        Self { address, idle: None, session, context: String::new(), etags: String::new() }
+    }
+
+    fn connection(&mut self) -> BufReader<TcpStream> {
+        if let Some((connection, _)) = self.idle.take().filter(|it| it.1.elapsed() < REUSE_WITHIN) {
+            return connection;
+        }
+        let stream = TcpStream::connect(&self.address).unwrap();
         stream.set_read_timeout(Some(meridian_tests::PATIENCE)).unwrap();
-        let (connection, session) = (BufReader::new(stream), session.then(|| "new".to_owned()));
-        Self { connection, session, context: String::new(), etags: String::new() }
+        BufReader::new(stream)
     }
 
     /// Reads the whole first key, whatever its type.
@@ -46,13 +60,15 @@ impl Rest {
         let session = self.session.as_ref().map(|token| format!("Meridian-Session: {token}"));
         request.extend(headers.iter().chain(&session).flat_map(|header| [header, "\r\n"]));
         request += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
-        self.connection.get_mut().write_all(request.as_bytes()).unwrap();
+        let (mut connection, started) = (self.connection(), Instant::now());
+        connection.get_mut().write_all(request.as_bytes()).unwrap();
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            assert!(self.connection.read_line(&mut head).unwrap() > 0, "no response to {line}");
+            assert!(connection.read_line(&mut head).unwrap() > 0, "no response to {line}");
         }
         let mut body = vec![0; header(&head, "content-length").map_or(0, |it| it.parse().unwrap())];
-        self.connection.read_exact(&mut body).unwrap();
+        connection.read_exact(&mut body).unwrap();
+        self.idle = Some((connection, started));
         let body = String::from_utf8(body).unwrap();
         if header(&head, "meridian-error").is_some() {
             return Err(failure(&parse(&body)?));

@@ -22,6 +22,8 @@ pub(super) struct Runner<'a> {
     model: Model,
     /// The current scenario and step.
     place: String,
+    /// The number of keys that may have been written since they were last read.
+    unchecked: usize,
     pub(super) mismatches: Vec<Mismatch>,
 }
 
@@ -30,10 +32,10 @@ impl<'a> Runner<'a> {
         let node = &fixture.node;
         let client: Box<dyn Client> = match setting.protocol {
             Protocol::Resp => Box::new(Resp::connect(&node.resp, setting.session)),
-            Protocol::Rest => Box::new(Rest::connect(&node.rest, setting.session)),
+            Protocol::Rest => Box::new(Rest::new(&node.rest, setting.session)),
             Protocol::Grpc => Box::new(Grpc::connect(&node.grpc, setting.session)),
         };
-        let (other, model) = (Rest::connect(&node.rest, false), Model::new(setting.policy, None));
+        let (other, model) = (Rest::new(&node.rest, false), Model::new(setting.policy, None));
         Self {
             fixture,
             setting,
@@ -41,6 +43,7 @@ impl<'a> Runner<'a> {
             other,
             model,
             place: String::new(),
+            unchecked: 0,
             mismatches: Vec::new(),
         }
     }
@@ -72,6 +75,7 @@ impl<'a> Runner<'a> {
                 return;
             }
         }
+        self.check_keys(call);
     }
 
     /// A refused operation is repeated at `ALL`, so that the later steps meet the same state at
@@ -102,9 +106,16 @@ impl<'a> Runner<'a> {
     fn check(&mut self, op: Op, call: Call<'_>, expected: &Expected) -> bool {
         let seen = self.client.run(op, call);
         self.compare("answer", expected, seen);
-        let written =
-            if op.is_read() || op == Op::Watch { 0 } else { 1 + usize::from(op.uses_both_keys()) };
-        (0..written).all(|key| {
+        if op.is_read() || op == Op::Watch {
+            return true;
+        }
+        self.unchecked = self.unchecked.max(1 + usize::from(op.uses_both_keys()));
+        // What the policy refuses at every level comes in long runs, which share one check.
+        refusal(op, self.setting.policy, Level::All).is_some() || self.check_keys(call)
+    }
+
+    fn check_keys(&mut self, call: Call<'_>) -> bool {
+        (0..std::mem::take(&mut self.unchecked)).all(|key| {
             let call = Call { keys: [call.keys[key]; 2], level: Level::All, ..call };
             let seen = self.other.contents(call);
             self.compare(["first key", "second key"][key], &Ok(self.model.contents(key)), seen)
@@ -115,6 +126,9 @@ impl<'a> Runner<'a> {
     fn prepare(&mut self, op: Op, call: Call<'_>) -> bool {
         if !op.exists_in(Protocol::Rest) || refusal(op, self.setting.policy, Level::All).is_some() {
             return true;
+        }
+        if !self.check_keys(call) {
+            return false;
         }
         let expected = self.model.run(op, Protocol::Rest, false);
         let seen = self.other.run(op, Call { level: Level::All, ..call });

@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::ConsistencyLevel as Level;
 
+use super::operation::Collection::List;
 use super::operation::{If, Op, Ttl};
 use super::refusals::{RULES, refusal};
 use super::scenarios;
-use super::setting::{Policy, Protocol, is_serial};
+use super::setting::{Policy, Protocol, Setting, is_serial};
 
 const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meridian-tests --test all support_page";
 
 const INTRODUCTION: &str = "\
 Every operation works on a `typed` table at the [levels](../consistency.md#choose-a-level) from `ONE` to `ALL`. The table shows
 what also works with the other [policies](../tables.md#choose-a-policy) and levels. Support is the same on every protocol that has the
-operation, and with or without a [session](../consistency.md#sessions).
+operation, and with or without a [session](../consistency.md#sessions). Numbers refer to the [refusals](#refusals).
 
 | Operation | Protocols | Can set a TTL in | `siblings`, `merge`, `lww` | `ANY` | `SERIAL`, `LOCAL_SERIAL` |
 |---|---|---|:-:|:-:|:-:|
@@ -50,7 +51,8 @@ fn row(op: Op) -> (u8, &'static str) {
         Batch(..) => (8, "Batch, `MSET`"),
         AtomicBatch(..) => (9, "Atomic batch, `MULTI` of `SET` and `DEL`"),
         Increment(_) => (10, "Increment a counter"),
-        Elements(_) | Count(_) => (11, "Read a set, map, sorted set or list"),
+        Elements(List) | Count(List) => (11, "Read a list"),
+        Elements(_) | Count(_) => (11, "Read a set, map or sorted set"),
         Add(..) | Remove(..) | Pop(_) | Move => (12, "Update a set, map, sorted set or list"),
         Rename => (13, "`RENAME`"),
         GetSet(_) => (14, "`GETSET`"),
@@ -68,25 +70,31 @@ fn protocols<'a>(ops: impl Iterator<Item = &'a Op> + Clone) -> String {
     }
 }
 
-/// The refusals in a row's last three columns, which must imply those of all its combinations.
-fn cells(ops: &[Op]) -> [Option<usize>; 3] {
-    let columns =
-        [(Policy::Lww, Level::All), (Policy::Typed, Level::Any), (Policy::Typed, Level::Serial)];
-    let cells = columns.map(|(policy, level)| refusal(ops[0], policy, level));
-    for policy in Policy::ALL {
-        for level in Level::EVERY {
-            let applies = [policy != Policy::Typed, level == Level::Any, is_serial(level)];
-            let shown = (0..3).filter(|&at| applies[at]).filter_map(|at| cells[at]).min();
-            for &op in ops {
-                assert_eq!(
-                    refusal(op, policy, level),
-                    shown,
-                    "the page hides {op:?}, {policy:?}, {level}"
-                );
+/// A row's last three columns.
+fn cells(ops: &[Op], used: &mut BTreeSet<usize>) -> [String; 3] {
+    // The number of the rule that refuses these levels, on typed tables and on the others.
+    let mut rules = |levels: fn(Level) -> bool| {
+        [true, false].map(|typed| {
+            let mut found = BTreeSet::new();
+            for Setting { policy, level, .. } in Setting::all() {
+                if levels(level) && typed == (policy == Policy::Typed) {
+                    found.extend(ops.iter().map(|&op| refusal(op, policy, level)));
+                }
             }
-        }
-    }
-    cells
+            assert_eq!(found.len(), 1, "one cell cannot describe {ops:?}");
+            used.extend(found.iter().flatten());
+            found.pop_first().flatten().map(|index| index + 1)
+        })
+    };
+    let [typed, untyped] = rules(|level| level != Level::Any && !is_serial(level));
+    assert_eq!(typed, None, "the introduction is wrong for {ops:?}");
+    let columns = [[untyped; 2], rules(|level| level == Level::Any), rules(is_serial)];
+    columns.map(|column| match column {
+        [Some(rule), Some(_)] => format!("no ({rule})"),
+        [Some(rule), None] => format!("except `typed` ({rule})"),
+        [None, Some(rule)] if untyped.is_none() => format!("only `typed` ({rule})"),
+        [None, _] => "yes".to_owned(),
+    })
 }
 
 fn page() -> String {
@@ -99,9 +107,7 @@ fn page() -> String {
     let mut used = BTreeSet::new();
     for ((_, title), ops) in rows {
         let with_ttl = protocols(ops.iter().filter(|op| op.ttl() != Ttl::Unset));
-        let cells = cells(&ops);
-        used.extend(cells.into_iter().flatten());
-        let cells = cells.map(|it| it.map_or("yes".into(), |rule| format!("no ({})", rule + 1)));
+        let cells = cells(&ops, &mut used);
         page += &format!(
             "| {title} | {} | {with_ttl} | {} |\n",
             protocols(ops.iter()),
