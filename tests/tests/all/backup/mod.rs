@@ -6,6 +6,7 @@ mod live_data;
 mod partitions;
 mod s3;
 mod s3_faults;
+pub(crate) mod timelines;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

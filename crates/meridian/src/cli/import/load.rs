@@ -302,10 +302,6 @@ impl Loader<'_> {
 fn size_error(failure: &Failure) -> Option<String> {
     match failure {
         Failure::Request(RequestError::Key(why)) => Some(why.to_string()),
-        // `ImportRows` keeps only the text of an error that it meets while it writes.
-        Failure::Request(RequestError::Storage { why, .. }) if why.contains("bytes; at most") => {
-            Some(why.clone())
-        }
         _ => None,
     }
 }

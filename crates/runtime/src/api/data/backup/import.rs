@@ -12,7 +12,7 @@ use meridian_wire::operations::{AdminOperation, ImportRowsRequest, ImportRowsRes
 use meridian_wire::records::{MAX_IMPORTED, Record, Records, from_base64, to_base64};
 
 use super::import_local::{has_timeline, timeline_of};
-use super::import_typed::{check_typed, is_version};
+use super::import_typed::{check_name, check_typed, is_version};
 use super::{check_converted, invalid, same_table};
 use crate::api::data::RequestPath;
 use crate::cluster::{ClusterView, TableRef};
@@ -88,6 +88,8 @@ impl Importer {
         // Other records may have been written, whatever the failed one reports.
         result.map(|()| ImportRowsResponse { expired }).map_err(|error| match error.effect() {
             Effect::Unknown => error,
+            // The client needs this error to find the record and skip it.
+            _ if matches!(error, RequestError::Key(_)) => error,
             _ if error.is_retryable() => operation_failed(error.to_string(), true),
             _ => RequestError::Storage { why: error.to_string(), effect: Effect::Unknown },
         })
@@ -121,6 +123,7 @@ impl Importer {
                 let (key, name) = (&record.key, &table.def.name);
                 return Err(invalid("records", format!("a record of {key:?} does not fit {name}")));
             }
+            check_name(&record)?;
             records.push(record);
         }
         Ok(records)
@@ -145,7 +148,6 @@ impl Import<'_> {
             // The simple records of a key precede its timelines.
             let siblings = Box::pin(self.write_typed(&records)).await?;
             records.retain(has_timeline);
-            Box::pin(self.extend_timelines(&mut records)).await?;
             records.splice(..0, siblings);
         }
         self.write_on_replicas(records).await
@@ -167,7 +169,11 @@ impl Import<'_> {
         for (vnode, records) in self.by_vnode(records) {
             let replicas = self.table.keyspace.placement.replicas(vnode);
             let live = replicas.all().iter().copied().filter(|node| cluster.is_alive(*node));
-            let nearest = live.min_by_key(|node| (*node != env.id(), !cluster.is_near(*node)));
+            // Timelines go where clients' commands run, whose vnode lock orders them with these.
+            let leader = replicas.in_dc(env.dc()).iter().copied().find(|it| cluster.is_alive(*it));
+            let nearest = leader
+                .filter(|_| records.iter().any(has_timeline))
+                .or_else(|| live.min_by_key(|node| (*node != env.id(), !cluster.is_near(*node))));
             let changed = RequestError::OwnersChanged { level: self.level, write: false };
             by_node.entry(nearest.ok_or(changed)?).or_default().push((vnode, records));
         }

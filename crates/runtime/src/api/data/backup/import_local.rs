@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_coordinator::WritePlan;
 use meridian_coordinator::message::Refusal;
-use meridian_crdt::typed::{Rebuild, Refused, Subkey, Timeline};
+use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey, Timeline};
 use meridian_crdt::{Delta, Dot, Row};
 use meridian_service::{Effect, Program, RequestError, Transaction};
 use meridian_store::{Commit, NewValue, SlotTransaction, SlotWrite, StoreError};
@@ -14,6 +14,8 @@ use meridian_wire::records::Record;
 use super::export_typed::TIMELINE;
 use super::import::Import;
 use crate::api::data::Origin;
+use super::import_timelines::joined;
+use super::lifetimes::{Lifetimes, RowError};
 use crate::coordinate::Group;
 
 /// The maximum number of records in one group, which holds its vnode's lock.
@@ -27,15 +29,6 @@ const AT_ONCE: usize = 64;
 
 /// The deltas of a group, and the commit that must settle before they are sent.
 type Minted = (Vec<(RowKey, Delta)>, Commit);
-
-/// Why a group was not stored.
-#[derive(Debug, thiserror::Error)]
-enum MintError {
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error(transparent)]
-    Row(#[from] Refused),
-}
 
 /// The element of a record that holds a valid timeline.
 pub(super) fn timeline_of(record: &Record) -> Option<(Subkey, Timeline)> {
@@ -73,10 +66,12 @@ impl Import<'_> {
 
     async fn write_vnode(&self, vnode: VnodeId, records: Vec<Record>) -> Result<(), RequestError> {
         let has_siblings = self.table.def.options.policy == ConflictPolicy::Siblings;
-        if self.is_repeat && (has_siblings || records.iter().any(has_timeline)) {
+        // Timelines depend on the deadlines of the live keys.
+        if self.is_repeat && has_siblings || records.iter().any(has_timeline) {
             // The increments of an interrupted attempt may exist on only one replica.
             let needs_all = records.iter().filter_map(timeline_of).any(|it| it.1.stages.len() > 1);
-            let level = if needs_all { ConsistencyLevel::All } else { self.level };
+            let level =
+                if self.is_repeat && needs_all { ConsistencyLevel::All } else { self.level };
             Box::pin(self.catch_up(records[0].key.clone(), level)).await?;
         }
         let mut left = &records[..];
@@ -124,7 +119,7 @@ impl Import<'_> {
         &self,
         records: &[Record],
         options: (Option<Epoch>, bool),
-    ) -> Result<Minted, MintError> {
+    ) -> Result<Minted, RowError> {
         let store = &self.importer.store;
         let value = |Record { key, subkey, expires, value }: &Record| {
             let name = if self.table.is_typed() { RowName::join(key, subkey) } else { key.clone() };
@@ -140,7 +135,7 @@ impl Import<'_> {
         vnode: VnodeId,
         records: &[Record],
         epoch: Option<Epoch>,
-    ) -> Result<Minted, MintError> {
+    ) -> Result<Minted, RowError> {
         let now = self.importer.env.wall();
         self.importer.store.with_slot((self.table.def.id, vnode), epoch, now, |slot| {
             let (mut next, mut writes) = (slot.first_dot()?, Vec::new());
@@ -151,11 +146,14 @@ impl Import<'_> {
         })?
     }
 
-    fn request_error(&self, error: &MintError) -> RequestError {
+    fn request_error(&self, error: &RowError) -> RequestError {
         let (level, why) = (self.level, error.to_string());
-        let MintError::Store(error) = error else {
+        let RowError::Store(error) = error else {
             return RequestError::Storage { why, effect: Effect::NotApplied };
         };
+        if let StoreError::Key(refused) = error {
+            return RequestError::Key(*refused);
+        }
         match self.importer.replica.refusal(error) {
             Refusal::StaleEpoch { .. } => RequestError::OwnersChanged { level, write: false },
             Refusal::Storage(why) => RequestError::Storage { why, effect: Effect::Unknown },
@@ -169,19 +167,31 @@ fn rebuild_key(
     slot: &mut SlotTransaction<'_>,
     (records, next): (&[Record], &mut Dot),
     now: Millis,
-) -> Result<Vec<SlotWrite>, MintError> {
+) -> Result<Vec<SlotWrite>, RowError> {
     let name = &records[0].key;
     let (key, mut elements) = (slot.locate(name)?, Vec::new());
-    for (subkey, timeline) in records.iter().filter_map(timeline_of) {
+    let (head, clock) = (slot.row(&key, b"")?, slot.clock().clone());
+    let lifetimes = Lifetimes::new(&head, now)?;
+    let live = lifetimes.first(slot, &key, 1)?.into_iter().flatten().next();
+    for (subkey, mut timeline) in records.iter().filter_map(timeline_of) {
         let field_head = match &subkey.field {
             Some(field) => slot.row(&key, &Subkey::head(Some(field.clone())).to_bytes())?,
             None => Row::default(),
         };
-        elements.push((slot.row(&key, &subkey.to_bytes())?, field_head, subkey, timeline));
+        let row = slot.row(&key, &subkey.to_bytes())?;
+        // A string's deadline belongs to its value.
+        if let Some(live) = live.as_ref().filter(|_| subkey.kind() != Some(Kind::Value)) {
+            let mut replaced = lifetimes.of((&subkey, &row), &field_head)?;
+            // The other versions of a register stay beside the saved one.
+            if matches!(subkey.part, Part::Row(Kind::MvRegister, _)) {
+                replaced.retain(|it| it.stages[0].value == timeline.stages[0].value);
+            }
+            timeline = joined(timeline, live.key_deadline, &replaced, now);
+        }
+        elements.push((row, field_head, subkey, timeline));
     }
     // A rule lists its elements by dot, and consecutive dots are stored as one range.
     elements.sort_by_key(|(.., timeline)| timeline.end());
-    let (head, clock) = (slot.row(&key, b"")?, slot.clock().clone());
     let mut mint = || {
         let following = Dot::new(next.actor, next.counter.saturating_add(1));
         (std::mem::replace(next, following), slot.next_stamp())

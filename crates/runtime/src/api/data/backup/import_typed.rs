@@ -9,11 +9,12 @@ use meridian_service::{
     Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request,
     RequestError, Results, Shows, Step, Transaction,
 };
-use meridian_types::{ConsistencyLevel, VnodeId};
+use meridian_types::{ConsistencyLevel, KeyError, Limits, VnodeId};
 use meridian_wire::records::Record;
 
 use super::import::Import;
 use crate::api::data::Origin;
+use super::import_local::has_timeline;
 use crate::api::data::many::sent_together;
 use crate::net::operation_failed;
 
@@ -24,7 +25,7 @@ const GROUP_RECORDS: usize = 256;
 const GROUP_BYTES: usize = 256 << 10;
 
 /// The number of transactions of one request that run at once.
-pub(super) const AT_ONCE: usize = 32;
+const AT_ONCE: usize = 32;
 
 /// How a record is written.
 enum Write {
@@ -62,6 +63,19 @@ fn write_of(Record { subkey, value, .. }: &Record) -> Option<Write> {
 
 fn parse_total(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// Refuses an element whose key, field and member are too long together.
+pub(super) fn check_name(record: &Record) -> Result<(), KeyError> {
+    let subkey = record.subkey.slice(usize::from(has_timeline(record))..);
+    let Ok(Subkey { field, part }) = Subkey::from_bytes(&subkey) else { return Ok(()) };
+    let member = match part {
+        Part::Row(Kind::Set | Kind::GSet | Kind::SortedSet, member) => member.len(),
+        _ => 0,
+    };
+    let bytes = record.key.len() + field.map_or(0, |field| field.len()) + member;
+    let limit = Limits::DEFAULT.key_bytes;
+    if bytes > limit { Err(KeyError::KeyTooLarge { bytes, limit }) } else { Ok(()) }
 }
 
 pub(super) fn check_typed(record: &Record) -> bool {
@@ -267,7 +281,7 @@ impl Import<'_> {
         vec![extend, join, change(Some(Condition::Absent), steps)]
     }
 
-    pub(super) async fn transact(
+    async fn transact(
         &self,
         keys: Vec<Bytes>,
         changes: Vec<Request>,

@@ -7,6 +7,7 @@ mod import;
 mod import_local;
 mod import_timelines;
 mod import_typed;
+mod lifetimes;
 mod range;
 mod sources;
 
@@ -20,6 +21,7 @@ use crate::paxos::{Mode, TableModes};
 
 pub(crate) use export::Exporter;
 pub(crate) use import::Importer;
+pub(super) use lifetimes::{Lifetimes, RowError};
 
 fn invalid(what: &'static str, why: impl ToString) -> RequestError {
     RequestError::InvalidArgument { what, why: why.to_string() }
