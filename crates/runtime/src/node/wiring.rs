@@ -296,7 +296,7 @@ impl Subsystems {
             repair_admin diagnostics);
         let lists = build!(ListMoves: env store path);
         let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
-            row_reader);
+            row_reader merger);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
         let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
         let wait_lines = build!(WaitLines: env store cluster rpc leadership wait_line_host);

@@ -190,6 +190,13 @@ impl Merger {
         }
     }
 
+    /// The module with which a function merges now, if it is a usable one.
+    pub(crate) fn serving_module(&self, function: &str) -> Option<ModuleId> {
+        let active = self.functions.active.load();
+        let compiled = active.get(function)?.at(self.env.wall());
+        compiled.module.is_ok().then_some(compiled.id)
+    }
+
     /// Merges siblings for a reader.
     ///
     /// # Errors

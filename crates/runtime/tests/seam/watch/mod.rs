@@ -1,6 +1,7 @@
 //! Watches: a client that mirrors a table from the events must end with what the table holds.
 
 mod seeded;
+mod without_writes;
 
 use meridian_crdt::typed::{Element, Operation};
 use meridian_service::{

@@ -1,15 +1,20 @@
 //! Watches: streams of the keys that changed since a set of vnode clocks (ADR 0056).
 //!
-//! - `cursor`: the encoding of those clocks.
+//! - `seen`, `cursor`: what a watcher has seen, and its encoding.
+//! - `expiry`, `merging`, `starts`: the changes that no clock shows.
 //! - `progress`: the pure state machine that follows one replica of each vnode.
 //! - `stream`: runs that machine for one client.
 //! - `source`: answers the machine's requests from this replica's rows.
 //! - `parked`: cursors that are too long for an HTTP header.
 
 mod cursor;
+mod expiry;
+mod merging;
 mod parked;
 mod progress;
+mod seen;
 mod source;
+mod starts;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -26,7 +31,8 @@ use meridian_wire::v1::watch_replica_request::Request as ReplicaRequest;
 use prost::Message;
 use tokio::sync::Semaphore;
 
-use self::cursor::{Cursor, CursorScope};
+use self::cursor::{Annex, Cursor, CursorScope};
+use self::merging::merge_digest;
 use self::parked::Reference;
 pub(crate) use self::source::WatchSource;
 use self::stream::Stream;
@@ -56,6 +62,10 @@ const CALL_TIMEOUT_MS: u64 = 3_000;
 /// How long a fetch may take, whose response can hold a large key. A dead replica is noticed
 /// earlier, by its link.
 const FETCH_TIMEOUT_MS: u64 = 15_000;
+
+/// How long a node may take to learn of a table or split that a cursor refers to. After that, the
+/// cluster is taken to have gone back to a time before it.
+const LEARN_MS: u64 = 30_000;
 
 /// The number of other nodes that keep a parked cursor.
 const PARKED_COPIES: usize = 2;
@@ -101,16 +111,20 @@ impl Watches {
         let Ok(permit) = Arc::clone(&self.open).try_acquire_many_owned(weight) else {
             return Err(RequestError::Overloaded { queue: "watches", limit: MAX_WATCHES as usize });
         };
-        let cursor = match watch.cursor.take() {
-            Some(sealed) => Some(self.read_cursor(&context, &table, &watch, sealed).await?),
-            None => None,
-        };
         let vnodes = vnodes.map(VnodeId);
-        let progress = match cursor {
-            Some(cursor) => progress::Progress::resume(vnodes, cursor),
-            None => progress::Progress::start(vnodes, watch.initial),
+        let (progress, annex) = match watch.cursor.take() {
+            Some(sealed) => {
+                let (cursor, annex) = self.read_cursor(&context, &table, &watch, sealed).await?;
+                (progress::Progress::resume(vnodes, cursor), annex)
+            }
+            None => (progress::Progress::start(vnodes, watch.initial), None),
         };
-        let mut stream = Box::new(Stream::new(self, context, (&table, watch), progress, permit));
+        let annex = annex.unwrap_or_else(|| {
+            let (issued, starts) = (self.env.wall(), BTreeMap::new());
+            Annex { merge_digest: merge_digest(&self.store, &table, issued), issued, starts }
+        });
+        let position = (progress, annex);
+        let mut stream = Box::new(Stream::new(self, context, (&table, watch), position, permit));
         stream.establish().await?;
         Ok(stream)
     }
@@ -147,20 +161,24 @@ impl Watches {
         table: &TableRef,
         watch: &Watch,
         mut sealed: Bytes,
-    ) -> Result<Cursor, RequestError> {
+    ) -> Result<(Cursor, Option<Annex>), RequestError> {
         if let Some(reference) = Reference::decode(&sealed) {
             sealed = self.unpark(context, &reference).await?;
         }
         let (origin, cursor) = Cursor::open(&sealed, &self.scope(watch))?;
+        let is_recent = |annex: &Annex| self.env.wall() < annex.issued.plus(LEARN_MS);
+        let unknown = |what: &str| match origin.annex.as_ref().is_some_and(is_recent) {
+            true => operation_failed(format!("this node does not know {what} yet"), false),
+            false => RequestError::cursor_expired(&format!("the cluster no longer has {what}")),
+        };
         if origin.table != table.def.id {
             return Err(match self.store.is_dropped(origin.table) {
                 true => table_was_emptied(watch),
-                false => operation_failed("this node's schema is outdated".to_owned(), false),
+                false => unknown("the cursor's version of the table"),
             });
         }
-        cursor.split(origin.vnodes, self.vnode_count()).ok_or_else(|| {
-            operation_failed("this node has not split its vnodes yet".to_owned(), false)
-        })
+        let cursor = cursor.split(origin.vnodes, self.vnode_count());
+        Ok((cursor.ok_or_else(|| unknown("the cursor's number of vnodes"))?, origin.annex))
     }
 
     /// Takes over the parked cursors of the component that a split has replaced.

@@ -8,7 +8,7 @@ use meridian_service::{
     KeyChange, KeyPart, ReadKey, RequestError, Watch, WatchedKeys, WatchedState,
 };
 use meridian_store::{ChangePage, Changes, ChangesSince, Store, StoreError};
-use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, ReadClass, VnodeId};
+use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, Millis, ReadClass, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_fetched::{Status, Vnode as Answer};
 use meridian_wire::v1::watch_replica_request::Request;
@@ -16,11 +16,15 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Semaphore;
 
+use super::expiry::{ELEMENTS, PartialExpiry, earlier};
+use super::merging::{active_module, merge_digest};
 use super::parked::Parked;
+use super::starts::Starts;
 use crate::api::data::resolve::Resolver;
 use crate::api::data::rows::RowReader;
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Host, Spawner};
+use crate::coordinate::Merger;
+use crate::env::{Env, Host, Spawner, millis};
 use crate::net::{Caller, Rpc, operation_failed};
 use crate::replica::{Attempt, Evaluator, Replica};
 
@@ -42,9 +46,6 @@ const RESPONSE_MS: u64 = 100;
 /// The approximate size of a change besides its key and values.
 const CHANGE_BYTES: usize = 64;
 
-/// The number of elements that an event shows of a typed key.
-const ELEMENTS: usize = 1_000;
-
 /// The answer for one vnode, with siblings that are not merged yet.
 type Unmerged = (Answer, Vec<KeyChange>);
 
@@ -58,6 +59,8 @@ pub(crate) struct WatchSource {
     evaluator: Arc<Evaluator>,
     resolver: Arc<Resolver>,
     row_reader: Arc<RowReader>,
+    merger: Arc<Merger>,
+    starts: Starts,
     peer_requests: Arc<Semaphore>,
     reading: Semaphore,
     parked: Mutex<Parked>,
@@ -79,8 +82,10 @@ impl WatchSource {
         evaluator: Arc<Evaluator>,
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
+        merger: Arc<Merger>,
     ) -> Self {
         Self {
+            starts: Starts::record(&store, env.wall()),
             env,
             store,
             cluster,
@@ -89,6 +94,7 @@ impl WatchSource {
             evaluator,
             resolver,
             row_reader,
+            merger,
             peer_requests: Arc::new(Semaphore::new(MAX_PEER_REQUESTS)),
             reading: Semaphore::new(MAX_READING),
             parked: Mutex::default(),
@@ -148,16 +154,21 @@ impl WatchSource {
         let next =
             self.store.next_changes(KeyspaceId(poll.keyspace), since, poll.vnode.map(VnodeId));
         let next = next.map_err(failed)?;
+        let unchanged = v1::WatchPolled {
+            position: poll.since,
+            started_ms: self.starts.current(),
+            rolled_back: self.starts.has_undone(poll.known_start_ms),
+            ..v1::WatchPolled::default()
+        };
         tokio::select! {
             biased;
             changed = next => Ok(v1::WatchPolled {
                 position: Some(v1::WatchPosition { start, sequence: changed.position }),
                 all: changed.vnodes.is_none(),
                 vnodes: changed.vnodes.into_iter().flatten().map(|vnode| vnode.0).collect(),
+                ..unchanged
             }),
-            () = self.env.pause(POLL_MS) => {
-                Ok(v1::WatchPolled { position: poll.since, all: false, vnodes: Vec::new() })
-            }
+            () = self.env.pause(POLL_MS) => Ok(unchanged),
         }
     }
 
@@ -170,6 +181,8 @@ impl WatchSource {
         if table.def.id.0 != fetch.table_id {
             return Err(failed("the nodes have different versions of the table"));
         }
+        let expected = fetch.merge_digest;
+        self.check_merge(&table, expected)?;
         let (permit, of) = (self.reading.acquire().await, Arc::clone(&table));
         let read = self.off_thread(move |this| this.read_vnodes(&of, &watch.keys, &fetch)).await;
         drop(permit);
@@ -194,7 +207,21 @@ impl WatchSource {
             }
             vnodes.push(answer);
         }
+        self.check_merge(&table, expected)?;
         Ok(v1::WatchFetched { vnodes })
+    }
+
+    /// Refuses to merge differently than the watcher expects, because no later event would correct
+    /// the result.
+    fn check_merge(&self, table: &TableRef, expected: Option<u64>) -> Result<(), RequestError> {
+        let (now, merge) = (self.env.wall(), table.def.options.merge.as_ref());
+        let serving = merge.and_then(|merge| self.merger.serving_module(&merge.function));
+        if serving != active_module(&self.store, table, now)
+            || expected.is_some_and(|digest| digest != merge_digest(&self.store, table, now))
+        {
+            return Err(failed("the replica has not loaded the watch's merge function"));
+        }
+        Ok(())
     }
 
     fn read_vnodes(
@@ -234,7 +261,8 @@ impl WatchSource {
         let vnode = VnodeId(asked.vnode);
         let without_keys = |status, clock: &VnodeClock| Ok((answer(status, clock), Vec::new()));
         let Some(seen) = &asked.clock else {
-            return without_keys(Status::Ok, &self.store.clock(table.keyspace.def.id, vnode));
+            let clock = self.store.clock(table.keyspace.def.id, vnode);
+            return Ok((self.accepted(table, vnode, &clock)?, Vec::new()));
         };
         let (WatchedKeys::Key(prefix) | WatchedKeys::Prefix(prefix)) = keys;
         let found = self.store.changes_since(&ChangesSince {
@@ -251,17 +279,59 @@ impl WatchSource {
             Changes::Behind(clock) => return without_keys(Status::Behind, &clock),
             Changes::Expired => return without_keys(Status::Expired, &VnodeClock::default()),
         };
-        let (count, mut changes) = (keys.len(), Vec::new());
-        for (key, after) in keys {
-            let state = self.state_of(table, &key)?;
+        let (count, mut changes, mut next_expiry) = (keys.len(), Vec::new(), None);
+        for (at, (key, after)) in keys.into_iter().enumerate() {
+            let (state, expiry) = self.examine(table, &key, asked.expired_since_ms.map(Millis))?;
+            next_expiry = earlier(next_expiry, expiry);
+            let Some(state) = state else { continue };
             *bytes += CHANGE_BYTES + key.len() + size_of_state(&state);
             changes.push(KeyChange { key, state, merge_fault: None });
-            if *bytes >= RESPONSE_BYTES && changes.len() < count {
+            if *bytes >= RESPONSE_BYTES && at + 1 < count {
                 next = Some(after);
                 break;
             }
         }
-        Ok((Answer { next, ..answer(Status::Ok, &clock) }, changes))
+        let next_expiry_ms = next_expiry.map(|at| at.0);
+        Ok((Answer { next, next_expiry_ms, ..self.accepted(table, vnode, &clock)? }, changes))
+    }
+
+    /// Call it after reading the keys, whose states can be newer than `clock`.
+    fn accepted(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        clock: &VnodeClock,
+    ) -> Result<Answer, RequestError> {
+        let applied = self.store.applied(table.keyspace.def.id, vnode);
+        let applied = applied.map_err(|error| self.unreadable(&error))?;
+        let applied = (applied != *clock.dots()).then(|| applied.to_bytes().into());
+        Ok(Answer { applied, ..answer(Status::Ok, clock) })
+    }
+
+    /// Returns a key's state, and when a part of it expires next. With `expired_since`, it returns
+    /// the state only if a part may have expired since then.
+    fn examine(
+        &self,
+        table: &TableRef,
+        key: &Bytes,
+        expired_since: Option<Millis>,
+    ) -> Result<(Option<WatchedState>, Option<Millis>), RequestError> {
+        let now = self.env.wall();
+        let expiry_at = |at| PartialExpiry::of(&self.store, table, key, (at, now)).map_err(failed);
+        // Collection keeps expired parts for three times the skew, and then leaves no trace of them.
+        let kept_ms = 2 * millis(self.env.options().forgetting.max_skew);
+        if let Some(since) = expired_since.filter(|since| now < since.plus(kept_ms)) {
+            let next = expiry_at(now.min(Millis(since.0.saturating_sub(1))))?.map(|it| it.next);
+            if next.is_none_or(|next| next > now) {
+                return Ok((None, next));
+            }
+        }
+        let (expiry, mut state) = (expiry_at(now)?, self.state_of(table, key)?);
+        // A key that is collected before the watcher returns is in no rescan.
+        if let (WatchedState::Typed(page), Some(expiry)) = (&mut state, expiry) {
+            page.expires = earlier(page.expires, expiry.end);
+        }
+        Ok((Some(state), expiry.map(|it| it.next)))
     }
 
     /// Reads a key from this replica, which has every write that the page's clock names.

@@ -1,10 +1,10 @@
 //! Runs one watch. It asks the replicas only while the client waits for an event, so a slow client
 //! leaves changes in their rows and not in a queue.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use meridian_crdt::VnodeClock;
+use meridian_crdt::{DotSet, VnodeClock};
 use meridian_service::{
     CallContext, Checkpoint, DcShortfall, KeyChange, RequestError, Watch, WatchEvent, WatchStream,
     WatchedKeys, Watching,
@@ -15,9 +15,10 @@ use meridian_wire::v1::watch_fetched::Status;
 use meridian_wire::v1::watch_replica_request::Request;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::cursor::{Origin, seal};
+use super::cursor::{Annex, Origin, seal};
+use super::merging::merge_digest;
 use super::parked::{MAX_SHORT_BYTES, Reference};
-use super::progress::{Ask, Fetched, Progress, Refusal, Stall, Wanted};
+use super::progress::{Ask, Fetched, Page, Progress, Refusal, Stall, Wanted};
 use super::{Watches, table_was_emptied};
 use crate::cluster::TableRef;
 use crate::env::{Alarm, Spawner};
@@ -56,6 +57,9 @@ pub(super) struct Stream {
     watch: Watch,
     table: TableId,
     progress: Progress,
+    annex: Annex,
+    /// The nodes that have not confirmed the start that the resumed cursor knows of them.
+    unconfirmed: BTreeSet<NodeId>,
     surroundings: Surroundings,
     /// Fetched changes that the client has not taken yet.
     changes: VecDeque<KeyChange>,
@@ -83,7 +87,7 @@ impl Stream {
         watches: &Arc<Watches>,
         context: CallContext,
         (table, watch): (&TableRef, Watch),
-        progress: Progress,
+        (progress, annex): (Progress, Annex),
         permit: OwnedSemaphorePermit,
     ) -> Self {
         let (now, (reply_to, replies)) = (watches.env.now(), mpsc::unbounded_channel());
@@ -93,6 +97,8 @@ impl Stream {
             watch,
             table: table.def.id,
             progress,
+            unconfirmed: annex.starts.keys().copied().collect(),
+            annex,
             surroundings: Surroundings::default(),
             changes: VecDeque::new(),
             replies,
@@ -173,6 +179,15 @@ impl Stream {
     fn review(&mut self) -> Result<(), RequestError> {
         let (table, now) = (self.current_table()?, self.watches.env.now());
         self.review_at = now.plus(REVIEW_MS);
+        let wall = self.watches.env.wall();
+        if merge_digest(&self.watches.store, &table, wall) != self.annex.merge_digest {
+            let why = format!("the merge function of {} has changed", self.watch.table);
+            return Err(RequestError::cursor_expired(&why));
+        }
+        self.progress.tick(now, wall);
+        for node in self.unconfirmed.iter().filter(|node| self.watches.cluster.is_alive(**node)) {
+            self.progress.probe(*node);
+        }
         let surroundings = (table.keyspace.layout(), self.watches.preferences());
         if self.progress.is_unsettled || surroundings != self.surroundings {
             self.surroundings = surroundings;
@@ -189,11 +204,14 @@ impl Stream {
                     WatchedKeys::Key(key) => Some(self.watches.store.vnode_of(key).0),
                     WatchedKeys::Prefix(_) => None,
                 };
-                Request::Poll(v1::WatchPoll { keyspace: table.keyspace.def.id.0, since, vnode })
+                let known_start_ms = self.annex.starts.get(&node).copied().unwrap_or(0);
+                let keyspace = table.keyspace.def.id.0;
+                Request::Poll(v1::WatchPoll { keyspace, since, vnode, known_start_ms })
             }
             Ask::Fetch(wanted) => Request::Fetch(v1::WatchFetch {
                 watch: Some(self.watch.clone().into()),
                 table_id: self.table.0,
+                merge_digest: Some(self.annex.merge_digest),
                 check_only: !self.progress.is_open(),
                 vnodes: wanted.into_iter().map(encode_wanted).collect(),
             }),
@@ -223,6 +241,9 @@ impl Stream {
 
     fn take(&mut self, node: NodeId, reply: Reply) -> Result<(), RequestError> {
         let (table, now) = (self.current_table()?, self.watches.env.now());
+        if let Reply::Polled(Ok(answer)) = &reply {
+            self.note_start(node, answer)?;
+        }
         let replicas = |vnode| replicas(&table, &self.surroundings, vnode);
         match reply {
             Reply::Polled(result) => {
@@ -236,12 +257,33 @@ impl Stream {
                 self.progress.fetched(node, answers, &replicas, now);
             }
         }
+        let Some(vnode) = self.progress.lost else { return Ok(()) };
+        Err(RequestError::cursor_expired(&format!(
+            "vnode {vnode} of {} has lost writes that the watcher may have seen",
+            self.watch.table
+        )))
+    }
+
+    fn note_start(&mut self, node: NodeId, answer: &v1::WatchPolled) -> Result<(), RequestError> {
+        if answer.rolled_back {
+            let name = self.watches.cluster.name_of(node);
+            let why = format!("node {name} was restored from a copy that is older than the cursor");
+            return Err(RequestError::cursor_expired(&why));
+        }
+        self.unconfirmed.remove(&node);
+        match self.progress.follows(node) {
+            true => self.annex.starts.insert(node, answer.started_ms),
+            false => self.annex.starts.remove(&node),
+        };
         Ok(())
     }
 
     fn checkpoint(&mut self, now: Millis) -> Checkpoint {
-        let origin = Origin { table: self.table, vnodes: self.watches.vnode_count() };
-        let mut cursor = seal(origin, self.progress.seen(), &self.watches.scope(&self.watch));
+        self.annex.issued = self.watches.env.wall();
+        self.annex.starts.retain(|node, _| self.surroundings.1.contains_key(node));
+        let annex = Some(self.annex.clone());
+        let origin = Origin { table: self.table, vnodes: self.watches.vnode_count(), annex };
+        let mut cursor = seal(&origin, self.progress.seen(), &self.watches.scope(&self.watch));
         self.checkpoint_at = now.plus(CHECKPOINT_MS.max(cursor.len() as u64 / CHECKPOINT_RATE));
         self.progress.has_moved = false;
         if std::mem::take(&mut self.progress.was_lowered) {
@@ -298,9 +340,11 @@ fn replicas(table: &TableRef, (_, preferences): &Surroundings, vnode: VnodeId) -
     nodes
 }
 
-fn encode_wanted(Wanted { vnode, clock, initial, from }: Wanted) -> v1::watch_fetch::Vnode {
+fn encode_wanted(wanted: Wanted) -> v1::watch_fetch::Vnode {
+    let Wanted { vnode, clock, initial, from, expired_since } = wanted;
+    let expired_since_ms = expired_since.map(|at| at.0);
     let clock = clock.map(|clock| clock.to_bytes().into());
-    v1::watch_fetch::Vnode { vnode: vnode.0, clock, initial, from }
+    v1::watch_fetch::Vnode { vnode: vnode.0, clock, initial, from, expired_since_ms }
 }
 
 /// Appends the answer's changes to `changes`.
@@ -312,8 +356,12 @@ fn decode_answer(answer: v1::watch_fetched::Vnode, changes: &mut VecDeque<KeyCha
         Status::Expired => return Err(Refusal::Expired),
         Status::Unavailable => return Err(Refusal::Unavailable),
     }
+    let applied = match &answer.applied {
+        Some(bytes) => DotSet::from_bytes(bytes).or(Err(Refusal::Unavailable))?,
+        None => clock.dots().clone(),
+    };
     for change in answer.changes {
         changes.push_back(change.try_into().or(Err(Refusal::Unavailable))?);
     }
-    Ok((clock, answer.next))
+    Ok(Page { clock, applied, next: answer.next, next_expiry: answer.next_expiry_ms.map(Millis) })
 }

@@ -8,15 +8,18 @@
 //! - Keys are read only from a replica that has all of that clock. Otherwise a stale state could
 //!   be the last one delivered. If no replica has all, the clock is lowered, and the client must get
 //!   a checkpoint before another change.
+//! - A write that was shown stays in the cursor until the source has it, or the watch ends as lost.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use meridian_crdt::VnodeClock;
+use meridian_crdt::{DotSet, VnodeClock};
 use meridian_types::{Millis, NodeId, VnodeId};
 use meridian_wire::v1::{WatchPolled, WatchPosition};
 
-use super::cursor::{Cursor, Seen};
+use super::cursor::Cursor;
+use super::expiry::earlier;
+use super::seen::{Seen, latest_writes};
 
 /// The number of vnodes in one fetch.
 const FETCH_VNODES: usize = 256;
@@ -27,6 +30,16 @@ const MAX_FETCHES: usize = 4;
 
 /// How long a replica that failed or refused is avoided while another one serves the vnode.
 const AVOID_MS: u64 = 10_000;
+
+/// How long a delivered write may be missing from the source while a replica that did not answer
+/// may still have it. It outlasts a restart.
+const MISSING_MS: u64 = 60_000;
+
+/// The number of vnodes in one round of rescans.
+const RESCAN_VNODES: usize = 64;
+
+/// The pause after a round of rescans as a multiple of its duration, and its maximum.
+const RESCAN_PAUSE: (u64, u64) = (4, 60_000);
 
 /// Lists a vnode's replicas, the preferred one first.
 pub(super) type Replicas<'a> = &'a dyn Fn(VnodeId) -> Vec<NodeId>;
@@ -46,10 +59,31 @@ pub(super) struct Wanted {
     pub(super) clock: Option<VnodeClock>,
     pub(super) initial: bool,
     pub(super) from: Bytes,
+    /// Set in a rescan, which lists the keys of which a part has expired since then.
+    pub(super) expired_since: Option<Millis>,
 }
 
-/// A source's answer for one vnode: its clock and the position of the next page.
-pub(super) type Fetched = Result<(VnodeClock, Option<Bytes>), Refusal>;
+/// A source's answer for one vnode.
+pub(super) type Fetched = Result<Page, Refusal>;
+
+/// What a page of changes says besides them.
+#[derive(Clone, Debug)]
+pub(super) struct Page {
+    pub(super) clock: VnodeClock,
+    /// The writes that the source had after it read the keys.
+    pub(super) applied: DotSet,
+    /// The position of the next page.
+    pub(super) next: Option<Bytes>,
+    /// When a part of one of the page's keys expires next.
+    pub(super) next_expiry: Option<Millis>,
+}
+
+/// A search of a vnode for partly expired keys. It does not advance the clock.
+#[derive(Debug, Default)]
+struct Rescan {
+    from: Bytes,
+    next_expiry: Option<Millis>,
+}
 
 /// Why a replica does not serve a vnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +114,10 @@ struct Slot {
     is_fetching: bool,
     /// The clock of the running pass's first page, and the position of its next one.
     pass: Option<(VnodeClock, Bytes)>,
+    /// Precedes the next page of `pass`.
+    rescan: Option<Rescan>,
+    /// Whether the last fetch was for `rescan`.
+    is_rescanning: bool,
     refusals: Vec<(NodeId, Millis, Refusal)>,
 }
 
@@ -89,6 +127,8 @@ struct Source {
     vnodes: usize,
     position: Option<WatchPosition>,
     is_polling: bool,
+    /// Whether it gets one poll even if it serves no vnode.
+    is_probed: bool,
     /// The vnodes of the fetch in flight.
     fetching: Vec<VnodeId>,
     /// Vnodes that may have changed, oldest first. Some may have moved to another source since.
@@ -105,6 +145,12 @@ pub(super) struct Progress {
     last_fetched: Option<NodeId>,
     has_cursor: bool,
     unopened: usize,
+    /// The wall clock at the last [`Self::tick`].
+    wall: Millis,
+    /// When the last round of rescans began, and when the next one may.
+    rescans: (Millis, Millis),
+    /// A vnode that has lost a write which the watcher may have seen.
+    pub(super) lost: Option<VnodeId>,
     /// Whether [`Self::assign`] has something to retry.
     pub(super) is_unsettled: bool,
     /// Whether the position has moved. The caller resets it at a checkpoint.
@@ -142,6 +188,37 @@ impl Progress {
         self.stalls.values()
     }
 
+    /// Whether a node serves any vnode.
+    pub(super) fn follows(&self, node: NodeId) -> bool {
+        self.sources.get(&node).is_some_and(|source| source.vnodes > 0)
+    }
+
+    /// Polls a node once, even if it serves no vnode.
+    pub(super) fn probe(&mut self, node: NodeId) {
+        self.sources.entry(node).or_default().is_probed = true;
+    }
+
+    /// Queues the vnodes whose delivered states may have become wrong with time.
+    pub(super) fn tick(&mut self, now: Millis, wall: Millis) {
+        self.wall = wall;
+        let (mut overdue, mut expired) = (Vec::new(), Vec::new());
+        let mut may_rescan = self.is_open() && now >= self.rescans.1;
+        for (vnode, slot) in &self.slots {
+            may_rescan &= slot.rescan.is_none();
+            overdue.extend(slot.is_overdue(wall).then_some(*vnode));
+            expired.extend(slot.seen.next_expiry.filter(|at| *at <= wall).map(|at| (at, *vnode)));
+        }
+        overdue.into_iter().for_each(|vnode| self.enqueue(vnode));
+        if may_rescan {
+            self.rescans.0 = now;
+            expired.sort_unstable();
+            for (_, vnode) in expired.into_iter().take(RESCAN_VNODES) {
+                self.slots.entry(vnode).and_modify(|slot| slot.rescan = Some(Rescan::default()));
+                self.enqueue(vnode);
+            }
+        }
+    }
+
     /// Moves each vnode to its best replica, and retries those that refused.
     pub(super) fn assign(&mut self, replicas: Replicas<'_>, now: Millis) {
         self.is_unsettled = false;
@@ -176,7 +253,7 @@ impl Progress {
             if let Some(old) = slot.source.and_then(|node| self.sources.get_mut(&node)) {
                 old.vnodes -= 1;
             }
-            (slot.source, slot.is_queued, slot.pass) = (best, false, None);
+            (slot.source, slot.is_queued, slot.pass, slot.rescan) = (best, false, None, None);
             best.into_iter().for_each(|node| self.sources.entry(node).or_default().vnodes += 1);
             self.enqueue(vnode);
         }
@@ -193,9 +270,10 @@ impl Progress {
 
     /// The requests to send now. Each must be answered by one call of the methods below.
     pub(super) fn requests(&mut self) -> Vec<(NodeId, Ask)> {
-        self.sources.retain(|_, it| it.vnodes > 0 || it.is_polling || !it.fetching.is_empty());
+        let is_wanted = |source: &Source| source.vnodes > 0 || source.is_probed;
+        self.sources.retain(|_, it| is_wanted(it) || it.is_polling || !it.fetching.is_empty());
         let mut requests = Vec::new();
-        for (node, source) in self.sources.iter_mut().filter(|(_, it)| it.vnodes > 0) {
+        for (node, source) in self.sources.iter_mut().filter(|(_, it)| is_wanted(it)) {
             // Changes accumulate at the source during a fetch, so a busy one needs few polls.
             if source.fetching.is_empty() && !std::mem::replace(&mut source.is_polling, true) {
                 requests.push((*node, Ask::Poll(source.position)));
@@ -235,11 +313,17 @@ impl Progress {
             }
             (slot.is_queued, slot.is_fetching) = (false, true);
             source.fetching.push(vnode);
+            slot.is_rescanning = slot.rescan.is_some();
+            let from = slot.rescan.as_ref().map(|rescan| &rescan.from);
             wanted.push(Wanted {
                 vnode,
                 clock: (slot.is_open || self.has_cursor).then(|| slot.seen.clock.clone()),
-                initial: slot.seen.initial,
-                from: slot.pass.as_ref().map(|(_, from)| from.clone()).unwrap_or_default(),
+                initial: slot.seen.initial || slot.is_rescanning,
+                from: from
+                    .or(slot.pass.as_ref().map(|(_, from)| from))
+                    .cloned()
+                    .unwrap_or_default(),
+                expired_since: slot.seen.next_expiry.filter(|_| slot.is_rescanning),
             });
         }
         source.queue.extend(later);
@@ -255,7 +339,7 @@ impl Progress {
         now: Millis,
     ) {
         let Some(source) = self.sources.get_mut(&node) else { return };
-        source.is_polling = false;
+        (source.is_polling, source.is_probed) = (false, false);
         source.position = answer.as_ref().and_then(|answer| answer.position);
         let is_served =
             |vnode: &VnodeId| self.slots.get(vnode).is_some_and(|it| it.source == Some(node));
@@ -288,7 +372,7 @@ impl Progress {
         for vnode in std::mem::take(&mut source.fetching) {
             self.slots.entry(vnode).and_modify(|slot| slot.is_fetching = false);
             match answers.next().or(has_failed.then_some(Err(Refusal::Unavailable))) {
-                Some(Ok((clock, next))) => self.paged(vnode, clock, next),
+                Some(Ok(page)) => self.paged(vnode, page, replicas, now),
                 Some(Err(refusal)) => self.refused(vnode, (node, refusal), replicas, now),
                 None => unanswered.push(vnode),
             }
@@ -304,28 +388,37 @@ impl Progress {
         }
     }
 
-    fn paged(&mut self, vnode: VnodeId, clock: VnodeClock, next: Option<Bytes>) {
+    fn paged(&mut self, vnode: VnodeId, page: Page, replicas: Replicas<'_>, now: Millis) {
         let Some(slot) = self.slots.get_mut(&vnode) else { return };
         self.stalls.remove(&vnode);
-        if !slot.is_open {
-            (slot.is_open, self.unopened) = (true, self.unopened - 1);
-            if !self.has_cursor {
-                slot.seen.clock = clock.clone();
-            }
+        let (before, clock) = (slot.seen.clone(), page.clock.clone());
+        let missing = before.shown().difference(&page.applied);
+        if missing.is_empty() {
+            slot.seen.missing_since = None;
+        } else if slot.is_overdue(self.wall) || slot.has_lost(&missing, &clock, &replicas(vnode)) {
+            self.lost = Some(vnode);
         } else {
-            let first = slot.pass.take().map_or_else(|| clock.clone(), |(first, _)| first);
-            match next {
-                // The source has restarted and lost writes, so the pass starts again.
-                _ if !first.is_covered_by(&clock) => return self.enqueue(vnode),
-                Some(next) => slot.pass = Some((first, next)),
-                None => {
-                    let seen = Seen { clock: first, initial: false };
-                    self.has_moved |= seen != slot.seen;
-                    slot.seen = seen;
-                }
+            slot.seen.missing_since.get_or_insert(self.wall);
+        }
+        let mut shown = latest_writes(&page.applied, &clock);
+        shown.union_with(&missing);
+        let mut is_unfinished = false;
+        if slot.is_open {
+            is_unfinished = slot.advance(page) || slot.pass.is_some() || slot.rescan.is_some();
+        } else {
+            (slot.is_open, self.unopened) = (true, self.unopened - 1);
+            match self.has_cursor {
+                true => shown = before.shown(),
+                false => slot.seen.clock = clock.clone(),
             }
         }
-        if slot.pass.is_some() || slot.seen.initial || slot.seen.clock != clock {
+        slot.seen.set_shown(&shown);
+        self.has_moved |= slot.seen != before;
+        if slot.is_rescanning {
+            let (took, (factor, most)) = (now.0.saturating_sub(self.rescans.0.0), RESCAN_PAUSE);
+            self.rescans.1 = now.plus(most.min(took * factor));
+        }
+        if is_unfinished || slot.seen.initial || slot.seen.clock != clock {
             self.enqueue(vnode);
         }
     }
@@ -347,6 +440,44 @@ impl Progress {
 }
 
 impl Slot {
+    /// Moves past a page of a pass or rescan. Returns whether the pass must start again.
+    fn advance(&mut self, Page { clock, next, next_expiry, .. }: Page) -> bool {
+        if let Some(rescan) = self.rescan.take_if(|_| self.is_rescanning) {
+            let next_expiry = earlier(rescan.next_expiry, next_expiry);
+            match next {
+                Some(from) => self.rescan = Some(Rescan { from, next_expiry }),
+                None => self.seen.next_expiry = next_expiry,
+            }
+            return false;
+        }
+        self.seen.next_expiry = earlier(self.seen.next_expiry, next_expiry);
+        let first = self.pass.take().map_or_else(|| clock.clone(), |(first, _)| first);
+        match next {
+            // The source has restarted and lost writes.
+            _ if !first.is_covered_by(&clock) => return true,
+            Some(next) => self.pass = Some((first, next)),
+            None => (self.seen.clock, self.seen.initial) = (first, false),
+        }
+        false
+    }
+
+    fn is_overdue(&self, wall: Millis) -> bool {
+        self.seen.missing_since.is_some_and(|since| wall >= since.plus(MISSING_MS))
+    }
+
+    /// Whether some of the writes that the source, with this clock, has not applied are gone.
+    fn has_lost(&self, missing: &DotSet, clock: &VnodeClock, replicas: &[NodeId]) -> bool {
+        let is_void = missing.actors().any(|(actor, _)| clock.dots().is_closed(actor));
+        let mut others = replicas.iter().filter(|node| Some(**node) != self.source);
+        let nowhere = others.try_fold(missing.clone(), |left, node| {
+            match self.refusals.iter().find(|(by, ..)| by == node) {
+                Some((.., Refusal::Behind(theirs))) => Some(left.difference(theirs.dots())),
+                _ => None,
+            }
+        });
+        is_void || nowhere.is_some_and(|left| !left.is_empty())
+    }
+
     /// Gives up the writes that the first lagging replica lacks, and returns that replica. They are
     /// delivered again if they reach it.
     fn lower(&mut self) -> Option<NodeId> {
@@ -356,7 +487,9 @@ impl Slot {
         // Each order loses the incarnations that only its first operand has retired.
         let mut common = ours.intersection(theirs);
         common.union_with(&theirs.intersection(ours));
+        let shown = self.seen.shown();
         self.seen.clock = common.into();
+        self.seen.set_shown(&shown);
         Some(node)
     }
 }
