@@ -96,8 +96,17 @@ impl Cluster {
     /// # Errors
     /// They do not stop, or do not come up.
     pub async fn restart(&mut self) -> Result<()> {
+        self.restart_after(|| Ok(())).await
+    }
+
+    /// As [`Self::restart`], and calls `stopped` while no node runs.
+    ///
+    /// # Errors
+    /// As [`Self::restart`], or `stopped` fails.
+    pub async fn restart_after(&mut self, stopped: impl FnOnce() -> Result<()>) -> Result<()> {
         self.meridian(&["dev", "stop"])?;
         self.dev.wait()?;
+        stopped()?;
         self.dev = spawn(&self.program, self.shape, self.settings, self.folder.path())?;
         self.wait_until_whole().await.with_context(|| self.log())
     }

@@ -88,6 +88,12 @@ async fn nodes_are_upgraded_one_by_one() -> Result<()> {
             eventually(&format!("{} is ready", node.name), || is_ready(node)).await?;
         }
         works(&[node], &others[..1], 2 * at + 2).await?;
+        // Old and new nodes resume each other's cursors.
+        let cursor = cluster.folder().join("cursor").display().to_string();
+        for node in [others[1], node, others[1]] {
+            let watch = ["watch", "upgrade.kv", "0", "--count", "0", "--cursor-file", &cursor];
+            cluster.meridian(&[&watch[..], &["--address", &node.grpc]].concat())?;
+        }
     }
     Ok(())
 }
