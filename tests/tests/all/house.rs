@@ -178,6 +178,32 @@ fn names_are_the_fields_own() {
 const LAYERS: &[(&str, &[&str])] = &[
     ("crates/resp", &["codec", "commands::shared", "commands::db", "commands", "connection"]),
     (
+        "crates/store",
+        &[
+            "metadata",
+            "error",
+            "options",
+            "replica_state",
+            "format",
+            "engine",
+            "node",
+            "vnode",
+            "tables",
+            "mint",
+            "cache",
+            "write",
+            "watch",
+            "rows",
+            "collections",
+            "sync",
+            "gc",
+            "recovery",
+            "store",
+            "logs",
+            "fuzzing",
+        ],
+    ),
+    (
         "crates/runtime",
         &[
             "env",
