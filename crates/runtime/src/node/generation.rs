@@ -65,7 +65,6 @@ impl Generation {
         let Storage { store, hints, batches, .. } = &storage;
         hints.follow_ring(store);
         batches.follow_ring(store);
-        store.allow_current_formats();
         let topology = options.topology.clone().with_splits(store.splits());
         let options = NodeOptions { topology, ..options.clone() };
         let (control, events) = control_queue();

@@ -13,9 +13,9 @@ use meridian_wire::records::Record;
 
 use super::export_typed::TIMELINE;
 use super::import::Import;
-use crate::api::data::Origin;
 use super::import_timelines::joined;
 use super::lifetimes::{Lifetimes, RowError};
+use crate::api::data::Origin;
 use crate::coordinate::Group;
 
 /// The maximum number of records in one group, which holds its vnode's lock.

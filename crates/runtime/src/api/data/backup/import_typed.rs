@@ -13,8 +13,8 @@ use meridian_types::{ConsistencyLevel, KeyError, Limits, VnodeId};
 use meridian_wire::records::Record;
 
 use super::import::Import;
-use crate::api::data::Origin;
 use super::import_local::has_timeline;
+use crate::api::data::Origin;
 use crate::api::data::many::sent_together;
 use crate::net::operation_failed;
 

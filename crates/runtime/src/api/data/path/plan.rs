@@ -297,7 +297,9 @@ impl Planner {
     ) -> Result<Step<'c>, RequestError> {
         let ReadKey { table: name, key, field, part, consistency: level } = read;
         let is_string = matches!(part, KeyPart::Kind | KeyPart::Members(Kind::Value, _));
-        if is_string && field.is_none() && !table.is_typed() {
+        // Paxos reads only strings, which is enough for a key's existence and TTL.
+        let is_serial_lookup = *part == KeyPart::Kind && scope_of(*level).is_some();
+        if field.is_none() && (is_string && !table.is_typed() || is_serial_lookup) {
             let get = ValueCommand::new(name.clone(), key.clone(), *level, Action::Get);
             return self.plan_value(table, Cow::Owned(get), false);
         }
