@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use meridian_client::operations::FlushRequest;
 use meridian_client::{Client, ClientOptions, Effect, Table, Watch, WatchedKeys};
 use meridian_tests::release::items::{create_schema, register_function};
-use meridian_tests::release::{Load, Release, Servers, rest, values};
+use meridian_tests::release::{Load, Servers, rest, values};
 use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
 use meridian_types::ConsistencyLevel::Quorum;
@@ -150,14 +150,10 @@ async fn an_older_node_runs_an_admin_operation_or_refuses_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn features_work_between_versions_that_have_them_and_are_otherwise_refused() -> Result<()> {
+async fn features_work_between_versions() -> Result<()> {
     let mut servers = Servers::configure("", None)?;
     servers.start(&older_binary()?).await?;
-    let result = match Release::supported_by(&servers.nodes[0])? {
-        Release::FIRST => lists_are_refused_until_the_end(&mut servers).await,
-        _ => features_span_versions(&mut servers).await,
-    };
-    result.with_context(|| servers.logs())
+    features_span_versions(&mut servers).await.with_context(|| servers.logs())
 }
 
 /// Covers what involves several requests or nodes, and so is no item of the load.
@@ -221,27 +217,6 @@ async fn transaction_wakes_a_consumer(from: &Node, to: &Node, queue: &str) -> Re
     assert_eq!(producer.list(&["EXEC"])?, [":1", ":2"]);
     assert_eq!(popped.await??, [queue, "first"]);
     assert_eq!(producer.list(&["LRANGE", queue, "0", "-1"])?, ["second"]);
-    Ok(())
-}
-
-async fn lists_are_refused_until_the_end(servers: &mut Servers) -> Result<()> {
-    let nodes = servers.nodes.clone();
-    let redis =
-        |at: usize, command: &str| resp(&nodes[at].resp, &command.split(' ').collect::<Vec<_>>());
-    for index in 0..nodes.len() {
-        servers.stop(index).await?;
-        servers.start(&binary()?).await?;
-        // The keys have different leading replicas.
-        for key in (0..8).filter(|_| index < 2) {
-            let pushed = redis(0, &format!("RPUSH queue{key} job"))?;
-            ensure!(pushed.starts_with('-') && pushed.contains("upgrade"), "{pushed}");
-            ensure!(redis(2, &format!("EXISTS queue{key}"))? == ":0");
-        }
-    }
-    let works =
-        || std::future::ready(redis(0, "RPUSH queue job").is_ok_and(|it| it.starts_with(':')));
-    eventually("lists can be created", works).await?;
-    assert_eq!(redis(2, "LPOP queue")?, "job");
     Ok(())
 }
 
