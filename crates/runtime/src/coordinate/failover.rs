@@ -11,14 +11,14 @@ use crate::load::Budget;
 pub(crate) type Candidates = SmallVec<[NodeId; 4]>;
 
 /// When a command may go to the next candidate.
-pub(crate) enum Retry<T> {
+pub(crate) enum RetryAfter<T> {
     /// Only after a refusal that changed nothing.
-    AfterRefusal,
+    Refusal,
     /// An unanswered attempt has no effect, so each candidate leaves half the time to the others.
-    AfterSilence,
+    Silence,
     /// Also after an unknown outcome, because the next candidate recognises the write ID. The
     /// outcome stays unknown unless a reply shows that the write was applied.
-    AfterUnknown { is_applied: fn(&T) -> bool },
+    Unknown { is_applied: fn(&T) -> bool },
 }
 
 /// The nodes that may execute a command, and the rule for moving from one to the next.
@@ -26,11 +26,11 @@ pub(crate) struct Failover<T> {
     pub(crate) candidates: Candidates,
     /// Replicas in other datacenters. Only a lagging session justifies that round trip.
     pub(crate) distant: Vec<NodeId>,
-    pub(crate) retry: Retry<T>,
+    pub(crate) retry: RetryAfter<T>,
 }
 
 impl<T> Failover<T> {
-    pub(crate) const fn new(candidates: Candidates, retry: Retry<T>) -> Self {
+    pub(crate) const fn new(candidates: Candidates, retry: RetryAfter<T>) -> Self {
         Self { candidates, distant: Vec::new(), retry }
     }
 
@@ -50,14 +50,14 @@ impl<T> Failover<T> {
             }
             let (is_local, is_last) = (node == env.id(), tried + 1 >= self.candidates.len());
             let share = match self.retry {
-                Retry::AfterSilence if !is_local && !is_last => budget.half(env.now()),
+                RetryAfter::Silence if !is_local && !is_last => budget.half(env.now()),
                 _ => budget,
             };
             match (attempt(node, share).await, &self.retry) {
-                (Ok(reply), Retry::AfterUnknown { is_applied }) if is_applied(&reply) => {
+                (Ok(reply), RetryAfter::Unknown { is_applied }) if is_applied(&reply) => {
                     return Ok(reply);
                 }
-                (Err(error), Retry::AfterUnknown { .. }) if error.effect() == Effect::Unknown => {
+                (Err(error), RetryAfter::Unknown { .. }) if error.effect() == Effect::Unknown => {
                     unknown = unknown.or(Some(error));
                 }
                 // Any other refusal tells the client more.

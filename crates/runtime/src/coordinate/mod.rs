@@ -20,7 +20,7 @@ mod session;
 mod staging;
 
 pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadline};
-pub(crate) use failover::{Candidates, Failover, Retry, another_may_accept};
+pub(crate) use failover::{Candidates, Failover, RetryAfter, another_may_accept};
 pub(crate) use functions::Merger;
 pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::{Stager, not_applied, unknown};
 use crate::cluster::ClusterView;
-use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, Leadership, Retry};
+use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, Leadership, RetryAfter};
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
@@ -232,7 +232,7 @@ impl StagedBatches {
             let table = self.cluster.table(&transaction.table)?;
             let leaders = self.leadership.candidates(&table, vnode, level)?;
             // An unanswered attempt is aborted.
-            let failover = Failover::new(leaders, Retry::AfterSilence);
+            let failover = Failover::new(leaders, RetryAfter::Silence);
             match failover.run(&self.env, *budget, attempt).await {
                 Err(RequestError::OwnersChanged { .. }) => self.env.pause(OWNERS_PAUSE_MS).await,
                 result => return result,

@@ -23,7 +23,7 @@ use crate::api::data::scan::Scans;
 use crate::api::data::serial::SerialOps;
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Candidates, Failover, Leadership, OpenSession, Retry, read_level};
+use crate::coordinate::{Candidates, Failover, Leadership, OpenSession, RetryAfter, read_level};
 use crate::env::Env;
 use crate::load::Budget;
 use crate::net::Rpc;
@@ -184,7 +184,7 @@ impl Dispatcher {
     fn failover(&self, scope: Scope<'_>, task: Task<'_>) -> Result<Failover<Reply>, RequestError> {
         let (Task { table, vnode, strategy }, me) = (task, self.env.id());
         let leaders = || self.leadership.candidates(table, vnode, strategy.level());
-        let mut failover = Failover::new(smallvec![me], Retry::AfterRefusal);
+        let mut failover = Failover::new(smallvec![me], RetryAfter::Refusal);
         match strategy {
             _ if scope.is_forwarded() => {}
             Strategy::Quorum(command) => {
@@ -209,14 +209,14 @@ impl Dispatcher {
                 failover.candidates =
                     if runs_anywhere { with_first(leaders()?, me) } else { leaders()? };
                 if *read_only {
-                    failover.retry = Retry::AfterSilence;
+                    failover.retry = RetryAfter::Silence;
                 }
             }
             Strategy::Paxos(command) => {
                 failover.candidates = self.serial.proposers(table, command)?;
                 // A forwarded touch has no write ID by which the next proposer could recognise it.
                 if !matches!(command.action, Action::Touch(_)) {
-                    failover.retry = Retry::AfterUnknown { is_applied: has_written };
+                    failover.retry = RetryAfter::Unknown { is_applied: has_written };
                 }
             }
         }

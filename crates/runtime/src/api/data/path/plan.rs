@@ -25,6 +25,7 @@ pub(super) struct Plan<'c> {
     pub(super) step: Step<'c>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each write an allocation")]
 pub(super) enum Step<'c> {
     // The coordinator reads from the replicas itself, which saves a hop.
     Get(Cow<'c, ValueCommand>),
@@ -35,6 +36,7 @@ pub(super) enum Step<'c> {
 }
 
 /// How a command is ordered and committed.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each write an allocation")]
 pub(super) enum Strategy<'c> {
     /// Any replica writes and replicates. The table's policy resolves concurrent writes.
     Quorum(Cow<'c, ValueCommand>),
