@@ -1,5 +1,5 @@
 //! Nodes are stopped one by one, and started by the program that is tested: after an older one where there is one to begin
-//! with (`docs/operations.md`, *Upgrades*).
+//! with (`docs/upgrading.md`).
 
 use std::io::{Write, stdout};
 use std::process::{Child, Command, Stdio};
