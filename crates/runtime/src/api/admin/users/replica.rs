@@ -28,9 +28,6 @@ const RETRY_MS: u64 = 500;
 /// How long a peer may take for each of the two calls of an exchange.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The first internode protocol with admin operations. Older nodes never see the directory.
-const OPERATIONS_PROTOCOL: u32 = 3;
-
 /// One version of the directory.
 pub(super) struct Snapshot {
     pub(super) directory: Directory,
@@ -181,7 +178,6 @@ impl UserReplica {
     fn linked_peers(&self) -> BTreeMap<NodeId, Incarnation> {
         let states = self.rpc.links().map(|links| links.states()).unwrap_or_default();
         let linked = states.iter().filter_map(|peer| match peer.state {
-            _ if peer.protocol.is_some_and(|version| version < OPERATIONS_PROTOCOL) => None,
             LinkState::Up { incarnation } => Some((peer.id, incarnation)),
             LinkState::Down => None,
         });
