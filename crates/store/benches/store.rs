@@ -7,8 +7,6 @@
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod common;
-#[path = "../tests/store/operation.rs"]
-mod operation;
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -20,7 +18,7 @@ use bytes::Bytes;
 use meridian_crdt::typed::Operation;
 use meridian_crdt::{Actor, Context, Delta, Dot, Entry};
 use meridian_lsm::{Db, DbOptions, TreeConfig, Workers, WriteBatch};
-use meridian_store::{LocalWrite, Store, WriteContext};
+use meridian_store::{LocalWrite, Store, TypedWrite, WriteContext};
 use meridian_types::{Hlc, Incarnation, NodeId, RowKey, TableDef, WriteId};
 use meridian_vfs::StdFs;
 
@@ -143,7 +141,9 @@ fn siblings(store: &Store, table: &TableDef) {
 /// An element costs what it costs, however many there are.
 fn typed(store: &Store, table: &TableDef) {
     let operate = |key: &str, operation: Operation| {
-        black_box(operation::operate(store, table, key, &operation, NOW));
+        let write =
+            TypedWrite { field: None, operation, begins_life: false, write_id: None, epoch: None };
+        black_box(store.operate(table, key.as_bytes(), &write, NOW).unwrap());
     };
     let add = |set: &str, n: u32| operate(set, Operation::Insert(key(n).into()));
     measure("add to a set that grows to a million", 1_000_000, |n| {

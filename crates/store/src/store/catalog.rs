@@ -19,6 +19,9 @@ impl Store {
 
     /// Durably adopts the newer definitions of another catalog, and returns whether there were any.
     /// After an error none is visible, and the call can be repeated.
+    ///
+    /// # Errors
+    /// Metadata or storage refuse. Nobody sees the new definitions then; joining again is harmless.
     pub fn join_catalog(&self, other: &Catalog) -> Result<bool, StoreError> {
         self.owners.tables.join_catalog(other)
     }

@@ -6,8 +6,10 @@ use meridian_types::{Epoch, Millis, TableDef, TableId, VnodeId};
 
 use super::Store;
 use crate::collections::cache_build::Counted;
+use crate::collections::single_key::{self, Look, TypedError, TypedWrite};
 use crate::collections::slot::SlotTransaction;
 use crate::error::StoreError;
+use crate::rows::write::Minted;
 
 impl Store {
     /// The rows of a key to which any of `dots` was applied. Returns `None` if the index of recent
@@ -30,12 +32,18 @@ impl Store {
 
     /// Counts a key's elements. A large key is scanned once, and writes then keep its count
     /// current.
+    ///
+    /// # Errors
+    /// A row that cannot be read.
     pub fn count(&self, table: &TableDef, key: &[u8], now: Millis) -> Result<Counted, StoreError> {
         self.cache_builder().count(table, key, now)
     }
 
     /// Counts a key's elements of one kind and caches the number, however small it is, for
     /// [`crate::SlotTransaction::cached_count`].
+    ///
+    /// # Errors
+    /// A row cannot be read.
     pub fn cache_count(
         &self,
         table: &TableDef,
@@ -47,6 +55,9 @@ impl Store {
     }
 
     /// Builds the member index of a key, unless it can already serve the selection.
+    ///
+    /// # Errors
+    /// A row that cannot be read.
     pub fn arrange(
         &self,
         table: &TableDef,
@@ -59,6 +70,9 @@ impl Store {
 
     /// Selects and counts the members of a key of this kind. Returns `None` if [`Self::arrange`]
     /// must run first.
+    ///
+    /// # Errors
+    /// A row that cannot be read.
     pub fn select(
         &self,
         table: &TableDef,
@@ -67,6 +81,52 @@ impl Store {
         now: Millis,
     ) -> Result<Option<Counted>, StoreError> {
         self.cache_builder().select(table, key, (kind, selection), now)
+    }
+
+    /// Runs an operation on a key and stores its delta; `None` if nothing changes. A retry gets the
+    /// delta of the first attempt.
+    ///
+    /// # Errors
+    /// Nothing was changed, but for an error of the storage engine that says otherwise.
+    pub fn operate(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        write: &TypedWrite,
+        now: Millis,
+    ) -> Result<Option<Minted>, TypedError> {
+        let place = (table.id, self.vnode_of(key));
+        self.with_slot(place, write.epoch, now, |slot| single_key::operate(slot, key, write))?
+    }
+
+    /// Reads a key's type and some of its rows.
+    ///
+    /// # Errors
+    /// A row that cannot be read.
+    pub fn look(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        subkeys: &[Subkey],
+        now: Millis,
+    ) -> Result<Look, StoreError> {
+        let place = (table.id, self.vnode_of(key));
+        self.with_slot(place, None, now, |slot| single_key::look(slot, key, subkeys))?
+    }
+
+    /// As [`Self::look`], for selected members. Returns `None` if [`Self::arrange`] must run first.
+    ///
+    /// # Errors
+    /// As [`Self::look`].
+    pub fn look_for(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        selection: (Kind, &Selection),
+        now: Millis,
+    ) -> Result<Option<(Vec<Subkey>, Look)>, StoreError> {
+        let place = (table.id, self.vnode_of(key));
+        self.with_slot(place, None, now, |slot| single_key::look_for(slot, key, selection))?
     }
 
     /// Locks a vnode of a table and runs `body` on it. `body` must not call the store in any other

@@ -14,6 +14,9 @@ impl Store {
     }
 
     /// Makes all writes durable, whatever the sync policy. After an error the node must stop.
+    ///
+    /// # Errors
+    /// The disk refuses; the node must stop.
     pub fn sync(&self) -> Result<(), StoreError> {
         self.owners.engine.sync()
     }
@@ -27,6 +30,9 @@ impl Store {
 
     /// Durably marks the corrupt file that an error names, and returns whether it names one. The
     /// next start checks the file, and rebuilds its rows from other replicas if necessary.
+    ///
+    /// # Errors
+    /// The disk refuses: nothing was noted.
     pub fn note_damage(&self, error: &StoreError) -> Result<bool, StoreError> {
         self.owners.engine.note_damage(error)
     }
@@ -40,6 +46,11 @@ impl Store {
 
     /// Blocks until a commit is as durable as the sync policy requires. After a WAL error the node
     /// must stop. With [`crate::LogMode::Driven`] it fails instead of waiting for a sync.
+    ///
+    /// # Errors
+    /// The log cannot be written: whether the commit is durable is unknown, and the node must stop.
+    /// With [`crate::LogMode::Driven`], for a commit that needs a sync,
+    /// [`meridian_lsm::Error::WouldWait`].
     pub fn wait(&self, commit: &Commit) -> Result<(), StoreError> {
         Ok(self.owners.db.wait(commit)?)
     }
@@ -79,22 +90,34 @@ impl Store {
     }
 
     /// Writes every memtable to a file, and waits for that.
+    ///
+    /// # Errors
+    /// What a flush says: the data stays in memory and in the log.
     pub fn flush(&self) -> Result<(), StoreError> {
         Ok(self.owners.db.flush()?)
     }
 
     /// Flushes, and merges a table's files into one run.
+    ///
+    /// # Errors
+    /// What a flush or compaction says: the files stay as they were.
     pub fn compact(&self, table: TableId) -> Result<(), StoreError> {
         Ok(self.owners.db.compact(self.owners.tables.get(table)?.tree.name())?)
     }
 
     /// Runs one pending flush or compaction of a store without workers, and returns whether there
     /// was one. A failed job stays pending.
+    ///
+    /// # Errors
+    /// What the job says; nothing is lost, and it is pending still.
     pub fn poll_job(&self) -> Result<bool, StoreError> {
         Ok(self.owners.db.poll_job()?)
     }
 
     /// Checks every file against its checksums, and reports the first corruption.
+    ///
+    /// # Errors
+    /// The first damaged file and place.
     pub fn verify(&self) -> Result<(), StoreError> {
         Ok(self.owners.db.verify()?)
     }

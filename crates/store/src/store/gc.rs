@@ -75,6 +75,9 @@ impl Store {
 
     /// This replica's stability reports, except for fresh or rebuilding vnodes. They include only
     /// durable state.
+    ///
+    /// # Errors
+    /// The storage engine refuses writes: nothing is promised then.
     pub fn evidence(
         &self,
         keyspace: KeyspaceId,
@@ -86,6 +89,9 @@ impl Store {
 
     /// The closed timestamps of vnodes that this node has dropped, for
     /// [`crate::Collecting::parted`]. The clocks of these reports mean nothing.
+    ///
+    /// # Errors
+    /// The storage engine refuses writes: nothing is promised then.
     pub fn parting_evidence(
         &self,
         keyspace: KeyspaceId,
@@ -96,6 +102,9 @@ impl Store {
     }
 
     /// This replica's sweep reports. It has none for a vnode that is fresh or rebuilding.
+    ///
+    /// # Errors
+    /// There is no such keyspace or vnode.
     pub fn sweep_reports(
         &self,
         keyspace: KeyspaceId,
@@ -131,11 +140,17 @@ impl Store {
 
     /// Runs a part of a pass that collects the tombstones which every replica durably has. An error
     /// undoes nothing.
+    ///
+    /// # Errors
+    /// A row that cannot be read; what was forgotten before it stays forgotten.
     pub fn collect(&self, part: &Collecting<'_>) -> Result<Collected, StoreError> {
         self.collector().collect(part, None).map(|done| done.collected)
     }
 
     /// As [`Self::collect`], and also frees the space of deleted and expired typed keys.
+    ///
+    /// # Errors
+    /// As [`Self::collect`].
     pub fn reclaim(
         &self,
         part: &Collecting<'_>,
@@ -171,6 +186,9 @@ impl Store {
     }
 
     /// Reports this replica's dots of ended incarnations, except in fresh or rebuilding vnodes.
+    ///
+    /// # Errors
+    /// There is no such keyspace or vnode.
     pub fn lives(
         &self,
         keyspace: KeyspaceId,
@@ -182,6 +200,9 @@ impl Store {
 
     /// Repeats the report of a round, for the vnodes that have neither lost data nor served a full
     /// sync since.
+    ///
+    /// # Errors
+    /// There is no such keyspace or vnode.
     pub fn lives_again(
         &self,
         keyspace: KeyspaceId,
@@ -194,6 +215,9 @@ impl Store {
 
     /// Durably refuses further dots of ended incarnations, and reports as [`Self::lives`] does.
     /// After an error some fences may stand.
+    ///
+    /// # Errors
+    /// The storage engine refuses: nothing is reported, and some of the fences may stand.
     pub fn fence(
         &self,
         keyspace: KeyspaceId,
@@ -206,6 +230,9 @@ impl Store {
 
     /// Durably retires the incarnations, or lifts their fence. A vnode whose report for the round
     /// is no longer valid is skipped. After an error the earlier vnodes are done.
+    ///
+    /// # Errors
+    /// The storage engine refuses: the vnodes before the one that failed are through.
     pub fn end_round(
         &self,
         keyspace: KeyspaceId,
@@ -220,6 +247,11 @@ impl Store {
     /// Adopts a peer's retirements and checks its clock for void dots. Call it before joining each
     /// pulled page. [`StoreError::Fenced`] ends the pull; if void writes took effect here, or this
     /// node's incarnation is retired, [`Self::must_stop`] asks for a restart.
+    ///
+    /// # Errors
+    /// [`StoreError::Fenced`]: the pull must end here. Where what is void had an effect on this
+    /// replica, the vnode begins anew with the next start, and so does a node whose present life is closed. That start
+    /// should be soon ([`Self::must_stop`]).
     pub fn meet(
         &self,
         keyspace: KeyspaceId,
@@ -231,6 +263,9 @@ impl Store {
     }
 
     /// The dots that were applied to a vnode, including those of retired incarnations.
+    ///
+    /// # Errors
+    /// A record that cannot be read.
     pub fn applied(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Result<DotSet, StoreError> {
         self.retirement().applied(keyspace, vnode)
     }

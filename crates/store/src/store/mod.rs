@@ -1,6 +1,5 @@
 //! The public facade. It owns the store's state, and passes each call to an owner or a handler.
 
-#![expect(clippy::missing_errors_doc, reason = "each `StoreError` documents its cause and effect")]
 
 mod catalog;
 mod collections;

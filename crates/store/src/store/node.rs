@@ -26,6 +26,9 @@ impl Store {
     }
 
     /// Whether [`Self::record_cluster_protocol`] was called with this version.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
     pub fn has_cluster_protocol(&self, protocol: u32) -> Result<bool, StoreError> {
         Ok(self.owners.node.metadata().get(protocol_key(protocol).as_bytes())?.is_some())
     }
@@ -39,6 +42,9 @@ impl Store {
     }
 
     /// What [`Self::record_new_member`] recorded last; `false` for a store of the first release.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
     pub fn is_new_member(&self) -> Result<bool, StoreError> {
         Ok(self.owners.node.metadata().get(NEW_MEMBER_KEY)?.is_some_and(|value| value[..] == [1]))
     }
@@ -52,6 +58,9 @@ impl Store {
     }
 
     /// What [`Self::record_handoff_pause`] recorded last; 0 if it was never called.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
     pub fn handoff_pause(&self) -> Result<Millis, StoreError> {
         let stored = self.owners.node.metadata().get(HANDOFF_PAUSE_KEY)?.unwrap_or_default();
         Ok(Millis(<[u8; 8]>::try_from(&stored[..]).map_or(0, u64::from_be_bytes)))
@@ -66,32 +75,50 @@ impl Store {
     }
 
     /// What [`Self::record_users`] recorded last; empty if it was never called.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
     pub fn users(&self) -> Result<Bytes, StoreError> {
         Ok(self.owners.node.metadata().get(USERS_KEY)?.unwrap_or_default())
     }
 
     /// Durably replaces the encoded list of this node's starts. After an error either may be there.
+    ///
+    /// # Errors
+    /// The metadata store cannot be written; either version may be there after a restart.
     pub fn record_starts(&self, starts: &[u8]) -> Result<(), StoreError> {
         self.owners.node.save(STARTS_KEY, starts)
     }
 
     /// What [`Self::record_starts`] recorded last; empty if it was never called.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
     pub fn starts(&self) -> Result<Bytes, StoreError> {
         Ok(self.owners.node.metadata().get(STARTS_KEY)?.unwrap_or_default())
     }
 
     /// Stores the package of a merge module durably.
+    ///
+    /// # Errors
+    /// The metadata refuse; the module may be kept or not.
     pub fn keep_module(&self, id: ModuleId, package: &[u8]) -> Result<(), StoreError> {
         self.owners.node.save(module_key(id).as_bytes(), package)
     }
 
     /// The package of a merge module, if this node has it.
+    ///
+    /// # Errors
+    /// The metadata cannot be read.
     pub fn module(&self, id: ModuleId) -> Result<Option<Bytes>, StoreError> {
         Ok(self.owners.node.metadata().get(module_key(id).as_bytes())?)
     }
 
     /// Deletes the modules that the catalog does not need. Call it before any module is registered,
     /// because a new one is stored before it enters the catalog.
+    ///
+    /// # Errors
+    /// The metadata refuse; some may be dropped.
     pub fn drop_other_modules(&self) -> Result<(), StoreError> {
         let catalog = self.catalog();
         let needed: Vec<String> = catalog

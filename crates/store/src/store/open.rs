@@ -84,6 +84,9 @@ impl Store {
 
     /// Shuts down cleanly: it waits for running writes, refuses later ones and makes everything
     /// durable. The next start keeps the incarnation, except after an error or [`Self::end_life`].
+    ///
+    /// # Errors
+    /// The disk refuses: the next start is as after a crash.
     pub fn close(self) -> Result<(), StoreError> {
         let Owners { engine, node, tables, minter, caches, recent, .. } = &*self.owners;
         if !engine.refuse_writes() {

@@ -18,6 +18,9 @@ use crate::watch::changes::{Changes, ChangesSince};
 
 impl Store {
     /// As [`crate::SlotTransaction::watch`], for a row of any table.
+    ///
+    /// # Errors
+    /// The row's table or vnode is unknown.
     pub fn key_version(&self, row: &RowKey, now: Millis) -> Result<u128, StoreError> {
         let place = self.owners.tables.locate(row)?;
         let mut vnode = self.owners.writer.lock_owned(&place.table.vnodes, place.vnode)?;
@@ -26,6 +29,9 @@ impl Store {
 
     /// Waits until a vnode of the keyspace, or the `only` one, has changed after a position. Without
     /// a position it answers at once.
+    ///
+    /// # Errors
+    /// There is no such keyspace.
     pub fn next_changes(
         &self,
         keyspace: KeyspaceId,
@@ -105,18 +111,27 @@ impl Store {
     }
 
     /// Reads a row and the vnode clock of the same instant. Orphaned entries are left out.
+    ///
+    /// # Errors
+    /// A row that cannot be read is an error and never a missing row.
     pub fn read(&self, row: &RowKey) -> Result<RowVersion, StoreError> {
         Ok(self.read_with_commit(row)?.version)
     }
 
     /// As [`Self::read`], with the commit that a quorum read must wait for. A crash can undo an
     /// uncommitted write, and a later quorum read would then return an older value.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
     pub fn read_with_commit(&self, row: &RowKey) -> Result<Read, StoreError> {
         self.reader().read_with_commit(row)
     }
 
     /// Up to `limit` rows after `after` whose keys start with `prefix`, through the token whose top
     /// 64 bits are `until`. Rows that a head row masks entirely are left out.
+    ///
+    /// # Errors
+    /// A row that cannot be read fails the page: it must not look as if it were not there.
     pub fn page(
         &self,
         table: TableId,
@@ -129,6 +144,9 @@ impl Store {
     }
 
     /// Up to `limit` rows of a key after `after`, with the head row of the same instant.
+    ///
+    /// # Errors
+    /// A row that cannot be read fails the page: it must not look as if it were not there.
     pub fn key_page(
         &self,
         table: &TableDef,

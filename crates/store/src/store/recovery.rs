@@ -82,6 +82,9 @@ impl Store {
     }
 
     /// The state that a comparison of clocks must remember from its start.
+    ///
+    /// # Errors
+    /// As [`Self::progress`].
     pub fn before(
         &self,
         keyspace: KeyspaceId,
@@ -92,6 +95,9 @@ impl Store {
     }
 
     /// What a vnode still needs to become healthy.
+    ///
+    /// # Errors
+    /// The keyspace or the vnode is not known here.
     pub fn progress(
         &self,
         keyspace: KeyspaceId,
@@ -103,6 +109,9 @@ impl Store {
 
     /// Computes a vnode's read eligibility from its other replicas; until then only a healthy vnode
     /// serves reads. A suspect vnode that has pulled from all of them becomes healthy.
+    ///
+    /// # Errors
+    /// Nothing was changed, but for an error of the storage engine that says otherwise.
     pub fn judge(
         &self,
         keyspace: KeyspaceId,
@@ -115,6 +124,9 @@ impl Store {
     /// Joins the clock that the peer had when a pull began, and advances the replica state. All
     /// rows must be joined first. A full sync also adopts the orphaned entries of LWW tables, which
     /// have no context to lose.
+    ///
+    /// # Errors
+    /// As [`Self::judge`]; a row that cannot be read.
     pub fn pull_ended(
         &self,
         keyspace: KeyspaceId,
@@ -128,6 +140,9 @@ impl Store {
 
     /// Durably lets these vnodes serve reads from their current data. Those that are rebuilding
     /// keep pulling. After an error some may be accepted.
+    ///
+    /// # Errors
+    /// As [`Self::pull_ended`]; some of the vnodes may have been accepted.
     pub fn accept_loss(
         &self,
         keyspace: KeyspaceId,
@@ -139,6 +154,9 @@ impl Store {
     /// Completes a rebuild that has synced with every replica. Orphaned values get new dots and are
     /// synced before they are visible; orphaned tombstones are dropped. If the rebuild has
     /// restarted, nothing changes. After an error some rows may be rewritten.
+    ///
+    /// # Errors
+    /// As [`Store::judge`]; a row that cannot be read. Some of the rows may have been written.
     pub fn end_rebuild(
         &self,
         keyspace: KeyspaceId,
@@ -150,6 +168,9 @@ impl Store {
 
     /// Records a comparison of clocks as an empty pull of each vnode that is not rebuilding. Only a
     /// vnode that becomes healthy is written; the others are compared again after a restart.
+    ///
+    /// # Errors
+    /// As [`Self::judge`]; some of the vnodes may have been noted.
     pub fn compared(
         &self,
         keyspace: KeyspaceId,
@@ -161,6 +182,9 @@ impl Store {
 
     /// Marks the fresh vnodes of a keyspace as healthy, because it was created during this
     /// incarnation.
+    ///
+    /// # Errors
+    /// As [`Self::judge`]; some of the vnodes may have begun.
     pub fn begin(&self, keyspace: KeyspaceId, begun: &[VnodeId]) -> Result<(), StoreError> {
         self.rebuilds().begin(keyspace, begun)
     }
@@ -180,12 +204,18 @@ impl Store {
     }
 
     /// The ownership records of a keyspace.
+    ///
+    /// # Errors
+    /// A record that cannot be read.
     pub fn promises(&self, keyspace: KeyspaceId) -> Result<Vec<(VnodeId, Bytes)>, StoreError> {
         self.ownership().promises(keyspace)
     }
 
     /// Stores a vnode's ownership record, and returns whether that made the vnode healthy. It is
     /// durable after the next [`Self::sync`].
+    ///
+    /// # Errors
+    /// Nothing was changed, but for an error of the storage engine that says otherwise.
     pub fn promise(
         &self,
         keyspace: KeyspaceId,
@@ -197,6 +227,9 @@ impl Store {
 
     /// Deletes the rows, clock and ownership record of a vnode that has moved away. Its epoch fence
     /// must be durably closed. Repeat the call after an error or crash.
+    ///
+    /// # Errors
+    /// Some of the rows may be gone; the rest is as it was.
     pub fn drop_vnode(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Result<(), StoreError> {
         self.ownership().drop_vnode(keyspace, vnode)
     }

@@ -39,6 +39,9 @@ impl Store {
 
     /// Joins a row for read repair. `coverage` is everything that the replicas covered, including
     /// their entries.
+    ///
+    /// # Errors
+    /// Nothing was changed, but for an error of the storage engine that says otherwise.
     pub fn join(
         &self,
         row: &RowKey,
@@ -50,6 +53,9 @@ impl Store {
 
     /// Joins the rows of a pulled page under the page's clock, and returns how many changed. After
     /// an error some may be stored.
+    ///
+    /// # Errors
+    /// As [`Self::join`], but for the rows that were stored before the error.
     pub fn join_pulled(
         &self,
         keyspace: KeyspaceId,
@@ -62,6 +68,9 @@ impl Store {
 
     /// Joins the clock that a peer had when a pull began. All rows of the pull must be joined
     /// first.
+    ///
+    /// # Errors
+    /// As [`Self::join`].
     pub fn join_clock(
         &self,
         keyspace: KeyspaceId,
@@ -73,6 +82,9 @@ impl Store {
 
     /// Starts a full sync from a peer whose first page has this clock. Keep the result until
     /// [`Self::pull_ended`] has returned or the sync is abandoned.
+    ///
+    /// # Errors
+    /// There is no such keyspace or vnode.
     pub fn begin_full_pull(
         &self,
         keyspace: KeyspaceId,
@@ -85,6 +97,9 @@ impl Store {
     }
 
     /// As [`FullPull::sweep`], but without guarding the page's range.
+    ///
+    /// # Errors
+    /// As [`Self::join`]: what was joined before the error stays.
     pub fn sweep(
         &self,
         keyspace: KeyspaceId,
@@ -101,6 +116,9 @@ impl Store {
     /// covers; of all rows, if `full`. It exceeds `max_bytes` only for a single row, and may be
     /// empty without being the last. Few missing dots are looked up; otherwise the vnode is
     /// scanned.
+    ///
+    /// # Errors
+    /// A row that cannot be read fails the page: the puller must not join the clock that covers it.
     pub fn pull_page(
         &self,
         keyspace: KeyspaceId,
@@ -116,6 +134,9 @@ impl Store {
 
     /// A page of a full sync, without the leading spans that match the puller's digests from
     /// [`Self::held`].
+    ///
+    /// # Errors
+    /// As [`Self::pull_page`].
     pub fn pull_differing(
         &self,
         keyspace: KeyspaceId,
@@ -130,6 +151,9 @@ impl Store {
     }
 
     /// As [`Self::pull_page`], but always by a scan.
+    ///
+    /// # Errors
+    /// As [`Self::pull_page`].
     pub fn scan_page(
         &self,
         keyspace: KeyspaceId,
@@ -144,6 +168,9 @@ impl Store {
 
     /// The vnode's clock, and digests of up to `most` spans of about `span_bytes` after a position.
     /// They end before the first orphaned entry.
+    ///
+    /// # Errors
+    /// There is no such keyspace or vnode; a row that cannot be read.
     pub fn held(
         &self,
         keyspace: KeyspaceId,
@@ -155,12 +182,18 @@ impl Store {
     }
 
     /// Digests the stored rows of a part of a vnode; `None` if the vnode is fresh or rebuilding.
+    ///
+    /// # Errors
+    /// There is no such keyspace or vnode; a row that cannot be read.
     pub fn digest_part(&self, part: &Verifying) -> Result<Option<Digested>, StoreError> {
         self.verifier().digest_part(part)
     }
 
     /// The first of these rows, until they exceed `max_bytes`, with the clock of the same instant;
     /// `None` if the vnode is fresh or rebuilding.
+    ///
+    /// # Errors
+    /// As [`Self::digest_part`]; a key that is not of the vnode.
     pub fn inspect(
         &self,
         keyspace: KeyspaceId,
@@ -174,6 +207,9 @@ impl Store {
     /// Restores a row that lost entries although the clock has their dots, and returns whether it
     /// is restored. `whole` and `clock` come from an intact replica. The row is left alone if it
     /// has had a write beyond `clock`, which may have removed the entries.
+    ///
+    /// # Errors
+    /// Nothing was changed, but for an error of the storage engine that says otherwise.
     pub fn put_back(
         &self,
         row: &RowKey,
@@ -184,6 +220,9 @@ impl Store {
     }
 
     /// Overwrites a stored row without touching the clock, to simulate corruption. It loses data.
+    ///
+    /// # Errors
+    /// As [`Self::put_back`].
     pub fn forge(&self, row: &RowKey, forged: &Row) -> Result<(), StoreError> {
         self.verifier().forge(row, forged)
     }
@@ -223,6 +262,9 @@ pub struct FullPull {
 impl FullPull {
     /// Joins the page from `after` through `until`, whose clock is `peer`. Local rows in that range
     /// that the page lacks are joined with an empty row. An error undoes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::join`]: what was joined before the error stays.
     pub fn sweep(
         &self,
         after: Option<&PagePosition>,

@@ -17,6 +17,9 @@ use crate::write::RowObserver;
 impl Store {
     /// A timestamp above all earlier ones, for a write that this node accepts but cannot mint.
     /// After an error it must not be used.
+    ///
+    /// # Errors
+    /// The storage engine refuses writes; the stamp must not be used.
     pub fn tick(&self, now: Millis) -> Result<Hlc, StoreError> {
         self.owners.minter.tick(now)
     }
@@ -48,6 +51,9 @@ impl Store {
 
     /// Applies another replica's delta, unless its dot is known. For a dropped table only the dot
     /// is recorded.
+    ///
+    /// # Errors
+    /// Nothing was changed, but for an error of the storage engine that says otherwise.
     pub fn apply(
         &self,
         row: &RowKey,
@@ -72,6 +78,9 @@ impl Store {
 
     /// Applies the deltas that another replica minted in one transaction, in one WAL batch. Deltas
     /// with known dots are skipped. All rows must lie in one vnode.
+    ///
+    /// # Errors
+    /// Nothing was changed, unless an error of the storage engine says otherwise.
     pub fn apply_group(
         &self,
         group: &[(RowKey, Delta)],
@@ -83,6 +92,9 @@ impl Store {
 
     /// Gives a write its dot and stores it, as the leading replica. A retry returns the delta of
     /// the first attempt.
+    ///
+    /// # Errors
+    /// Nothing was changed, but for an error of the storage engine that says otherwise.
     pub fn mint(&self, row: &RowKey, write: LocalWrite, now: Millis) -> Result<Minted, StoreError> {
         self.local_writes().mint(row, write, now)
     }
@@ -107,6 +119,9 @@ impl Store {
     /// deadline is left out. `epoch` is as in [`crate::LocalWrite::epoch`].
     ///
     /// Returns the deltas, and the commit that must settle before they are sent.
+    ///
+    /// # Errors
+    /// Nothing was changed, unless an error of the storage engine says otherwise.
     pub fn mint_group(
         &self,
         values: Vec<NewValue>,
@@ -117,6 +132,9 @@ impl Store {
     }
 
     /// As [`Self::reserve_as_of`], for a write without an earlier timestamp.
+    ///
+    /// # Errors
+    /// [`StoreError::TooManyReserved`]: ask another replica, or later. Nothing was reserved.
     pub fn reserve(&self, asked: Reserving<'_>, now: Millis) -> Result<Reserved, StoreError> {
         self.reserve_as_of(asked, None, now)
     }
@@ -131,6 +149,9 @@ impl Store {
     /// until [`Self::unused_reservations`] lists it. A write that was `accepted` earlier keeps that
     /// timestamp and replaces no later write; its holder must have kept garbage collection below it
     /// ([`crate::Reclaiming::pending_since`]).
+    ///
+    /// # Errors
+    /// As [`Self::reserve`].
     pub fn reserve_as_of(
         &self,
         asked: Reserving<'_>,
@@ -141,6 +162,9 @@ impl Store {
     }
 
     /// Whether each dot is durably applied here. It syncs the WAL if necessary.
+    ///
+    /// # Errors
+    /// The disk refuses; the node must stop.
     pub fn holds(&self, dots: &[(KeyspaceId, VnodeId, Dot)]) -> Result<Vec<bool>, StoreError> {
         self.reserver().holds(dots)
     }
@@ -161,6 +185,9 @@ impl Store {
 
     /// Adds a reserved dot to the clock, because no delta will ever use it. A dot of another
     /// incarnation is ignored.
+    ///
+    /// # Errors
+    /// Nothing was changed, but for an error of the storage engine that says otherwise.
     pub fn give_up_reserved(&self, reserved: &ReservedDot) -> Result<(), StoreError> {
         self.reserver().give_up_reserved(reserved)
     }
@@ -180,6 +207,9 @@ impl Store {
 
     /// Releases the consecutive dots of a staged group that was never logged or sent to a replica.
     /// If they are the vnode's last dots, they are minted again and leave no gap in any clock.
+    ///
+    /// # Errors
+    /// As [`Self::give_up_reserved`].
     pub fn unreserve(
         &self,
         (keyspace, vnode): (KeyspaceId, VnodeId),

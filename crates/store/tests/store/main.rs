@@ -17,7 +17,6 @@ mod groups;
 mod lives;
 mod lost;
 mod model;
-mod operation;
 mod orders;
 mod process_crash;
 mod pulls;

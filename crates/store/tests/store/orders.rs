@@ -1,37 +1,37 @@
 //! Members of a key in the order in which they are taken: what a scan would find, whatever was done.
 
-use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span};
+use meridian_crdt::typed::{Element, Kind, Operation, Part, Selection, Span};
 
-use super::typed::{bytes, elements, kind, pull, run, shown, typed};
+use super::typed::{bytes, look, pull, run, shown, typed};
 use super::*;
 
 const ANY: Span = Span::Random { seed: 5, repeats: false };
 
 /// The members that a replica would take, if it were asked for all.
-fn chosen(node: &Node, key: &str, kind: Kind, span: Span, reversed: bool) -> Vec<String> {
+fn chosen(node: &Node, kind: Kind, span: Span, reversed: bool) -> Vec<String> {
     let (table, selection) = (typed(node), Selection { span, reversed, skip: 0, count: 1_000 });
-    node.store.arrange(&table, key.as_bytes(), kind, &selection).unwrap();
-    let place = (table.id, node.store.vnode_of(key.as_bytes()));
-    let selected = node.store.with_slot(place, None, NOW, |slot| {
-        let key = slot.locate(key.as_bytes()).unwrap();
-        assert!(slot.open_index(&key, kind, &selection).unwrap());
-        slot.select(&key, (kind, &selection), None).unwrap()
-    });
-    let name = |element| match element {
-        Element::Member(name) | Element::Scored(name, _) => {
-            String::from_utf8(name.to_vec()).unwrap()
+    let (subkeys, look) = loop {
+        match node.store.look_for(&table, b"k", (kind, &selection), NOW).unwrap() {
+            Some(found) => break found,
+            None => node.store.arrange(&table, b"k", kind, &selection).unwrap(),
         }
-        other => panic!("{other:?}"),
     };
-    selected.unwrap().members.into_iter().map(name).collect()
+    assert!(look.elements.iter().all(|element| element.is_some() != look.has_ended));
+    let name = |part| match part {
+        Part::Row(_, name) => String::from_utf8(name.to_vec()).unwrap(),
+        Part::Head => panic!("a head row is no member"),
+    };
+    subkeys.into_iter().map(|subkey| name(subkey.part)).collect()
 }
 
 fn by_score(node: &Node) -> Vec<String> {
+    let rows: Vec<_> = (0..100).map(|n| Operation::Unscore(bytes(&format!("m{n}")))).collect();
     let scored = |element| match element {
         Element::Scored(name, score) => (score, String::from_utf8(name.to_vec()).unwrap()),
         other => panic!("{other:?}"),
     };
-    let mut all: Vec<_> = elements(node, "k", 1_000).into_iter().map(scored).collect();
+    let mut all: Vec<_> =
+        look(node, "k", &rows).elements.into_iter().flatten().map(scored).collect();
     all.sort_by(|(a, one), (b, other)| a.total_cmp(b).then_with(|| one.cmp(other)));
     all.into_iter().map(|(_, name)| name).collect()
 }
@@ -41,9 +41,9 @@ fn a_sorted_set_is_in_order_whatever_is_done_to_it() {
     let (one, other) = (Node::new(1), Node::new(2));
     let check = |node: &Node, step: u32| {
         let mut wanted = by_score(node);
-        assert_eq!(chosen(node, "k", Kind::SortedSet, Span::All, false), wanted, "step {step}");
+        assert_eq!(chosen(node, Kind::SortedSet, Span::All, false), wanted, "step {step}");
         wanted.reverse();
-        assert_eq!(chosen(node, "k", Kind::SortedSet, Span::All, true), wanted, "step {step}");
+        assert_eq!(chosen(node, Kind::SortedSet, Span::All, true), wanted, "step {step}");
         let one = Selection { span: Span::All, reversed: false, skip: 0, count: 1 };
         let counted = node.store.select(&typed(node), b"k", (Kind::SortedSet, &one), NOW).unwrap();
         let kept = node.store.count(&typed(node), b"k", NOW).unwrap();
@@ -82,24 +82,25 @@ fn what_is_known_of_an_emptied_set_is_believed() {
     for member in &members {
         run(&node, "k", Operation::Insert(member.clone()));
     }
-    let mut all = chosen(&node, "k", Kind::Set, ANY, false);
+    let mut all = chosen(&node, Kind::Set, ANY, false);
     assert_ne!(all, shown(&node, "k", 1_000), "in no order of names");
     all.sort();
     assert_eq!(all, shown(&node, "k", 1_000));
     for member in &members {
-        assert_eq!(kind(&node, "k"), Some(Kind::Set));
+        assert_eq!(look(&node, "k", &[]).kind, Some(Kind::Set));
         run(&node, "k", Operation::Remove(member.clone()));
     }
-    assert_eq!(kind(&node, "k"), None);
-    assert_eq!(chosen(&node, "k", Kind::Set, ANY, false), [""; 0]);
+    assert_eq!(look(&node, "k", &[]).kind, None);
+    assert_eq!(chosen(&node, Kind::Set, ANY, false), [""; 0]);
     run(&node, "k", Operation::Score(bytes("a"), 1.0));
-    assert_eq!(kind(&node, "k"), Some(Kind::SortedSet), "behind the set");
+    assert_eq!(look(&node, "k", &[]).kind, Some(Kind::SortedSet), "behind the set");
     run(&node, "k", Operation::Insert(bytes("a")));
-    assert_eq!(kind(&node, "k"), Some(Kind::Set));
-    // A value comes before it.
+    assert_eq!(look(&node, "k", &[]).kind, Some(Kind::Set));
+    // A value comes before it, and its deletion must know that there is more.
     run(&node, "k", Operation::Set(bytes("text")));
-    assert_eq!(kind(&node, "k"), Some(Kind::Value));
-    assert_eq!(chosen(&node, "k", Kind::Set, ANY, false), ["a"]);
+    let found = look(&node, "k", &[]);
+    assert_eq!((found.kind, found.has_more), (Some(Kind::Value), true));
+    assert_eq!(chosen(&node, Kind::Set, ANY, false), ["a"]);
 }
 
 /// What is written while somebody looks at all rows for the first time is neither lost nor left over.
@@ -119,9 +120,15 @@ fn writers_go_on_while_the_order_is_found() {
             });
             node.store.arrange(&typed(&node), key.as_bytes(), Kind::Set, &selection).unwrap();
         });
-        let mut names = chosen(&node, &key, Kind::Set, ANY, false);
+        let all = (Kind::Set, &selection);
+        let found = node.store.look_for(&typed(&node), key.as_bytes(), all, NOW).unwrap();
+        let (subkeys, _) = found.expect("nobody else needed its room");
+        assert_eq!(subkeys.len(), 400);
+        let mut names: Vec<_> = subkeys.into_iter().map(|subkey| subkey.to_bytes()).collect();
         names.sort();
-        let wanted: Vec<_> = (0..200).map(|n| n * 2 + 1).chain(1_000..1_200).map(name).collect();
+        let wanted =
+            (0..200).map(|n| n * 2 + 1).chain(1_000..1_200).map(|n| Operation::Insert(name(n)));
+        let wanted: Vec<_> = wanted.map(|insert| insert.subkey(None).to_bytes()).collect();
         assert_eq!(names, wanted, "{key}");
     }
 }

@@ -2,11 +2,11 @@
 
 use meridian_base::random::SplitMix64;
 use meridian_crdt::typed::Operation;
-use meridian_types::{RowName, VnodeId};
+use meridian_types::VnodeId;
 
 use super::forgetting::{Cluster, LWW, SIBLINGS, at};
 use super::pulls::{keyspace, pull};
-use super::typed::{bytes, kind, run, shown, typed};
+use super::typed::{bytes, look, run, shown, typed};
 use super::*;
 
 const KEYS: [&str; 3] = ["k", "k\0", "other"];
@@ -78,12 +78,7 @@ fn observe(node: &Node) -> String {
             }
         }
         let asked = [Operation::Insert(bytes("a")), Operation::Set(bytes(""))];
-        for operation in asked {
-            let name = RowName::join(key.as_bytes(), &operation.subkey(None).to_bytes());
-            let row = node.store.read(&node.store.row_key(&typed(node), name)).unwrap().row;
-            seen += &format!("{row:?}\n");
-        }
-        seen += &format!("{:?} {:?}\n", kind(node, key), shown(node, key, 10));
+        seen += &format!("{:?} {:?}\n", look(node, key, &asked), shown(node, key, 10));
     }
     seen
 }

@@ -1,12 +1,11 @@
 //! Typed tables: the rows of a key, operations on them, and what becomes of them at other replicas.
 
 use meridian_crdt::typed::{Element, Head, Kind, Mask, Operation, Reading, Subkey};
-use meridian_store::{KeyPage, PAGE_ROWS_EXAMINED, Verifying};
-use meridian_types::RowName;
+use meridian_store::{KeyPage, Look, PAGE_ROWS_EXAMINED, TypedWrite, Verifying};
+use meridian_types::{RowName, WriteId};
 use meridian_vfs::CrashChoice;
 
 use super::forgetting::{Cluster, at};
-use super::operation::operate;
 use super::pulls::{Extent, keyspace, pull_vnode};
 use super::*;
 
@@ -33,8 +32,18 @@ pub(super) fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-pub(super) fn run(node: &Node, key: &str, operation: Operation) -> Option<meridian_crdt::Delta> {
-    operate(&node.store, &typed(node), key, &operation, NOW)
+fn operate(
+    node: &Node,
+    key: &str,
+    operation: Operation,
+    write_id: Option<WriteId>,
+) -> Option<Minted> {
+    let write = TypedWrite { field: None, operation, begins_life: false, write_id, epoch: None };
+    node.store.operate(&typed(node), key.as_bytes(), &write, NOW).unwrap()
+}
+
+pub(super) fn run(node: &Node, key: &str, operation: Operation) -> Option<Minted> {
+    operate(node, key, operation, None)
 }
 
 /// All rows of a key, in pages of so many.
@@ -48,20 +57,8 @@ fn pages(node: &Node, key: &str, limit: usize) -> Vec<KeyPage> {
     pages
 }
 
-pub(super) fn kind(node: &Node, key: &str) -> Option<Kind> {
-    node.store.count(&typed(node), key.as_bytes(), NOW).unwrap().kind
-}
-
 /// What a reader is shown of a key.
 pub(super) fn shown(node: &Node, key: &str, limit: usize) -> Vec<String> {
-    let text = |element| match element {
-        Element::Member(text) | Element::Value(text) => String::from_utf8(text.to_vec()).unwrap(),
-        other => format!("{other:?}"),
-    };
-    elements(node, key, limit).into_iter().map(text).collect()
-}
-
-pub(super) fn elements(node: &Node, key: &str, limit: usize) -> Vec<Element> {
     let mut reading = Reading::default();
     let mut shown = Vec::new();
     for page in pages(node, key, limit) {
@@ -69,12 +66,16 @@ pub(super) fn elements(node: &Node, key: &str, limit: usize) -> Vec<Element> {
         let mask = Mask::from(Head::of(page.head.entries()).unwrap().cleared);
         for (subkey, row) in page.rows {
             let subkey = Subkey::from_bytes(&subkey).unwrap();
-            let Some(element) = Element::of(&subkey, &mask.shown(&subkey, &row).unwrap()).unwrap()
-            else {
+            let Some(element) = Element::of(&subkey, &mask.left_of(&row)).unwrap() else {
                 continue;
             };
             if reading.shows(&subkey) {
-                shown.push(element);
+                shown.push(match element {
+                    Element::Member(member) | Element::Value(member) => {
+                        String::from_utf8(member.to_vec()).unwrap()
+                    }
+                    other => format!("{other:?}"),
+                });
             }
         }
     }
@@ -109,6 +110,22 @@ fn rows_of_a_key_lie_together_and_are_read_in_pages() {
 }
 
 #[test]
+fn an_increment_under_the_same_name_counts_once() {
+    let node = Node::new(1);
+    let id = Some(WriteId::from_bytes([5; 16]));
+    assert!(!operate(&node, "n", Operation::Add(3), id).unwrap().retried);
+    assert!(operate(&node, "n", Operation::Add(3), id).unwrap().retried);
+    run(&node, "n", Operation::Add(4));
+    assert_eq!(shown(&node, "n", 10), ["7"]);
+    run(&node, "n", Operation::Set(bytes("x")));
+    let operation = Operation::Add(1);
+    let add =
+        TypedWrite { field: None, operation, begins_life: false, write_id: None, epoch: None };
+    assert!(node.store.operate(&typed(&node), b"n", &add, NOW).is_err());
+    assert_eq!(shown(&node, "n", 10), ["x"]);
+}
+
+#[test]
 fn replicas_bring_each_other_what_was_done_at_the_same_time() {
     let (one, other) = (Node::new(1), Node::new(2));
     for member in ["a", "b"] {
@@ -119,7 +136,7 @@ fn replicas_bring_each_other_what_was_done_at_the_same_time() {
     let insert = Operation::Insert(bytes("c"));
     let added = run(&other, "set", insert.clone()).unwrap();
     let row = row(&one, "set", &insert);
-    assert!(one.store.apply(&row, &added, None, NOW).unwrap().new);
+    assert!(one.store.apply(&row, &added.delta, None, NOW).unwrap().new);
     pull(&other, &one, "set");
     assert_eq!(
         (shown(&one, "set", 10), shown(&other, "set", 10)),
@@ -218,15 +235,15 @@ fn what_was_cleared_is_in_nobodys_way() {
     let clear = run(&one, "k", Operation::Clear).unwrap();
     let rest = insert("rest");
     let added = run(&one, "k", rest.clone()).unwrap();
-    for (operation, delta) in [(&Operation::Clear, &clear), (&rest, &added)] {
-        other.store.apply(&row(&other, "k", operation), delta, None, NOW).unwrap();
+    for (operation, minted) in [(&Operation::Clear, &clear), (&rest, &added)] {
+        other.store.apply(&row(&other, "k", operation), &minted.delta, None, NOW).unwrap();
     }
     for node in [&one, &other] {
         assert!(stored_rows(node, "k") > CLEARED);
         let (table, prefix) = (typed(node), RowName::join(b"k", b""));
         let page = node.store.page(table.id, None, u64::MAX, 10, &prefix).unwrap();
         assert_eq!((page.rows.len(), page.more), (2, false), "the head row, and what is left");
-        assert_eq!(kind(node, "k"), Some(Kind::Set));
+        assert_eq!(look(node, "k", &[]).kind, Some(Kind::Set));
         assert_eq!(node.store.count(&table, b"k", NOW).unwrap().elements.rows, 1);
     }
 }
@@ -256,7 +273,7 @@ fn digest(store: &Store, row: &RowKey) -> u128 {
 fn sent(cluster: &Cluster, operation: &Operation, to: &[usize]) {
     let minted = run(&cluster.nodes[0], "k", operation.clone()).unwrap();
     for node in to.iter().map(|to| &cluster.nodes[*to]) {
-        node.store.apply(&row(node, "k", operation), &minted, None, NOW).unwrap();
+        node.store.apply(&row(node, "k", operation), &minted.delta, None, NOW).unwrap();
     }
 }
 
@@ -293,8 +310,10 @@ fn what_was_cleared_leaves_when_all_know_it() {
 #[test]
 fn what_is_younger_than_the_end_of_a_life_outlives_it() {
     let insert = |member: &str| Operation::Insert(bytes(member));
-    let at = |node: &Node, operation: &Operation, now| {
-        operate(&node.store, &typed(node), "k", operation, now)
+    let at = |node: &Node, operation: &Operation, begins_life, now| {
+        let (operation, write_id) = (operation.clone(), None);
+        let write = TypedWrite { field: None, operation, begins_life, write_id, epoch: None };
+        node.store.operate(&typed(node), b"k", &write, now).unwrap()
     };
     // Of the larger set not every row is looked at.
     for members in [1, 2_000] {
@@ -303,13 +322,14 @@ fn what_is_younger_than_the_end_of_a_life_outlives_it() {
         (0..members).for_each(|n| _ = run(&one, "k", insert(&n.to_string())));
         run(&one, "k", Operation::Expire(Some(end)));
         pull(&other, &one, "k");
-        at(&one, &Operation::Expire(Some(later.plus(50))), NOW.plus(10));
+        at(&one, &Operation::Expire(Some(later.plus(50))), false, NOW.plus(10));
         let member = insert("younger");
-        let added = at(&one, &member, later).unwrap();
+        let added = at(&one, &member, false, later).unwrap();
         let row = row(&other, "k", &member);
-        other.store.apply(&row, &added, None, later).unwrap();
-        at(&other, &Operation::Clear, later).unwrap();
-        at(&other, &insert("own"), later);
+        other.store.apply(&row, &added.delta, None, later).unwrap();
+        let begin = |now| at(&other, &Operation::Clear, true, now).is_some();
+        assert_eq!([begin(NOW), begin(later), begin(later)], [false, true, false]);
+        at(&other, &insert("own"), false, later);
         for _ in 0..2 {
             pull(&one, &other, "k");
             pull(&other, &one, "k");
@@ -326,19 +346,33 @@ fn the_rule_about_what_is_younger_is_missed() {
     is_missed(&[(meridian_types::Mutation::ClearWhatIsYounger, test)]);
 }
 
+pub(super) fn look(node: &Node, key: &str, operations: &[Operation]) -> Look {
+    let rows: Vec<_> = operations.iter().map(|operation| operation.subkey(None)).collect();
+    node.store.look(&typed(node), key.as_bytes(), &rows, NOW).unwrap()
+}
+
 #[test]
 fn a_key_is_what_its_first_row_that_shows_something_says() {
     let node = Node::new(1);
-    assert_eq!(kind(&node, "k"), None);
-    for (operation, expected) in [
-        (Operation::Insert(bytes("a")), Some(Kind::Set)),
-        (Operation::Clear, None),
-        (Operation::Insert(bytes("z")), Some(Kind::Set)),
-        // As where another datacenter did not know of the set.
-        (Operation::Set(bytes("text")), Some(Kind::Value)),
-        (Operation::Expire(Some(NOW)), None),
-    ] {
-        run(&node, "k", operation);
-        assert_eq!(kind(&node, "k"), expected);
+    let (a, z) = (Operation::Insert(bytes("a")), Operation::Insert(bytes("z")));
+    assert_eq!(look(&node, "k", std::slice::from_ref(&a)).kind, None);
+    run(&node, "k", a.clone());
+    run(&node, "k", Operation::Clear);
+    run(&node, "k", z.clone());
+    for asked in [std::slice::from_ref(&a), std::slice::from_ref(&z), &[]] {
+        assert_eq!(look(&node, "k", asked).kind, Some(Kind::Set), "{asked:?}");
     }
+    let both = look(&node, "k", &[a, z.clone()]);
+    assert_eq!(both.elements, [None, Some(Element::Member(bytes("z")))], "`a` was cleared");
+    // As where another datacenter did not know of the set.
+    run(&node, "k", Operation::Set(bytes("text")));
+    assert_eq!(
+        look(&node, "k", std::slice::from_ref(&z)).kind,
+        Some(Kind::Value),
+        "values come first"
+    );
+
+    run(&node, "k", Operation::Expire(Some(NOW)));
+    let ended = look(&node, "k", &[z]);
+    assert!(ended.has_ended && ended.kind.is_none() && ended.elements == [None], "{ended:?}");
 }
