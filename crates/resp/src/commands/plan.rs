@@ -207,7 +207,7 @@ impl Plan {
             let keys = self.keys();
             if db.is_one_slot(&keys) {
                 let replies = db.run_commands(keys, std::slice::from_ref(raw), self.writes());
-                return Box::pin(replies).await?.pop().ok_or(CommandError::UnexpectedOutcome);
+                return replies.await?.pop().ok_or(CommandError::UnexpectedOutcome);
             }
         }
         self.evaluate(db).await

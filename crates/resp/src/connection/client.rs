@@ -506,9 +506,11 @@ impl<'a> Connection<'a> {
         let Some(principal) = self.session.principal.clone() else { return };
         let commands = self.group_writes(envelope, &mut plan, &raw);
         self.keys.clear();
+        // An ordered pipeline needs only the number of keys.
+        let is_ordered = self.executor.order == PipelineOrder::Ordered;
         plan.each_key(|key| {
             if self.keys.len() <= KEYS_BESIDE_OTHERS {
-                self.keys.push(xxh3_64(key));
+                self.keys.push(if is_ordered { 0 } else { xxh3_64(key) });
             }
         });
         let (writes, is_one_write) = (plan.is_exclusive(), plan.has(Flags::ONE_WRITE));

@@ -24,7 +24,7 @@ use crate::codec::reply::{Protocol, Reply};
 use crate::commands::db::caller::{Caller, CausalSession};
 use crate::commands::db::{Backend, Db};
 use crate::commands::extensions::FaultMode;
-use crate::commands::plan::{Body, Plan};
+use crate::commands::plan::{Body, Flags, Plan};
 use crate::commands::session::Session;
 use crate::commands::shared::Shared;
 use crate::commands::shared::clients::Interrupt;
@@ -139,16 +139,20 @@ impl Executor {
         let mut waits_since = None;
         let replied = {
             let mut work = pin!(async {
-                if let Some(index) = task.database.filter(|index| self.may_be_missing(*index)) {
+                if let Some(index) = task.database
+                    && self.may_be_missing(index)
+                {
                     Box::pin(create_table(db)).await?;
                     self.databases.fetch_or(1 << index, Ordering::Relaxed);
                 }
-                if let (Body::Blocking(pop, timeout), Some(interrupt)) =
-                    (&task.plan.body, &task.interrupt)
-                {
-                    return Box::pin(Blocked::run(db, task.client, pop, *timeout, interrupt)).await;
+                match (&task.plan.body, &task.interrupt) {
+                    (Body::Blocking(pop, timeout), Some(interrupt)) => {
+                        Box::pin(Blocked::run(db, task.client, pop, *timeout, interrupt)).await
+                    }
+                    // Most commands need no transaction, and their future stays small.
+                    _ if !task.plan.has(Flags::ATOMIC) => task.plan.evaluate(db).await,
+                    _ => Box::pin(task.plan.run(db, &task.raw)).await,
                 }
-                task.plan.run(db, &task.raw).await
             });
             poll_fn(|cx| {
                 let polled = work.as_mut().poll(cx);

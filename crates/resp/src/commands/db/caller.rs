@@ -111,7 +111,7 @@ impl<'a> Caller<'a> {
         if !self.has_written.into_inner() || error.effect() == Effect::Unknown {
             return error.into();
         }
-        let why = format!("the command stopped after its first write: {}", error.into_request());
+        let why = format!("the command wrote, but a later step failed ({})", error.into_request());
         CommandError::from(RequestError::Failed { level, acks: Vec::new(), why, write: true })
             .into()
     }
