@@ -281,6 +281,10 @@ impl FullPull {
 
     /// Skips rows through `until` whose digests matched when the clock was `then`. Returns false
     /// instead if a write that the peer had seen has arrived since.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the keyspace is unknown.
     pub fn pass(
         &self,
         until: Option<&PagePosition>,
