@@ -289,7 +289,8 @@ fn a_power_cut_takes_exactly_the_unsynced_tail() {
             let node = &world.machines[&id].up().unwrap().node;
             machine::clocks_of(node, &world.cluster)
         };
-        world.run_until(Micros::from_secs(3)).unwrap();
+        // Periodic tasks sync at whole seconds.
+        world.run_until(Micros::from_millis(3_320)).unwrap();
         let before = world.machines.get_mut(&id).unwrap().up_mut().unwrap();
         before.log.driver.sync().unwrap();
         before.log.sync_at = None;
@@ -297,7 +298,7 @@ fn a_power_cut_takes_exactly_the_unsynced_tail() {
         let synced = clocks(&world);
         let syncs = world.machines[&id].disk.data().sync_points();
         // Less than the policy's interval.
-        world.run_until(Micros::from_millis(3_060)).unwrap();
+        world.run_until(Micros::from_millis(3_380)).unwrap();
         let had = clocks(&world);
         if world.machines[&id].disk.data().sync_points() > syncs {
             // A flush has synced more.
@@ -319,7 +320,7 @@ fn a_power_cut_takes_exactly_the_unsynced_tail() {
                     let place = (loss.keyspace, loss.vnode);
                     assert_eq!(loss.dots, had[&place].beyond(&synced[&place]));
                     assert_eq!(loss.cause, LossCause::Crash);
-                    assert_eq!(loss.since, Micros::from_millis(3_060));
+                    assert_eq!(loss.since, Micros::from_millis(3_380));
                     assert!(loss.gone.is_subset(&loss.dots));
                     told += 1;
                 }
