@@ -119,6 +119,12 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         Ok(self.read_part(key, None, &KeyPart::Kind)?.kind.is_some())
     }
 
+    /// Lets another program run on the writes so far, with deltas and a budget of its own. Returns the
+    /// number and the size of the deltas so far.
+    pub fn end_program(&mut self) -> (usize, usize) {
+        self.overlay.end_program()
+    }
+
     /// The program's deltas, with consecutive dots. They must be stored together.
     #[must_use]
     pub fn finish(self) -> Vec<Write<S::Key>> {

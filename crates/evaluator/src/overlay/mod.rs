@@ -219,6 +219,12 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         Self { snapshot, settings, budget, keys, group, last_visible: None }
     }
 
+    pub(crate) fn end_program(&mut self) -> (usize, usize) {
+        self.budget = Budget::default();
+        self.keys.states.iter_mut().for_each(|key| key.barrier = self.group.len());
+        (self.group.len(), self.group.bytes())
+    }
+
     /// Locates a key and reads its head row, once per program.
     pub(crate) fn key(&mut self, name: &Bytes) -> Result<KeyId, Stop> {
         if self.keys.states.first().is_some_and(|first| first.name == *name) {

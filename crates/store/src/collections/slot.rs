@@ -281,7 +281,10 @@ impl SlotTransaction<'_> {
     /// No dot is held.
     pub fn propose(&self, writes: Vec<SlotWrite>) -> Result<Vec<(Bytes, Delta)>, StoreError> {
         self.mint(&writes)?;
-        self.store.minter.hold(&self.vnode, writes.iter().map(|write| write.delta.entry.dot))?;
+        // Holding the last dot keeps the earlier ones from being minted too.
+        self.store
+            .minter
+            .hold(&self.vnode, writes.last().map(|it| it.delta.entry.dot).into_iter())?;
         Ok(writes.into_iter().map(|write| (write.name, write.delta)).collect())
     }
 

@@ -30,6 +30,7 @@ const AGREED: u8 = 0x10;
 const CHECKPOINT: u8 = 0x11;
 const COPIED: u8 = 0x12;
 const SPLIT: u8 = 0x13;
+const VOTE: u8 = 0x14;
 
 pub(crate) const MARK_KEY: [u8; 1] = [MARK];
 pub(crate) const LIFE_KEY: [u8; 1] = [LIFE];
@@ -53,10 +54,12 @@ pub(crate) const TENURES: ([u8; 1], [u8; 1]) = ([TENURE], [TENURE + 1]);
 pub(crate) const ALL_MINTED: ([u8; 1], [u8; 1]) = ([MINTED], [MINTED + 1]);
 /// Before the first clock of what was forgotten, and behind the last one.
 pub(crate) const ALL_AGREED: ([u8; 1], [u8; 1]) = ([AGREED], [AGREED + 1]);
+/// The key range of the vote records.
+pub(crate) const VOTES: ([u8; 1], [u8; 1]) = ([VOTE], [VOTE + 1]);
 
 /// The kinds of records that describe a whole vnode, and that each child of a split inherits.
-pub(crate) const INHERITED: [u8; 8] =
-    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, COPIED];
+pub(crate) const INHERITED: [u8; 9] =
+    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, COPIED, VOTE];
 
 /// The kind of the counter checkpoints, each of which belongs to one row.
 pub(crate) const CHECKPOINTS: u8 = CHECKPOINT;
@@ -115,6 +118,14 @@ pub(crate) fn copied_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
     key_of(COPIED, keyspace, vnode)
 }
 
+pub(crate) fn vote_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
+    key_of(VOTE, keyspace, vnode)
+}
+
+pub(crate) fn read_vote_key(key: &[u8]) -> Result<(KeyspaceId, VnodeId), DecodeError> {
+    read_key(VOTE, key)
+}
+
 pub(crate) fn fence_key(keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) -> [u8; 13] {
     key_of_node(FENCE, keyspace, vnode, node)
 }
@@ -124,8 +135,8 @@ pub(crate) fn closing_key(keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) ->
 }
 
 /// The key prefixes of all records about the vnodes of a keyspace.
-pub(crate) fn keyspace_prefixes(keyspace: KeyspaceId) -> [Vec<u8>; 9] {
-    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, CHECKPOINT, COPIED]
+pub(crate) fn keyspace_prefixes(keyspace: KeyspaceId) -> [Vec<u8>; 10] {
+    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, CHECKPOINT, COPIED, VOTE]
         .map(|kind| key_of(kind, keyspace, VnodeId(0))[..5].to_vec())
 }
 

@@ -32,6 +32,12 @@ pub enum KnownWrite {
 }
 
 impl KnownWrite {
+    /// The saved reply, if there is one.
+    #[must_use]
+    pub fn reply(&self) -> Option<&SavedReply> {
+        if let Self::Group(group) = self { group.reply.as_ref() } else { None }
+    }
+
     pub(crate) fn first_delta(self) -> Option<Arc<Delta>> {
         match self {
             Self::Delta(delta) => Some(delta),
@@ -46,7 +52,7 @@ impl KnownWrite {
 pub struct KnownGroup {
     /// The deltas; empty if they were too large to keep.
     pub deltas: Vec<(RowKey, Delta)>,
-    /// The reply, if this replica evaluated the transaction and the reply was small enough to keep.
+    /// The reply, if this replica evaluated or voted for the transaction and the reply is small.
     pub reply: Option<SavedReply>,
 }
 
@@ -65,6 +71,8 @@ struct Stripe {
     deltas: BTreeMap<Name, (KnownWrite, usize)>,
     oldest_first: VecDeque<(Millis, Name)>,
     bytes: usize,
+    /// When the last forgotten write had been noted.
+    forgotten: Millis,
 }
 
 /// The table, bounded in bytes and age.
@@ -105,6 +113,10 @@ impl WriteIds {
         known.filter(|_| !broken(Mutation::ForgetWriteIds))
     }
 
+    pub(crate) fn forgotten_until(&self, id: WriteId) -> Millis {
+        self.stripe(id).lock().forgotten
+    }
+
     /// Remembers a delta. One that is larger than a stripe's part is not kept: a retry of it is a
     /// second write with equal bytes, which readers see once.
     pub(crate) fn note(
@@ -138,8 +150,8 @@ impl WriteIds {
                 (RowKey { key: Bytes::copy_from_slice(&row.key), ..*row }, detached(delta))
             };
             known.deltas = group.iter().map(copy).collect();
-            known.reply = reply.filter(|reply| bytes + reply.bytes <= self.stripe_bytes);
-            total = bytes + known.reply.as_ref().map_or(0, |reply| reply.bytes);
+            known.reply = reply.filter(|reply| total.max(bytes) + reply.bytes <= self.stripe_bytes);
+            total = total.max(bytes) + known.reply.as_ref().map_or(0, |reply| reply.bytes);
         }
         self.insert(name, KnownWrite::Group(Arc::new(known)), total, now);
     }
@@ -147,12 +159,19 @@ impl WriteIds {
     fn insert(&self, name: Name, known: KnownWrite, cost: usize, now: Millis) {
         let mut stripe = self.stripe(name.0).lock();
         stripe.forget_before(now, self.ttl_ms);
-        if stripe.deltas.contains_key(&name) {
+        // A hint can bring a group before the proposal that has its reply.
+        if stripe
+            .deltas
+            .get(&name)
+            .is_some_and(|it| it.0.reply().is_some() || known.reply().is_none())
+        {
             return;
         }
         stripe.bytes += cost;
-        stripe.deltas.insert(name, (known, cost));
-        stripe.oldest_first.push_back((now, name));
+        match stripe.deltas.insert(name, (known, cost)) {
+            Some((_, replaced)) => stripe.bytes -= replaced,
+            None => stripe.oldest_first.push_back((now, name)),
+        }
         while stripe.bytes > self.stripe_bytes && stripe.forget_oldest() {}
     }
 
@@ -203,7 +222,8 @@ impl Stripe {
     }
 
     fn forget_oldest(&mut self) -> bool {
-        let Some((_, name)) = self.oldest_first.pop_front() else { return false };
+        let Some((noted, name)) = self.oldest_first.pop_front() else { return false };
+        self.forgotten = noted;
         if let Some((_, cost)) = self.deltas.remove(&name) {
             self.bytes -= cost;
         }

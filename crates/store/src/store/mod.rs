@@ -1,6 +1,5 @@
 //! The public facade. It owns the store's state, and passes each call to an owner or a handler.
 
-
 mod catalog;
 mod collections;
 mod engine;
@@ -12,6 +11,7 @@ mod recovery;
 mod split;
 pub(crate) mod stats;
 pub(crate) mod sync;
+mod votes;
 mod wiring;
 mod writes;
 
