@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_coordinator::leadership::{Proposal, Standing};
 use meridian_coordinator::message::{
     NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta, Written,
 };
@@ -35,6 +36,8 @@ struct Inner {
     told: Vec<Observation>,
     /// Dots that were told.
     minted: BTreeSet<(Key, Dot, bool)>,
+    /// Deltas that were proposed. They count as minted once a replica is seen to have applied them.
+    proposed: BTreeMap<(Key, Dot), (Option<WriteName>, Delta)>,
     /// Deltas by who collects their acknowledgements, and under which call.
     pending: BTreeMap<(NodeId, u64), Copied>,
     /// The same, oldest first.
@@ -141,7 +144,9 @@ impl Record {
     pub(crate) fn found(&self, key: Key, entry: &Entry) {
         let write = entry.value.as_deref().and_then(WriteName::of_value);
         let at = self.agenda.now();
-        self.inner.lock().mint(at, key, write, entry, None);
+        let mut inner = self.inner.lock();
+        inner.committed(at, key, entry.dot);
+        inner.mint(at, key, write, entry, None);
     }
 }
 
@@ -190,9 +195,35 @@ impl Inner {
             let context = Some(delta.context.clone());
             self.mint(at, key, name, &delta.entry, context);
         }
-        let copied = Copied { rows, hinted: *hinted };
-        if self.pending.insert((*reply_to, call), copied).is_none() {
-            self.oldest.push_back((*reply_to, call));
+        self.await_ack((*reply_to, call), Copied { rows, hinted: *hinted });
+    }
+
+    fn saw_proposal(&mut self, at: Micros, call: (NodeId, u64), proposal: &Proposal) {
+        let mut rows = Vec::new();
+        for group in proposal.vote.pending.iter().flat_map(|groups| groups.iter()) {
+            for (row, delta) in &group.writes {
+                let Some(key) = Key::parse(row.table, &row.key) else { continue };
+                let name = name_of(group.write_id, delta.entry.value.as_deref());
+                let name = if key.row == KeyRow::Only { name } else { name.map(WriteName::whole) };
+                self.proposed.insert((key, delta.entry.dot), (name, delta.clone()));
+                rows.push((key, delta.entry.dot));
+            }
+        }
+        if proposal.standing == Standing::Committed {
+            rows.iter().for_each(|(key, dot)| self.committed(at, *key, *dot));
+        }
+        self.await_ack(call, Copied { rows, hinted: false });
+    }
+
+    fn committed(&mut self, at: Micros, key: Key, dot: Dot) {
+        if let Some((name, Delta { entry, context })) = self.proposed.remove(&(key, dot)) {
+            self.mint(at, key, name, &entry, Some(context));
+        }
+    }
+
+    fn await_ack(&mut self, call: (NodeId, u64), copied: Copied) {
+        if self.pending.insert(call, copied).is_none() {
+            self.oldest.push_back(call);
         }
         if self.oldest.len() > MAX_PENDING
             && let Some(oldest) = self.oldest.pop_front()
@@ -221,10 +252,14 @@ impl Inner {
             PeerBody::Request(ReplicaRequest::WriteGroup(group)) => {
                 self.saw_write(at, (message.call, message.trace), &group.earlier, &group.last);
             }
+            PeerBody::Request(ReplicaRequest::Propose(proposal)) => {
+                self.saw_proposal(at, (stream.from, message.call), &proposal);
+            }
             PeerBody::Reply(ReplicaReply::Written(Written { known, .. })) => {
                 let (holder, target) = (stream.to, stream.from);
                 let copied = self.pending.get(&(holder, message.call)).cloned();
                 let Some(Copied { rows, hinted }) = copied else { return };
+                rows.iter().for_each(|(key, dot)| self.committed(at, *key, *dot));
                 let mut tell = |what| self.told.push(Observation { at, what });
                 for (key, dot) in rows {
                     tell(What::ReplicaAcked { node: target, key, dot });

@@ -85,7 +85,7 @@ fn purpose(body: &PeerBody) -> &'static str {
         PeerBody::Request(ReplicaRequest::Write(write)) if write.hinted => "hint",
         PeerBody::Request(ReplicaRequest::Write(_)) => "write",
         PeerBody::Request(ReplicaRequest::WriteGroup(group)) if group.last.hinted => "hint",
-        PeerBody::Request(ReplicaRequest::WriteGroup(_)) => "write",
+        PeerBody::Request(ReplicaRequest::WriteGroup(_) | ReplicaRequest::Propose(_)) => "write",
         PeerBody::Request(ReplicaRequest::Read { .. }) => "read",
         PeerBody::Request(ReplicaRequest::Holds(_)) => "holds",
         PeerBody::Request(_) => "other request",

@@ -8,9 +8,9 @@ use meridian_types::{
     TableId, VnodeId, WriteId,
 };
 
-use crate::leadership::{ForwardedTransaction, GroupWrite, Probe, ProbeReply};
+use crate::leadership::{ForwardedTransaction, GroupWrite, Probe, ProbeReply, Proposal, Term};
 use crate::snapshot::{KeySnapshot, SnapshotRequest};
-use crate::stage::{StageRequest, StagedPart, Ticket};
+use crate::stage::{FinishRequest, Inquiry, StageRequest, StagedPart, Ticket};
 
 /// From a coordinator to a replica.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,6 +23,13 @@ pub enum ReplicaRequest {
     Probe(Probe),
     /// Run a transaction as its leading replica.
     Transact(Box<ForwardedTransaction>),
+    /// Vote for the next groups of a vnode. Needs protocol 4, like the next two.
+    Propose(Box<Proposal>),
+    /// End a replicated hold, as the leading replica. The reply is [`ReplicaReply::Transacted`],
+    /// with results if the hold still stood or its part is applied.
+    Finish(Box<FinishRequest>),
+    /// Say what became of a transaction across slots.
+    Inquire(Inquiry),
     /// Read a row, or its digest.
     Read {
         /// The row.
@@ -217,6 +224,8 @@ pub enum ReplicaReply {
     Written(Written),
     /// The row.
     Row(RowVersion),
+    /// The replica has voted for a proposal, but has not applied it.
+    Voted,
     /// The answer to a probe.
     Probed(ProbeReply),
     /// The result of a forwarded transaction.
@@ -340,4 +349,7 @@ pub enum Refusal {
     /// The group is applied, but its leader had missed a transaction of another leader.
     #[error("another replica led a concurrent transaction")]
     Superseded,
+    /// The replica has promised this term. Nothing was changed.
+    #[error("another replica has taken over the vnode")]
+    LaterTerm(Term),
 }

@@ -11,6 +11,7 @@ use meridian_types::Millis;
 #[derive(Debug, Default)]
 pub struct PeerSilence {
     heard_at: AtomicU64,
+    linked_at: AtomicU64,
     stalled: AtomicBool,
 }
 
@@ -32,6 +33,23 @@ impl PeerSilence {
             self.stalled.store(true, Ordering::Relaxed);
         }
         is_silent
+    }
+
+    /// The time since the peer's last message.
+    #[must_use]
+    pub fn lasted_ms(&self, now: Millis) -> u64 {
+        now.since(Millis(self.heard_at.load(Ordering::Relaxed)))
+    }
+
+    /// Records that a link to the peer has come up.
+    pub fn linked(&self, now: Millis) {
+        self.linked_at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Whether the peer may have restarted after this time.
+    #[must_use]
+    pub fn has_relinked_after(&self, time: Millis) -> bool {
+        self.linked_at.load(Ordering::Relaxed) > time.0
     }
 
     /// Whether reads should ask other replicas first.

@@ -275,6 +275,8 @@ pub struct PullPage {
     /// Nothing is told: what the puller lacks was forgotten here when it had it, so it must pull in full, to see go
     /// what went (rule 8).
     pub must_sweep: bool,
+    /// On a first page within a datacenter: the peer's vote record, read before its clock.
+    pub vote_record: Bytes,
 }
 
 /// A row of a pull's page.

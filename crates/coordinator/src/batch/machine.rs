@@ -271,7 +271,12 @@ impl BatchMachine {
         let Some(batch) = &self.logged else { return };
         let hopes = |keeping: &&Keeping| matches!(keeping, Keeping::Asked | Keeping::Kept);
         let mut hoped = self.keeping.iter().filter(hopes).count();
+        // The coordinator, which is the last candidate, never has the only copy of staged parts.
+        // The other nodes can then abort the transaction without it.
+        let is_first_copy = !self.staged.is_empty() && !self.keeping.contains(&Keeping::Kept);
+        let spared = usize::from(is_first_copy && self.plan.copies > 1);
         while hoped < self.plan.copies
+            && self.keeping.len() + spared < self.plan.candidates.len()
             && let Some(&at) = self.plan.candidates.get(self.keeping.len())
         {
             self.keeping.push(Keeping::Asked);

@@ -1,4 +1,5 @@
-//! The check that gives a datacenter's acknowledged transactions one order.
+//! Orders acknowledged transactions during an upgrade from internode protocol 3, whose leaders apply
+//! a group before they send it.
 
 use meridian_crdt::{Actor, Dot, DotSet, VnodeClock};
 use meridian_types::NodeId;

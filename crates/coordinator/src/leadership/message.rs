@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Context, Delta, LiveEntry, VnodeClock};
-use meridian_service::Transaction;
-use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, ReadClass, TableId, VnodeId};
+use meridian_crdt::{Context, Delta, Dot, LiveEntry, VnodeClock};
+use meridian_service::{Transaction, TransactionOutcome};
+use meridian_types::{
+    ConsistencyLevel, Epoch, KeyspaceId, ReadClass, RowKey, TableId, VnodeId, WriteId,
+};
 
+use super::{Acceptor, Ledger, Submission, Term, Vote};
 use crate::message::WriteDelta;
 
 /// A transaction on its way to the replica that runs it.
@@ -17,6 +20,8 @@ pub struct ForwardedTransaction {
     /// The level with whose replicas the receiver catches up first. A session can raise it above
     /// the transaction's level.
     pub read_at: ConsistencyLevel,
+    /// Set if the coordinator will retry after an unknown outcome.
+    pub submission: Option<Submission>,
 }
 
 /// Asks a replica for its vnode clock.
@@ -30,8 +35,12 @@ pub struct Probe {
     pub class: ReadClass,
     /// The layout that the request was planned with.
     pub epoch: Epoch,
-    /// Whether the sender also asks for the vnode's [`super::Lease`].
+    /// Whether the sender leads as in internode protocol 3, where replicas grant leases.
     pub leads: bool,
+    /// The term that the replica is asked to promise.
+    pub term: Option<Term>,
+    /// The table, first key and write ID of a command whose earlier attempts are looked up.
+    pub command: Option<(TableId, Bytes, WriteId)>,
     /// Dots that the replica must have before it answers. It pulls them from the sender.
     pub needs: Option<Context>,
     /// A transaction that the replica tries on this table without storing anything, to find
@@ -39,13 +48,109 @@ pub struct Probe {
     pub trial: Option<(TableId, Arc<Transaction>)>,
 }
 
+impl Probe {
+    /// A probe that asks for nothing but the clock.
+    #[must_use]
+    pub const fn new(
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        class: ReadClass,
+        epoch: Epoch,
+    ) -> Self {
+        Self {
+            keyspace,
+            vnode,
+            class,
+            epoch,
+            leads: false,
+            term: None,
+            command: None,
+            needs: None,
+            trial: None,
+        }
+    }
+}
+
 /// A replica's answer to a [`Probe`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProbeReply {
     /// The vnode's clock. Its writes are as durable as the sync policy requires.
     pub clock: Arc<VnodeClock>,
     /// The live entries that the trial read under that clock. The leader must not have lost any.
     pub entries: Vec<LiveEntry>,
+    /// Set if the replica has promised the probe's term.
+    pub promise: Option<Box<Promise>>,
+}
+
+/// What a replica reports to the leader of the term that it has promised.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Promise {
+    /// Its last vote, unless that is from this term.
+    pub vote: Option<VnodeVote>,
+    /// What it knows of the probe's command.
+    pub earlier: Option<Earlier>,
+    /// It remembers every command that it has voted for within this time.
+    pub memory_ms: u64,
+}
+
+/// An earlier attempt of a command.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Earlier {
+    /// It was applied, with this reply.
+    Replied(TransactionOutcome),
+    /// It may have been applied, and its reply is lost.
+    Unanswered,
+    /// The replica has voted for it. This is its first dot.
+    Pending(Dot),
+}
+
+/// The deltas of one command, with what the next leader needs to answer a retry.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PendingGroup {
+    /// The deltas in dot order.
+    pub writes: Vec<(RowKey, Delta)>,
+    /// The command's write ID.
+    pub write_id: Option<WriteId>,
+    /// Its first key.
+    pub key: Bytes,
+    /// Its reply, unless that is very large.
+    pub reply: Option<TransactionOutcome>,
+}
+
+/// The groups of one proposal, in their order.
+pub type Groups = Arc<[PendingGroup]>;
+
+/// A vote on a vnode's next groups.
+pub type VnodeVote = Vote<Groups, Ledger>;
+
+/// A replica's promise and vote for one vnode.
+pub type VnodeAcceptor = Acceptor<Groups, Ledger>;
+
+/// Asks a replica to vote for groups that the sender has voted for.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Proposal {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The vnode.
+    pub vnode: VnodeId,
+    /// The layout that the request was planned with.
+    pub epoch: Epoch,
+    /// The sender's vote.
+    pub vote: VnodeVote,
+    /// The sender's clock. The replica needs its datacenter's part of it before it votes.
+    pub basis: Arc<VnodeClock>,
+    /// How far the proposal is from a majority.
+    pub standing: Standing,
+}
+
+/// Tells a replica when to apply a [`Proposal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// Not yet: further votes are needed.
+    Open,
+    /// With its own vote, which makes the majority.
+    Decisive,
+    /// In any case.
+    Committed,
 }
 
 /// The deltas of one transaction, which a replica applies atomically.
@@ -59,7 +164,7 @@ pub struct GroupWrite {
     pub basis: Option<Basis>,
 }
 
-/// The state from which a group was computed.
+/// The state from which a group was computed, beside replicas of internode protocol 3.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Basis {
     /// The leading replica's clock at that moment.

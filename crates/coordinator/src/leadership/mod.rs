@@ -1,17 +1,23 @@
 //! Orders the transactions of one datacenter on a vnode (`docs/internals/transactions.md`).
 //!
-//! A leading replica first catches up with a read quorum ([`ProbeRound`]), then evaluates, then
-//! sends its deltas as one group. [`History`] makes that safe if two replicas lead at once, and
-//! [`Lease`] makes it rare.
+//! A leading replica catches up with a read quorum ([`ProbeRound`]), evaluates, and proposes the
+//! deltas. No replica applies them before a majority of [`Acceptor`]s has voted for them.
 
+mod acceptor;
 mod history;
-mod lease;
+mod ledger;
 mod message;
+#[cfg(test)]
+mod model;
 mod probe;
 #[cfg(test)]
 mod tests;
 
+pub use acceptor::{Acceptor, Ballot, Electorate, Term, Vote};
 pub use history::{History, dots_of_nodes};
-pub use lease::{LEASE_MS, Lease};
-pub use message::{Basis, ForwardedTransaction, GroupWrite, Probe, ProbeReply};
+pub use ledger::{DotRange, Ledger, Retry, SlotHold, Submission};
+pub use message::{
+    Basis, Earlier, ForwardedTransaction, GroupWrite, Groups, PendingGroup, Probe, ProbeReply,
+    Promise, Proposal, Standing, VnodeAcceptor, VnodeVote,
+};
 pub use probe::ProbeRound;

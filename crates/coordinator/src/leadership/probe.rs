@@ -2,7 +2,7 @@
 
 use meridian_types::{ConsistencyLevel, Epoch, NodeId};
 
-use super::ProbeReply;
+use super::{ProbeReply, Term};
 use crate::failure::{Failure, Refusals};
 use crate::message::{ReadKind, Refusal};
 use crate::plan::ReadPlan;
@@ -19,8 +19,9 @@ pub struct ProbeRound {
     replies: Vec<(NodeId, ProbeReply)>,
     refusals: Refusals,
     is_contested: bool,
-    /// A replica whose answer is awaited even if the others are enough for the level.
-    wanted: Option<NodeId>,
+    later_term: Option<Term>,
+    /// Replicas whose answers are awaited even if the others are enough for the level.
+    wanted: Vec<NodeId>,
 }
 
 impl ProbeRound {
@@ -43,13 +44,14 @@ impl ProbeRound {
             replies,
             refusals,
             is_contested: false,
-            wanted: None,
+            later_term: None,
+            wanted: Vec::new(),
         }
     }
 
-    /// Keeps the round pending until this replica answers, if it was asked.
-    pub fn wait_for(&mut self, node: Option<NodeId>) {
-        self.wanted = node;
+    /// Keeps the round pending until these replicas answer, if they were asked.
+    pub fn wait_for(&mut self, nodes: Vec<NodeId>) {
+        self.wanted = nodes;
     }
 
     /// Takes a request to send now: the replica, and the epoch that the request carries.
@@ -72,6 +74,9 @@ impl ProbeRound {
         }
         if let Some(refusal) = refusal {
             self.is_contested |= refusal == Refusal::Leased;
+            if let Refusal::LaterTerm(term) = refusal {
+                self.later_term = self.later_term.max(Some(term));
+            }
             self.refusals.note(from, refusal);
         }
         self.replicas.top_up(&mut self.asks);
@@ -91,13 +96,20 @@ impl ProbeRound {
     #[must_use]
     pub fn is_pending(&self) -> bool {
         match self.replicas.tally.verdict() {
+            _ if self.later_term.is_some() => false,
             Verdict::Pending => true,
-            Verdict::Met => self.wanted.is_some_and(|node| self.replicas.asked_for(node).is_some()),
+            Verdict::Met => self.wanted.iter().any(|it| self.replicas.asked_for(*it).is_some()),
             Verdict::Unreachable => false,
         }
     }
 
-    /// Whether a replica refused because another node holds its lease. A later round may succeed.
+    /// The term for which a replica refused the probe's.
+    #[must_use]
+    pub const fn later_term(&self) -> Option<Term> {
+        self.later_term
+    }
+
+    /// Whether an older replica refused because another node holds its lease.
     #[must_use]
     pub const fn is_contested(&self) -> bool {
         self.is_contested

@@ -1,5 +1,5 @@
 use meridian_crdt::{Actor, Dot, DotSet, VnodeClock};
-use meridian_types::{ConsistencyLevel, Incarnation, Millis, NodeId};
+use meridian_types::{ConsistencyLevel, Hlc, Incarnation, Millis, NodeId};
 use proptest::prelude::*;
 
 use super::*;
@@ -118,43 +118,16 @@ proptest! {
 }
 
 #[test]
-fn a_refused_candidate_gets_the_lease_when_it_ends_however_busy_the_holder_is() {
-    let mut lease = Lease::default();
-    assert!(lease.request(A, C, Millis(0)));
-    assert!(!lease.request(B, C, Millis(10)));
-    assert!(lease.request(A, C, Millis(LEASE_MS - 1)));
-    assert!(!lease.request(A, C, Millis(LEASE_MS)));
-    assert!(lease.request(B, C, Millis(LEASE_MS)));
-}
-
-#[test]
-fn a_replica_hands_over_its_own_lease_at_once() {
-    let mut lease = Lease::default();
-    assert!(lease.request(B, B, Millis(0)));
-    let term = lease.term();
-    assert!(lease.request(A, B, Millis(1)));
-    assert!(lease.is_held_by(A, Millis(1)) && lease.term() != term);
-}
-
-#[test]
-fn a_replica_that_takes_its_lease_back_must_hear_from_the_previous_leader() {
-    let mut lease = Lease::default();
-    assert!(lease.request(B, A, Millis(0)) && lease.request(A, A, Millis(1)));
-    assert_eq!(lease.predecessor(Millis(2)), Some(B));
-    assert_eq!(lease.predecessor(Millis(LEASE_MS)), None);
-    lease.handed_over(lease.term() - 1);
-    assert_eq!(lease.predecessor(Millis(2)), Some(B), "that answer was from an earlier term");
-    lease.handed_over(lease.term());
-    assert_eq!(lease.predecessor(Millis(2)), None);
-}
-
-#[test]
-fn the_lease_of_an_unreachable_holder_ends_at_once() {
-    let mut lease = Lease::default();
-    lease.heard_from(A, C, Millis(0));
-    assert!(!lease.request(B, C, Millis(1)));
-    lease.release(A, Millis(2));
-    assert!(lease.request(B, C, Millis(2)));
+fn a_retry_fences_its_earlier_attempts_for_good() {
+    let at = |millis| Hlc::new(Millis(millis), 0);
+    let first = Submission { coordinator: A, sent: at(1_000), retry: None };
+    let retry = Some(Retry { last: first.sent, age_ms: 500, dc: HOME });
+    let (second, mut ledger) = (Submission { sent: at(1_500), retry, ..first }, Ledger::default());
+    ledger.fence(&second);
+    assert!(ledger.is_fenced(&first) && !ledger.is_fenced(&second));
+    assert!(!ledger.is_fenced(&Submission { coordinator: B, ..first }), "clocks differ");
+    ledger.trim(Millis(86_400_000));
+    assert!(ledger.fences.is_empty() && ledger.is_fenced(&first));
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub(crate) fn run_commands(
     slot: &mut dyn Slot,
 ) -> Result<Vec<Bytes>, RequestError> {
     let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
-    // The leader's lease must outlast a trial.
+    // The leader waits for a trial.
     let mut budget = if slot.is_trial() { Budget::BRIEF } else { Budget::default() };
     for (n, words) in (0..).zip(commands) {
         let seed = seed.wrapping_add(n);

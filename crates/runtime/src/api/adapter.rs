@@ -70,9 +70,9 @@ pub(crate) async fn transact(
 pub(crate) fn transact_forwarded(
     path: &RequestPath,
     call: CallContext,
-    ForwardedTransaction { transaction, read_at }: ForwardedTransaction,
+    ForwardedTransaction { transaction, read_at, submission }: ForwardedTransaction,
 ) -> impl Future<Output = Result<TransactionOutcome, RequestError>> {
-    transact(path, call, transaction, Origin { read_at: Some(read_at), ..Origin::PEER })
+    transact(path, call, transaction, Origin { read_at: Some(read_at), submission, ..Origin::PEER })
 }
 
 /// Serves transactions on different slots, all or none. The first carries the session's tokens, and

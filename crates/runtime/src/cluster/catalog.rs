@@ -198,6 +198,13 @@ impl CatalogView {
         self.tables.get(name)
     }
 
+    pub(crate) fn find_table(
+        &self,
+        is_meant: impl Fn(&TableDef) -> bool,
+    ) -> Option<&Arc<TableRef>> {
+        self.tables.values().find(|table| is_meant(&table.def))
+    }
+
     pub(crate) fn keyspace(&self, id: KeyspaceId) -> Option<&Arc<KeyspaceView>> {
         self.keyspaces.get(&id)
     }

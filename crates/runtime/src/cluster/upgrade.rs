@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use meridian_topology::Replicas;
 use meridian_types::{Limits, NodeId};
 
 use super::ClusterView;
 
 /// The protocol from which a node stores typed rows up to [`Limits::TYPED_ROW`].
 const FULL_SIZE_PROTOCOL: u32 = 4;
+
+/// The protocol from which replicas vote on commands before they apply them.
+const VOTING_PROTOCOL: u32 = 4;
 
 /// What this node knows about the protocol versions of the others.
 #[derive(Default)]
@@ -23,6 +27,19 @@ impl ClusterView {
     /// of its key and value, and would refuse a larger one until they are upgraded.
     pub(crate) fn typed_row_limits(&self) -> Limits {
         if self.has_peer_before(FULL_SIZE_PROTOCOL) { Limits::DEFAULT } else { Limits::TYPED_ROW }
+    }
+
+    /// Whether none of a vnode's replicas is known to be too old to vote.
+    pub(crate) fn all_vote(&self, replicas: Replicas<'_>) -> bool {
+        let protocols = self.upgrade.protocols.load();
+        let mut nodes =
+            replicas.all().iter().chain(replicas.targets().iter().flat_map(|it| &it.nodes));
+        nodes.all(|node| protocols.get(node).is_none_or(|theirs| *theirs >= VOTING_PROTOCOL))
+    }
+
+    /// Whether any node is too old to take part in transactions with replicated holds.
+    pub(crate) fn has_non_voter(&self) -> bool {
+        self.has_peer_before(VOTING_PROTOCOL)
     }
 
     fn has_peer_before(&self, protocol: u32) -> bool {

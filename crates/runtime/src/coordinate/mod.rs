@@ -1,6 +1,6 @@
 //! Coordination: runs reads and writes on the replicas that their consistency level requires.
 //!
-//! Owns the batchlog, the pending ANY writes, the leases of vnodes and the loaded merge functions.
+//! Owns the batchlog, the pending ANY writes, the queues of led vnodes and the loaded merge functions.
 //! The quorum rules are in `meridian-coordinator`; this subsystem performs the actions of its
 //! state machines.
 //!
@@ -24,9 +24,12 @@ pub(crate) use failover::{Candidates, Failover, RetryAfter, another_may_accept};
 pub(crate) use functions::Merger;
 pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};
-pub(crate) use leadership::{Follower, LeaderPermit, Leadership, LedVnodes, Prober, Turn};
+pub(crate) use leadership::{
+    Follower, KEYS_HELD, LeaderPermit, LeaderRouter, Leadership, Led, Ordering, Prober, Sequencer,
+    Turn, Work, unreplicated,
+};
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::WriteCoordinator;
 pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
 pub(crate) use session::{MaybeSession, Need, OpenSession, raised_read_error, read_level};
-pub(crate) use staging::{PartPlan, StagedBatches, Stager};
+pub(crate) use staging::{HoldResolver, PartPlan, ReplicatedParts, StagedBatches, Stager};

@@ -136,7 +136,9 @@ impl WriteCoordinator {
         self.rpc.check_room()?;
         let Minted { delta, commit, .. } = self.replica.mint(&row, write, level)?;
         self.load.note_stored(table);
-        Ok(self.replicate(call, plan, PutWrite { row, write_id }, Ok((delta, Some(commit))), None))
+        Ok(self
+            .replicate(call, plan, PutWrite { row, write_id }, Ok((delta, Some(commit))), None)
+            .1)
     }
 
     /// Writes one row whose dot is already reserved. This node need not be a replica.
@@ -172,7 +174,7 @@ impl WriteCoordinator {
             Ok((delta, Some(applied.commit)))
         };
         let stored = store(&row);
-        Ok(self.replicate(call, plan, PutWrite { row, write_id }, stored, None))
+        Ok(self.replicate(call, plan, PutWrite { row, write_id }, stored, None).1)
     }
 
     /// Stores a group whose dots exist, if this node is a replica, and replicates it.
@@ -212,17 +214,34 @@ impl WriteCoordinator {
         group: &Group,
         commit: Option<Commit>,
     ) -> Result<(), RequestError> {
-        let Some(((row, last), earlier)) = group.writes.split_last() else { return Ok(()) };
         if let (Some(commit), [only]) = (&commit, &plan.replicas[..])
             && only.node == self.env.id()
         {
             return self.settle_alone(call, &plan, commit).await;
         }
-        let (level, what) = (plan.level, PutWrite { row: row.clone(), write_id: group.write_id });
+        let level = plan.level;
+        let Some((_, waiting)) = self.start_group(call, plan, (group, commit), &[]) else {
+            return Ok(());
+        };
+        waiting.written(level).await.map(drop)
+    }
+
+    /// Starts to replicate a group, unless it is empty. The `voters` have been sent it already, and
+    /// the caller passes their answers to [`Self::step_put`].
+    pub(super) fn start_group(
+        self: &Arc<Self>,
+        call: &CallContext,
+        plan: WritePlan,
+        (group, commit): (&Group, Option<Commit>),
+        voters: &[NodeId],
+    ) -> Option<(Call, Waiting<PutAnswer>)> {
+        let ((row, last), earlier) = group.writes.split_last()?;
+        let what = PutWrite { row: row.clone(), write_id: group.write_id };
         let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone())).collect();
-        let attachment = Some(Attachment { earlier, basis: group.basis.clone() });
+        let attachment =
+            Some(Attachment { earlier, basis: group.basis.clone(), voters: voters.into() });
         let stored = Ok((last.clone(), commit));
-        self.replicate(call, plan, what, stored, attachment).written(level).await.map(drop)
+        Some(self.replicate(call, plan, what, stored, attachment))
     }
 
     /// Waits for a commit on the only replica. It fails as a put machine would.
@@ -250,7 +269,7 @@ impl WriteCoordinator {
         what: PutWrite,
         minted: Result<(Delta, Option<Commit>), Refusal>,
         group: Option<Attachment>,
-    ) -> Waiting<PutAnswer> {
+    ) -> (Call, Waiting<PutAnswer>) {
         let level = plan.level;
         let mut bytes = what.row.key.len() + group.as_ref().map_or(0, Attachment::bytes);
         let now = self.env.now();
@@ -271,25 +290,27 @@ impl WriteCoordinator {
             }
             Err(refusal) => (PutEvent::MintFailed(refusal), None),
         };
-        match unsettled {
-            Some(commit) => self.wait_for_mint(put, bytes, event, &commit),
+        let call = self.rpc.next_call();
+        let waiting = match unsettled {
+            Some(commit) => self.wait_for_mint(call, put, bytes, event, &commit),
             None => {
                 let mut actions = PutActions::new();
                 put.run.machine.step(event, now, &mut actions);
-                self.run_put(put, bytes, actions, now)
+                self.run_put(call, put, bytes, actions, now)
             }
-        }
+        };
+        (call, waiting)
     }
 
     /// Runs a put whose dot is minted.
     fn run_put(
         self: &Arc<Self>,
+        call: Call,
         mut put: RunningPut,
         bytes: usize,
         actions: PutActions,
         now: Millis,
     ) -> Waiting<PutAnswer> {
-        let call = self.rpc.next_call();
         if put.run.machine.is_done() {
             self.perform_put(call, &mut put, actions, now);
             return put.run.wait();
@@ -308,12 +329,12 @@ impl WriteCoordinator {
     /// Holds the delta back until its local commit has settled.
     fn wait_for_mint(
         self: &Arc<Self>,
+        call: Call,
         mut put: RunningPut,
         bytes: usize,
         event: PutEvent,
         commit: &Commit,
     ) -> Waiting<PutAnswer> {
-        let call = self.rpc.next_call();
         let waiting = put.run.wait();
         let exchange = PutExchange { coordinator: Arc::clone(self), put };
         let exchange = self.rpc.register(call, exchange, bytes);
@@ -328,7 +349,7 @@ impl WriteCoordinator {
     }
 
     /// Steps a waiting put. Events for finished puts are ignored.
-    fn step_put(self: &Arc<Self>, call: Call, event: PutEvent) {
+    pub(super) fn step_put(self: &Arc<Self>, call: Call, event: PutEvent) {
         self.rpc.with_exchange(call, |PutExchange { put, .. }| {
             self.step_put_locked(call, put, event);
         });
@@ -361,6 +382,8 @@ impl WriteCoordinator {
             for action in actions {
                 match action {
                     PutAction::Mint | PutAction::Done => {}
+                    PutAction::Send { to, .. }
+                        if put.group.as_ref().is_some_and(|it| it.voters.contains(&to)) => {}
                     PutAction::Send { to, write } => {
                         let is_local = put.group.is_some() && self.cluster.is_near(to);
                         // The replicas behind a forwarder reply directly.

@@ -31,6 +31,15 @@ impl Budget {
         Self { until: now.plus(self.until.since(now) / 2), ..*self }
     }
 
+    pub(crate) const fn deadline(&self) -> Millis {
+        self.until
+    }
+
+    /// At least the time since the request began on this node.
+    pub(crate) fn spent_ms(&self, now: Millis) -> u64 {
+        millis(self.context.timeout).saturating_sub(self.until.since(now))
+    }
+
     /// The request's context with the time that is left.
     pub(crate) fn left(&self, now: Millis) -> CallContext {
         CallContext { timeout: Duration::from_millis(self.until.since(now)), ..self.context }

@@ -26,6 +26,7 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.merger).fetch_missing_modules());
         tasks.spawn(host, Arc::clone(&self.batches).finish());
         tasks.spawn(host, Arc::clone(&self.stager).resolve_abandoned());
+        tasks.spawn(host, Arc::clone(&self.hold_resolver).run());
         tasks.spawn(host, Arc::clone(&self.hints).maintain());
         if self.l2.cache().has_servers() {
             tasks.spawn(host, Arc::clone(&self.l2).monitor());

@@ -12,7 +12,6 @@ use meridian_store::{GroupHint, HintId, Store};
 use meridian_types::{KeyspaceId, Millis, NodeId};
 
 use crate::cluster::ClusterView;
-use crate::coordinate::LedVnodes;
 use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Host, Spawner, millis};
 use crate::hints::{Handoff, Hints};
 use crate::load::Load;
@@ -56,7 +55,6 @@ pub(crate) struct ControlPlane {
     rebuilder: Arc<Rebuilder>,
     modes: Arc<TableModes>,
     reconfiguration: Arc<Reconfiguration>,
-    led_vnodes: Arc<LedVnodes>,
     migration: Arc<VnodeMigration>,
 }
 
@@ -84,7 +82,6 @@ impl ControlPlane {
         rebuilder: Arc<Rebuilder>,
         modes: Arc<TableModes>,
         reconfiguration: Arc<Reconfiguration>,
-        led_vnodes: Arc<LedVnodes>,
         migration: Arc<VnodeMigration>,
     ) -> Self {
         Self {
@@ -101,7 +98,6 @@ impl ControlPlane {
             rebuilder,
             modes,
             reconfiguration,
-            led_vnodes,
             migration,
         }
     }
@@ -315,7 +311,6 @@ impl ControlLoop {
         self.plane.cluster.set_alive(self.node.liveness().view());
         let (LivenessChange::Rose { node, .. } | LivenessChange::Fell { node }) = change;
         self.plane.store.void_evidence(node);
-        self.plane.led_vnodes.release(node);
         if let Some(peer) = self.plane.cluster.peers().get(node) {
             peer.set_stopping(false);
         }

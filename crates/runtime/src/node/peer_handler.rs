@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
-use meridian_coordinator::stage::{StageRequest, Ticket};
+use meridian_coordinator::stage::{FinishRequest, StageRequest, Ticket};
 use meridian_node::{LinkEvent, NodeEvent};
 use meridian_service::{CallContext, Request, TransactionOutcome};
 use meridian_store::Store;
@@ -21,7 +21,7 @@ use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads, Stager};
 use crate::env::{ControlEvent, Env, Host, Spawner, with_merge_report};
-use crate::load::Load;
+use crate::load::{Budget, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
 use crate::net::{Caller, Discovery, PubSub, Rpc, handshake_profile};
 use crate::paxos::{Acceptor, CatalogSync};
@@ -98,6 +98,9 @@ fn table_of(request: &ReplicaRequest) -> Option<TableId> {
         ReplicaRequest::Write(write) => Some(write.row.table),
         ReplicaRequest::WriteGroup(group) => Some(group.last.row.table),
         ReplicaRequest::Read { row, .. } | ReplicaRequest::Join { row, .. } => Some(row.table),
+        ReplicaRequest::Propose(proposal) => {
+            Some(proposal.vote.pending.as_ref()?.first()?.writes.first()?.0.table)
+        }
         ReplicaRequest::Snapshot(read) => Some(read.table),
         ReplicaRequest::Page(page) => Some(page.table),
         _ => None,
@@ -268,6 +271,8 @@ impl PeerHandler {
             ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write),
             ReplicaRequest::WriteGroup(group) => self.follower.serve_group(caller, *group),
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
+            ReplicaRequest::Propose(proposal) => self.follower.serve_proposal(caller, proposal),
+            ReplicaRequest::Finish(request) => self.finish_part(caller, *request),
             ReplicaRequest::Transact(forwarded) => {
                 self.serve_forwarded(caller, move |this, context| async move {
                     let serving =
@@ -301,6 +306,7 @@ impl PeerHandler {
             request @ (ReplicaRequest::Reserve(_)
             | ReplicaRequest::ReserveLate(..)
             | ReplicaRequest::StillNeeded { .. }
+            | ReplicaRequest::Inquire(_)
             | ReplicaRequest::Holds(_)
             | ReplicaRequest::KeepBatch(_)) => self.pending.pending_asked(caller, request),
             ReplicaRequest::ForgetBatches(ids) => {
@@ -338,6 +344,14 @@ impl PeerHandler {
         });
     }
 
+    fn finish_part(self: &Arc<Self>, caller: Caller, request: FinishRequest) {
+        let budget = Budget::new(&self.context_of(caller), self.env.now());
+        self.spawn(move |this| async move {
+            let result = this.stager.replicated.finish(&budget, request, false).await;
+            this.rpc.answer(caller, ReplicaReply::Transacted(Box::new(result)));
+        });
+    }
+
     /// Runs `serve` in a task with the caller's deadline, unless too many forwarded requests run.
     fn serve_forwarded<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
@@ -367,6 +381,9 @@ impl PeerHandler {
         let event = match state {
             LinkState::Up { incarnation } => {
                 self.env.clock().link_came_up();
+                if let Some(peer) = self.cluster.peers().get(peer) {
+                    peer.silence.linked(self.env.now());
+                }
                 LinkEvent::Up { peer, incarnation }
             }
             LinkState::Down => LinkEvent::Down { peer },

@@ -21,8 +21,9 @@ use crate::api::{ListMoves, Router};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
-    BatchCoordinator, Batchlog, Follower, IntentCalls, Intents, Leadership, LedVnodes, Merger,
-    PendingWrites, Prober, ReadCoordinator, SnapshotReads, StagedBatches, Stager, WriteCoordinator,
+    BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter,
+    Leadership, Merger, PendingWrites, Prober, ReadCoordinator, ReplicatedParts, Sequencer,
+    SnapshotReads, StagedBatches, Stager, WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, HandoffPause, Hints};
@@ -41,7 +42,7 @@ use crate::repair::{
     ActorRetirement, AntiEntropy, CatchUp, Gaps, PendingFloor, RebuildState, Rebuilder,
     RepairServer, TombstoneGc, Verifier,
 };
-use crate::replica::{Evaluator, Replica, ReplicaServer};
+use crate::replica::{Evaluator, Replica, ReplicaServer, Votes};
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
 macro_rules! build {
@@ -87,6 +88,7 @@ pub(super) struct Subsystems {
     pub(super) intents: Arc<Intents>,
     pub(super) batches: Arc<BatchCoordinator>,
     pub(super) stager: Arc<Stager>,
+    pub(super) hold_resolver: Arc<HoldResolver>,
     pub(super) merger: Arc<Merger>,
     pub(super) l2: Arc<L2>,
     pub(super) topology_changes: Arc<TopologyChanges>,
@@ -144,6 +146,8 @@ impl Subsystems {
 
         let replica = build!(Replica: env store health cluster);
         let evaluator = build!(Evaluator: env store replica);
+        let votes = Votes::open(env.clone(), store.clone(), cluster.clone(), replica.clone())?;
+        let votes = Arc::new(votes);
         let replica_server = build!(ReplicaServer: env store cluster rpc load replica);
 
         let pause = build!(HandoffPause: store);
@@ -153,12 +157,12 @@ impl Subsystems {
         let rebuild_state = build!(RebuildState: env store health cluster replica);
         let gaps = Arc::new(Gaps::default());
         let anti_entropy =
-            build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps);
+            build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps votes);
         let catch_up = build!(CatchUp: env store replica anti_entropy);
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
         let floor = build!(PendingFloor: env store);
         let gc = build!(TombstoneGc: env store health cluster rpc replica floor);
-        let retirement = build!(ActorRetirement: env store health cluster rpc);
+        let retirement = build!(ActorRetirement: env store health cluster rpc votes);
         let verifier = build!(Verifier: env store health cluster rpc load gaps);
         let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc
             retirement verifier);
@@ -177,22 +181,27 @@ impl Subsystems {
             layout_chain);
         let read_coordinator = build!(ReadCoordinator: env store cluster rpc load replica
             layout_chain);
-        let led_vnodes = build!(LedVnodes: env store cluster);
-        let prober = build!(Prober: env store cluster rpc replica read_coordinator);
+        let prober = build!(Prober: env store cluster rpc replica votes catch_up layout_chain
+            read_coordinator);
         let follower = build!(Follower: env store cluster rpc load replica evaluator replica_server
-            catch_up led_vnodes);
-        let leadership = build!(Leadership: env cluster load rpc replica evaluator catch_up
-            layout_chain write_coordinator read_coordinator led_vnodes prober);
+            catch_up votes);
+        let sequencer = build!(Sequencer: env store cluster rpc replica evaluator votes
+            write_coordinator);
+        let leadership = build!(Leadership: env cluster load rpc replica evaluator write_coordinator
+            votes prober sequencer);
+        let leaders = build!(LeaderRouter: env cluster rpc replica);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
             layout_chain read_coordinator);
         let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
-            replica hints);
+            replica hints votes);
         let intents = build!(Intents: env store intent_calls health cluster hints pending floor);
         let batches = build!(BatchCoordinator: env batchlog health cluster rpc write_coordinator
             pending floor);
+        let parts = build!(ReplicatedParts: env store health cluster leadership);
+        let hold_resolver = build!(HoldResolver: env cluster rpc votes pending parts);
         let stager = build!(Stager: env store health cluster load replica evaluator
-            write_coordinator leadership pending);
-        let staged = build!(StagedBatches: env store cluster rpc load leadership batches stager);
+            write_coordinator leadership pending parts);
+        let staged = build!(StagedBatches: env store cluster rpc load leaders batches stager);
         let merger = build!(Merger: env store cluster rpc);
 
         let l2 = build!(L2: env store cluster read_coordinator; cache);
@@ -221,7 +230,7 @@ impl Subsystems {
         let drain = build!(Drain: env);
         let committer = build!(Committer: env load replica evaluator write_coordinator leadership
             intents l2 resolver row_reader sibling_caps serial rows drain);
-        let dispatcher = build!(Dispatcher: env cluster rpc leadership l2 resolver reads scans
+        let dispatcher = build!(Dispatcher: env cluster rpc leaders l2 resolver reads scans
             serial committer);
         let atomic = build!(AtomicBatches: env store cluster batches staged resolver row_reader
             sibling_caps planner rows);
@@ -299,14 +308,14 @@ impl Subsystems {
             row_reader merger);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
         let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
-        let wait_lines = build!(WaitLines: env store cluster rpc leadership wait_line_host);
+        let wait_lines = build!(WaitLines: env store cluster rpc leaders wait_line_host);
 
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub discovery load
             replica_server repair_server catalog_sync acceptor snapshots stager pending batches
             follower migration catalog_server operations router path watch_source
             wait_line_host);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper load hints
-            handoff rebuild_state anti_entropy rebuilder modes reconfiguration led_vnodes migration);
+            handoff rebuild_state anti_entropy rebuilder modes reconfiguration migration);
 
         observer.install(Arc::<ChangeApplier>::downgrade(&applier));
         Ok(Self {
@@ -336,6 +345,7 @@ impl Subsystems {
             intents,
             batches,
             stager,
+            hold_resolver,
             merger,
             l2,
             topology_changes,

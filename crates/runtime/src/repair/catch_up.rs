@@ -30,8 +30,8 @@ pub(crate) struct CatchUp {
     store: Store,
     replica: Arc<Replica>,
     anti_entropy: Arc<AntiEntropy>,
-    /// At most one pull per vnode, which all of its waiting requests share.
-    pulls: Mutex<BTreeMap<(KeyspaceId, VnodeId), PullEnd>>,
+    /// At most one pull per vnode and peer, which all of its waiting requests share.
+    pulls: Mutex<BTreeMap<(KeyspaceId, VnodeId, NodeId), PullEnd>>,
     permits: Semaphore,
 }
 
@@ -78,15 +78,15 @@ impl CatchUp {
         peer: NodeId,
     ) -> (PullEnd, bool) {
         let mut pulls = self.pulls.lock();
-        if let Some(end) = pulls.get(&(keyspace, vnode)) {
+        if let Some(end) = pulls.get(&(keyspace, vnode, peer)) {
             return (end.clone(), false);
         }
         let (ended, end) = oneshot::channel();
         let end = end.shared();
-        pulls.insert((keyspace, vnode), end.clone());
+        pulls.insert((keyspace, vnode, peer), end.clone());
         drop(pulls);
         let running =
-            RunningPull { owner: Arc::clone(self), vnode: (keyspace, vnode), _ended: ended };
+            RunningPull { owner: Arc::clone(self), vnode: (keyspace, vnode, peer), _ended: ended };
         self.spawn(move |this| async move {
             let _permit = this.permits.acquire().await;
             this.anti_entropy.pull_urgently(peer, keyspace, vnode).await;
@@ -105,7 +105,7 @@ impl Spawner for CatchUp {
 /// Unregisters a pull and then wakes its waiters, even if its task is cancelled.
 struct RunningPull {
     owner: Arc<CatchUp>,
-    vnode: (KeyspaceId, VnodeId),
+    vnode: (KeyspaceId, VnodeId, NodeId),
     _ended: oneshot::Sender<()>,
 }
 

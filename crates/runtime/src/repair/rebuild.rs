@@ -127,7 +127,9 @@ impl Rebuilder {
                     }
                     continue;
                 }
-                match shown_by(peer, vnode, before, &compared) {
+                // Equal clocks do not show lost votes, which a pull brings.
+                let lacks_votes = before.kind == VnodeKind::Suspect && this.cluster.is_near(peer);
+                match shown_by(peer, vnode, before, &compared).filter(|_| !lacks_votes) {
                     Some(pull) => drop(shown.insert(vnode, pull)),
                     None => drop(unsettled.insert(vnode)),
                 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use meridian_crdt::Actor;
 use meridian_node::{Closing, ClosingAction, ClosingEvent, ClosingOptions};
 use meridian_repair::message::{RepairReply, RepairRequest};
 use meridian_store::{Store, StoreError};
@@ -16,6 +17,7 @@ use meridian_wire::replica::PeerBody;
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
 use crate::net::Rpc;
+use crate::replica::Votes;
 
 /// How long a replica may take to fence incarnations and sync the fence.
 const FENCE_TIMEOUT_MS: u64 = 10_000;
@@ -120,6 +122,7 @@ pub(crate) struct ActorRetirement {
     health: Arc<Health>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
+    votes: Arc<Votes>,
 }
 
 impl ActorRetirement {
@@ -129,8 +132,9 @@ impl ActorRetirement {
         health: Arc<Health>,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
+        votes: Arc<Votes>,
     ) -> Self {
-        Self { env, store, health, cluster, rpc }
+        Self { env, store, health, cluster, rpc, votes }
     }
 
     /// Runs for the node's lifetime if tombstone collection is enabled. Collection on LWW tables
@@ -253,6 +257,12 @@ impl ActorRetirement {
             }
             RepairRequest::Lives { of, keyspace, vnodes, last, how, .. } => {
                 let ended = ended(of, last);
+                // Retirement would void the dots of a transaction that may be committed.
+                let is_ended = |it: Actor| it.node == ended.node && it.incarnation <= ended.last;
+                let is_decided = |vnode: &VnodeId| {
+                    !self.votes.awaits((*keyspace, *vnode), |it| is_ended(it.first.actor))
+                };
+                let vnodes = &Vec::from_iter(vnodes.iter().copied().filter(is_decided));
                 match *how {
                     Asked::Now => self.store.lives(*keyspace, vnodes, ended),
                     Asked::Fenced(round) => self.store.fence(*keyspace, vnodes, ended, round),

@@ -13,6 +13,7 @@ mod index;
 mod read;
 mod server;
 mod session;
+mod votes;
 mod wal_flusher;
 
 use std::sync::Arc;
@@ -29,9 +30,12 @@ use crate::env::{Env, Health, Host, Spawner};
 use wal_flusher::WalFlusher;
 
 pub(crate) use edit::{Edit, Update, last_deadline};
-pub(crate) use evaluate::{Attempt, Evaluated, Evaluator, Hold, LocalRead, trial_of};
+pub(crate) use evaluate::{
+    Attempt, Evaluated, Evaluator, Hold, LocalRead, keys_of, reply_lost, trial_of,
+};
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
+pub(crate) use votes::{Place, Voter, Votes};
 
 /// One in this many operations is timed. A prime, so that periodic request patterns are sampled
 /// evenly.
@@ -91,7 +95,7 @@ impl Replica {
         minted.map_err(|error| self.request_error(&error, level))
     }
 
-    /// Leaves a command to the other replicas while the disk is full, before this one takes a lease
+    /// Leaves a command to the other replicas while the disk is full, before this one starts a term
     /// or a ballot that it cannot use.
     pub(crate) fn check_writable(&self) -> Result<(), RequestError> {
         if !self.store.is_log_full() || self.cluster.others().next().is_none() {

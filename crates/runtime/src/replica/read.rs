@@ -99,6 +99,17 @@ impl Replica {
         if self.is_eligible(keyspace, vnode, class) { Ok(()) } else { Err(Refusal::Rebuilding) }
     }
 
+    /// Whether this replica may vote. One that has lost data must first inherit the others' promises.
+    pub(crate) fn check_vote(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        epoch: Epoch,
+    ) -> Result<(), Refusal> {
+        self.check_epoch(keyspace, vnode, epoch)?;
+        self.is_eligible(keyspace, vnode, ReadClass::Local).then_some(()).ok_or(Refusal::Rebuilding)
+    }
+
     /// Reads a row for this read class, or says why the replica refuses.
     pub(crate) fn read_as(
         &self,

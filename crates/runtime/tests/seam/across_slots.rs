@@ -14,7 +14,7 @@ use super::counts::{create, sets};
 use super::paused_replica::change;
 use super::*;
 
-const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+pub(super) const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 fn typed(nodes: u32) -> Cluster {
     let cluster = Cluster::of(nodes);
@@ -23,7 +23,7 @@ fn typed(nodes: u32) -> Cluster {
     cluster
 }
 
-fn context() -> CallContext {
+pub(super) fn context() -> CallContext {
     CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(5) }
 }
 
@@ -39,13 +39,13 @@ fn part(key: &str, requests: Vec<Request>) -> Transaction {
     Transaction::new(sets(), vec![key.to_owned().into()], Program::Requests(requests), LocalQuorum)
 }
 
-fn increments(keys: &[&str], by: i64) -> Vec<Transaction> {
+pub(super) fn increments(keys: &[&str], by: i64) -> Vec<Transaction> {
     keys.iter().map(|key| part(key, vec![increment(key, by)])).collect()
 }
 
 type Outcomes = Result<Vec<TransactionOutcome>, RequestError>;
 
-fn run_all(
+pub(super) fn run_all(
     cluster: &Cluster,
     node: u32,
     parts: Vec<Transaction>,
@@ -54,7 +54,7 @@ fn run_all(
     async move { node.transact_all(context(), parts).await }
 }
 
-fn number(cluster: &Cluster, node: u32, key: &str) -> i64 {
+pub(super) fn number(cluster: &Cluster, node: u32, key: &str) -> i64 {
     let key = key.to_owned().into();
     let get = Get { table: sets(), key, consistency: LocalQuorum, with_context: false };
     let Outcome::Got(got) = cluster.world.run(cluster.call(node, Request::Get(get))).unwrap()
@@ -72,7 +72,7 @@ fn reply(outcome: &Outcome) -> i64 {
     std::str::from_utf8(text).unwrap().parse().unwrap()
 }
 
-fn replies(outcomes: &[TransactionOutcome]) -> Vec<i64> {
+pub(super) fn replies(outcomes: &[TransactionOutcome]) -> Vec<i64> {
     let first = |part: &TransactionOutcome| match &part.results {
         Some(Results::Outcomes(outcomes)) => reply(&outcomes[0]),
         other => panic!("{other:?}"),
@@ -152,7 +152,7 @@ fn a_changed_watch_or_a_failed_part_applies_nothing() {
 fn every_part_counts_once_whenever_a_node_dies() {
     for victim in [1, 2] {
         let (mut cluster, mut expected, mut applied) = (typed(3), 0, Vec::new());
-        for after_ms in [1, 3, 5, 6, 7, 8, 9, 10, 14] {
+        for after_ms in [1, 3, 5, 7, 9, 11, 14, 18, 40] {
             let call = Box::pin(run_all(&cluster, 1, increments(&KEYS, 1)));
             let is_acknowledged =
                 match cluster.world.run(select(call, cluster.world.sleep(after_ms))) {
@@ -179,14 +179,16 @@ fn every_part_counts_once_whenever_a_node_dies() {
 }
 
 #[test]
-fn a_replay_adds_to_increments_that_overtook_it() {
+fn a_replay_at_one_adds_to_increments_that_overtook_it() {
     let mut cluster = typed(4);
     // The leaders get no commit and cannot ask the batchlog, so they give up the keys.
     *cluster.world.lost.lock() = Some(|body| {
         use ReplicaRequest::{CommitStaged, Holds, StillNeeded};
         matches!(body, PeerBody::Request(CommitStaged(_) | StillNeeded { .. } | Holds(_)))
     });
-    let call = Box::pin(run_all(&cluster, 1, increments(&KEYS, 1)));
+    let mut parts = increments(&KEYS, 1);
+    parts.iter_mut().for_each(|part| part.consistency = ConsistencyLevel::One);
+    let call = Box::pin(run_all(&cluster, 1, parts));
     drop(cluster.world.run(select(call, cluster.world.sleep(100))));
     cluster.stop(NodeId(1));
     cluster.world.pass(11_000);

@@ -38,19 +38,15 @@ fn run(cluster: &Cluster, request: Request) -> Result<ChangeOutcome, RequestErro
 fn a_retry_is_not_evaluated_again_after_its_leader_has_stopped() {
     let mut cluster = Cluster::of(3);
     create(&cluster);
-    let mut unknown = 0;
     for is_retry in [false, true] {
         // Enough keys that every node leads some.
         for n in 0..24 {
             let sum = run(&cluster, change(&format!("n{n}"), Operation::Add(5), Some(1))).unwrap();
             assert_eq!(sum.steps[0].element, Some(Element::Value("5".into())));
-            match run(&cluster, change(&format!("s{n}"), Operation::Insert("m".into()), Some(2))) {
-                Ok(added) => assert!(!added.steps[0].existed, "the reply of the first attempt"),
-                Err(error) => {
-                    assert!(is_retry && error.effect() == Effect::Unknown, "{error}");
-                    unknown += 1;
-                }
-            }
+            let added =
+                run(&cluster, change(&format!("s{n}"), Operation::Insert("m".into()), Some(2)))
+                    .unwrap();
+            assert!(!added.steps[0].existed, "the reply of the first attempt");
         }
         if !is_retry {
             cluster.world.pass(100);
@@ -58,7 +54,6 @@ fn a_retry_is_not_evaluated_again_after_its_leader_has_stopped() {
             cluster.world.pass(100);
         }
     }
-    assert!((1..24).contains(&unknown), "only the stopped node's replies are lost: {unknown}");
 }
 
 pub(super) fn transact(

@@ -150,6 +150,9 @@ fn a_command_travels_as_one_message_and_one_hint() {
             PeerBody::Request(ReplicaRequest::WriteGroup(group)) => {
                 Some((to == NodeId(3), group.earlier.len() + 1))
             }
+            PeerBody::Request(ReplicaRequest::Propose(proposal)) => {
+                Some((to == NodeId(3), proposal.vote.pending?.first()?.writes.len()))
+            }
             _ => None,
         }
     });

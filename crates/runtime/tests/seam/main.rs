@@ -9,6 +9,7 @@ mod counts;
 mod dropped;
 mod evaluation;
 mod expiry;
+mod failover;
 mod fields;
 mod kept;
 mod late;

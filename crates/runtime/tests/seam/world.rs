@@ -108,13 +108,13 @@ impl World {
     /// Lets time pass.
     pub(crate) fn pass(self: &Arc<Self>, millis: u64) {
         let until = Millis(self.now.load(Ordering::Relaxed) + millis);
-        self.run(Sleep { world: Arc::clone(self), until });
+        self.run(Sleep { world: Arc::clone(self), until, waker: None });
     }
 
     /// Ends after so many milliseconds.
     pub(crate) fn sleep(self: &Arc<Self>, millis: u64) -> BoxFuture<'static, ()> {
         let until = Millis(self.now.load(Ordering::Relaxed) + millis);
-        Box::pin(Sleep { world: Arc::clone(self), until })
+        Box::pin(Sleep { world: Arc::clone(self), until, waker: None })
     }
 
     /// Hands a node a message that nobody sent.
@@ -179,16 +179,24 @@ impl World {
 struct Sleep {
     world: Arc<World>,
     until: Millis,
+    /// Registered once, or the wake-ups of a task with several timers would multiply.
+    waker: Option<Waker>,
 }
 
 impl Future for Sleep {
     type Output = ();
 
-    fn poll(self: std::pin::Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+    fn poll(mut self: std::pin::Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if self.world.now.load(Ordering::Relaxed) >= self.until.0 {
             return Poll::Ready(());
         }
-        self.world.at(self.until.0, Event::Wake(context.waker().clone()));
+        if !self
+            .waker
+            .replace(context.waker().clone())
+            .is_some_and(|it| it.will_wake(context.waker()))
+        {
+            self.world.at(self.until.0, Event::Wake(context.waker().clone()));
+        }
         Poll::Pending
     }
 }
@@ -250,7 +258,7 @@ impl Host for TestHost {
     }
 
     fn sleep(&self, until: Millis) -> BoxFuture<'static, ()> {
-        Box::pin(Sleep { world: Arc::clone(&self.world), until })
+        Box::pin(Sleep { world: Arc::clone(&self.world), until, waker: None })
     }
 }
 

@@ -62,6 +62,9 @@ const TRANSACTION: Shape =
 /// Outcomes, an error and versions.
 const TRANSACTED: Shape = Shape(&[(1, Shape(&[(1, CLIENT_OUTCOME)])), (3, ERROR), (4, LEAF)]);
 
+/// Groups with their deltas and replies, and holds with their tokens.
+const VOTE: Shape = Shape(&[(4, Shape(&[(1, LEAF), (4, TRANSACTED)])), (5, Shape(&[(6, LEAF)]))]);
+
 const MESSAGE: Shape = Shape(&[
     (
         3,
@@ -70,6 +73,8 @@ const MESSAGE: Shape = Shape(&[
             (5, CLIENT_REQUEST),
             (100, Shape(&[(2, LEAF)])), // group: deltas
             (102, Shape(&[(1, TRANSACTION)])),
+            (103, Shape(&[(4, VOTE)])),
+            (134, Shape(&[(5, LEAF)])), // a part to commit
             (130, Shape(&[(8, LEAF)])), // snapshot: sources
             (131, Shape(&[(3, LEAF), (4, Shape(&[(1, TRANSACTION)]))])), // a part to stage
             (133, Shape(&[(1, LEAF)])), // tickets
@@ -85,6 +90,7 @@ const MESSAGE: Shape = Shape(&[
             (5, Shape(&[(1, LEAF)])),
             (6, CLIENT_OUTCOME),
             (14, Shape(&[(3, LEAF)])),
+            (100, Shape(&[(3, Shape(&[(1, VOTE), (2, TRANSACTED)]))])),
             (101, TRANSACTED),
             (130, Shape(&[(1, CLIENT_OUTCOME)])),
             (131, Shape(&[(1, TRANSACTED), (2, LEAF)])),

@@ -27,6 +27,12 @@ impl From<&Probe> for v1::Probe {
             class: v1::ReadClass::from(probe.class).into(),
             epoch: probe.epoch.0,
             leads: probe.leads,
+            term: probe.term.map(Into::into),
+            command: probe.command.clone().map(|(table, key, id)| v1::probe::Command {
+                table: table.0,
+                key,
+                write_id: Some(id.into()),
+            }),
             needs: probe.needs.as_ref().map(|needs| needs.to_bytes().into()),
             trial: probe.trial.as_ref().map(|(_, transaction)| (&**transaction).into()),
             table: probe.trial.as_ref().map_or(0, |(table, _)| table.0),
@@ -44,6 +50,10 @@ impl TryFrom<v1::Probe> for Probe {
             class: probe.class().try_into()?,
             epoch: Epoch(probe.epoch),
             leads: probe.leads,
+            term: probe.term.map(Into::into),
+            command: probe
+                .command
+                .and_then(|it| Some((TableId(it.table), it.key, it.write_id?.into()))),
             needs: probe.needs.as_deref().map(context).transpose()?,
             trial: match probe.trial {
                 Some(trial) => Some((TableId(probe.table), Arc::new(trial.try_into()?))),
@@ -60,7 +70,8 @@ impl From<&ProbeReply> for v1::ProbeReply {
             dot: Some(entry.dot.into()),
             stamp: entry.stamp.0,
         });
-        Self { clock: reply.clock.to_bytes().into(), entries: entries.collect() }
+        let promise = reply.promise.as_deref().map(Into::into);
+        Self { clock: reply.clock.to_bytes().into(), entries: entries.collect(), promise }
     }
 }
 
@@ -73,7 +84,8 @@ impl TryFrom<v1::ProbeReply> for ProbeReply {
             Ok(LiveEntry { row: entry.row, dot, stamp: Hlc(entry.stamp) })
         });
         let entries = entries.collect::<Result<_, WireFault>>()?;
-        Ok(Self { clock: Arc::new(clock(&reply.clock)?), entries })
+        let promise = reply.promise.map(TryInto::try_into).transpose()?.map(Box::new);
+        Ok(Self { clock: Arc::new(clock(&reply.clock)?), entries, promise })
     }
 }
 
@@ -111,7 +123,8 @@ impl TryFrom<v1::GroupWrite> for GroupWrite {
 impl From<&ForwardedTransaction> for v1::ForwardedTransaction {
     fn from(forwarded: &ForwardedTransaction) -> Self {
         let read_at = consistency(forwarded.read_at).into();
-        Self { transaction: Some((&forwarded.transaction).into()), read_at }
+        let submission = forwarded.submission.map(Into::into);
+        Self { transaction: Some((&forwarded.transaction).into()), read_at, submission }
     }
 }
 
@@ -120,7 +133,11 @@ impl TryFrom<v1::ForwardedTransaction> for ForwardedTransaction {
 
     fn try_from(forwarded: v1::ForwardedTransaction) -> Result<Self, WireFault> {
         let transaction = forwarded.transaction.ok_or(WireFault::Missing("transaction"))?;
-        Ok(Self { transaction: transaction.try_into()?, read_at: level(forwarded.read_at)? })
+        Ok(Self {
+            transaction: transaction.try_into()?,
+            read_at: level(forwarded.read_at)?,
+            submission: forwarded.submission.map(TryInto::try_into).transpose()?,
+        })
     }
 }
 
@@ -241,6 +258,7 @@ fn level(number: i32) -> Result<ConsistencyLevel, WireFault> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use meridian_coordinator::leadership::{Earlier, Promise, Retry, Submission, Term};
     use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta};
     use meridian_crdt::{Actor, Context, Delta, Dot, DotSet, Entry, VnodeClock};
     use meridian_service::{Get, PutOutcome};
@@ -271,7 +289,10 @@ mod tests {
             transaction.write_id = Some(WriteId::from_bytes([7; 16]));
             transaction.watched = vec![(KEY, KeyVersion(u128::MAX - 1))];
             (transaction.read_only, transaction.session) = (true, Some(Vec::new()));
-            let forwarded = ForwardedTransaction { transaction, read_at: ConsistencyLevel::All };
+            let retry = Some(Retry { last: Hlc(1), age_ms: 2, dc: meridian_types::DcId(3) });
+            let submission = Some(Submission { coordinator: NodeId(4), sent: Hlc(5), retry });
+            let forwarded =
+                ForwardedTransaction { transaction, read_at: ConsistencyLevel::All, submission };
             round_trip(PeerBody::Request(ReplicaRequest::Transact(Box::new(forwarded))));
         }
         let outcomes = Results::Outcomes(vec![Outcome::Put(PutOutcome::default())]);
@@ -291,11 +312,25 @@ mod tests {
         let (name, program) = ("a.b".parse().unwrap(), Program::Commands(KEY));
         let transaction = Transaction::new(name, vec![KEY], program, ConsistencyLevel::Quorum);
         let (class, trial) = (ReadClass::One, Some((TableId(4), Arc::new(transaction))));
-        let probe = Probe { keyspace, vnode, class, epoch, leads: true, needs, trial };
+        let term = Term { number: 5, leader: NodeId(6) };
+        let command = Some((TableId(4), KEY, WriteId::from_bytes([7; 16])));
+        let probe = Probe {
+            keyspace,
+            vnode,
+            class,
+            epoch,
+            leads: true,
+            term: Some(term),
+            command,
+            needs,
+            trial,
+        };
         round_trip(PeerBody::Request(ReplicaRequest::Probe(probe)));
         let entries = vec![LiveEntry { row: KEY, dot: DOT, stamp: Hlc(4) }];
-        round_trip(PeerBody::Reply(ReplicaReply::Probed(ProbeReply { clock: a_clock(), entries })));
-        for refusal in [Refusal::Leased, Refusal::Superseded] {
+        let promise = Promise { vote: None, earlier: Some(Earlier::Pending(DOT)), memory_ms: 8 };
+        let reply = ProbeReply { clock: a_clock(), entries, promise: Some(Box::new(promise)) };
+        round_trip(PeerBody::Reply(ReplicaReply::Probed(reply)));
+        for refusal in [Refusal::Leased, Refusal::Superseded, Refusal::LaterTerm(term)] {
             round_trip(PeerBody::Reply(ReplicaReply::Refused(refusal)));
         }
         let entry = Entry { dot: DOT, stamp: Hlc(4), expires: None, value: Some(KEY) };

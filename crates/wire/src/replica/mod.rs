@@ -27,11 +27,13 @@ mod stage;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod votes;
 
 pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
 pub use guard::MAX_PARTS;
 pub use operation::{OperationBody, OperationMessage};
 pub use ring::{RingFrame, SplitNotice};
+pub use votes::{decode_vote_record, encode_vote_record};
 
 use bytes::Bytes;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};

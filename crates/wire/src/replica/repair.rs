@@ -370,6 +370,7 @@ impl From<&PullPage> for v1::PulledPage {
             closings: page.closings.iter().map(Into::into).collect(),
             must_sweep: page.must_sweep,
             same: page.same as u64,
+            vote_record: page.vote_record.clone(),
         }
     }
 }
@@ -396,6 +397,7 @@ impl TryFrom<v1::PulledPage> for PullPage {
             next: page.next.map(Into::into),
             must_sweep: page.must_sweep,
             same: size(page.same),
+            vote_record: page.vote_record,
         })
     }
 }

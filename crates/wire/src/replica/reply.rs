@@ -25,6 +25,7 @@ impl From<&ReplicaReply> for v1::ReplicaReply {
             ReplicaReply::Probed(reply) => Kind::Probed(reply.into()),
             ReplicaReply::Transacted(result) => Kind::Transacted((**result).clone().into()),
             ReplicaReply::Digest(digest) => Kind::Digest((*digest).into()),
+            ReplicaReply::Voted => Kind::Voted(v1::Nothing {}),
             ReplicaReply::Joined => Kind::Joined(v1::Nothing {}),
             ReplicaReply::Snapshot(read) => Kind::Snapshot((&**read).into()),
             ReplicaReply::Staged(part) => Kind::Staged((&**part).into()),
@@ -67,6 +68,7 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
             Kind::Probed(reply) => Self::Probed(reply.try_into()?),
             Kind::Transacted(result) => Self::Transacted(Box::new(result.into_result()?)),
             Kind::Digest(digest) => Self::Digest(digest.into()),
+            Kind::Voted(v1::Nothing {}) => Self::Voted,
             Kind::Joined(v1::Nothing {}) => Self::Joined,
             Kind::Snapshot(read) => Self::Snapshot(Box::new(read.try_into()?)),
             Kind::Staged(part) => Self::Staged(Box::new(part.into_result()?)),
@@ -136,6 +138,7 @@ impl From<&Refusal> for v1::Refusal {
             Refusal::Behind => Why::Behind(v1::Nothing {}),
             Refusal::Malformed(why) => Why::Malformed(why.clone()),
             Refusal::GivenUp => Why::GivenUp(v1::Nothing {}),
+            Refusal::LaterTerm(term) => Why::LaterTerm((*term).into()),
             Refusal::Leased => Why::Leased(v1::Nothing {}),
             Refusal::Superseded => Why::Superseded(v1::Nothing {}),
         };
@@ -162,6 +165,7 @@ impl TryFrom<v1::Refusal> for Refusal {
             Why::Behind(v1::Nothing {}) => Self::Behind,
             Why::Malformed(why) => Self::Malformed(why),
             Why::GivenUp(v1::Nothing {}) => Self::GivenUp,
+            Why::LaterTerm(term) => Self::LaterTerm(term.into()),
             Why::Leased(v1::Nothing {}) => Self::Leased,
             Why::Superseded(v1::Nothing {}) => Self::Superseded,
         })

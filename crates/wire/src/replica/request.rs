@@ -17,6 +17,9 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
             ReplicaRequest::Write(write) => Kind::Write(write.into()),
             ReplicaRequest::WriteGroup(group) => Kind::WriteGroup((&**group).into()),
             ReplicaRequest::Probe(probe) => Kind::Probe(probe.into()),
+            ReplicaRequest::Propose(proposal) => Kind::Propose((&**proposal).into()),
+            ReplicaRequest::Finish(part) => Kind::Finish((&**part).into()),
+            ReplicaRequest::Inquire(inquiry) => Kind::Inquire((*inquiry).into()),
             ReplicaRequest::Transact(forwarded) => Kind::Transact((&**forwarded).into()),
             ReplicaRequest::Read { row, kind, class, epoch, seen } => Kind::Read(v1::ReadRow {
                 row: Some(row.into()),
@@ -70,6 +73,9 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
             Kind::Write(write) => Self::Write(write.try_into()?),
             Kind::WriteGroup(group) => Self::WriteGroup(Box::new(group.try_into()?)),
             Kind::Probe(probe) => Self::Probe(probe.try_into()?),
+            Kind::Propose(proposal) => Self::Propose(Box::new(proposal.try_into()?)),
+            Kind::Finish(part) => Self::Finish(Box::new(part.try_into()?)),
+            Kind::Inquire(inquiry) => Self::Inquire(inquiry.try_into()?),
             Kind::Transact(forwarded) => Self::Transact(Box::new(forwarded.try_into()?)),
             Kind::Read(read) => Self::Read {
                 kind: read.kind().try_into()?,

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use meridian_coordinator::leadership::ForwardedTransaction;
-use meridian_coordinator::stage::{StageRequest, StagedPart, Ticket};
-use meridian_crdt::{Delta, VnodeClock};
+use meridian_coordinator::stage::{FinishRequest, Inquiry, StageRequest, StagedPart, Ticket};
+use meridian_crdt::VnodeClock;
 use meridian_service::RequestError;
-use meridian_types::{NodeId, RowKey};
+use meridian_types::{KeyspaceId, NodeId, VnodeId};
 
 use super::WireFault;
-use super::parts::{clock, context, delta, required};
+use super::parts::{clock, context, required};
+use super::votes::{decode_writes, dot_range, encode_writes};
+use crate::client::{consistency, level_of};
 use crate::v1;
 
 /// `None` means that another part holds a key.
@@ -19,7 +21,8 @@ impl From<&StageRequest> for v1::StagePart {
     fn from(request: &StageRequest) -> Self {
         let part = v1::ForwardedTransaction {
             transaction: Some((&request.transaction).into()),
-            read_at: crate::client::consistency(request.read_at).into(),
+            read_at: consistency(request.read_at).into(),
+            submission: None,
         };
         Self {
             ticket: Some(request.ticket.0.into()),
@@ -29,6 +32,7 @@ impl From<&StageRequest> for v1::StagePart {
             seen: request.seen.as_ref().map(|seen| seen.to_bytes().into()),
             may_wait: request.may_wait,
             hold_ms: request.hold_ms,
+            is_replicated: request.is_replicated,
         }
     }
 }
@@ -38,7 +42,7 @@ impl TryFrom<v1::StagePart> for StageRequest {
 
     fn try_from(request: v1::StagePart) -> Result<Self, WireFault> {
         let part = request.part.ok_or(WireFault::Missing("part to stage"))?;
-        let ForwardedTransaction { transaction, read_at } = part.try_into()?;
+        let ForwardedTransaction { transaction, read_at, .. } = part.try_into()?;
         Ok(Self {
             ticket: Ticket(required(request.ticket, "ticket of a part")?),
             batch: required(request.batch, "batch of a part")?,
@@ -48,6 +52,7 @@ impl TryFrom<v1::StagePart> for StageRequest {
             seen: request.seen.as_deref().map(context).transpose()?,
             may_wait: request.may_wait,
             hold_ms: request.hold_ms,
+            is_replicated: request.is_replicated,
         })
     }
 }
@@ -61,14 +66,9 @@ impl From<&StageResult> for v1::StagedPart {
                 return Self { result: Some(Err(error.clone()).into()), ..Self::default() };
             }
         };
-        let write = |(row, delta): &(RowKey, Delta)| v1::NamedWrite {
-            row: Some(row.into()),
-            delta: delta.to_bytes().into(),
-            write_id: None,
-        };
         Self {
             result: Some(Ok(part.outcome.clone()).into()),
-            group: part.group.iter().map(write).collect(),
+            group: encode_writes(&part.group),
             clock: part.clock.to_bytes().into(),
         }
     }
@@ -81,11 +81,57 @@ impl v1::StagedPart {
             Some(Err(error)) => return Ok(Err(error)),
             Some(Ok(outcome)) => outcome,
         };
-        let write = |write: v1::NamedWrite| {
-            Ok((required(write.row, "row of a staged part")?, delta(&write.delta)?))
-        };
-        let group = self.group.into_iter().map(write).collect::<Result<_, WireFault>>()?;
+        let group = decode_writes(self.group)?;
         let clock: Arc<VnodeClock> = Arc::new(clock(&self.clock)?);
         Ok(Ok(Some(StagedPart { outcome, group, clock })))
+    }
+}
+
+impl From<&FinishRequest> for v1::FinishPart {
+    fn from(request: &FinishRequest) -> Self {
+        Self {
+            keyspace: request.keyspace.0,
+            vnode: request.vnode.0,
+            consistency: consistency(request.level).into(),
+            ticket: Some(request.ticket.0.into()),
+            writes: encode_writes(&request.writes),
+            write_id: request.write_id.map(Into::into),
+            is_logged: request.is_logged,
+            unused: request.unused.map(Into::into),
+        }
+    }
+}
+
+impl TryFrom<v1::FinishPart> for FinishRequest {
+    type Error = WireFault;
+
+    fn try_from(request: v1::FinishPart) -> Result<Self, WireFault> {
+        Ok(Self {
+            keyspace: KeyspaceId(request.keyspace),
+            vnode: VnodeId(request.vnode),
+            level: level_of(request.consistency).ok_or(WireFault::Missing("consistency level"))?,
+            ticket: Ticket(required(request.ticket, "ticket of a part")?),
+            writes: decode_writes(request.writes)?,
+            write_id: request.write_id.map(Into::into),
+            is_logged: request.is_logged,
+            unused: dot_range(request.unused)?,
+        })
+    }
+}
+
+impl From<Inquiry> for v1::PartInquiry {
+    fn from(Inquiry { batch, part }: Inquiry) -> Self {
+        let (keyspace, vnode) = part.map_or((0, 0), |(keyspace, vnode, _)| (keyspace.0, vnode.0));
+        Self { batch: Some(batch.into()), keyspace, vnode, dots: part.map(|it| it.2.into()) }
+    }
+}
+
+impl TryFrom<v1::PartInquiry> for Inquiry {
+    type Error = WireFault;
+
+    fn try_from(asked: v1::PartInquiry) -> Result<Self, WireFault> {
+        let part = dot_range(asked.dots)?
+            .map(|dots| (KeyspaceId(asked.keyspace), VnodeId(asked.vnode), dots));
+        Ok(Self { batch: required(asked.batch, "batch of an inquiry")?, part })
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::batch::is_whole;
+use meridian_coordinator::leadership::Electorate;
 use meridian_coordinator::message::{
     LoggedBatch, NamedWrite, Refusal, ReplicaReply, ReplicaRequest,
 };
@@ -101,6 +102,10 @@ impl BatchCoordinator {
         Self { env, batchlog, health, cluster, rpc, write_coordinator, pending, floor }
     }
 
+    pub(crate) fn batchlog(&self) -> &Batchlog {
+        &self.batchlog
+    }
+
     /// Runs a batch in its own task, and waits for the result.
     pub(crate) async fn run_batch(
         self: &Arc<Self>,
@@ -142,6 +147,14 @@ impl BatchCoordinator {
             }
             BatchAction::Keep { at: by, batch } => {
                 let id = batch.id;
+                // A node that has restarted no longer knows which transactions it has aborted.
+                let began = self.batchlog.transactions.lock().get(&id).copied();
+                if began
+                    .zip(self.cluster.peers().get(by))
+                    .is_some_and(|(at, it)| it.silence.has_relinked_after(at))
+                {
+                    return BatchEvent::NotKept { by, id, perhaps: false };
+                }
                 let request = ReplicaRequest::KeepBatch(batch);
                 match self.pending.ask_about_pending(by, Class::Foreground, request).await {
                     Ok(ReplicaReply::BatchKept) => BatchEvent::Kept { by, id },
@@ -228,7 +241,15 @@ impl BatchCoordinator {
             let Some(keyspace) = view.keyspace(write.row.keyspace) else {
                 return self.cluster.is_dropped(write.row.keyspace);
             };
-            is_whole(write, keyspace.placement.replicas(write.row.vnode), holders)
+            let replicas = keyspace.placement.replicas(write.row.vnode);
+            // A hold whose batch is gone ends without its deltas, so its next leader must find them.
+            let is_typed =
+                view.find_table(|it| it.id == write.row.table).is_some_and(|it| it.is_typed());
+            let home = replicas.dc_of(write.delta.entry.dot.actor.node).filter(|_| is_typed);
+            is_whole(write, replicas, holders)
+                && home.is_none_or(|dc| {
+                    Electorate::of(replicas.held(), dc).is_majority(|it| holders.contains(&it))
+                })
         });
         batches.into_iter().partition(|batch| {
             // Counting consumes all results of the batch, even after an incomplete write.

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use meridian_coordinator::BatchMachine;
-use meridian_coordinator::message::{LoggedBatch, NamedWrite, VnodeDot};
+use meridian_coordinator::message::{LoggedBatch, NamedWrite, ReplicaReply, VnodeDot};
+use meridian_coordinator::stage::Inquiry;
 use meridian_store::{BatchError, Batches, KeptBatch, KeptWrite};
 use meridian_types::{BatchId, Millis, Mutation, broken};
 use parking_lot::Mutex;
@@ -28,6 +29,8 @@ pub(crate) struct Batchlog {
     log: Arc<Batches>,
     /// Those that this node coordinates.
     running: Mutex<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
+    /// The transactions across slots that this node coordinates, and when each began.
+    transactions: Mutex<BTreeMap<BatchId, Millis>>,
     finishing: Mutex<VecDeque<(LoggedBatch, Millis)>>,
     /// Notified when a batch is left to be completed.
     left: Notify,
@@ -56,7 +59,49 @@ impl ReleasedDots {
 impl Batchlog {
     pub(crate) fn new(log: Arc<Batches>) -> Self {
         let (running, finishing, left) = (Mutex::default(), Mutex::default(), Notify::new());
-        Self { log, running, finishing, left, given_up: Mutex::default() }
+        Self {
+            log,
+            running,
+            finishing,
+            left,
+            transactions: Mutex::default(),
+            given_up: Mutex::default(),
+        }
+    }
+
+    /// Tells [`Self::inquire`] that a transaction is running, until the result is dropped.
+    pub(super) fn coordinate(&self, id: BatchId, now: Millis) -> impl Drop {
+        struct Running<'a>(&'a Batchlog, BatchId);
+        impl Drop for Running<'_> {
+            fn drop(&mut self) {
+                self.0.transactions.lock().remove(&self.1);
+            }
+        }
+        self.transactions.lock().insert(id, now);
+        Running(self, id)
+    }
+
+    /// Answers an inquiry. Waits for the disk.
+    pub(super) fn inquire(
+        &self,
+        Inquiry { batch, part }: Inquiry,
+    ) -> Result<ReplicaReply, BatchError> {
+        let is_running = self.transactions.lock().contains_key(&batch);
+        let Some((keyspace, vnode, dots)) = part.filter(|_| !is_running) else {
+            return Ok(ReplicaReply::Needed(is_running));
+        };
+        let mut given_up = self.given_up.lock();
+        let Some(mut kept) = self.log.batch(batch)?.map(logged) else {
+            given_up.insert((batch, VnodeDot { keyspace, vnode, dot: dots.first }));
+            return Ok(ReplicaReply::Needed(false));
+        };
+        drop(given_up);
+        self.log.flush()?;
+        kept.writes.retain(|it| {
+            (it.row.keyspace, it.row.vnode) == (keyspace, vnode)
+                && dots.contains(it.delta.entry.dot)
+        });
+        Ok(ReplicaReply::KeptBefore(kept))
     }
 
     /// Logs a batch durably, or returns the other attempt that is logged instead. Waits for the

@@ -1,20 +1,21 @@
-//! Serves the probes and groups of leading replicas.
+//! Serves the probes, proposals and groups of leading replicas.
 
 use std::sync::Arc;
 
-use meridian_coordinator::leadership::{Basis, GroupWrite, Probe, ProbeReply};
-use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
-use meridian_crdt::{Context, Delta, Dot, VnodeClock};
+use meridian_coordinator::leadership::{
+    Basis, GroupWrite, Probe, ProbeReply, Promise, Proposal, Standing,
+};
+use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, Written};
+use meridian_crdt::{Context, Delta, Dot, DotSet, VnodeClock};
 use meridian_store::{Applied, Commit, Store, StoreError};
-use meridian_types::{KeyspaceId, NodeId, RowKey, VnodeId};
+use meridian_types::{KeyspaceId, NodeId, ReadClass, RowKey, VnodeId};
 
-use super::vnodes::LedVnodes;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::Load;
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
-use crate::replica::{Evaluator, Replica, ReplicaServer};
+use crate::replica::{Evaluator, Replica, ReplicaServer, Voter, Votes};
 
 /// Whether this replica's acknowledgement of an applied group counts.
 enum Verdict {
@@ -35,7 +36,7 @@ pub(crate) struct Follower {
     evaluator: Arc<Evaluator>,
     replica_server: Arc<ReplicaServer>,
     catch_up: Arc<CatchUp>,
-    vnodes: Arc<LedVnodes>,
+    votes: Arc<Votes>,
 }
 
 impl Follower {
@@ -50,34 +51,21 @@ impl Follower {
         evaluator: Arc<Evaluator>,
         replica_server: Arc<ReplicaServer>,
         catch_up: Arc<CatchUp>,
-        vnodes: Arc<LedVnodes>,
+        votes: Arc<Votes>,
     ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            load,
-            replica,
-            evaluator,
-            replica_server,
-            catch_up,
-            vnodes,
-        }
+        Self { env, store, cluster, rpc, load, replica, evaluator, replica_server, catch_up, votes }
     }
 
     /// Answers with this replica's clock, once a crash can no longer take any of it back.
-    pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, probe: Probe) {
-        let Probe { keyspace, vnode, class, epoch, leads, needs, trial } = probe;
+    pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, mut probe: Probe) {
+        let Probe { keyspace, vnode, class, epoch, .. } = probe;
+        let (needs, trial) = (probe.needs.take(), probe.trial.take());
         let answer = move |this: &Arc<Self>| {
-            let (me, now) = (this.env.id(), this.env.now());
             let admitted = this.replica.check_read(keyspace, vnode, epoch, class).and_then(|()| {
                 // An unknown keyspace or vnode must not get an entry.
                 this.store.clock_with_commit(keyspace, vnode).ok_or(Refusal::Rebuilding)?;
-                this.vnodes.with((keyspace, vnode), |led| {
-                    if leads && !led.lease.request(caller.node, me, now) {
-                        return Err(Refusal::Leased);
-                    }
+                this.votes.with((keyspace, vnode), |voter| {
+                    let promise = this.promise(voter, caller.node, &probe)?.map(Box::new);
                     let tried = trial.and_then(|(id, trial)| {
                         let table = this.cluster.table(&trial.table).ok()?;
                         let is_here =
@@ -87,7 +75,9 @@ impl Follower {
                     });
                     let (clock, commit) =
                         this.store.clock_with_commit(keyspace, vnode).ok_or(Refusal::Rebuilding)?;
-                    Ok((tried.unwrap_or(ProbeReply { clock, entries: Vec::new() }), commit))
+                    let (clock, entries) =
+                        tried.map_or((clock, Vec::new()), |it| (it.clock, it.entries));
+                    Ok((ProbeReply { clock, entries, promise }, commit))
                 })
             });
             let (reply, commit) = match admitted {
@@ -102,8 +92,96 @@ impl Follower {
         }
     }
 
-    /// Applies a group, forwards it within this datacenter, and acknowledges it if its leader was
-    /// up to date. A refused group is applied too: its dots exist, so every replica needs them.
+    /// A replica that cannot promise still counts for the probe as a read.
+    fn promise(
+        &self,
+        voter: &mut Voter<'_>,
+        leader: NodeId,
+        probe: &Probe,
+    ) -> Result<Option<Promise>, Refusal> {
+        let mut term = probe.term;
+        if probe.leads {
+            voter.history();
+            // An older leader knows no terms, but must end this replica's.
+            term = term
+                .or((voter.acceptor().promised.leader != leader).then(|| voter.next_term(leader)));
+        }
+        match term.map(|term| voter.promise(term)) {
+            Some(Err(refusal @ Refusal::LaterTerm(_))) => Err(refusal),
+            Some(Ok(()))
+                if self
+                    .replica
+                    .check_read(probe.keyspace, probe.vnode, probe.epoch, ReadClass::Local)
+                    .is_ok() =>
+            {
+                Ok(Some(voter.report(
+                    probe.command.as_ref().map(|(table, key, id)| (*table, &key[..], *id)),
+                )))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Votes for a proposal once this replica has its basis, and applies it if it is then committed.
+    pub(crate) fn serve_proposal(self: &Arc<Self>, caller: Caller, proposal: Box<Proposal>) {
+        let Proposal { keyspace, vnode, epoch, .. } = *proposal;
+        let (place, local) = ((keyspace, vnode), self.votes.local_dots(&proposal.basis));
+        let served = match self.store.clock_with_commit(keyspace, vnode) {
+            Some(_) if !self.replica.has_left(keyspace, vnode, epoch) => {
+                self.votes.with(place, |voter| self.vote(voter, &proposal, &local))
+            }
+            _ => self.replica.check_epoch(keyspace, vnode, epoch).and(Err(Refusal::Rebuilding)),
+        };
+        match served {
+            Ok(Some((reply, commit))) => {
+                self.replica_server.answer_when_committed(caller, reply, &commit)
+            }
+            Ok(None) => {
+                let again = move |this: &Arc<Self>| this.serve_proposal(caller, proposal);
+                self.after_catching_up(caller, place, VnodeClock::from(local).to_context(), again);
+            }
+            Err(refusal) => self.rpc.answer(caller, ReplicaReply::Refused(refusal)),
+        }
+    }
+
+    /// Returns `None` if this replica must first get `local`, its datacenter's part of the basis.
+    fn vote(
+        &self,
+        voter: &mut Voter<'_>,
+        proposal: &Proposal,
+        local: &DotSet,
+    ) -> Result<Option<(ReplicaReply, Commit)>, Refusal> {
+        let Proposal { keyspace, vnode, epoch, ref vote, ref basis, standing } = *proposal;
+        let writes = || vote.pending.iter().flat_map(|it| it.iter()).flat_map(|it| &it.writes);
+        voter.commit_before(vote, basis)?;
+        let own = self.store.clock(keyspace, vnode);
+        let has_basis = local.is_subset(own.dots());
+        // The leader does not know that the table was dropped, and must not report success.
+        let dropped = writes().next().map(|it| it.0.table).filter(|it| self.store.is_dropped(*it));
+        let written = ReplicaReply::Written(Written::default());
+        if standing == Standing::Committed {
+            let commit = if has_basis { voter.commit(vote)? } else { voter.apply(vote)? };
+            self.replica.check_epoch(keyspace, vnode, epoch)?;
+            return dropped
+                .map_or(Ok(Some((written, commit))), |it| Err(Refusal::UnknownTable(it)));
+        }
+        self.replica.check_vote(keyspace, vnode, epoch)?;
+        voter.promise(vote.ballot.term)?;
+        if !has_basis {
+            return Ok(None);
+        }
+        let dots = || Vec::from_iter(writes().map(|(_, delta)| delta.entry.dot));
+        if voter.has_history() && !voter.history().accept(&dots(), (basis, local), &own) {
+            return Err(Refusal::Superseded);
+        }
+        Ok(Some(match standing {
+            Standing::Decisive if dropped.is_none() => (written, voter.decide(vote, epoch)?),
+            _ => (ReplicaReply::Voted, voter.vote(vote, epoch)?),
+        }))
+    }
+
+    /// Applies a group and forwards it within this datacenter. One with a basis is acknowledged only
+    /// if its leader was up to date.
     pub(crate) fn serve_group(self: &Arc<Self>, caller: Caller, mut group: GroupWrite) {
         let forward_to = std::mem::take(&mut group.last.forward_to);
         if !forward_to.is_empty() {
@@ -126,7 +204,7 @@ impl Follower {
                 (Err(None), Verdict::Accepted)
             }
             None => (apply().map_err(Some), Verdict::Accepted),
-            Some(basis) => match self.check((keyspace, vnode), caller.node, &dots, &basis, apply) {
+            Some(basis) => match self.check((keyspace, vnode), &dots, &basis, apply) {
                 Ok((applied, verdict)) => (Ok(applied), verdict),
                 Err(error) => (Err(Some(error)), Verdict::Accepted),
             },
@@ -161,25 +239,25 @@ impl Follower {
     fn check(
         &self,
         (keyspace, vnode): (KeyspaceId, VnodeId),
-        leader: NodeId,
         dots: &[Dot],
         basis: &Basis,
         apply: impl FnOnce() -> Result<Applied, StoreError>,
     ) -> Result<(Applied, Verdict), StoreError> {
-        self.vnodes.with((keyspace, vnode), |led| {
+        self.votes.with((keyspace, vnode), |voter| {
+            voter.history();
             let applied = apply()?;
             let Basis::Clock(basis) = basis else {
-                let is_valid = dots.first().is_none_or(|first| led.history.accepts_retry(*first));
+                let is_valid =
+                    dots.first().is_none_or(|first| voter.history().accepts_retry(*first));
                 return Ok((
                     applied,
                     if is_valid { Verdict::Accepted } else { Verdict::Superseded },
                 ));
             };
-            let (own, local) = (self.store.clock(keyspace, vnode), self.vnodes.local_dots(basis));
-            if !led.history.accept(dots, (basis, &local), &own) {
+            let (own, local) = (self.store.clock(keyspace, vnode), self.votes.local_dots(basis));
+            if !voter.is_settled() || !voter.history().accept(dots, (basis, &local), &own) {
                 return Ok((applied, Verdict::Superseded));
             }
-            led.lease.heard_from(leader, self.env.id(), self.env.now());
             // The next leader may catch up with this replica alone, and must find everything that
             // the group's replies depended on.
             if local.is_subset(own.dots()) {

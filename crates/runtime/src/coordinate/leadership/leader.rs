@@ -2,79 +2,50 @@
 
 use std::sync::Arc;
 
-use futures::future::select;
+use futures::future::{Either, select};
 use meridian_base::boxed::pin_with;
-use meridian_coordinator::leadership::{Basis, LEASE_MS, Probe, ProbeReply, ProbeRound};
-use meridian_coordinator::{WritePlan, leaders};
-use meridian_crdt::{Context, Dot, VnodeClock};
-use meridian_service::{Effect, RequestError, Transaction};
+use meridian_coordinator::WritePlan;
+use meridian_coordinator::leadership::Electorate;
+use meridian_crdt::{Dot, VnodeClock};
+use meridian_service::{Effect, RequestError};
 use meridian_store::Commit;
-use meridian_types::{
-    ConsistencyLevel, Epoch, KeyspaceId, Millis, NodeId, ReadClass, RowKey, VnodeId,
-};
+use meridian_types::{Epoch, ReadClass};
+use tokio::sync::oneshot;
 
-use super::prober::Prober;
-use super::vnodes::LedVnodes;
-use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{
-    Candidates, Group, ReadCoordinator, WriteCoordinator, raised_read_error, read_level,
+use super::job::{
+    Job, LeaderPermit, Ordered, Ordering, Turn, Verdict, Work, is_ordered, undecided, unreplicated,
 };
+use super::prober::Prober;
+use super::sequencer::Sequencer;
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::put::PutAnswer;
+use crate::coordinate::running::Waiting;
+use crate::coordinate::{Group, WriteCoordinator, raised_read_error, read_level};
 use crate::env::{Env, millis};
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
-use crate::paxos::LayoutChain;
-use crate::repair::CatchUp;
-use crate::replica::{Attempt, Evaluated, Evaluator, Replica, trial_of};
+use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes};
 
 /// The shortest pause before a round is repeated, in milliseconds. A random part of up to three
 /// times as much is added, so that two candidates do not keep colliding.
 const RETRY_PAUSE_MS: u64 = 4;
 
-/// A replica's permission to evaluate one transaction: it has every write that a read would have
-/// seen when [`Leadership::prepare`] was called.
-pub(crate) struct LeaderPermit {
-    vnode: (KeyspaceId, VnodeId),
-    /// Planned before the probe, so that its epochs are no newer than the probe's.
-    plan: WritePlan,
-    epoch: Epoch,
-    /// The term of this replica's own lease, and when the others' leases end. `None` if the
-    /// transaction is not ordered with those of other leaders.
-    lease: Option<(u64, Millis)>,
-    /// The clocks of the other replicas that answered.
-    clocks: Vec<Arc<VnodeClock>>,
+/// How long a command waits for held keys before it checks that this replica still leads.
+const HELD_WAIT_MS: u64 = 200;
+
+/// The error of a part whose keys stay held beyond [`Turn::stages_by`].
+pub(crate) const KEYS_HELD: RequestError =
+    RequestError::Overloaded { queue: "atomic batches on one key", limit: 1 };
+
+/// A transaction that has run.
+pub(crate) struct Led {
+    pub(crate) permit: LeaderPermit,
+    pub(crate) evaluated: Evaluated,
+    /// Set if its group is already on its way to the other replicas.
+    pub(crate) replication: Option<Waiting<PutAnswer>>,
 }
 
-impl LeaderPermit {
-    /// The epoch under which the store must admit the transaction's writes.
-    pub(crate) const fn epoch(&self) -> Epoch {
-        self.epoch
-    }
-
-    /// What the other replicas check for a group that was computed at `clock`.
-    pub(crate) fn basis(&self, clock: &Arc<VnodeClock>) -> Option<Basis> {
-        self.lease.map(|_| Basis::Clock(Arc::clone(clock)))
-    }
-
-    /// What they check for a group that an earlier attempt computed.
-    pub(crate) fn basis_of_retry(&self) -> Option<Basis> {
-        self.lease.map(|_| Basis::Retry)
-    }
-}
-
-/// A transaction that this replica is to evaluate.
-pub(crate) struct Turn<'a> {
-    pub(crate) table: &'a TableRef,
-    pub(crate) vnode: VnodeId,
-    pub(crate) transaction: &'a Transaction,
-    /// The level with whose replicas this one catches up first.
-    pub(crate) read_at: ConsistencyLevel,
-    /// What the client's session has seen of the vnode.
-    pub(crate) seen: Option<&'a Context>,
-    /// Whether it is a part of a transaction across slots, whose deltas are stored later.
-    pub(crate) is_staged: bool,
-}
-
-/// Makes this replica current and exclusive for a transaction, and replicates the result.
+/// Gives transactions their place in the order, and replicates their results.
 pub(crate) struct Leadership {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
@@ -82,12 +53,10 @@ pub(crate) struct Leadership {
     rpc: Arc<Rpc>,
     replica: Arc<Replica>,
     evaluator: Arc<Evaluator>,
-    catch_up: Arc<CatchUp>,
-    layout_chain: Arc<LayoutChain>,
     write_coordinator: Arc<WriteCoordinator>,
-    read_coordinator: Arc<ReadCoordinator>,
-    vnodes: Arc<LedVnodes>,
+    votes: Arc<Votes>,
     prober: Arc<Prober>,
+    sequencer: Arc<Sequencer>,
 }
 
 impl Leadership {
@@ -99,12 +68,10 @@ impl Leadership {
         rpc: Arc<Rpc>,
         replica: Arc<Replica>,
         evaluator: Arc<Evaluator>,
-        catch_up: Arc<CatchUp>,
-        layout_chain: Arc<LayoutChain>,
         write_coordinator: Arc<WriteCoordinator>,
-        read_coordinator: Arc<ReadCoordinator>,
-        vnodes: Arc<LedVnodes>,
+        votes: Arc<Votes>,
         prober: Arc<Prober>,
+        sequencer: Arc<Sequencer>,
     ) -> Self {
         Self {
             env,
@@ -113,132 +80,218 @@ impl Leadership {
             rpc,
             replica,
             evaluator,
-            catch_up,
-            layout_chain,
             write_coordinator,
-            read_coordinator,
-            vnodes,
+            votes,
             prober,
+            sequencer,
         }
     }
 
-    /// The replicas that may lead a vnode, in the order in which every coordinator of this
-    /// datacenter tries them.
-    pub(crate) fn candidates(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
-    ) -> Result<Candidates, RequestError> {
-        let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read_level(level)));
-        let is_unresponsive = |node| {
-            let peer = self.cluster.peers().get(node);
-            peer.is_some_and(|peer| peer.silence.is_stalled() || peer.is_stopping())
-        };
-        // Coordinators learn of a rebuild at different times, and would choose different leaders.
-        // Where the leader probes, it refuses by itself while it is rebuilding.
-        let probes = class != ReadClass::One;
-        let doubtful = |node| {
-            is_unresponsive(node)
-                || self.cluster.is_suspect(node)
-                || !probes && self.replica.is_doubtful(node, keyspace, vnode, class)
-        };
-        let (alive, topology) = (|node| self.cluster.is_alive(node), self.cluster.topology());
-        let replicas = table.keyspace.placement.replicas(vnode);
-        leaders(level, self.env.dc(), replicas, alive, doubtful, topology)
+    /// How a transaction is ordered at present. A part whose hold is not replicated gets no vote.
+    pub(crate) fn ordering(&self, turn: &Turn<'_>) -> Ordering {
+        let is_staged = turn.stages_by.is_some();
+        if !is_ordered(turn.level) || !is_staged && turn.transaction.is_some_and(|it| it.read_only)
+        {
+            return Ordering::Unordered;
+        }
+        let replicas = turn.table.keyspace.placement.replicas(turn.vnode);
+        let is_alone = Electorate::of(replicas, self.env.dc()).nodes().eq([self.env.id()]);
+        let wants_vote = turn.submission.is_some() || !is_alone && self.cluster.all_vote(replicas);
+        match is_alone {
+            _ if !is_staged && (wants_vote || !self.votes.is_settled(turn.place())) => {
+                Ordering::Voted
+            }
+            true => Ordering::Alone,
+            false => Ordering::Checked,
+        }
     }
 
-    /// Catches up, and calls `evaluate` with the layout's epoch while nothing else changes the
-    /// vnode. An error has written nothing, unless it says otherwise.
+    /// Catches up and runs a transaction: as `work` if it needs a vote, and otherwise by `store`,
+    /// which gets the epoch and whether it overtakes undecided writes. An error has written nothing,
+    /// unless it says otherwise.
     pub(crate) async fn lead(
         &self,
         budget: &Budget,
-        &Turn { table, vnode, transaction, read_at, seen, is_staged }: &Turn<'_>,
-        mut evaluate: impl FnMut(Epoch) -> Result<Attempt, RequestError>,
-    ) -> Result<(LeaderPermit, Evaluated), RequestError> {
-        let (level, leads) = (transaction.consistency, is_staged || !transaction.read_only);
-        // A version must come from the replica that will check it.
-        if leads || transaction.with_versions || !transaction.watched.is_empty() {
-            self.replica.check_writable()?;
-        }
+        turn: &Turn<'_>,
+        work: impl Fn() -> Work,
+        mut store: impl FnMut(Epoch, bool) -> Result<Attempt, RequestError>,
+    ) -> Result<Led, RequestError> {
         let mut preparations = 0;
         loop {
-            let permit = self
-                .prepare(budget, table, vnode, (level, read_at), leads, Some(transaction))
-                .await;
-            let permit = permit.map_err(|it| raised_read_error(read_level(level), read_at, it))?;
-            if let Some(seen) = seen {
-                let vnode = (table.def.keyspace, vnode);
-                Box::pin(self.replica.require_seen(vnode, seen, level)).await?;
+            let ordering = self.ordering(turn);
+            if ordering == Ordering::Voted {
+                return pin_with(|| self.agree(budget, turn, work(), true)).await;
             }
-            self.rpc.check_room()?;
+            let permit = self.prepare(budget, turn, ordering).await?;
             loop {
-                let left = budget.left(self.env.now());
-                self.load.check_time(&left, level)?;
-                let run = || evaluate(permit.epoch);
-                let attempt =
-                    self.exclusively(&permit, run, |it| new_group(it).filter(|_| !is_staged));
+                self.load.check_time(&budget.left(self.env.now()), turn.level)?;
+                let run = |overtakes| store(permit.epoch, overtakes);
+                let attempt = self.exclusively(&permit, run, |it| {
+                    new_group(it).filter(|_| turn.stages_by.is_none())
+                });
                 match attempt.transpose()? {
-                    Some(Attempt::Done(evaluated)) => return Ok((permit, evaluated)),
-                    // A new probe would let the next staged part take the keys first.
-                    Some(Attempt::Held(release)) => {
-                        let deadline = self.env.now().plus(millis(left.timeout));
-                        select(Box::pin(release.wait()), self.env.sleep(deadline)).await;
+                    Some(Attempt::Done(evaluated)) => {
+                        return Ok(Led { permit, evaluated, replication: None });
                     }
-                    Some(Attempt::NeedsIndex(index)) => {
-                        Box::pin(self.evaluator.prepare(table, index, preparations)).await?;
-                        preparations += 1;
-                        break;
+                    delay => {
+                        if !Box::pin(self.wait(budget, turn, delay, &mut preparations)).await? {
+                            break;
+                        }
                     }
-                    None => break self.back_off().await,
                 }
             }
         }
     }
 
-    /// Catches up with the replicas that a read at `read_at` would ask. With `leads`, a quorum
-    /// level also takes their leases. This replica refuses to lead if it has lost a row that
-    /// `transaction` reads. An error has changed nothing.
+    /// Has a majority vote for `work`. Unless it `reads`, a replica that leads already needs no probe.
+    pub(crate) async fn agree(
+        &self,
+        budget: &Budget,
+        turn: &Turn<'_>,
+        work: Work,
+        mut reads: bool,
+    ) -> Result<Led, RequestError> {
+        let (work, mut preparations) = (Arc::new(work), 0);
+        loop {
+            let term =
+                (!reads).then(|| self.votes.with(turn.place(), |voter| voter.leads())).flatten();
+            let permit = match term {
+                Some(_) => LeaderPermit { term, ..self.plan(turn, Ordering::Voted)? },
+                None => self.prepare(budget, turn, Ordering::Voted).await?,
+            };
+            reads = true;
+            loop {
+                match self.queue(budget, turn, &work, permit.clone()).await? {
+                    Some(Attempt::Done(Ordered { evaluated, replication })) => {
+                        return Ok(Led { permit, evaluated, replication });
+                    }
+                    delay => {
+                        if !Box::pin(self.wait(budget, turn, delay, &mut preparations)).await? {
+                            break;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    async fn queue(
+        &self,
+        budget: &Budget,
+        turn: &Turn<'_>,
+        work: &Arc<Work>,
+        permit: LeaderPermit,
+    ) -> Verdict {
+        let (&Turn { table, level, submission, .. }, (reply, verdict)) = (turn, oneshot::channel());
+        self.load.check_time(&budget.left(self.env.now()), level)?;
+        let (table, budget) = (Arc::clone(table), *budget);
+        self.sequencer.submit(Job {
+            table,
+            work: Arc::clone(work),
+            permit,
+            submission,
+            budget,
+            reply,
+        });
+        match select(verdict, self.env.sleep(budget.deadline())).await {
+            Either::Left((verdict, _)) => {
+                verdict.unwrap_or_else(|_ended| Err(undecided(level, "the node stopped")))
+            }
+            Either::Right(_) => {
+                let write = !self.sequencer.withdraw(turn.place(), work);
+                Err(RequestError::Timeout { level, acks: Vec::new(), write })
+            }
+        }
+    }
+
+    /// Waits until another attempt may succeed. Returns whether it can use the same permit.
+    async fn wait<T>(
+        &self,
+        budget: &Budget,
+        turn: &Turn<'_>,
+        delay: Option<Attempt<T>>,
+        preparations: &mut usize,
+    ) -> Result<bool, RequestError> {
+        match delay {
+            Some(Attempt::Held(_)) if turn.stages_by.is_some_and(|by| self.env.now() >= by) => {
+                return Err(KEYS_HELD);
+            }
+            // A new probe would let the next staged part take the keys first.
+            Some(Attempt::Held(release)) => {
+                let late = self.env.sleep(budget.deadline().min(self.env.now().plus(HELD_WAIT_MS)));
+                return Ok(matches!(select(Box::pin(release.wait()), late).await, Either::Left(_)));
+            }
+            Some(Attempt::NeedsIndex(index)) => {
+                self.evaluator.prepare(turn.table, index, *preparations).await?;
+                *preparations += 1;
+            }
+            Some(Attempt::Done(_)) | None => self.back_off().await,
+        }
+        Ok(false)
+    }
+
+    fn plan(&self, turn: &Turn<'_>, ordering: Ordering) -> Result<LeaderPermit, RequestError> {
+        let (me, dc, topology) = (self.env.id(), self.env.dc(), self.cluster.topology());
+        let replicas = turn.table.keyspace.placement.replicas(turn.vnode);
+        let plan = WritePlan::new(
+            turn.level,
+            dc,
+            me,
+            replicas,
+            |node| self.cluster.is_alive(node),
+            topology,
+        )?;
+        let (place, epoch) = (turn.place(), plan.epochs.of(dc));
+        Ok(LeaderPermit {
+            place,
+            plan,
+            epoch,
+            ordering,
+            term: None,
+            clocks: Vec::new(),
+            earlier: Vec::new(),
+        })
+    }
+
+    /// Catches up with the turn's session and the replicas that a read would ask, and takes office
+    /// if the ordering needs that. An error has changed nothing.
     pub(crate) async fn prepare(
         &self,
         budget: &Budget,
-        table: &TableRef,
-        vnode: VnodeId,
-        (level, read_at): (ConsistencyLevel, ConsistencyLevel),
-        leads: bool,
-        transaction: Option<&Transaction>,
+        turn: &Turn<'_>,
+        ordering: Ordering,
     ) -> Result<LeaderPermit, RequestError> {
-        let (me, dc, topology) = (self.env.id(), self.env.dc(), self.cluster.topology());
-        let (replicas, alive) =
-            (table.keyspace.placement.replicas(vnode), |node| self.cluster.is_alive(node));
-        let plan = WritePlan::new(level, dc, me, replicas, alive, topology)?;
-        let (place, epoch) = ((table.keyspace.def.id, vnode), plan.epochs.of(dc));
-        let mut permit =
-            LeaderPermit { vnode: place, plan, epoch, lease: None, clocks: Vec::new() };
+        let Turn { level, read_at, .. } = *turn;
+        let raised = |error| raised_read_error(read_level(level), read_at, error);
+        let mut permit = self.plan(turn, ordering).map_err(raised)?;
         let is_alone = ReadClass::of(read_at) == ReadClass::One || permit.plan.replicas.len() == 1;
-        if is_alone {
-            return Ok(permit);
-        }
-        self.check_intact(table, vnode, read_at)?;
-        let leads = leads && is_ordered(level);
-        let (class, trial) =
-            (ReadClass::of(read_at), transaction.and_then(|it| trial_of(table, it)));
-        let probe = Probe { keyspace: place.0, vnode, class, epoch, leads, needs: None, trial };
-        let mut valid_ms = LEASE_MS;
-        loop {
-            let started = self.env.now();
-            self.load.check_time(&budget.left(started), level)?;
-            let (probe, permit_mut) = ((&probe, read_at), &mut permit);
-            if !pin_with(|| self.try_prepare(budget, table, permit_mut, probe, valid_ms)).await? {
+        let (mut is_ready, mut asks_all) = (is_alone && ordering != Ordering::Voted, false);
+        while !is_ready {
+            self.load.check_time(&budget.left(self.env.now()), level)?;
+            if matches!(ordering, Ordering::Voted | Ordering::Checked) {
+                let now = self.env.now();
+                let term = self.votes.with(permit.place, |voter| {
+                    (now >= voter.yields_until()).then(|| voter.campaign())
+                });
+                permit.term =
+                    term.transpose().map_err(|it| self.sequencer.own_refusal(level, &it))?;
+                if permit.term.is_none() {
+                    self.back_off().await;
+                    continue;
+                }
+            }
+            let (permit, asks_all) = (&mut permit, &mut asks_all);
+            is_ready = pin_with(|| self.prober.catch_up(budget, turn, permit, asks_all))
+                .await
+                .map_err(raised)?;
+            if !is_ready {
                 self.back_off().await;
-            } else if permit.lease.is_none_or(|(_, until)| self.env.now() < until) {
-                return Ok(permit);
-            } else {
-                // This process may have been paused, and another replica may have led meanwhile.
-                // If every round is this slow, the next one is accepted.
-                valid_ms = 2 * self.env.now().since(started);
             }
         }
+        if let Some(seen) = turn.seen {
+            Box::pin(self.replica.require_seen(permit.place, seen, level)).await?;
+        }
+        self.rpc.check_room().map(|()| permit)
     }
 
     /// Pauses briefly before another attempt to lead.
@@ -246,23 +299,25 @@ impl Leadership {
         self.env.pause(RETRY_PAUSE_MS + self.env.random() % (3 * RETRY_PAUSE_MS)).await;
     }
 
-    /// Runs `evaluate` while no other transaction or group changes the vnode. `group_of` returns
-    /// the dots that it wrote and the clock that it saw. `None` means that this replica may have
-    /// lost the lease, and must prepare again.
+    /// Runs `evaluate` while no other transaction or proposal changes the vnode, and tells it whether
+    /// any is undecided. `group_of` returns the dots that it wrote and the clock that it saw. `None`
+    /// means that the permit has ended.
     pub(crate) fn exclusively<T>(
         &self,
         permit: &LeaderPermit,
-        evaluate: impl FnOnce() -> T,
+        evaluate: impl FnOnce(bool) -> T,
         group_of: impl FnOnce(&T) -> Option<(Vec<Dot>, &VnodeClock)>,
     ) -> Option<T> {
-        let Some((term, until)) = permit.lease else { return Some(evaluate()) };
-        self.vnodes.with(permit.vnode, |led| {
-            if led.lease.term() != term || self.env.now() >= until {
+        self.votes.with(permit.place, |voter| {
+            let is_deposed = permit.term.is_some_and(|term| term != voter.acceptor().promised);
+            if is_deposed || !voter.is_settled() && permit.ordering != Ordering::Unordered {
                 return None;
             }
-            let result = evaluate();
-            if let Some((dots, clock)) = group_of(&result) {
-                led.history.record(&dots, &self.vnodes.local_dots(clock));
+            let result = evaluate(!voter.is_settled());
+            if permit.ordering == Ordering::Checked
+                && let Some((dots, clock)) = group_of(&result)
+            {
+                voter.history().record(&dots, &self.votes.local_dots(clock));
             }
             Some(result)
         })
@@ -270,18 +325,24 @@ impl Leadership {
 
     /// Replicates a group that this replica has stored, and waits for the level.
     ///
-    /// If the vnode's owners change meanwhile, the same group goes to the new ones. The error never
-    /// invites a retry elsewhere, because another leader would apply the transaction again.
+    /// If the vnode's owners change meanwhile, the same group goes to the new ones. Every error has
+    /// the effect `unknown`.
     pub(crate) async fn replicate(
         &self,
         budget: &Budget,
         permit: LeaderPermit,
         group: &Group,
-        commit: Commit,
+        (commit, started): (Commit, Option<Waiting<PutAnswer>>),
     ) -> Result<(), RequestError> {
         let (level, call) = (permit.plan.level, budget.left(self.env.now()));
-        let mut result =
-            self.write_coordinator.replicate_group(&call, permit.plan, group, Some(commit)).await;
+        let mut result = match started {
+            Some(started) => started.written(level).await.map(drop),
+            None => {
+                self.write_coordinator
+                    .replicate_group(&call, permit.plan, group, Some(commit))
+                    .await
+            }
+        };
         let mut pause = RETRY_PAUSE_MS;
         while matches!(result, Err(RequestError::OwnersChanged { .. }))
             && millis(budget.left(self.env.now()).timeout) > pause
@@ -292,8 +353,8 @@ impl Leadership {
             result = Box::pin(self.write_coordinator.put_group(&call, group, level)).await;
         }
         result.map_err(|error| match error {
-            RequestError::OwnersChanged { .. } => unknown(level, &error),
-            _ if error.effect() == Effect::NotApplied => unknown(level, &error),
+            RequestError::OwnersChanged { .. } => unreplicated(level, &error),
+            _ if error.effect() == Effect::NotApplied => unreplicated(level, &error),
             _ => error,
         })
     }
@@ -308,116 +369,14 @@ impl Leadership {
         (commit, seen): (&Commit, &VnodeClock),
     ) -> Result<(), RequestError> {
         self.replica.read_committed(commit).await?;
-        let (level, (keyspace, vnode)) = (read_level(permit.plan.level), permit.vnode);
+        let (level, (keyspace, vnode)) = (read_level(permit.plan.level), permit.place);
         if self.replica.check_epoch(keyspace, vnode, permit.epoch).is_err() {
             return Err(RequestError::OwnersChanged { level, write: false });
         }
         if permit.clocks.is_empty() || ReadClass::of(level) == ReadClass::One {
             return Ok(());
         }
-        let needs = writes_of(seen);
-        if permit.clocks.iter().all(|clock| clock.has_all(&needs)) {
-            return Ok(());
-        }
-        let mut round =
-            ProbeRound::start(&self.read_coordinator.plan_read(table, vnode, level)?, |_| false);
-        let (class, needs) = (ReadClass::of(level), Some(needs));
-        let probe =
-            Probe { keyspace, vnode, class, epoch: permit.epoch, leads: false, needs, trial: None };
-        Box::pin(self.prober.run(&budget.left(self.env.now()), &mut round, &probe)).await;
-        self.finish(table, vnode, round).map(drop)
-    }
-
-    /// One round and the pulls that it calls for. Returns `false` if another attempt may succeed.
-    /// If the probe takes the leases, the permit is valid for `lease_ms`.
-    async fn try_prepare(
-        &self,
-        budget: &Budget,
-        table: &TableRef,
-        permit: &mut LeaderPermit,
-        (probe, read_at): (&Probe, ConsistencyLevel),
-        lease_ms: u64,
-    ) -> Result<bool, RequestError> {
-        let ((keyspace, vnode), me, started) = (permit.vnode, self.env.id(), self.env.now());
-        let (mut takes_over, mut predecessor) = (false, None);
-        let term = probe.leads.then(|| {
-            self.vnodes.with(permit.vnode, |led| {
-                takes_over = !led.lease.is_held_by(me, started);
-                led.lease.request(me, me, started);
-                predecessor = led.lease.predecessor(started);
-                led.lease.term()
-            })
-        });
-        // The previous leader hands over at once, whereas the others wait for its lease to end.
-        let plan = self.read_coordinator.plan_read(table, vnode, read_at)?;
-        let also = |node| predecessor == Some(node) || takes_over && self.cluster.is_near(node);
-        let mut round = ProbeRound::start(&plan, also);
-        round.wait_for(predecessor);
-        let call = budget.left(started);
-        self.prober.run(&call, &mut round, probe).await;
-        let is_contested = round.is_contested();
-        let mut replies = match self.finish(table, vnode, round) {
-            Err(_) if is_contested => return Ok(false),
-            replies => replies?,
-        };
-        replies.retain(|(node, _)| *node != me);
-        if predecessor.is_some_and(|predecessor| replies.iter().all(|it| it.0 != predecessor)) {
-            return Ok(false);
-        }
-        let deadline = started.plus(millis(call.timeout));
-        for (node, ProbeReply { clock, .. }) in &replies {
-            if !self.catch_up.reach(keyspace, vnode, &writes_of(clock), *node, deadline).await {
-                return self.replica.check_writable().map(|()| false);
-            }
-        }
-        if let Some(term) = predecessor.and(term) {
-            self.vnodes.with(permit.vnode, |led| led.lease.handed_over(term));
-        }
-        if replies.iter().any(|(_, reply)| self.prober.finds_loss(probe, reply)) {
-            return Err(self.refusal(permit.plan.level, "lacks a row that another replica has"));
-        }
-        permit.clocks = replies.into_iter().map(|(_, reply)| reply.clock).collect();
-        permit.lease = term.map(|term| (term, started.plus(lease_ms)));
-        Ok(true)
-    }
-
-    fn finish(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        round: ProbeRound,
-    ) -> Result<Vec<(NodeId, ProbeReply)>, RequestError> {
-        round.finish().map_err(|failure| {
-            let (keyspace, table) = (table.keyspace.def.id, table.def.id);
-            let row = RowKey { keyspace, table, vnode, key: bytes::Bytes::new() };
-            self.layout_chain.note_owners(&row, &failure);
-            failure.into_error(self.cluster.topology())
-        })
-    }
-
-    /// Leaves the transaction to an intact replica while this one is rebuilding the vnode.
-    fn check_intact(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
-    ) -> Result<(), RequestError> {
-        let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(level));
-        let is_intact = |node: &NodeId| {
-            self.cluster.is_alive(*node) && !self.replica.is_doubtful(*node, keyspace, vnode, class)
-        };
-        let replicas = table.keyspace.placement.replicas(vnode);
-        if is_intact(&self.env.id()) || !replicas.in_dc(self.env.dc()).iter().any(is_intact) {
-            return Ok(());
-        }
-        Err(self.refusal(level, "is rebuilding the vnode"))
-    }
-
-    /// The error that sends the coordinator to the next replica.
-    fn refusal(&self, level: ConsistencyLevel, reason: &str) -> RequestError {
-        let name = self.cluster.name_of(self.env.id());
-        let why = format!("{name} {reason}; the request had no effect");
-        RequestError::Failed { level, acks: Vec::new(), why, write: false }
+        pin_with(|| self.prober.spread(budget, table, permit, seen)).await
     }
 }
 
@@ -427,21 +386,4 @@ fn new_group(attempt: &Result<Attempt, RequestError>) -> Option<(Vec<Dot>, &Vnod
         return None;
     };
     Some((group.iter().map(|(_, delta)| delta.entry.dot).collect(), clock))
-}
-
-/// Whether any two acknowledged writes at this level share a replica.
-const fn is_ordered(level: ConsistencyLevel) -> bool {
-    use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
-    matches!(level, LocalQuorum | EachQuorum | Quorum | All)
-}
-
-/// The writes of a clock. Replicas learn of retired incarnations at different times, but all have
-/// their writes.
-fn writes_of(clock: &VnodeClock) -> Context {
-    VnodeClock::from(clock.dots().counted()).to_context()
-}
-
-fn unknown(level: ConsistencyLevel, cause: &RequestError) -> RequestError {
-    let why = format!("the write is stored on one replica, but was not replicated: {cause}");
-    RequestError::Failed { level, acks: Vec::new(), why, write: true }
 }

@@ -1,11 +1,16 @@
 //! Leads and follows transactions (`docs/internals/transactions.md`).
 
+mod draft;
 mod follower;
+mod job;
 mod leader;
 mod prober;
-mod vnodes;
+mod router;
+mod sequencer;
 
 pub(crate) use follower::Follower;
-pub(crate) use leader::{LeaderPermit, Leadership, Turn};
+pub(crate) use job::{LeaderPermit, Ordering, Turn, Work, unreplicated};
+pub(crate) use leader::{KEYS_HELD, Leadership, Led};
 pub(crate) use prober::Prober;
-pub(crate) use vnodes::LedVnodes;
+pub(crate) use router::LeaderRouter;
+pub(crate) use sequencer::Sequencer;

@@ -1,56 +1,264 @@
-//! Runs a round of probes, with hedging.
+//! Probes the other replicas for a leader: for their writes, and for their promises.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::leadership::{Probe, ProbeReply, ProbeRound};
+use meridian_coordinator::leadership::{
+    Earlier, Electorate, Probe, ProbeReply, ProbeRound, Promise, Term,
+};
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
-use meridian_service::CallContext;
+use meridian_crdt::{Context, VnodeClock};
+use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_transport::Class;
-use meridian_types::NodeId;
+use meridian_types::{ConsistencyLevel, NodeId, ReadClass, RowKey, VnodeId};
 use meridian_wire::replica::PeerBody;
 
-use crate::cluster::ClusterView;
-use crate::coordinate::ReadCoordinator;
+use super::job::{LeaderPermit, Ordering, Turn, command_of, refused};
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{ReadCoordinator, read_level};
 use crate::env::{Env, millis};
+use crate::load::Budget;
 use crate::net::Rpc;
-use crate::replica::Replica;
+use crate::paxos::LayoutChain;
+use crate::repair::CatchUp;
+use crate::replica::{Replica, Votes, trial_of};
 
 /// A replica's reply, its refusal, or `Err(None)` if it did not answer.
 type Answer = Result<ProbeReply, Option<Refusal>>;
 
-/// Asks replicas for their vnode clocks.
+/// Runs rounds of probes, with hedging.
 pub(crate) struct Prober {
     env: Arc<Env>,
     store: Store,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     replica: Arc<Replica>,
+    votes: Arc<Votes>,
+    catch_up: Arc<CatchUp>,
+    layout_chain: Arc<LayoutChain>,
     read_coordinator: Arc<ReadCoordinator>,
 }
 
 impl Prober {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         replica: Arc<Replica>,
+        votes: Arc<Votes>,
+        catch_up: Arc<CatchUp>,
+        layout_chain: Arc<LayoutChain>,
         read_coordinator: Arc<ReadCoordinator>,
     ) -> Self {
-        Self { env, store, cluster, rpc, replica, read_coordinator }
+        Self { env, store, cluster, rpc, replica, votes, catch_up, layout_chain, read_coordinator }
+    }
+
+    /// One round and the pulls that it calls for. Returns `false` if another round may succeed.
+    /// `asks_all` is set if that one must wait for every local replica.
+    pub(super) async fn catch_up(
+        &self,
+        budget: &Budget,
+        turn: &Turn<'_>,
+        permit: &mut LeaderPermit,
+        asks_all: &mut bool,
+    ) -> Result<bool, RequestError> {
+        let mut replies = Vec::new();
+        if permit.plan.replicas.len() > 1 {
+            self.check_intact(turn.table, turn.vnode, turn.read_at)?;
+            let Some(answered) = self.probe(budget, turn, permit, *asks_all).await? else {
+                return Ok(false);
+            };
+            replies = answered;
+        }
+        let mut promises = Vec::from_iter(
+            replies.iter_mut().filter_map(|(node, it)| Some((*node, *it.promise.take()?))),
+        );
+        permit.clocks = replies.into_iter().map(|(_, reply)| reply.clock).collect();
+        let Some(term) = permit.term.filter(|_| permit.ordering == Ordering::Voted) else {
+            return Ok(true);
+        };
+        let electorate =
+            Electorate::of(self.cluster.readable(turn.table, turn.vnode), self.env.dc());
+        let Some(is_elected) = self.elect(turn, (term, &electorate), &mut promises) else {
+            return Ok(false);
+        };
+        // A committed attempt is known to some member of any majority that has forgotten nothing.
+        let is_complete = turn.submission.and_then(|it| it.retry).is_none_or(|retry| {
+            let age = retry.age_ms + budget.spent_ms(self.env.now());
+            let recalls = |node| promises.iter().any(|(of, it)| *of == node && it.memory_ms > age);
+            retry.dc == self.env.dc() && electorate.is_majority(recalls)
+        });
+        permit.earlier = promises.into_iter().filter_map(|(_, promise)| promise.earlier).collect();
+        permit.earlier.extend((!is_complete).then_some(Earlier::Unanswered));
+        if !(is_elected && is_complete || std::mem::replace(asks_all, true)) {
+            return Ok(false);
+        }
+        if !is_elected {
+            return Err(self.refusal(turn.level, "has no majority in its datacenter"));
+        }
+        Ok(true)
+    }
+
+    /// Adds this replica's promise, and returns whether it leads; `None` if its term has ended.
+    fn elect(
+        &self,
+        turn: &Turn<'_>,
+        (term, electorate): (Term, &Electorate),
+        promises: &mut Vec<(NodeId, Promise)>,
+    ) -> Option<bool> {
+        let (me, (keyspace, vnode)) = (self.env.id(), turn.place());
+        let is_intact = !self.replica.is_doubtful(me, keyspace, vnode, ReadClass::Local)
+            || electorate.nodes().eq([me]);
+        self.votes.with(turn.place(), |voter| {
+            (voter.acceptor().promised == term).then_some(())?;
+            promises.push((
+                me,
+                voter.report(turn.transaction.and_then(|it| command_of(turn.table, it))),
+            ));
+            let has_majority =
+                electorate.is_majority(|node| promises.iter().any(|it| it.0 == node));
+            let votes = promises.iter().filter_map(|(_, promise)| promise.vote.as_ref());
+            Some(
+                is_intact
+                    && (voter.leads().is_some()
+                        || has_majority && voter.elect(term, votes).is_ok()),
+            )
+        })
+    }
+
+    /// The answers of the other replicas, once this one has their writes.
+    async fn probe(
+        &self,
+        budget: &Budget,
+        &Turn { table, vnode, level, read_at, transaction, .. }: &Turn<'_>,
+        permit: &LeaderPermit,
+        asks_all: bool,
+    ) -> Result<Option<Vec<(NodeId, ProbeReply)>>, RequestError> {
+        let command = transaction.filter(|_| permit.ordering == Ordering::Voted);
+        let probe = Probe {
+            leads: permit.ordering == Ordering::Checked,
+            term: permit.term,
+            command: command
+                .and_then(|it| Some((table.def.id, it.keys.first()?.clone(), it.write_id?))),
+            trial: transaction.and_then(|it| trial_of(table, it)),
+            ..Probe::new(permit.place, ReadClass::of(read_at), permit.epoch)
+        };
+        // Without a vote, the previous leader must have stopped before this one evaluates.
+        let asks_all = asks_all || probe.leads;
+        let takes_over =
+            permit.term.is_some() && self.votes.with(permit.place, |it| it.leads().is_none());
+        let plan = self.read_coordinator.plan_read(table, vnode, read_at)?;
+        let mut round =
+            ProbeRound::start(&plan, |node| (asks_all || takes_over) && self.cluster.is_near(node));
+        if asks_all {
+            let responds =
+                |node| self.cluster.peers().get(node).is_some_and(|it| !it.silence.is_stalled());
+            round.wait_for(
+                round.awaited().filter(|it| self.cluster.is_near(*it) && responds(*it)).collect(),
+            );
+        }
+        self.run(&budget.left(self.env.now()), &mut round, &probe).await;
+        if let Some(term) = round.later_term() {
+            // This fails if a still later term is known.
+            drop(self.votes.with(permit.place, |voter| voter.promise(term)));
+            return self.replica.check_writable().map(|()| None);
+        }
+        let is_contested = round.is_contested();
+        let mut replies = match self.finish(table, vnode, round) {
+            Err(_) if is_contested => return Ok(None),
+            replies => replies?,
+        };
+        replies.retain(|(node, _)| *node != self.env.id());
+        for (node, ProbeReply { clock, .. }) in &replies {
+            let wanted = writes_of(clock);
+            let pull =
+                pin!(self.catch_up.reach(probe.keyspace, vnode, &wanted, *node, budget.deadline()));
+            if !matches!(
+                select(pull, pin!(self.rpc.fallen_silent(*node))).await,
+                Either::Left((true, _))
+            ) {
+                return self.replica.check_writable().map(|()| None);
+            }
+        }
+        if replies.iter().any(|(_, reply)| self.finds_loss(&probe, reply)) {
+            return Err(self.refusal(level, "lacks a row that another replica has"));
+        }
+        Ok(Some(replies))
+    }
+
+    /// Makes the replicas of the permit's level pull the writes in `seen`, unless they had them.
+    pub(super) async fn spread(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        permit: &LeaderPermit,
+        seen: &VnodeClock,
+    ) -> Result<(), RequestError> {
+        let (needs, level, vnode) =
+            (writes_of(seen), read_level(permit.plan.level), permit.place.1);
+        if permit.clocks.iter().all(|clock| clock.has_all(&needs)) {
+            return Ok(());
+        }
+        let mut round =
+            ProbeRound::start(&self.read_coordinator.plan_read(table, vnode, level)?, |_| false);
+        let probe = Probe {
+            needs: Some(needs),
+            ..Probe::new(permit.place, ReadClass::of(level), permit.epoch)
+        };
+        self.run(&budget.left(self.env.now()), &mut round, &probe).await;
+        self.finish(table, vnode, round).map(drop)
+    }
+
+    fn finish(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        round: ProbeRound,
+    ) -> Result<Vec<(NodeId, ProbeReply)>, RequestError> {
+        round.finish().map_err(|failure| {
+            let (keyspace, table) = (table.keyspace.def.id, table.def.id);
+            let row = RowKey { keyspace, table, vnode, key: bytes::Bytes::new() };
+            self.layout_chain.note_owners(&row, &failure);
+            failure.into_error(self.cluster.topology())
+        })
+    }
+
+    /// Leaves the transaction to an intact replica while this one is rebuilding the vnode.
+    fn check_intact(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
+        let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(level));
+        let is_intact = |node: &NodeId| {
+            self.cluster.is_alive(*node) && !self.replica.is_doubtful(*node, keyspace, vnode, class)
+        };
+        let replicas = table.keyspace.placement.replicas(vnode);
+        if is_intact(&self.env.id()) || !replicas.in_dc(self.env.dc()).iter().any(is_intact) {
+            return Ok(());
+        }
+        Err(self.refusal(level, "is rebuilding the vnode"))
+    }
+
+    fn refusal(&self, level: ConsistencyLevel, reason: &str) -> RequestError {
+        refused(level, format!("{} {reason}", self.cluster.name_of(self.env.id())))
     }
 
     /// Sends `probe` until the round has enough answers or cannot get them.
-    pub(super) async fn run(&self, call: &CallContext, round: &mut ProbeRound, probe: &Probe) {
+    async fn run(&self, call: &CallContext, round: &mut ProbeRound, probe: &Probe) {
         let mut hedge_at = self.read_coordinator.schedule_hedge(self.env.now());
         let mut asked = FuturesUnordered::new();
         loop {
             while let Some((node, epoch)) = round.next_request() {
-                let leads = probe.leads && self.cluster.is_near(node);
-                let probe = Probe { epoch, leads, ..probe.clone() };
+                let term = probe.term.filter(|_| self.cluster.is_near(node));
+                let probe =
+                    Probe { epoch, term, leads: probe.leads && term.is_some(), ..probe.clone() };
                 match node == self.env.id() {
                     true => record(round, node, self.answer_here(&probe)),
                     false => asked.push(async move { (node, self.ask(call, node, probe).await) }),
@@ -65,7 +273,7 @@ impl Prober {
                     Either::Left((answer, _)) => answer,
                     Either::Right(_) => {
                         hedge_at = None;
-                        round.wait_for(None);
+                        round.wait_for(Vec::new());
                         if self.read_coordinator.may_hedge(round.awaited(), self.env.now()) {
                             round.hedge();
                         }
@@ -80,7 +288,7 @@ impl Prober {
 
     /// Whether this replica has lost an entry that another one's trial read. Such rows are queued
     /// for verification.
-    pub(super) fn finds_loss(&self, probe: &Probe, reply: &ProbeReply) -> bool {
+    fn finds_loss(&self, probe: &Probe, reply: &ProbeReply) -> bool {
         let Some((table, _)) = probe.trial.as_ref().filter(|_| !reply.entries.is_empty()) else {
             return false;
         };
@@ -93,7 +301,10 @@ impl Prober {
 
     fn answer_here(&self, probe: &Probe) -> Answer {
         self.replica.check_read(probe.keyspace, probe.vnode, probe.epoch, probe.class)?;
-        Ok(ProbeReply { clock: self.store.clock(probe.keyspace, probe.vnode), entries: Vec::new() })
+        Ok(ProbeReply {
+            clock: self.store.clock(probe.keyspace, probe.vnode),
+            ..ProbeReply::default()
+        })
     }
 
     async fn ask(&self, call: &CallContext, node: NodeId, probe: Probe) -> Answer {
@@ -112,4 +323,10 @@ fn record(round: &mut ProbeRound, node: NodeId, answer: Answer) {
         Ok(reply) => round.answered(node, reply),
         Err(refusal) => round.failed(node, refusal),
     }
+}
+
+/// The writes of a clock. Replicas learn of retired incarnations at different times, but all have
+/// their writes.
+fn writes_of(clock: &VnodeClock) -> Context {
+    VnodeClock::from(clock.dots().counted()).to_context()
 }

@@ -34,7 +34,7 @@ use crate::env::{Env, Health, Host, Spawner};
 use crate::hints::Hints;
 use crate::load::Load;
 use crate::net::{Rpc, RpcError};
-use crate::replica::Replica;
+use crate::replica::{Replica, Votes};
 
 /// The timeout of a request about a pending write.
 const TIMEOUT_MS: u64 = 10_000;
@@ -80,6 +80,7 @@ pub(crate) struct PendingWrites {
     load: Arc<Load>,
     replica: Arc<Replica>,
     hints: Arc<Hints>,
+    votes: Arc<Votes>,
 }
 
 impl PendingWrites {
@@ -95,8 +96,21 @@ impl PendingWrites {
         load: Arc<Load>,
         replica: Arc<Replica>,
         hints: Arc<Hints>,
+        votes: Arc<Votes>,
     ) -> Self {
-        Self { env, store, batchlog, intent_calls, health, cluster, rpc, load, replica, hints }
+        Self {
+            env,
+            store,
+            batchlog,
+            intent_calls,
+            health,
+            cluster,
+            rpc,
+            load,
+            replica,
+            hints,
+            votes,
+        }
     }
 
     /// Whether a pending write can be removed: the replica that reserved its dot has it durably, in
@@ -327,6 +341,10 @@ impl PendingWrites {
     /// released the dot, no other node can get it.
     async fn settle_reservation(self: &Arc<Self>, reserved: ReservedDot) {
         let ReservedDot { keyspace, vnode, dot, keeper, kept_as, .. } = reserved;
+        // A part that needs no batchlog may be committed for as long as it is held.
+        if self.votes.awaits((keyspace, vnode), |dots| dots.contains(dot)) {
+            return;
+        }
         let dot = VnodeDot { keyspace, vnode, dot };
         for node in [keeper].into_iter().chain(reserved.holders.iter().copied()) {
             let question = ReplicaRequest::StillNeeded { kept_as, dot };

@@ -44,6 +44,15 @@ impl PendingWrites {
             ReplicaRequest::StillNeeded { kept_as, dot } => {
                 self.still_needs(kept_as, dot).await.map(ReplicaReply::Needed)
             }
+            ReplicaRequest::Inquire(inquiry) => {
+                let answer = self.off_thread(move |this| {
+                    this.batchlog.inquire(inquiry).map_err(|it| it.to_string())
+                });
+                answer
+                    .await
+                    .unwrap_or_else(|aborted| Err(aborted.to_string()))
+                    .map_err(Refusal::Storage)
+            }
             ReplicaRequest::Holds(dots) => self.held(dots).await,
             ReplicaRequest::KeepBatch(batch) => self.log_batch(batch).await,
             other => {

@@ -14,7 +14,7 @@ use meridian_types::RowName;
 
 use super::stager::{Announced, Part, Stager};
 use super::unknown;
-use crate::coordinate::LeaderPermit;
+use crate::coordinate::{LeaderPermit, Turn};
 use crate::env::Spawner;
 use crate::load::Budget;
 
@@ -78,7 +78,7 @@ impl Stager {
             let call = budget.left(self.env.now());
             return self.write_coordinator.put_group(&call, &group, level).await;
         }
-        self.leadership.replicate(budget, permit, &group, commit).await
+        self.leadership.replicate(budget, permit, &group, (commit, None)).await
     }
 
     /// Stores the group in any case, because it may be logged. Returns the permit under which it did,
@@ -96,15 +96,20 @@ impl Stager {
         };
         let dots: Vec<Dot> = if part.retried { Vec::new() } else { part.dots() };
         loop {
-            let stored = self.leadership.exclusively(&permit, store, |stored| {
-                stored.as_ref().ok().map(|(_, clock)| (dots.clone(), &**clock))
-            });
+            let stored = self.leadership.exclusively(
+                &permit,
+                |_| store(),
+                |stored| stored.as_ref().ok().map(|(_, clock)| (dots.clone(), &**clock)),
+            );
             if let Some(stored) = stored {
                 return (Some(permit), stored);
             }
-            let levels = (part.level, part.level);
-            match self.leadership.prepare(budget, &part.table, part.vnode, levels, true, None).await
-            {
+            self.env.pause(1).await;
+            let turn = Turn {
+                stages_by: Some(part.until),
+                ..Turn::new(&part.table, part.vnode, part.level)
+            };
+            match self.leadership.prepare(budget, &turn, self.leadership.ordering(&turn)).await {
                 Ok(next) => permit = next,
                 Err(_) => return (None, store()),
             }

@@ -9,20 +9,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::stream::{self, StreamExt};
 use meridian_coordinator::BatchDone;
+use meridian_coordinator::leadership::DotRange;
 use meridian_coordinator::message::{NamedWrite, Refusal, ReplicaReply, ReplicaRequest};
-use meridian_coordinator::stage::{StageRequest, StagedPart, Ticket};
+use meridian_coordinator::stage::{FinishRequest, StageRequest, StagedPart, Ticket};
 use meridian_crdt::Context;
 use meridian_evaluator::MAX_REPLY_BYTES;
 use meridian_service::{CallContext, Effect, RequestError, Results, Transaction};
 use meridian_store::Store;
 use meridian_transport::{Class, together};
-use meridian_types::{ConsistencyLevel, NodeId};
+use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
 use meridian_wire::replica::PeerBody;
 use tokio::sync::oneshot;
 
 use super::{Stager, not_applied, unknown};
-use crate::cluster::ClusterView;
-use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, Leadership, RetryAfter};
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, LeaderRouter, RetryAfter};
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
@@ -53,10 +54,19 @@ type Committed = Option<(Vec<StagedPart>, BatchDone)>;
 struct Held {
     leader: NodeId,
     ticket: Ticket,
+    table: Arc<TableRef>,
+    vnode: VnodeId,
+    write_id: Option<WriteId>,
+    /// Whether any leader can finish it.
+    is_replicated: bool,
     part: StagedPart,
 }
 
 impl Held {
+    fn release(&self) -> FinishRequest {
+        FinishRequest::release((self.table.def.keyspace, self.vnode), self.ticket)
+    }
+
     fn reply_bytes(&self) -> usize {
         match &self.part.outcome.results {
             Some(Results::Replies(replies)) => replies.len(),
@@ -72,7 +82,7 @@ pub(crate) struct StagedBatches {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     load: Arc<Load>,
-    leadership: Arc<Leadership>,
+    leaders: Arc<LeaderRouter>,
     batches: Arc<BatchCoordinator>,
     stager: Arc<Stager>,
 }
@@ -85,11 +95,11 @@ impl StagedBatches {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         load: Arc<Load>,
-        leadership: Arc<Leadership>,
+        leaders: Arc<LeaderRouter>,
         batches: Arc<BatchCoordinator>,
         stager: Arc<Stager>,
     ) -> Self {
-        Self { env, store, cluster, rpc, load, leadership, batches, stager }
+        Self { env, store, cluster, rpc, load, leaders, batches, stager }
     }
 
     /// Runs a transaction in its own task, so that it releases its keys if the client disconnects.
@@ -111,27 +121,22 @@ impl StagedBatches {
         mut batch: BatchRequest,
     ) -> Result<Committed, RequestError> {
         let (budget, level) = (Budget::new(&batch.call, self.env.now()), batch.level);
-        let mut held = Vec::with_capacity(parts.len());
-        let ready = self.stage_all(&budget, &batch, &parts, &mut held).await;
-        let ready = ready.and_then(|is_unchanged| check_size(&held).map(|()| is_unchanged));
-        if ready != Ok(true) {
-            self.abort(&held);
-            return ready.map(|_| None);
-        }
-        let mut done = BatchDone { writes: Vec::new() };
-        // One group is atomic without a log.
-        let writers = held.iter().filter(|held| !held.part.group.is_empty()).count();
-        if writers > 1 || !batch.plan.writes.is_empty() {
-            batch.call = budget.left(self.env.now());
-            batch.staged = parts.iter().zip(&held).flat_map(named_writes).collect();
-            done = self.log(batch, &held).await?;
-        }
+        let _running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
+        let Some(held) = self.hold_all(&budget, &batch, &parts).await? else { return Ok(None) };
         let (writers, readers): (Vec<&Held>, Vec<&Held>) =
             held.iter().partition(|held| !held.part.group.is_empty());
-        let commits: Vec<_> =
-            writers.into_iter().map(|it| self.commit(&budget, it, level)).collect();
-        let results = all(commits).await;
-        self.abort(readers);
+        let mut done = BatchDone { writes: Vec::new() };
+        // One group is atomic without a log.
+        let is_logged = writers.len() > 1 || !batch.plan.writes.is_empty();
+        if is_logged {
+            batch.call = budget.left(self.env.now());
+            batch.staged = parts.iter().zip(&held).flat_map(named_writes).collect();
+            done = self.log(&budget, batch, &held).await?;
+        }
+        let commits = writers.into_iter().map(|it| self.commit(&budget, it, level, is_logged));
+        let results = all(Vec::from_iter(commits)).await;
+        self.abort(&budget, level, readers.into_iter().filter(|it| !it.is_replicated).collect())
+            .await;
         if let Some(error) = results.into_iter().find_map(Result::err) {
             return Err(if error.effect() == Effect::NotApplied {
                 unknown(level, error)
@@ -142,16 +147,48 @@ impl StagedBatches {
         Ok(Some((held.into_iter().map(|held| held.part).collect(), done)))
     }
 
+    /// Stages the parts until all were held at one time. Returns `None` if a watched key has changed.
+    ///
+    /// A reading part's hold may end without the coordinator. It is therefore released here, where
+    /// the transaction can still start again if it no longer stood.
+    async fn hold_all(
+        &self,
+        budget: &Budget,
+        batch: &BatchRequest,
+        parts: &[PartPlan],
+    ) -> Result<Option<Vec<Held>>, RequestError> {
+        loop {
+            let mut held = Vec::with_capacity(parts.len());
+            let ready = self.stage_all(budget, batch, parts, &mut held).await;
+            let ready = ready.and_then(|is_unchanged| check_size(&held).map(|()| is_unchanged));
+            if ready == Ok(true) {
+                let readers = held.iter().filter(|it| it.is_replicated && it.part.group.is_empty());
+                let releases = readers.map(|it| self.finish(budget, batch.level, it, it.release()));
+                if all(Vec::from_iter(releases)).await.iter().all(|stood| *stood == Ok(true)) {
+                    return Ok(Some(held));
+                }
+            }
+            self.abort(budget, batch.level, held.iter().collect()).await;
+            if !ready? {
+                return Ok(None);
+            }
+        }
+    }
+
     /// Logs the batch and applies its plain writes. If the batch may be logged although this fails,
     /// the leaders and the batchlog nodes complete it.
-    async fn log(&self, batch: BatchRequest, held: &[Held]) -> Result<BatchDone, RequestError> {
+    async fn log(
+        &self,
+        budget: &Budget,
+        batch: BatchRequest,
+        held: &[Held],
+    ) -> Result<BatchDone, RequestError> {
         let dots: Vec<_> = batch.staged.iter().map(|write| write.delta.entry.dot).collect();
         let (level, logged) = (batch.level, self.batches.run_batch(batch).await);
-        let mut done = logged.inspect_err(|error| {
-            if error.effect() == Effect::NotApplied {
-                self.abort(held);
-            }
-        })?;
+        if logged.as_ref().is_err_and(|error| error.effect() == Effect::NotApplied) {
+            self.abort(budget, level, held.iter().collect()).await;
+        }
+        let mut done = logged?;
         let plain = done.writes.split_off(dots.len().min(done.writes.len()));
         if !done.writes.iter().map(|(dot, _)| dot).eq(&dots) {
             return Err(unknown(level, "the batchlog has an earlier attempt with these write IDs"));
@@ -176,8 +213,11 @@ impl StagedBatches {
                 check_replies(replied, 0)?;
                 let staged = self.stage(budget, batch, part, may_wait).await?;
                 let bytes = staged.as_ref().map_or(0, Held::reply_bytes);
-                check_replies(replied, bytes).inspect_err(|_| self.abort(&staged))?;
-                Ok::<_, RequestError>(staged)
+                let fits = check_replies(replied, bytes);
+                if fits.is_err() {
+                    Box::pin(self.abort(budget, batch.level, staged.iter().collect())).await;
+                }
+                fits.map(|()| staged)
             };
             let next: Vec<_> = next.map(stage).collect();
             let (mut later, mut failure, start) = (Vec::new(), None, held.len());
@@ -190,7 +230,7 @@ impl StagedBatches {
                     Err(error) => failure = failure.or(Some(error)),
                 }
             }
-            self.abort(&later);
+            self.abort(budget, batch.level, later.iter().collect()).await;
             if let Some(error) = failure {
                 return Err(error);
             }
@@ -211,10 +251,15 @@ impl StagedBatches {
     ) -> Result<Option<Held>, RequestError> {
         let (transaction, level) = (&plan.transaction, batch.level);
         let vnode = self.store.vnode_of(transaction.keys.first().map_or(&[][..], |key| key));
-        let attempt = |leader, share: Budget| async move {
+        let table = self.cluster.table(&transaction.table)?;
+        let is_replicated =
+            self.leaders.is_voted(&table, vnode, level) && !self.cluster.has_non_voter();
+        let attempt = |table, leader, share: Budget| async move {
             let left = budget.left(self.env.now());
             self.load.check_time(&left, level)?;
-            let ticket = Ticket(self.env.fresh_uuid().as_u128());
+            let ticket = Ticket(
+                u128::from(self.leaders.next_sent().0) << 64 | u128::from(self.env.random()),
+            );
             let request = StageRequest {
                 ticket,
                 batch: batch.plan.id,
@@ -224,16 +269,39 @@ impl StagedBatches {
                 seen: plan.seen.clone(),
                 may_wait,
                 hold_ms: millis(left.timeout),
+                is_replicated,
             };
             let part = self.stage_at(leader, share.left(self.env.now()), request).await?;
-            Ok(part.map(|part| Held { leader, ticket, part }))
+            let write_id = transaction.write_id;
+            Ok(part.map(|part| Held {
+                leader,
+                ticket,
+                table,
+                vnode,
+                write_id,
+                is_replicated,
+                part,
+            }))
         };
         loop {
             let table = self.cluster.table(&transaction.table)?;
-            let leaders = self.leadership.candidates(&table, vnode, level)?;
-            // An unanswered attempt is aborted.
-            let failover = Failover::new(leaders, RetryAfter::Silence);
-            match failover.run(&self.env, *budget, attempt).await {
+            let result = if is_replicated {
+                // The next attempt replaces the hold of an unanswered one.
+                let send = |table, leader, _| attempt(table, leader, *budget);
+                self.leaders.submit(*budget, (&table, vnode, level), send).await
+            } else {
+                // An unanswered attempt is aborted.
+                let failover = Failover::new(
+                    self.leaders.candidates(&table, vnode, level)?,
+                    RetryAfter::Silence,
+                );
+                failover
+                    .run(&self.env, *budget, |leader, share| {
+                        attempt(Arc::clone(&table), leader, share)
+                    })
+                    .await
+            };
+            match result {
                 Err(RequestError::OwnersChanged { .. }) => self.env.pause(OWNERS_PAUSE_MS).await,
                 result => return result,
             }
@@ -271,7 +339,16 @@ impl StagedBatches {
         budget: &Budget,
         held: &Held,
         level: ConsistencyLevel,
+        is_logged: bool,
     ) -> Result<(), RequestError> {
+        if held.is_replicated {
+            let (writes, write_id) = (held.part.group.clone(), held.write_id);
+            let request = FinishRequest { level, writes, write_id, is_logged, ..held.release() };
+            let stood = self.finish(budget, level, held, request).await?;
+            return stood
+                .then_some(())
+                .ok_or_else(|| unknown(level, "the keys are no longer held"));
+        }
         let call = budget.left(self.env.now());
         if held.leader == self.env.id() {
             let claimed = self.stager.claim(held.ticket).ok_or(RequestError::Stopping)?;
@@ -285,6 +362,46 @@ impl StagedBatches {
             Err(why) => why,
         };
         Err(unknown(level, format!("{}: {why}", self.cluster.name_of(held.leader))))
+    }
+
+    /// Ends a replicated hold at the vnode's present leader, and returns whether it still stood.
+    async fn finish(
+        &self,
+        budget: &Budget,
+        level: ConsistencyLevel,
+        held: &Held,
+        request: FinishRequest,
+    ) -> Result<bool, RequestError> {
+        let request = &request;
+        let send = |_, leader, _| async move {
+            let (request, dc_of) = (request.clone(), |node| self.cluster.topology().dc_of(node));
+            let result = if dc_of(leader) != dc_of(held.leader) {
+                Err(not_applied(level, "the datacenter that holds the keys has no majority"))
+            } else if leader == self.env.id() {
+                self.stager.replicated.finish(budget, request, false).await
+            } else {
+                match self
+                    .ask(
+                        leader,
+                        budget.left(self.env.now()),
+                        ReplicaRequest::Finish(Box::new(request)),
+                    )
+                    .await
+                {
+                    Ok(ReplicaReply::Transacted(result)) => *result,
+                    _ => Err(unknown(
+                        level,
+                        format!("{} did not answer", self.cluster.name_of(leader)),
+                    )),
+                }
+            };
+            match result {
+                // The request can be repeated, and this error has it sent to the new owners.
+                Err(error @ RequestError::OwnersChanged { .. }) => Err(unknown(level, error)),
+                result => result.map(|outcome| outcome.results.is_some()),
+            }
+        };
+        Box::pin(self.leaders.submit(*budget, (&held.table, held.vnode, level), send)).await
     }
 
     async fn ask(
@@ -302,12 +419,21 @@ impl StagedBatches {
     }
 
     /// Releases parts that have no deltas in any batchlog.
-    fn abort<'a>(&self, parts: impl IntoIterator<Item = &'a Held>) {
+    async fn abort(&self, budget: &Budget, level: ConsistencyLevel, parts: Vec<&Held>) {
+        let (replicated, parts): (Vec<_>, Vec<_>) =
+            parts.into_iter().partition(|it| it.is_replicated);
         let mut by_leader: BTreeMap<NodeId, Vec<Ticket>> = BTreeMap::new();
         for held in parts {
             by_leader.entry(held.leader).or_default().push(held.ticket);
         }
         by_leader.into_iter().for_each(|(leader, tickets)| self.send_abort(leader, tickets));
+        let releases = replicated.into_iter().map(|held| {
+            let request =
+                FinishRequest { unused: DotRange::of(&held.part.group), ..held.release() };
+            self.finish(budget, level, held, request)
+        });
+        // A hold that this fails to end is resolved by its replicas.
+        all(Vec::from_iter(releases)).await;
     }
 
     fn send_abort(&self, leader: NodeId, tickets: Vec<Ticket>) {

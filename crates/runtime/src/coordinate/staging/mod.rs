@@ -1,17 +1,25 @@
 //! Transactions across slots (`docs/internals/coordination.md`).
 //!
 //! [`StagedBatches`] coordinates one: it stages every part, logs the deltas and commits the parts.
-//! [`Stager`] is the leading replica's side.
+//! On the leading replica, [`ReplicatedParts`] has a majority record each hold, and [`HoldResolver`]
+//! ends those of failed coordinators. [`Stager`] serves the parts that can get no vote.
 
 mod commit;
 mod coordinator;
+mod replicated;
+mod resolver;
 mod stager;
 
 pub(crate) use coordinator::{PartPlan, StagedBatches};
+pub(crate) use replicated::ReplicatedParts;
+pub(crate) use resolver::HoldResolver;
 pub(crate) use stager::Stager;
 
 use meridian_service::RequestError;
 use meridian_types::ConsistencyLevel;
+
+/// How long a request waits for held keys before it reports them as busy, in milliseconds.
+const WAIT_MS: u64 = 200;
 
 /// The error of a transaction that may be applied although it has no reply.
 fn unknown(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {

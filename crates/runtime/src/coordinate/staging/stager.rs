@@ -1,4 +1,6 @@
 //! The leading replica's side of a transaction across slots: stages parts and aborts them.
+//!
+//! Below the quorum levels, and beside nodes of internode protocol 3, only this node knows of a hold.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,18 +16,16 @@ use meridian_types::{BatchId, ConsistencyLevel, Millis, NodeId, VnodeId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::not_applied;
+use super::replicated::turn_of;
+use super::{ReplicatedParts, WAIT_MS, not_applied};
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Group, LeaderPermit, Leadership, PendingWrites, Turn, WriteCoordinator};
+use crate::coordinate::{Group, LeaderPermit, Leadership, Led, PendingWrites, WriteCoordinator};
 use crate::env::{Env, Health, Host, Spawner};
 use crate::load::{Budget, Forwarded, Load};
 use crate::replica::{Evaluated, Evaluator, Hold, Replica};
 
 /// The memory for staged parts, in KiB. Each part counts as at least one.
 const MAX_STAGED_KIB: usize = 256 << 10;
-
-/// How long a request waits for held keys before it reports them as busy, in milliseconds.
-const WAIT_MS: u64 = 200;
 
 /// How long a stopping node waits for its staged parts, and how often it checks them.
 const MAX_DRAIN_MS: u64 = 1_000;
@@ -69,6 +69,7 @@ pub(crate) struct Stager {
     pub(super) write_coordinator: Arc<WriteCoordinator>,
     pub(super) leadership: Arc<Leadership>,
     pub(super) pending: Arc<PendingWrites>,
+    pub(crate) replicated: Arc<ReplicatedParts>,
     /// `None` while a part is being staged or committed.
     pub(super) parts: Mutex<BTreeMap<Ticket, Option<Box<Part>>>>,
     /// Notified when a part is added.
@@ -105,6 +106,7 @@ impl Stager {
         write_coordinator: Arc<WriteCoordinator>,
         leadership: Arc<Leadership>,
         pending: Arc<PendingWrites>,
+        replicated: Arc<ReplicatedParts>,
     ) -> Self {
         Self {
             parts: Mutex::default(),
@@ -120,6 +122,7 @@ impl Stager {
             write_coordinator,
             leadership,
             pending,
+            replicated,
         }
     }
 
@@ -153,6 +156,10 @@ impl Stager {
         let first = request.transaction.keys.first();
         let vnode =
             self.store.vnode_of(first.ok_or_else(|| not_applied(level, "a part has no key"))?);
+        self.replica.check_writable()?;
+        if request.is_replicated {
+            return self.replicated.stage(&budget, (&table, vnode), coordinator, &request).await;
+        }
         let Some(hold) = self.hold(&table, &request).await else { return Ok(None) };
         let group =
             Group { writes: Vec::new(), write_id: request.transaction.write_id, basis: None };
@@ -211,13 +218,16 @@ impl Stager {
         request: &StageRequest,
     ) -> Result<StagedPart, RequestError> {
         let Part { table, vnode, hold, coordinator, batch, holders, .. } = part;
-        let StageRequest { transaction, read_at, seen, .. } = request;
-        let (vnode, read_at, seen) = (*vnode, *read_at, seen.as_ref());
-        let turn = Turn { table, vnode, transaction, read_at, seen, is_staged: true };
+        let (turn, lane) =
+            (turn_of((table, *vnode), request, self.env.now()), self.evaluator.holds().lane());
         let owner = StagedFor { batch: *batch, coordinator: *coordinator, holders };
-        let stage = |epoch| self.evaluator.stage(table, transaction, (epoch, owner), hold);
-        let (permit, evaluated) = self.leadership.lead(budget, &turn, stage).await?;
+        let work = || self.replicated.work(table, *coordinator, request);
+        let stage =
+            |epoch, _| self.evaluator.stage(table, &request.transaction, (epoch, owner), lane);
+        let Led { permit, evaluated, .. } =
+            self.leadership.lead(budget, &turn, work, stage).await?;
         let Evaluated { outcome, group, commit, clock, retried } = evaluated;
+        hold.is_in_doubt = !group.is_empty() && !retried;
         (part.group.writes, part.clock, part.retried) = (group.clone(), clock.clone(), retried);
         let staged = StagedPart { outcome: outcome?, group, clock };
         if staged.group.is_empty() {

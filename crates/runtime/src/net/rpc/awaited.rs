@@ -25,7 +25,7 @@ impl Awaited {
     }
 
     /// Records the latency of a reply.
-    pub(super) fn replied(&mut self, rpc: &Rpc, from: NodeId) {
+    pub(crate) fn replied(&mut self, rpc: &Rpc, from: NodeId) {
         if let Some(asked) = self.forget(from)
             && let Some(peer) = rpc.cluster.peers().get(from)
         {

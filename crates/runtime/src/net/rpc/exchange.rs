@@ -190,8 +190,21 @@ impl Rpc {
         body: PeerBody,
         timeout_ms: u64,
     ) -> Result<PeerBody, RpcError> {
-        let encode = |call| encode_by(call, trace, timeout_ms, body);
-        self.start_ask(to, class, timeout_ms, encode).await.unwrap_or(Err(RpcError::Down))
+        self.ask_now(to, class, trace, body, timeout_ms).await
+    }
+
+    /// As [`Self::ask`], but sends the request before the first poll.
+    pub(crate) fn ask_now(
+        &self,
+        to: NodeId,
+        class: Class,
+        trace: Option<RequestId>,
+        body: PeerBody,
+        timeout_ms: u64,
+    ) -> impl Future<Output = Result<PeerBody, RpcError>> + use<> {
+        let reply =
+            self.start_ask(to, class, timeout_ms, |call| encode_by(call, trace, timeout_ms, body));
+        async { reply.await.unwrap_or(Err(RpcError::Down)) }
     }
 
     /// Sends the message that `encode` builds for a new call, and returns the receiver of its reply.

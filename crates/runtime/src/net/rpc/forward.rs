@@ -21,6 +21,9 @@ pub(crate) const MAX_FORWARDED: usize = 4_096;
 /// A peer is not taken for stalled because a request with a very short timeout was late.
 const MIN_SILENCE_MS: u64 = 200;
 
+/// How long a silent peer gets to answer a ping, besides two round trips.
+const PING_MS: u64 = 300;
+
 /// The reply to a forwarded request, with the merges that failed on the other node.
 struct Reported(PeerBody, Option<MergeFailure>);
 
@@ -76,6 +79,26 @@ impl Rpc {
             return Err(self.unexpected_reply(node));
         };
         result.inspect_err(|error| self.note_refusal(node, error))
+    }
+
+    /// Completes when a peer has sent nothing for a while, not even the reply to a ping. A peer that
+    /// is only busy with a slow request still answers that.
+    pub(crate) async fn fallen_silent(&self, node: NodeId) {
+        loop {
+            self.env.pause(MIN_SILENCE_MS).await;
+            let Some(peer) = self.cluster.peers().get(node) else { continue };
+            if peer.silence.lasted_ms(self.env.now()) < MIN_SILENCE_MS {
+                continue;
+            }
+            let (wait, ping) = (
+                PING_MS + 4 * peer.half_round_trip_ms(),
+                PeerBody::Request(ReplicaRequest::ReadClock),
+            );
+            let pong = self.ask_now(node, Class::Foreground, None, ping, wait);
+            if pong.await.is_err() && peer.silence.overdue(self.env.now(), 2 * wait) {
+                return;
+            }
+        }
     }
 
     /// Later commands try a stopping node last.

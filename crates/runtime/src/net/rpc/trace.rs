@@ -49,8 +49,10 @@ fn role_of(body: &PeerBody) -> Option<(&'static str, bool)> {
         PeerBody::Request(request) => match request {
             ReplicaRequest::Coordinate(_) | ReplicaRequest::Transact(_) => ("coordinate", true),
             ReplicaRequest::Stage(_) => ("batch.stage", true),
-            ReplicaRequest::CommitStaged(_) => ("batch.commit", true),
-            ReplicaRequest::Write(_) | ReplicaRequest::WriteGroup(_) => ("replica.write", false),
+            ReplicaRequest::CommitStaged(_) | ReplicaRequest::Finish(_) => ("batch.commit", true),
+            ReplicaRequest::Write(_)
+            | ReplicaRequest::WriteGroup(_)
+            | ReplicaRequest::Propose(_) => ("replica.write", false),
             ReplicaRequest::Read { .. } | ReplicaRequest::Snapshot(_) => ("replica.read", false),
             ReplicaRequest::Page(_) => ("replica.scan", false),
             ReplicaRequest::Join { .. } => ("replica.read_repair", false),

@@ -21,6 +21,7 @@ use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
 use crate::load::Load;
 use crate::net::Rpc;
+use crate::replica::Votes;
 use clocks::DigestCache;
 use lag::Lags;
 use resume::ResumePoints;
@@ -37,6 +38,7 @@ pub(crate) struct AntiEntropy {
     load: Arc<Load>,
     rebuild_state: Arc<RebuildState>,
     gaps: Arc<Gaps>,
+    votes: Arc<Votes>,
     digests: DigestCache,
     lags: Lags,
     resume_points: ResumePoints,
@@ -53,6 +55,7 @@ impl AntiEntropy {
         load: Arc<Load>,
         rebuild_state: Arc<RebuildState>,
         gaps: Arc<Gaps>,
+        votes: Arc<Votes>,
     ) -> Self {
         Self {
             digests: DigestCache::default(),
@@ -66,6 +69,7 @@ impl AntiEntropy {
             load,
             rebuild_state,
             gaps,
+            votes,
         }
     }
 

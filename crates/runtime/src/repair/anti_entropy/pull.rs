@@ -157,9 +157,12 @@ impl AntiEntropy {
                 let (options, now) = (options(keyspace, vnode, kind), self.env.now());
                 let told = held.iter().find(|(of, _)| *of == vnode).map(|(_, span)| span.clone());
                 let told = told.into_iter().collect();
-                sessions.push(Session::begin(peer, before, |own, out| {
+                let record = page.vote_record.clone();
+                let mut session = Session::begin(peer, before, |own, out| {
                     PullSession::with_page(options, own, told, page, now, out)
-                }));
+                });
+                session.vote_record = (all || session.vote_record.is_some()).then_some(record);
+                sessions.push(session);
             }
         }
         self.join_all(sessions).await
@@ -206,7 +209,9 @@ impl AntiEntropy {
         vnode: VnodeId,
         kind: PullKind,
     ) -> Result<Pulled, PullError> {
-        self.run(self.start(peer, keyspace, vnode, kind)).await
+        let mut session = self.start(peer, keyspace, vnode, kind);
+        session.vote_record.get_or_insert_default();
+        self.run(session).await
     }
 
     fn start(&self, peer: NodeId, keyspace: KeyspaceId, vnode: VnodeId, kind: PullKind) -> Session {
@@ -219,6 +224,7 @@ impl AntiEntropy {
     /// vnode is pulled in full.
     async fn run(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
         let (peer, keyspace, vnode) = session.place();
+        let inherits = session.vote_record.is_some();
         let ended = self.run_to_end(session).await;
         if !matches!(ended, Err(PullError::MustSweep)) {
             return ended;
@@ -229,7 +235,9 @@ impl AntiEntropy {
             %vnode,
             "the vnode is behind the peer's tombstone garbage collection; starting a full sync"
         );
-        self.run_to_end(self.start(peer, keyspace, vnode, PullKind::Full)).await
+        let mut session = self.start(peer, keyspace, vnode, PullKind::Full);
+        session.vote_record = inherits.then(Bytes::new);
+        self.run_to_end(session).await
     }
 
     async fn run_to_end(self: &Arc<Self>, mut session: Session) -> Result<Pulled, PullError> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_crdt::VnodeClock;
 use meridian_node::limits::PULL_BATCH;
 use meridian_node::{AntiEntropyEvent, NodeEvent};
@@ -10,7 +11,7 @@ use meridian_repair::message::{
 };
 use meridian_store::{PULL_ROWS_EXAMINED, StoreError, VnodePage};
 use meridian_transport::Class;
-use meridian_types::{KeyspaceId, NodeId, VnodeId};
+use meridian_types::{Epoch, KeyspaceId, NodeId, VnodeId};
 use meridian_wire::replica::PeerBody;
 
 use super::AntiEntropy;
@@ -100,8 +101,9 @@ impl AntiEntropy {
             return RepairReply::Page(page);
         }
         let (place, bytes) = ((*keyspace, *vnode), (*max_bytes).min(PAGE_BYTES));
+        let votes = after.is_none().then(|| self.votes_for(peer, place)).flatten();
         match self.page(place, clock, after.as_ref(), full.then_some(held), bytes) {
-            Ok(page) => RepairReply::Page(as_told(page)),
+            Ok(page) => RepairReply::Page(as_told(page, votes)),
             Err(error) => self.health.refuse_repair(&error),
         }
     }
@@ -136,6 +138,9 @@ impl AntiEntropy {
             }
             let held = held.iter().filter(|(of, _)| of == vnode).map(|(_, span)| span);
             let held = full.then(|| held);
+            let votes = self.votes_for(peer, (*keyspace, *vnode));
+            bytes_left =
+                bytes_left.saturating_sub(votes.as_ref().map_or(0, |it| it.1.len())).max(1);
             let page = match self.page((*keyspace, *vnode), clock, None, held, bytes_left) {
                 Ok(page) => page,
                 Err(error) => return self.health.refuse_repair(&error),
@@ -148,12 +153,27 @@ impl AntiEntropy {
             }
             bytes_left = bytes_left.saturating_sub(page.bytes);
             rows_left = rows_left.saturating_sub(page.rows_examined);
-            told.pages.push((*vnode, as_told(page)));
+            told.pages.push((*vnode, as_told(page, votes)));
             if bytes_left == 0 || rows_left == 0 {
                 break;
             }
         }
         RepairReply::Pages(told)
+    }
+
+    /// The vnode's fence and then its vote record, which must be read before its rows: a sealed page
+    /// then has every vote from before the seal, and the rows that those votes build on.
+    fn votes_for(
+        &self,
+        peer: NodeId,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+    ) -> Option<(Epoch, Bytes)> {
+        self.cluster.is_near(peer).then(|| {
+            (
+                self.store.gate(keyspace, vnode).map_or(Epoch(0), |gate| gate.fence),
+                self.votes.record((keyspace, vnode)),
+            )
+        })
     }
 
     /// Reads a page of a vnode. A full pull skips the spans that the puller's `held` digests show
@@ -177,9 +197,10 @@ impl AntiEntropy {
     }
 }
 
-fn as_told(page: VnodePage) -> PullPage {
+fn as_told(page: VnodePage, votes: Option<(Epoch, Bytes)>) -> PullPage {
     let VnodePage { clock, standing, fence, rows, closings, next, same, .. } = page;
     let row = |(table, key, row)| PulledRow { table, key, row };
+    let (fence, vote_record) = votes.map_or((fence, Bytes::new()), |it| (it.0.min(fence), it.1));
     PullPage {
         clock: VnodeClock::clone(&clock),
         standing,
@@ -189,5 +210,6 @@ fn as_told(page: VnodePage) -> PullPage {
         next: next.map(|(table, at)| PullPosition { table, at }),
         must_sweep: false,
         same,
+        vote_record,
     }
 }

@@ -8,7 +8,7 @@ use meridian_repair::message::{HeldSpan, PullPosition, PulledRow};
 use meridian_repair::{PullAction, PullError, PullEvent, PullOptions, PullSession, Sweep};
 use meridian_store::{EndedPull, FullPull, PagePosition, StoreError};
 use meridian_transport::Class;
-use meridian_types::{KeyspaceId, NodeId, TableId, VnodeId};
+use meridian_types::{KeyspaceId, NodeId, TableId, VnodeId, VnodeKind};
 
 use super::AntiEntropy;
 use super::pull::bytes_of;
@@ -22,14 +22,22 @@ pub(super) struct Before {
     round: usize,
     /// How often the vnode had been dropped.
     drops: u64,
+    /// Whether it may have lost votes.
+    is_unsound: bool,
 }
 
 impl Before {
     pub(super) fn of(anti_entropy: &AntiEntropy, keyspace: KeyspaceId, vnode: VnodeId) -> Self {
         // Read first, so that any later drop of the vnode ends the pull.
         let drops = anti_entropy.store.drops(keyspace, vnode);
-        let round = anti_entropy.store.state(keyspace, vnode).round();
-        Self { own: VnodeClock::clone(&anti_entropy.store.clock(keyspace, vnode)), round, drops }
+        let state = anti_entropy.store.state(keyspace, vnode);
+        let (round, is_unsound) = (state.round(), state.kind != VnodeKind::Sound);
+        Self {
+            own: VnodeClock::clone(&anti_entropy.store.clock(keyspace, vnode)),
+            round,
+            drops,
+            is_unsound,
+        }
     }
 }
 
@@ -40,6 +48,8 @@ pub(super) struct Session {
     pub(super) actions: Vec<PullAction>,
     /// [`Class::Foreground`] if a client waits for the pull, which is then not throttled.
     pub(super) class: Class,
+    /// The peer's vote record, which a rebuild or a move inherits with the rows; `None` in other pulls.
+    pub(super) vote_record: Option<Bytes>,
     /// As in [`Before`].
     round: usize,
     drops: u64,
@@ -77,7 +87,7 @@ impl Session {
         before: Before,
         begin: impl FnOnce(VnodeClock, &mut Vec<PullAction>) -> PullSession,
     ) -> Self {
-        let Before { own, round, drops } = before;
+        let Before { own, round, drops, is_unsound } = before;
         let (mut actions, told_at) = (Vec::new(), Arc::new(own.clone()));
         let machine = begin(own, &mut actions);
         Self {
@@ -85,6 +95,7 @@ impl Session {
             machine,
             actions,
             class: Class::Background,
+            vote_record: is_unsound.then(Bytes::new),
             round,
             drops,
             told_at,
@@ -99,6 +110,11 @@ impl Session {
     }
 
     pub(super) fn step(&mut self, anti_entropy: &AntiEntropy, event: PullEvent) {
+        if let (PullEvent::PageArrived(page), Some(record)) = (&event, &mut self.vote_record)
+            && record.is_empty()
+        {
+            *record = page.vote_record.clone();
+        }
         self.machine.step(event, anti_entropy.env.now(), &mut self.actions);
     }
 
@@ -137,9 +153,10 @@ impl Session {
                         anti_entropy.gaps.note((keyspace, vnode), (peer, &clock), &own);
                     }
                     let ended = EndedPull { peer, at: standing, full: own_entries, round };
-                    anti_entropy
-                        .rebuild_state
-                        .pull_ended(keyspace, vnode, &ended, &clock)
+                    let AntiEntropy { votes, rebuild_state, .. } = anti_entropy;
+                    votes
+                        .inherit((keyspace, vnode), &self.vote_record.take().unwrap_or_default())
+                        .and_then(|()| rebuild_state.pull_ended(keyspace, vnode, &ended, &clock))
                         .map(|()| PullEvent::Joined)
                 }
                 PullAction::Digest { after, spans } => {

@@ -1,4 +1,5 @@
-//! The keys that staged parts hold between their evaluation and their commit.
+//! The keys that staged parts hold on this node alone: below the quorum levels, and during an
+//! upgrade from internode protocol 3.
 //!
 //! A hold covers whole slots, because a script can use keys of its slot that it has not declared.
 
@@ -7,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use meridian_coordinator::leadership::SlotHold;
 use meridian_service::Transaction;
 use meridian_types::{Partitioner, TableId};
 use parking_lot::Mutex;
@@ -30,6 +32,14 @@ pub(crate) struct KeyHolds {
 pub(crate) struct Release(Arc<Semaphore>);
 
 impl Release {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(0)))
+    }
+
+    pub(crate) fn end(&self) {
+        self.0.close();
+    }
+
     pub(crate) async fn wait(&self) {
         // The semaphore has no permits, so this returns when it is closed.
         drop(self.0.acquire().await);
@@ -47,7 +57,8 @@ pub(crate) struct Hold {
     pub(crate) is_in_doubt: bool,
 }
 
-fn keys_of(transaction: &Transaction) -> impl Iterator<Item = &Bytes> {
+/// The keys that a transaction declares or watches.
+pub(crate) fn keys_of(transaction: &Transaction) -> impl Iterator<Item = &Bytes> {
     let watched = transaction.watched.iter().map(|(key, _)| key);
     transaction.keys.iter().chain(watched)
 }
@@ -59,9 +70,7 @@ impl KeyHolds {
     }
 
     fn slot_of(&self, table: TableId, key: &[u8]) -> HeldSlot {
-        let token = self.partitioner.token(key);
-        let has_slots = self.partitioner == Partitioner::SlotMurmur3;
-        (table, if has_slots { token.slot().into() } else { token.0 })
+        (table, SlotHold::slot_of(self.partitioner, self.partitioner.token(key)))
     }
 
     /// The hold for which a transaction must wait, if any.
@@ -84,18 +93,18 @@ impl KeyHolds {
         if let Some(other) = keys.iter().find_map(|key| held.get(&self.slot_of(table, key))) {
             return Err(other.clone());
         }
-        let release = Release(Arc::new(Semaphore::new(0)));
+        let release = Release::new();
         held.extend(keys.iter().map(|key| (self.slot_of(table, key), release.clone())));
         self.count.fetch_add(1, Ordering::Release);
         Ok(Hold { holds: Arc::clone(self), table, keys, release, is_in_doubt: false })
     }
 
-    /// The counter lane of staged increments; other increments use lane 0.
+    /// The counter lane of staged increments; other increments use lane 0 or 1.
     ///
     /// Each increment of a lane continues the previous one's total. A part that is abandoned in
     /// doubt may be replayed after later increments, so these use a new lane.
     pub(crate) fn lane(&self) -> u64 {
-        1 + self.abandoned.load(Ordering::Acquire)
+        2 + self.abandoned.load(Ordering::Acquire)
     }
 }
 
@@ -112,6 +121,6 @@ impl Drop for Hold {
         self.keys.iter().for_each(|key| drop(held.remove(&self.holds.slot_of(self.table, key))));
         self.holds.count.fetch_sub(1, Ordering::Release);
         drop(held);
-        self.release.0.close();
+        self.release.end();
     }
 }

@@ -13,6 +13,7 @@ mod trial;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, VnodeClock};
 use meridian_evaluator::{Evaluation, Preparation, Settings, Snapshot, Stop, Write};
 use meridian_service::{
@@ -23,9 +24,10 @@ use meridian_store::{Commit, SlotWrite, Store};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName};
 use parking_lot::RwLock;
 
-pub(crate) use self::holds::Hold;
-use self::holds::{KeyHolds, Release};
+use self::holds::KeyHolds;
+pub(crate) use self::holds::{Hold, Release, keys_of};
 use self::observed::Observed;
+pub(crate) use self::retry::{reply_lost, saved_reply};
 use self::snapshot::SlotSnapshot;
 pub(crate) use self::trial::trial_of;
 use super::Replica;
@@ -41,7 +43,7 @@ pub(crate) struct Evaluated {
     /// The result for the client, without a session token. An error means that this is a retry of
     /// an applied write whose reply this replica does not know; still replicate the group.
     pub(crate) outcome: Result<TransactionOutcome, RequestError>,
-    /// The deltas in dot order, already stored here. Empty if nothing was written.
+    /// The deltas in dot order. Empty if nothing was written.
     pub(crate) group: Vec<(RowKey, Delta)>,
     /// Must settle before the group or the outcome leaves this node. It covers what was read, too.
     pub(crate) commit: Commit,
@@ -72,6 +74,16 @@ pub(crate) enum Attempt<T = Evaluated> {
     NeedsIndex(Box<Preparation>),
     /// Nothing was written, because a staged part holds a key. Wait, then try again.
     Held(Release),
+}
+
+impl<T> Attempt<T> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Attempt<U> {
+        match self {
+            Self::Done(done) => Attempt::Done(convert(done)),
+            Self::NeedsIndex(index) => Attempt::NeedsIndex(index),
+            Self::Held(release) => Attempt::Held(release),
+        }
+    }
 }
 
 /// A program that has run and whose deltas are not stored yet.
@@ -109,12 +121,14 @@ impl Evaluator {
     }
 
     /// Runs a transaction and stores its deltas in one WAL batch. An error has written nothing,
-    /// unless it says otherwise. `epoch` is the layout that the caller planned with.
+    /// unless it says otherwise. `epoch` is the layout that the caller planned with. If the transaction
+    /// `overtakes` undecided ones, its increments cannot continue their totals.
     pub(crate) fn evaluate(
         &self,
         table: &TableRef,
         transaction: &Transaction,
         epoch: Option<Epoch>,
+        overtakes: bool,
     ) -> Result<Attempt, RequestError> {
         let Some(first) = transaction.keys.first() else {
             let why = "a transaction needs at least one key".to_owned();
@@ -132,6 +146,7 @@ impl Evaluator {
             }
             let mut settings = self.settings((table, &transaction.table), level, now);
             settings.read_only = transaction.read_only;
+            settings.format = Format::InLane(overtakes.into());
             let uncommitted = self.run(snapshot, settings, transaction)?;
             commit(snapshot, transaction, first, uncommitted)
                 .map(Attempt::Done)
@@ -242,24 +257,46 @@ impl Evaluator {
         settings: Settings<'_>,
         transaction: &Transaction,
     ) -> Result<Uncommitted, Stop> {
-        let mut is_unchanged = true;
-        for (key, expected) in &transaction.watched {
-            let exists = Evaluation::new(snapshot, settings).exists(key)?;
-            is_unchanged &= snapshot.version(key, exists).map_err(Stop::Failed)? == *expected;
-        }
+        let is_unchanged = is_unchanged(snapshot, settings, transaction)?;
         let mut evaluation = Evaluation::new(snapshot, settings);
         let interpreter = self.interpreter.read();
         let run = || evaluation.run_program(&transaction.program, interpreter.as_deref());
         let results = is_unchanged.then(run).transpose()?;
         let versioned = transaction.keys.iter().filter(|_| transaction.with_versions);
         let exist = versioned.map(|key| evaluation.exists(key)).collect::<Result<_, _>>()?;
-        let write = |Write { key, name, delta, stored, .. }| SlotWrite { key, name, delta, stored };
-        Ok(Uncommitted {
-            results,
-            writes: evaluation.finish().into_iter().map(write).collect(),
-            exist,
-        })
+        Ok(Uncommitted { results, writes: writes_of(evaluation), exist })
     }
+}
+
+/// Whether the watched keys still have their versions.
+fn is_unchanged(
+    snapshot: &mut SlotSnapshot<'_, '_>,
+    settings: Settings<'_>,
+    transaction: &Transaction,
+) -> Result<bool, Stop> {
+    let mut is_unchanged = true;
+    for (key, expected) in &transaction.watched {
+        let exists = Evaluation::new(snapshot, settings).exists(key)?;
+        is_unchanged &= snapshot.version(key, exists).map_err(Stop::Failed)? == *expected;
+    }
+    Ok(is_unchanged)
+}
+
+fn writes_of(evaluation: Evaluation<'_, SlotSnapshot<'_, '_>>) -> Vec<SlotWrite> {
+    let write = |Write { key, name, delta, stored, .. }| SlotWrite { key, name, delta, stored };
+    evaluation.finish().into_iter().map(write).collect()
+}
+
+/// A program that has run, with deltas that are not stored yet.
+fn unstored(
+    snapshot: &SlotSnapshot<'_, '_>,
+    results: Option<Results>,
+    group: Vec<(RowKey, Delta)>,
+) -> Evaluated {
+    let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max().unwrap_or_default();
+    let outcome = Ok(TransactionOutcome { results, stamp, ..TransactionOutcome::default() });
+    let (commit, clock) = (snapshot.slot.last_commit(false), snapshot.slot.clock().clone());
+    Evaluated { outcome, group, commit, clock, retried: false }
 }
 
 /// Stores the deltas of a program, and remembers them for retries. `first` is its first key.
@@ -279,7 +316,7 @@ fn commit(
     match transaction.write_id {
         _ if group.is_empty() => snapshot.slot.count_read(first),
         Some(id) => {
-            let (first, reply) = (snapshot.locate(first)?, retry::saved_reply(&outcome));
+            let (first, reply) = (snapshot.locate(first)?, saved_reply(&outcome));
             snapshot.slot.remember((id, &first), &group, reply);
         }
         None => {}

@@ -1,34 +1,86 @@
-//! Evaluates a transaction whose deltas Paxos must decide before they are stored.
+//! Evaluates transactions whose deltas a majority must accept before they are stored.
 
-use bytes::Bytes;
-use meridian_crdt::Delta;
-use meridian_evaluator::Stop;
-use meridian_service::{RequestError, Transaction};
-use meridian_types::Epoch;
+use meridian_evaluator::{Evaluation, Settings, Stop};
+use meridian_service::{RequestError, Results, Transaction};
+use meridian_store::SlotWrite;
+use meridian_types::{Epoch, RowKey};
 
-use super::{Attempt, Evaluator};
+use super::snapshot::SlotSnapshot;
+use super::{Attempt, Evaluated, Evaluator, is_unchanged, retry, unstored, writes_of};
 use crate::cluster::TableRef;
 
+/// No further transaction joins a proposal whose deltas have this size.
+const BATCH_BYTES: usize = 64 << 10;
+
+/// Each program's results and number of deltas, and the deltas of all.
+type Batch = (Vec<(Option<Results>, usize)>, Vec<SlotWrite>);
+
 impl Evaluator {
-    /// Returns the deltas with the names of their rows, and holds their dots as
-    /// [`meridian_store::Store::propose`] does. The program must not increment: until the deltas
-    /// are stored, this replica's counter slots would not show the increments.
+    /// Runs `first`, and then as many of `others` as fit, each on the writes of those before it.
+    /// The others must be neither retries nor watch keys. An error concerns only the first.
+    ///
+    /// The dots are held as by [`meridian_store::Store::propose`]. Until they are applied or
+    /// released, no other proposal may increment: it would not see these increments.
     pub(crate) fn propose(
         &self,
         table: &TableRef,
-        transaction: &Transaction,
+        (first, others): (&Transaction, &[&Transaction]),
         epoch: Epoch,
-    ) -> Result<Attempt<Vec<(Bytes, Delta)>>, RequestError> {
-        let Some(first) = transaction.keys.first() else { return Ok(Attempt::Done(Vec::new())) };
-        let (level, now) = (transaction.consistency, self.env.wall());
-        self.with_snapshot(table, (first, level), Some(epoch), now, |snapshot| {
-            let settings = self.settings((table, &transaction.table), level, now);
-            let writes = self.run(snapshot, settings, transaction)?.writes;
-            snapshot
-                .slot
-                .propose(writes)
-                .map(Attempt::Done)
-                .map_err(|error| Stop::Aborted(snapshot.error(&error)))
+    ) -> Result<Attempt<Vec<Evaluated>>, RequestError> {
+        let (key, now) = (first.keys.first().cloned().unwrap_or_default(), self.env.wall());
+        let (keyspace, vnode) = (table.def.keyspace, self.store.vnode_of(&key));
+        self.with_snapshot(table, (&key, first.consistency), Some(epoch), now, |snapshot| {
+            if let Some(retried) = retry::earlier_attempt(snapshot, first)? {
+                return Ok(Attempt::Done(vec![retried]));
+            }
+            let settings = self.settings((table, &first.table), first.consistency, now);
+            let (results, writes) = self.run_batch(snapshot, settings, first, others)?;
+            if writes.is_empty() {
+                snapshot.slot.count_read(&key);
+            }
+            let deltas =
+                snapshot.slot.propose(writes).map_err(|it| Stop::Aborted(snapshot.error(&it)))?;
+            let row = |key| RowKey { keyspace, table: table.def.id, vnode, key };
+            let mut deltas = deltas.into_iter().map(|(name, delta)| (row(name), delta));
+            let split = |(results, count)| {
+                unstored(snapshot, results, deltas.by_ref().take(count).collect())
+            };
+            Ok(Attempt::Done(results.into_iter().map(split).collect()))
         })
+    }
+
+    fn run_batch(
+        &self,
+        snapshot: &mut SlotSnapshot<'_, '_>,
+        settings: Settings<'_>,
+        first: &Transaction,
+        mut others: &[&Transaction],
+    ) -> Result<Batch, Stop> {
+        if !is_unchanged(snapshot, settings, first)? {
+            return Ok((vec![(None, 0)], Vec::new()));
+        }
+        let interpreter = self.interpreter.read();
+        'again: loop {
+            let (mut evaluation, mut done, mut before) =
+                (Evaluation::new(snapshot, settings), Vec::new(), 0);
+            for transaction in [first].iter().chain(others) {
+                let results =
+                    match evaluation.run_program(&transaction.program, interpreter.as_deref()) {
+                        Ok(results) => results,
+                        Err(stop) if done.is_empty() => return Err(stop),
+                        // A failed program may have left writes behind.
+                        Err(_) => {
+                            others = &others[..done.len() - 1];
+                            continue 'again;
+                        }
+                    };
+                let (deltas, bytes) = evaluation.end_program();
+                done.push((Some(results), deltas - std::mem::replace(&mut before, deltas)));
+                if bytes > BATCH_BYTES {
+                    break;
+                }
+            }
+            return Ok((done, writes_of(evaluation)));
+        }
     }
 }

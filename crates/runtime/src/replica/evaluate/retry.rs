@@ -3,11 +3,12 @@
 use meridian_evaluator::{Snapshot, Stop, may_run_twice, replay, saved_results};
 use meridian_service::{RequestError, Transaction, TransactionOutcome};
 use meridian_store::{KnownWrite, SavedReply};
+use meridian_types::ConsistencyLevel;
 
 use super::Evaluated;
 use super::snapshot::SlotSnapshot;
 
-pub(super) fn saved_reply(outcome: &TransactionOutcome) -> SavedReply {
+pub(crate) fn saved_reply(outcome: &TransactionOutcome) -> SavedReply {
     let (results, bytes) = outcome.results.as_ref().map(saved_results).unzip();
     let versions = outcome.versions.clone();
     let bytes = bytes.unwrap_or(0) + size_of_val(&versions[..]);
@@ -34,7 +35,11 @@ pub(super) fn earlier_attempt(
         Some(KnownWrite::Delta(_)) => (Vec::new(), None),
         Some(KnownWrite::Group(known)) => (known.deltas.clone(), known.reply.as_ref()),
     };
-    if group.is_empty() && transaction.watched.is_empty() && may_run_twice(&transaction.program) {
+    if group.is_empty()
+        && saved.is_none()
+        && transaction.watched.is_empty()
+        && may_run_twice(&transaction.program)
+    {
         return Ok(None);
     }
     let saved = saved.and_then(|reply| reply.value.downcast_ref::<TransactionOutcome>()).cloned();
@@ -44,15 +49,14 @@ pub(super) fn earlier_attempt(
         let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max()?;
         Some(TransactionOutcome { results: Some(results), stamp, ..TransactionOutcome::default() })
     };
-    let outcome = saved.or_else(replayed).ok_or_else(|| RequestError::Failed {
-        level: transaction.consistency,
-        acks: Vec::new(),
-        why:
-            "an earlier attempt of this write was evaluated, but its reply is no longer available; \
-              read the key to see the result"
-                .to_owned(),
-        write: true,
-    });
+    let outcome = saved.or_else(replayed).ok_or_else(|| reply_lost(transaction.consistency));
     let (commit, clock) = (slot.last_commit(true), slot.clock().clone());
     Ok(Some(Evaluated { outcome, group, commit, clock, retried: true }))
+}
+
+/// The error of a retry that must not run, and whose first reply is unknown.
+pub(crate) fn reply_lost(level: ConsistencyLevel) -> RequestError {
+    let why = "an earlier attempt of this write was evaluated, but its reply is no longer available; \
+               read the key to see the result";
+    RequestError::Failed { level, acks: Vec::new(), why: why.to_owned(), write: true }
 }

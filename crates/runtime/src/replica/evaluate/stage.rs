@@ -2,23 +2,22 @@
 
 use meridian_crdt::typed::Format;
 use meridian_evaluator::Stop;
-use meridian_service::{RequestError, Transaction, TransactionOutcome};
+use meridian_service::{RequestError, Transaction};
 use meridian_store::StagedFor;
 use meridian_types::Epoch;
 
-use super::holds::Hold;
-use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry};
+use super::{Attempt, Evaluator, Uncommitted, retry, unstored};
 use crate::cluster::TableRef;
 
 impl Evaluator {
-    /// Runs a transaction and reserves the dots of its deltas. The caller took `hold` on its keys
-    /// before this call, so they stay as the program saw them.
+    /// Runs a transaction and reserves the dots of its deltas. The caller holds its keys, so
+    /// they stay as the program saw them. Increments use the counter `lane`.
     pub(crate) fn stage(
         &self,
         table: &TableRef,
         transaction: &Transaction,
         (epoch, staged): (Epoch, StagedFor<'_>),
-        hold: &mut Hold,
+        lane: u64,
     ) -> Result<Attempt, RequestError> {
         let Some(first) = transaction.keys.first() else {
             let why = "a transaction needs at least one key".to_owned();
@@ -31,16 +30,11 @@ impl Evaluator {
             }
             let mut settings = self.settings((table, &transaction.table), level, now);
             settings.read_only = transaction.read_only;
-            settings.format = Format::InLane(self.holds.lane());
+            settings.format = Format::InLane(lane);
             let Uncommitted { results, writes, .. } = self.run(snapshot, settings, transaction)?;
             let group = snapshot.slot.reserve(writes, staged, now);
             let group = group.map_err(|error| Stop::Aborted(snapshot.error(&error)))?;
-            hold.is_in_doubt = !group.is_empty();
-            let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max().unwrap_or_default();
-            let outcome =
-                Ok(TransactionOutcome { results, stamp, ..TransactionOutcome::default() });
-            let (commit, clock) = (snapshot.slot.last_commit(false), snapshot.slot.clock().clone());
-            Ok(Attempt::Done(Evaluated { outcome, group, commit, clock, retried: false }))
+            Ok(Attempt::Done(unstored(snapshot, results, group)))
         })
     }
 }

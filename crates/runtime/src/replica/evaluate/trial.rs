@@ -70,7 +70,7 @@ impl Evaluator {
         if !table.is_typed() {
             let read = self.store.read(&self.store.row_key(&table.def, key.clone())).ok()?;
             let entries = LiveEntry::of(key, &read.row, now).collect();
-            return Some(ProbeReply { clock: read.clock, entries });
+            return Some(ProbeReply { clock: read.clock, entries, promise: None });
         }
         let mut stop = None;
         let tried = self.with_snapshot(table, (key, trial.consistency), None, now, |snapshot| {
@@ -84,7 +84,11 @@ impl Evaluator {
                 .run_program(&trial.program, interpreter.as_deref())
                 .err();
             let entries = snapshot.read_entries.take().unwrap_or_default().into_inner().entries;
-            Ok(Attempt::Done(ProbeReply { clock: snapshot.slot.clock().clone(), entries }))
+            Ok(Attempt::Done(ProbeReply {
+                clock: snapshot.slot.clock().clone(),
+                entries,
+                promise: None,
+            }))
         });
         // Without the index, every trial of a push or pop would start another scan of a long list.
         if let Some(Stop::Needs(needed)) = stop

@@ -169,6 +169,7 @@ fn pull_page() -> impl Strategy<Value = PullPage> {
     let at = (clock(), standing(), any::<(u64, bool, usize)>());
     (at, vec(pulled_row(), 0..4), vec(closing(), 0..3), position).prop_map(
         |((clock, standing, (fence, must_sweep, same)), rows, closings, next)| PullPage {
+            vote_record: fence.to_be_bytes().to_vec().into(),
             clock,
             standing,
             fence: Epoch(fence),

@@ -493,15 +493,15 @@ fn replica_reply() -> impl Strategy<Value = ReplicaReply> {
 
 fn body() -> impl Strategy<Value = PeerBody> {
     prop_oneof![
-        5 => replica_request().prop_map(PeerBody::Request),
-        5 => replica_reply().prop_map(PeerBody::Reply),
-        2 => repair_request().prop_map(PeerBody::Repair),
-        2 => repair_reply().prop_map(PeerBody::RepairReply),
-        2 => register_request().prop_map(PeerBody::Register),
-        2 => register_reply().prop_map(PeerBody::RegisterReply),
+        5 => replica_request().prop_map(PeerBody::Request).boxed(),
+        5 => replica_reply().prop_map(PeerBody::Reply).boxed(),
+        2 => repair_request().prop_map(PeerBody::Repair).boxed(),
+        2 => repair_reply().prop_map(PeerBody::RepairReply).boxed(),
+        2 => register_request().prop_map(PeerBody::Register).boxed(),
+        2 => register_reply().prop_map(PeerBody::RegisterReply).boxed(),
         1 => super::gossip::gossip().prop_map(PeerBody::Gossip),
-        1 => catalog_message().prop_map(PeerBody::Catalog),
-        1 => catalog_reply().prop_map(PeerBody::CatalogReply),
+        1 => catalog_message().prop_map(PeerBody::Catalog).boxed(),
+        1 => catalog_reply().prop_map(PeerBody::CatalogReply).boxed(),
         1 => (bytes(), bytes(), any::<bool>()).prop_map(|(channel, message, sharded)| {
             PeerBody::Published(Publication { channel, message, sharded })
         }),

@@ -4,22 +4,25 @@ use std::sync::Arc;
 
 use meridian_base::boxed::pin_with;
 use meridian_service::{
-    Only, Outcome, Program, Request, RequestError, Results, Shows, Transaction, TransactionOutcome,
+    KeyVersion, Only, Outcome, Program, Request, RequestError, Results, Shows, Transaction,
+    TransactionOutcome,
 };
-use meridian_types::{RowKey, VnodeId};
+use meridian_types::{Epoch, RowKey, VnodeId};
 
 use super::drain::Drain;
-use super::evaluate::RowEvaluator;
+use super::evaluate::{Mint, RowEvaluator};
 use super::plan::Strategy;
 use super::scope::Scope;
 use crate::api::data::command::{Reply, ValueCommand, ValueReply};
-use crate::api::data::resolve::Resolver;
+use crate::api::data::resolve::{Resolver, RowEdit};
 use crate::api::data::rows::RowReader;
 use crate::api::data::serial::SerialOps;
 use crate::api::data::sibling_caps::SiblingCaps;
 use crate::cache::L2;
 use crate::cluster::TableRef;
-use crate::coordinate::{Group, Intents, Leadership, Turn, WriteCoordinator, read_level};
+use crate::coordinate::{
+    Group, Intents, Leadership, Led, Turn, Work, WriteCoordinator, read_level, unreplicated,
+};
 use crate::env::Env;
 use crate::load::Load;
 use crate::replica::{Attempt, Evaluated, Evaluator, Replica};
@@ -164,29 +167,44 @@ impl Committer {
         if let Some(command) = command {
             edit = self.rows.edit_of(table, command).await?;
         }
-        let evaluate = |epoch| match table.is_typed() {
-            true => self.typed.evaluate(table, transaction, Some(epoch)),
+        // A version must come from the replica that will check it.
+        if !transaction.read_only || transaction.with_versions || !transaction.watched.is_empty() {
+            self.replica.check_writable()?;
+        }
+        let work = || self.work(table, transaction, (command, &edit));
+        let evaluate = |epoch, overtakes| match table.is_typed() {
+            true => self.typed.evaluate(table, transaction, Some(epoch), overtakes),
             false => {
                 let command = (command, edit.clone());
-                self.rows.run_as_leader(table, transaction, command, epoch).map(Attempt::Done)
+                self.rows
+                    .run_as_leader(table, transaction, command, Mint::Stored(epoch))
+                    .map(Attempt::Done)
             }
         };
         let seen = session.and_then(|session| session.need(keyspace, vnode, level).dots);
         let read_at = origin.read_at.unwrap_or(read_level(level));
-        let turn =
-            Turn { table, vnode, transaction, read_at, seen: seen.as_ref(), is_staged: false };
-        let (permit, evaluated) = self.leadership.lead(&budget, &turn, evaluate).await?;
+        let turn = Turn {
+            read_at,
+            transaction: Some(transaction),
+            seen: seen.as_ref(),
+            submission: origin.submission,
+            ..Turn::new(table, vnode, level)
+        };
+        let Led { permit, evaluated, replication } =
+            self.leadership.lead(&budget, &turn, work, evaluate).await?;
         let Evaluated { mut outcome, group, commit, clock, retried } = evaluated;
         let mut group = Group { writes: group, write_id: transaction.write_id, basis: None };
         if group.writes.is_empty() {
-            self.leadership.confirm(&budget, table, &permit, (&commit, &clock)).await?;
+            let confirmed =
+                self.leadership.confirm(&budget, table, &permit, (&commit, &clock)).await;
+            confirmed.map_err(|error| if retried { unreplicated(level, &error) } else { error })?;
         } else {
             group.basis = match retried {
                 false => permit.basis(&clock),
                 true => permit.basis_of_retry().filter(|_| depends_on_state(transaction)),
             };
             self.load.note_stored(table);
-            self.leadership.replicate(&budget, permit, &group, commit).await?;
+            self.leadership.replicate(&budget, permit, &group, (commit, replication)).await?;
         }
         if let Some(session) = session {
             session.note_transaction((keyspace, vnode), &group.writes, &clock, level);
@@ -200,6 +218,46 @@ impl Committer {
             got.values = self.row_reader.merge_values(table, &command.key, stored).await?;
         }
         outcome
+    }
+
+    /// A transaction in the form in which it can wait for a vote.
+    fn work(
+        &self,
+        table: &Arc<TableRef>,
+        transaction: &Transaction,
+        (command, edit): (Option<&ValueCommand>, &Option<RowEdit>),
+    ) -> Work {
+        let row = (!table.is_typed()).then(|| {
+            let (rows, table, command, edit) =
+                (self.rows.clone(), table.clone(), command.cloned(), edit.clone());
+            Box::new(move |transaction: &Transaction, epoch| {
+                rows.run_as_leader(
+                    &table,
+                    transaction,
+                    (command.as_ref(), edit.clone()),
+                    Mint::Proposed(epoch),
+                )
+            }) as _
+        });
+        let versions = transaction.with_versions.then(|| {
+            let (rows, typed, table) = (self.rows.clone(), self.typed.clone(), table.clone());
+            let mut read = transaction.clone();
+            (read.program, read.read_only) = (Program::Requests(Vec::new()), true);
+            Box::new(move || {
+                let done = match table.is_typed() {
+                    true => typed.evaluate(&table, &read, None, false),
+                    false => rows
+                        .run_as_leader(&table, &read, (None, None), Mint::Stored(Epoch(0)))
+                        .map(Attempt::Done),
+                };
+                match done {
+                    Ok(Attempt::Done(Evaluated { outcome: Ok(outcome), .. })) => outcome.versions,
+                    // The write is stored, so a failure only leaves the client outdated versions.
+                    _ => vec![KeyVersion(0); read.keys.len()],
+                }
+            }) as _
+        });
+        Work::Command { transaction: transaction.clone(), row, versions }
     }
 }
 

@@ -23,7 +23,7 @@ use crate::api::data::scan::Scans;
 use crate::api::data::serial::SerialOps;
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Candidates, Failover, Leadership, OpenSession, RetryAfter, read_level};
+use crate::coordinate::{Candidates, Failover, LeaderRouter, OpenSession, RetryAfter, read_level};
 use crate::env::Env;
 use crate::load::Budget;
 use crate::net::Rpc;
@@ -35,7 +35,7 @@ pub(crate) struct Dispatcher {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
-    leadership: Arc<Leadership>,
+    leaders: Arc<LeaderRouter>,
     l2: Arc<L2>,
     resolver: Arc<Resolver>,
     reads: Arc<Reads>,
@@ -50,7 +50,7 @@ impl Dispatcher {
         env: Arc<Env>,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
-        leadership: Arc<Leadership>,
+        leaders: Arc<LeaderRouter>,
         l2: Arc<L2>,
         resolver: Arc<Resolver>,
         reads: Arc<Reads>,
@@ -58,7 +58,7 @@ impl Dispatcher {
         serial: Arc<SerialOps>,
         committer: Arc<Committer>,
     ) -> Self {
-        Self { env, cluster, rpc, leadership, l2, resolver, reads, scans, serial, committer }
+        Self { env, cluster, rpc, leaders, l2, resolver, reads, scans, serial, committer }
     }
 
     pub(super) async fn dispatch(&self, scope: Scope<'_>, plan: &Plan<'_>) -> Replied {
@@ -166,24 +166,50 @@ impl Dispatcher {
 
     /// Executes a task on the first candidate that accepts it.
     async fn execute(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
-        let attempt = |node, budget| async move {
-            let scope = Scope { budget, ..scope };
-            let reply = match node == self.env.id() {
-                true => self.committer.execute(scope, task).await,
-                false => pin_with(|| self.forward(scope, task, node)).await,
-            };
-            if task.table.l2.is_some() && reply.as_ref().is_ok_and(has_written) {
-                Box::pin(self.update_cache(budget, task, node)).await;
-            }
-            reply
-        };
+        let Task { table, vnode, strategy } = task;
+        if let Strategy::Leader { transaction, .. } = strategy
+            && !transaction.read_only
+            && !scope.is_forwarded()
+            && table.keyspace.placement.replicas(vnode).in_dc(self.env.dc()).len() != 1
+            && self.leaders.is_voted(table, vnode, strategy.level())
+        {
+            return pin_with(|| self.submit(scope, task, transaction)).await;
+        }
+        let attempt = |node, budget| self.execute_on(Scope { budget, ..scope }, task, node);
         self.failover(scope, task)?.run(&self.env, scope.budget, attempt).await
+    }
+
+    /// Executes a transaction exactly once, also if its leader fails.
+    async fn submit(&self, scope: Scope<'_>, task: Task<'_>, transaction: &Transaction) -> Replied {
+        let mut transaction = Cow::Borrowed(transaction);
+        if transaction.write_id.is_none() {
+            transaction.to_mut().write_id = Some(WriteId(self.env.fresh_uuid()));
+        }
+        let strategy =
+            &Strategy::Leader { transaction, command: task.strategy.command().map(Cow::Borrowed) };
+        let send = |table, node, submission| async move {
+            let origin = Origin { submission: Some(submission), ..scope.origin };
+            let task = Task { table: &table, vnode: task.vnode, strategy };
+            self.execute_on(Scope { origin, ..scope }, task, node).await
+        };
+        self.leaders.submit(scope.budget, (task.table, task.vnode, strategy.level()), send).await
+    }
+
+    async fn execute_on(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
+        let reply = match node == self.env.id() {
+            true => self.committer.execute(scope, task).await,
+            false => pin_with(|| self.forward(scope, task, node)).await,
+        };
+        if task.table.l2.is_some() && reply.as_ref().is_ok_and(has_written) {
+            Box::pin(self.update_cache(scope.budget, task, node)).await;
+        }
+        reply
     }
 
     /// The nodes that may execute a task. A command is forwarded at most once.
     fn failover(&self, scope: Scope<'_>, task: Task<'_>) -> Result<Failover<Reply>, RequestError> {
         let (Task { table, vnode, strategy }, me) = (task, self.env.id());
-        let leaders = || self.leadership.candidates(table, vnode, strategy.level());
+        let leaders = || self.leaders.candidates(table, vnode, strategy.level());
         let mut failover = Failover::new(smallvec![me], RetryAfter::Refusal);
         match strategy {
             _ if scope.is_forwarded() => {}
@@ -206,8 +232,11 @@ impl Dispatcher {
                 let Transaction { read_only, with_versions, watched, .. } = &**transaction;
                 // Key versions are valid only on the replica that issued them.
                 let runs_anywhere = *read_only && !with_versions && watched.is_empty();
-                failover.candidates =
-                    if runs_anywhere { with_first(leaders()?, me) } else { leaders()? };
+                failover.candidates = if runs_anywhere {
+                    with_first(leaders()?, me)
+                } else {
+                    self.leaders.leaders(table, vnode, strategy.level())?
+                };
                 if *read_only {
                     failover.retry = RetryAfter::Silence;
                 }
@@ -247,8 +276,20 @@ impl Dispatcher {
                 transaction.write_id = transaction.write_id.or_else(fresh_id);
                 transaction.session = tokens;
                 let read_at = scope.origin.read_at.unwrap_or(read_level(level));
-                let request = ForwardedTransaction { transaction, read_at };
-                let outcome = self.rpc.forward_transaction(&call, node, request).await;
+                let request = ForwardedTransaction {
+                    transaction,
+                    read_at,
+                    submission: scope.origin.submission,
+                };
+                let reply = std::pin::pin!(self.rpc.forward_transaction(&call, node, request));
+                let outcome = match writes {
+                    true => reply.await,
+                    false => {
+                        self.leaders
+                            .unless_silent((task.table, task.vnode, level), node, reply)
+                            .await
+                    }
+                };
                 let mut outcome = outcome.map_err(failed)?;
                 let token = outcome.session.take();
                 (Reply::Program(outcome), token)

@@ -7,8 +7,7 @@ use meridian_service::{
     Condition, KeyVersion, RequestError, Results, Transaction, TransactionOutcome,
 };
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WriteContext};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Millis, RowKey};
-use parking_lot::Mutex;
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc, Millis, RowKey};
 
 use super::scope::Scope;
 use crate::api::data::command::{Action, ValueCommand, ValueReply};
@@ -20,8 +19,13 @@ use crate::coordinate::read_level;
 use crate::env::Env;
 use crate::replica::{Evaluated, Replica};
 
-/// The number of locks that the vnodes share.
-const LOCKS: usize = 64;
+/// What a leader does with the delta that it mints under an epoch.
+#[derive(Clone, Copy)]
+pub(super) enum Mint {
+    Stored(Epoch),
+    /// The store only holds its dot.
+    Proposed(Epoch),
+}
 
 /// A row and its reader's causal context.
 pub(super) type Found = (Row, Context);
@@ -34,8 +38,6 @@ pub(crate) struct RowEvaluator {
     resolver: Arc<Resolver>,
     row_reader: Arc<RowReader>,
     sibling_caps: Arc<SiblingCaps>,
-    /// A leader holds one from the read of a row to its write. Unordered writes take none.
-    locks: [Mutex<()>; LOCKS],
 }
 
 impl RowEvaluator {
@@ -47,8 +49,7 @@ impl RowEvaluator {
         row_reader: Arc<RowReader>,
         sibling_caps: Arc<SiblingCaps>,
     ) -> Self {
-        let locks = std::array::from_fn(|_| Mutex::new(()));
-        Self { env, store, replica, resolver, row_reader, sibling_caps, locks }
+        Self { env, store, replica, resolver, row_reader, sibling_caps }
     }
 
     /// The command's edit, within the sibling caps of this replica's row; `None` for a get.
@@ -139,19 +140,18 @@ impl RowEvaluator {
         Ok((ValueReply { applied, existed, ..ValueReply::default() }, write))
     }
 
-    /// Runs a transaction on the row of a leader that has caught up, and stores its delta.
+    /// Runs a transaction on the row of a leader that has caught up and excludes other commands.
     pub(super) fn run_as_leader(
         &self,
         table: &TableRef,
         transaction: &Transaction,
         (command, edit): (Option<&ValueCommand>, Option<RowEdit>),
-        epoch: Epoch,
+        mint: Mint,
     ) -> Result<Evaluated, RequestError> {
         let (level, now) = (transaction.consistency, self.env.wall());
         let refused = |error: StoreError| self.replica.request_error(&error, level);
         let key = transaction.keys.first().cloned().unwrap_or_default();
         let name = self.store.row_key(&table.def, key);
-        let _exclusive = self.locks[name.vnode.0 as usize % LOCKS].lock();
         // Taken before the row, so that it never covers a write that the reply does not show.
         let is_versioned = transaction.with_versions || !transaction.watched.is_empty();
         let version = || is_versioned.then(|| self.version(&name, now)).transpose();
@@ -170,8 +170,18 @@ impl RowEvaluator {
             } else {
                 let seen = confirmed_context(table, level, &row, row.reader_context(&clock));
                 let (reply, write) = self.evaluate(table, (command, edit), Some(&(row, seen)))?;
-                let write = write.map(|write| LocalWrite { epoch: Some(epoch), ..write });
-                (reply, write.map(|write| self.replica.mint(&name, write, level)).transpose()?)
+                let minted = write.map(|write| match mint {
+                    Mint::Stored(epoch) => {
+                        self.replica.mint(&name, LocalWrite { epoch: Some(epoch), ..write }, level)
+                    }
+                    Mint::Proposed(epoch) => {
+                        let write = LocalWrite { epoch: Some(epoch), ..write };
+                        let delta =
+                            self.store.propose(&name, write, Hlc::ZERO, now).map_err(refused)?;
+                        Ok(Minted { delta, retried: false, commit })
+                    }
+                });
+                (reply, minted.transpose()?)
             };
             if let Some(minted) = minted {
                 let (entry, mut seen) = (&minted.delta.entry, minted.delta.context.clone());

@@ -1,5 +1,6 @@
 //! What the commands of one batch share.
 
+use meridian_coordinator::leadership::Submission;
 use meridian_types::ConsistencyLevel;
 
 use crate::coordinate::MaybeSession;
@@ -11,12 +12,16 @@ pub(crate) struct Origin {
     pub(crate) forwarded: Forwarded,
     /// The level with whose replicas a leader catches up, if the coordinator has chosen one.
     pub(crate) read_at: Option<ConsistencyLevel>,
+    /// Set if the coordinator will retry after an unknown outcome.
+    pub(crate) submission: Option<Submission>,
 }
 
 impl Origin {
-    pub(crate) const CLIENT: Self = Self { forwarded: Forwarded::No, read_at: None };
+    pub(crate) const CLIENT: Self =
+        Self { forwarded: Forwarded::No, read_at: None, submission: None };
     /// A coordinator that has chosen this replica.
-    pub(crate) const PEER: Self = Self { forwarded: Forwarded::Yes, read_at: None };
+    pub(crate) const PEER: Self =
+        Self { forwarded: Forwarded::Yes, read_at: None, submission: None };
 }
 
 /// The deadline, origin and session of a running command.

@@ -11,6 +11,7 @@ use super::rows::{Deltas, Snapshot};
 use super::state::State;
 use super::target::Target;
 use crate::api::data::typed::{string_read, string_values};
+use crate::coordinate::{Ordering, Turn};
 use crate::load::Budget;
 use crate::replica::{Attempt, LocalRead, Update};
 
@@ -26,9 +27,8 @@ impl SerialOps {
         let read = string_read(table, target.name(), level);
         let program = Program::Requests(vec![Request::ReadKey(read.clone())]);
         let checked = Transaction::new(read.table.clone(), vec![read.key.clone()], program, level);
-        let levels = (level, level);
-        let turn =
-            self.leadership.prepare(&budget, table, vnode, levels, false, Some(&checked)).await?;
+        let turn = Turn { transaction: Some(&checked), ..Turn::new(&target.table, vnode, level) };
+        let turn = self.leadership.prepare(&budget, &turn, Ordering::Unordered).await?;
         let now = self.env.wall();
         let LocalRead { outcome, commit, clock, .. } =
             without_index(target, self.evaluator.read(table, &read, now, false)?)?;
@@ -52,8 +52,9 @@ impl SerialOps {
     ) -> Result<Deltas, RequestError> {
         let transaction = target.command(update, target.quorum()).into_transaction();
         let attempt =
-            self.evaluator.propose(&target.table, &transaction, self.epoch_here(target))?;
-        without_index(target, attempt)
+            self.evaluator.propose(&target.table, (&transaction, &[]), self.epoch_here(target))?;
+        let deltas = without_index(target, attempt)?.into_iter().flat_map(|done| done.group);
+        Ok(deltas.map(|(row, delta)| (row.key, delta)).collect())
     }
 }
 

@@ -178,7 +178,7 @@ impl WaitLineHost {
     fn length(&self, table: &TableRef, line: &LineId) -> Counted {
         let length = ListCommand::new(line.key.clone(), ListOperation::Length)
             .into_transaction(line.table.clone(), ConsistencyLevel::LocalOne);
-        let counted = self.evaluator.evaluate(table, &length, None).and_then(|attempt| {
+        let counted = self.evaluator.evaluate(table, &length, None, false).and_then(|attempt| {
             map_done(attempt, |done| Ok(Some(ListOutcome::try_from(done.outcome?)?.length)))
         });
         match counted {

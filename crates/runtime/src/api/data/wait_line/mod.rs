@@ -20,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use self::host::WaitLineHost;
 use crate::cluster::ClusterView;
-use crate::coordinate::Leadership;
+use crate::coordinate::LeaderRouter;
 use crate::env::Env;
 use crate::net::Rpc;
 
@@ -42,7 +42,7 @@ pub(crate) struct WaitLines {
     store: Store,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
-    leadership: Arc<Leadership>,
+    leaders: Arc<LeaderRouter>,
     host: Arc<WaitLineHost>,
     waiters: Arc<Semaphore>,
     remote_waits: Semaphore,
@@ -54,12 +54,12 @@ impl WaitLines {
         store: Store,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
-        leadership: Arc<Leadership>,
+        leaders: Arc<LeaderRouter>,
         host: Arc<WaitLineHost>,
     ) -> Self {
         let waiters = Arc::new(Semaphore::new(MAX_WAITERS));
         let remote_waits = Semaphore::new(MAX_REMOTE_WAITS);
-        Self { env, store, cluster, rpc, leadership, host, waiters, remote_waits }
+        Self { env, store, cluster, rpc, leaders, host, waiters, remote_waits }
     }
 
     pub(crate) fn waiter(self: &Arc<Self>, context: CallContext, wait: KeyWait) -> Box<dyn Waiter> {
@@ -78,10 +78,7 @@ impl WaitLines {
     fn hosts(&self, wait: &KeyWait) -> Vec<NodeId> {
         let Ok(table) = self.cluster.table(&wait.table) else { return Vec::new() };
         let vnode = self.store.vnode_of(&wait.key);
-        self.leadership
-            .candidates(&table, vnode, ConsistencyLevel::One)
-            .unwrap_or_default()
-            .into_vec()
+        self.leaders.candidates(&table, vnode, ConsistencyLevel::One).unwrap_or_default().into_vec()
     }
 
     async fn ask(

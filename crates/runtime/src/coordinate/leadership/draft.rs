@@ -1,0 +1,199 @@
+//! Turns the jobs at the head of a vnode's queue into its next proposal.
+
+use std::collections::VecDeque;
+
+use meridian_coordinator::leadership::{DotRange, Earlier, Ledger, PendingGroup, SlotHold};
+use meridian_coordinator::stage::FinishRequest;
+use meridian_crdt::Delta;
+use meridian_evaluator::saved_results;
+use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
+use meridian_store::{StagedFor, Store};
+use meridian_types::{Partitioner, RowKey, RowName};
+
+use super::job::{Job, Work, command_of, refused};
+use crate::replica::{Attempt, Evaluated, Evaluator, Voter, keys_of, reply_lost};
+
+/// The most commands in one proposal.
+const MAX_BATCH: usize = 64;
+
+/// The size of the largest reply that travels with its group.
+const MAX_REPLY_BYTES: usize = 256 << 10;
+
+/// The most holds in one vnode. Further parts wait.
+const MAX_HOLDS: usize = 1_024;
+
+type Drafted = Result<Attempt<Vec<Evaluated>>, RequestError>;
+
+/// A proposal in the making, on a vnode without a pending vote.
+pub(super) struct Draft<'a, 'lock> {
+    pub(super) store: &'a Store,
+    pub(super) evaluator: &'a Evaluator,
+    pub(super) partitioner: Partitioner,
+    pub(super) voter: &'a mut Voter<'lock>,
+    pub(super) ledger: Ledger,
+    pub(super) groups: Vec<PendingGroup>,
+}
+
+impl Draft<'_, '_> {
+    /// Evaluates `job` and some of the jobs that follow it. Anything but results concerns only `job`.
+    pub(super) fn add(&mut self, job: &Job, queue: &VecDeque<Job>) -> Drafted {
+        let (transaction, row) = match &*job.work {
+            Work::Command { transaction, row, .. } => (transaction, row),
+            Work::Stage(transaction, hold) => return self.stage(job, transaction, hold),
+            Work::Finish(request) => return Ok(Attempt::Done(vec![self.finish(job, request)])),
+        };
+        if let Some(submission) = &job.submission {
+            if self.ledger.is_fenced(submission) {
+                return Err(refused(transaction.consistency, "a retry has overtaken the command"));
+            }
+            self.ledger.fence(submission);
+        }
+        if let Some(outcome) = self.earlier_outcome(job, transaction) {
+            return Ok(Attempt::Done(vec![Evaluated {
+                retried: true,
+                ..self.answer(job, outcome)
+            }]));
+        }
+        if let Some(held) = self.blocker(job, transaction) {
+            return Ok(held);
+        }
+        let mut batch = vec![transaction];
+        let attempt = if let Some(evaluate) = row {
+            Attempt::Done(vec![evaluate(transaction, job.permit.epoch)?])
+        } else {
+            for next in queue.iter().take(if transaction.with_versions { 0 } else { MAX_BATCH - 1 })
+            {
+                let Some(next) = self.companion(job, next, &batch) else { break };
+                batch.push(next);
+            }
+            self.evaluator.propose(&job.table, (transaction, &batch[1..]), job.permit.epoch)?
+        };
+        if let Attempt::Done(all) = &attempt {
+            all.iter().zip(batch).for_each(|(done, transaction)| self.include(done, transaction));
+        }
+        Ok(attempt)
+    }
+
+    fn include(&mut self, done: &Evaluated, transaction: &Transaction) {
+        let Some(dots) = DotRange::of(&done.group).filter(|_| !done.retried) else { return };
+        self.voter.proposes(dots);
+        let is_small = |results| saved_results(results).1 <= MAX_REPLY_BYTES;
+        let reply =
+            done.outcome.as_ref().ok().filter(|it| it.results.as_ref().is_some_and(is_small));
+        self.groups.push(PendingGroup {
+            writes: done.group.clone(),
+            write_id: transaction.write_id,
+            key: transaction.keys.first().cloned().unwrap_or_default(),
+            reply: reply.filter(|_| !transaction.with_versions).cloned(),
+        });
+    }
+
+    /// The transaction of `next`, if it can share a proposal with `first` and `batch`.
+    fn companion<'j>(
+        &mut self,
+        first: &Job,
+        next: &'j Job,
+        batch: &[&Transaction],
+    ) -> Option<&'j Transaction> {
+        let Work::Command { transaction, row: None, versions: None } = &*next.work else {
+            return None;
+        };
+        let is_new = !next.is_retry()
+            && next.submission.is_none_or(|it| !self.ledger.is_fenced(&it))
+            && batch.iter().all(|it| it.write_id.is_none() || it.write_id != transaction.write_id)
+            && self.earlier(next, transaction).next().is_none();
+        let fits = std::sync::Arc::ptr_eq(&first.table, &next.table)
+            && first.permit.term == next.permit.term
+            && transaction.watched.is_empty();
+        (is_new && fits && self.blocker(next, transaction).is_none()).then_some(transaction)
+    }
+
+    fn earlier(&self, job: &Job, transaction: &Transaction) -> impl Iterator<Item = Earlier> {
+        let own = self.voter.report(command_of(&job.table, transaction)).earlier;
+        own.into_iter().chain(job.permit.earlier.iter().cloned())
+    }
+
+    /// The answer to a command that must not run again.
+    fn earlier_outcome(
+        &self,
+        job: &Job,
+        transaction: &Transaction,
+    ) -> Option<Result<TransactionOutcome, RequestError>> {
+        let ((keyspace, vnode), mut may_be_applied) = (job.permit.place, false);
+        for earlier in self.earlier(job, transaction) {
+            match earlier {
+                Earlier::Replied(outcome) => return Some(Ok(outcome)),
+                Earlier::Unanswered => may_be_applied = true,
+                Earlier::Pending(dot) => {
+                    may_be_applied |= self.store.clock(keyspace, vnode).contains(dot)
+                }
+            }
+        }
+        (may_be_applied && job.is_retry()).then(|| Err(reply_lost(transaction.consistency)))
+    }
+
+    fn covers(&self, hold: &SlotHold, job: &Job, transaction: &Transaction) -> bool {
+        let mut tokens = keys_of(transaction).map(|key| self.partitioner.token(key));
+        tokens.any(|token| hold.covers(self.partitioner, job.table.def.id, token))
+    }
+
+    fn blocker(&mut self, job: &Job, transaction: &Transaction) -> Option<Attempt<Vec<Evaluated>>> {
+        if self.ledger.holds.iter().any(|hold| self.covers(hold, job, transaction)) {
+            return Some(Attempt::Held(self.voter.release()));
+        }
+        self.evaluator.holds().blocker(job.table.def.id, transaction).map(Attempt::Held)
+    }
+
+    fn stage(&mut self, job: &Job, transaction: &Transaction, hold: &SlotHold) -> Drafted {
+        // The coordinator has given up any earlier attempt to stage this part.
+        let is_earlier = |it: &SlotHold| it.batch == hold.batch && it.ticket < hold.ticket;
+        self.ledger
+            .holds
+            .retain(|it| !(is_earlier(it) && (it.table, &it.tokens) == (hold.table, &hold.tokens)));
+        if let Some(held) = self.blocker(job, transaction) {
+            return Ok(held);
+        }
+        if self.ledger.holds.len() >= MAX_HOLDS {
+            return Ok(Attempt::Held(self.voter.release()));
+        }
+        let owner =
+            StagedFor { batch: hold.batch, coordinator: hold.coordinator, holders: &hold.holders };
+        let attempt =
+            self.evaluator.stage(&job.table, transaction, (job.permit.epoch, owner), 0)?;
+        if let Attempt::Done(Evaluated { outcome: Ok(_), group, retried, .. }) = &attempt {
+            let dots = DotRange::of(group).filter(|_| !retried);
+            self.ledger.holds.push(SlotHold { dots, ..hold.clone() });
+        }
+        Ok(attempt.map(|done| vec![done]))
+    }
+
+    /// The outcome has results if the hold still stood or its part takes effect.
+    fn finish(&mut self, job: &Job, request: &FinishRequest) -> Evaluated {
+        let FinishRequest { keyspace, vnode, ticket, writes, write_id, is_logged, .. } = request;
+        let is_applied = |(_, delta): &(RowKey, Delta)| {
+            self.store.clock(*keyspace, *vnode).contains(delta.entry.dot)
+        };
+        let stands =
+            self.ledger.release(*ticket) || *is_logged || writes.first().is_some_and(is_applied);
+        let results = stands.then(|| Results::Outcomes(Vec::new()));
+        let mut done =
+            self.answer(job, Ok(TransactionOutcome { results, ..TransactionOutcome::default() }));
+        if let Some((row, _)) = writes.first().filter(|_| stands) {
+            let key = RowName::split(&row.key).unwrap_or_default().0;
+            self.groups.push(PendingGroup {
+                writes: writes.clone(),
+                write_id: *write_id,
+                key,
+                reply: None,
+            });
+            done.group.clone_from(writes);
+        }
+        done
+    }
+
+    fn answer(&self, job: &Job, outcome: Result<TransactionOutcome, RequestError>) -> Evaluated {
+        let (keyspace, vnode) = job.permit.place;
+        let (clock, commit) = self.store.clock_with_commit(keyspace, vnode).unwrap_or_default();
+        Evaluated { outcome, group: Vec::new(), commit, clock, retried: false }
+    }
+}

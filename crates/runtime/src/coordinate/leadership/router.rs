@@ -1,0 +1,203 @@
+//! The coordinator's side of an ordered command: finds its leader, and retries at the next one.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures::future::{Either, select};
+use meridian_coordinator::leaders;
+use meridian_coordinator::leadership::{Electorate, Retry, Submission};
+use meridian_service::{Effect, RequestError};
+use meridian_types::{ConsistencyLevel, DcId, Hlc, Millis, NodeId, ReadClass, VnodeId};
+use parking_lot::Mutex;
+
+use super::job::{is_ordered, undecided};
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{Candidates, Failover, RetryAfter, read_level};
+use crate::env::{Env, millis};
+use crate::load::Budget;
+use crate::net::Rpc;
+use crate::replica::Replica;
+
+/// How often a command is submitted again after an unknown outcome. The pauses double from 1 ms.
+const MAX_RETRIES: u32 = 10;
+
+/// The submissions of a command that may have taken effect.
+#[derive(Clone, Copy)]
+struct Doubt {
+    since: Millis,
+    dc: DcId,
+    last: Hlc,
+}
+
+/// Takes commands to their leading replicas.
+pub(crate) struct LeaderRouter {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    replica: Arc<Replica>,
+    last_sent: AtomicU64,
+}
+
+impl LeaderRouter {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        replica: Arc<Replica>,
+    ) -> Self {
+        Self { env, cluster, rpc, replica, last_sent: AtomicU64::new(0) }
+    }
+
+    /// The replicas that may lead a vnode, in the order in which every coordinator of this
+    /// datacenter tries them.
+    pub(crate) fn candidates(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<Candidates, RequestError> {
+        self.rank(table, vnode, level, |node| self.cluster.is_alive(node))
+    }
+
+    /// As [`Self::candidates`], for a command that needs a majority in its leader's datacenter. At
+    /// QUORUM that may be another one.
+    pub(crate) fn leaders(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<Candidates, RequestError> {
+        let is_alive = |node| self.cluster.is_alive(node);
+        let can_lead =
+            |node| is_alive(node) && self.electorate(table, vnode, node).is_majority(is_alive);
+        let able =
+            (level == ConsistencyLevel::Quorum).then(|| self.rank(table, vnode, level, can_lead));
+        able.filter(Result::is_ok).unwrap_or_else(|| self.candidates(table, vnode, level))
+    }
+
+    fn rank(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+        alive: impl Fn(NodeId) -> bool,
+    ) -> Result<Candidates, RequestError> {
+        let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read_level(level)));
+        let is_unresponsive = |node| {
+            let peer = self.cluster.peers().get(node);
+            peer.is_some_and(|peer| peer.silence.is_stalled() || peer.is_stopping())
+        };
+        // Coordinators learn of a rebuild at different times, and would choose different leaders.
+        // Where the leader probes, it refuses by itself while it is rebuilding.
+        let probes = class != ReadClass::One;
+        let doubtful = |node| {
+            is_unresponsive(node)
+                || self.cluster.is_suspect(node)
+                || !probes && self.replica.is_doubtful(node, keyspace, vnode, class)
+        };
+        let topology = self.cluster.topology();
+        let replicas = table.keyspace.placement.replicas(vnode);
+        leaders(level, self.env.dc(), replicas, alive, doubtful, topology)
+    }
+
+    fn electorate(&self, table: &TableRef, vnode: VnodeId, leader: NodeId) -> Electorate {
+        Electorate::of(table.keyspace.placement.replicas(vnode), self.dc_of(leader))
+    }
+
+    fn dc_of(&self, node: NodeId) -> DcId {
+        self.cluster.topology().dc_of(node).unwrap_or(self.env.dc())
+    }
+
+    /// Whether a majority orders the commands at this level.
+    pub(crate) fn is_voted(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> bool {
+        is_ordered(level) && self.cluster.all_vote(table.keyspace.placement.replicas(vnode))
+    }
+
+    /// A time above that of every earlier submission of this node.
+    pub(crate) fn next_sent(&self) -> Hlc {
+        self.last_sent.fetch_max(Hlc::new(self.env.wall(), 0).0, Ordering::Relaxed);
+        Hlc(self.last_sent.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Waits for a leader's reply, unless it falls silent and the others can do without it.
+    pub(crate) async fn unless_silent<T>(
+        &self,
+        (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
+        node: NodeId,
+        reply: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, RequestError> {
+        let remains = |it| it != node && self.cluster.is_alive(it);
+        if node == self.env.id()
+            || level == ConsistencyLevel::All
+            || !self.electorate(table, vnode, node).is_majority(remains)
+        {
+            return reply.await;
+        }
+        match select(pin!(reply), pin!(self.rpc.fallen_silent(node))).await {
+            Either::Left((reply, _)) => reply,
+            Either::Right(_) => {
+                Err(undecided(level, format!("{} does not answer", self.cluster.name_of(node))))
+            }
+        }
+    }
+
+    /// Submits a command until a leader gives its outcome. `send` gets the table's current layout.
+    pub(crate) async fn submit<T, F: Future<Output = Result<T, RequestError>>>(
+        &self,
+        budget: Budget,
+        (table, vnode, level): (&Arc<TableRef>, VnodeId, ConsistencyLevel),
+        send: impl Fn(Arc<TableRef>, NodeId, Submission) -> F,
+    ) -> Result<T, RequestError> {
+        let (mut table, mut unknown, mut retries) = (Arc::clone(table), None, 0);
+        let (doubt, send) = (&Mutex::new(None::<Doubt>), &send);
+        loop {
+            let current = &table;
+            let attempt = |node, _| async move {
+                let (now, sent, earlier) = (self.env.now(), self.next_sent(), *doubt.lock());
+                let retry = earlier.map(|it| Retry {
+                    last: it.last,
+                    age_ms: now.since(it.since),
+                    dc: it.dc,
+                });
+                let submission = Submission { coordinator: self.env.id(), sent, retry };
+                let reply = Box::pin(send(Arc::clone(current), node, submission));
+                let result = self.unless_silent((current, vnode, level), node, reply).await;
+                if result.as_ref().is_err_and(|error| error.effect() == Effect::Unknown) {
+                    let first = Doubt { since: now, dc: self.dc_of(node), last: sent };
+                    doubt.lock().get_or_insert(first).last = sent;
+                }
+                result
+            };
+            let result = match self.leaders(current, vnode, level) {
+                Ok(nodes) => {
+                    Failover::new(nodes, RetryAfter::Refusal).run(&self.env, budget, attempt).await
+                }
+                Err(error) => Err(error),
+            };
+            let Err(error) = result else { return result };
+            let is_transient =
+                matches!(error, RequestError::OwnersChanged { .. } | RequestError::Failed { .. });
+            let repeats = error.effect() == Effect::Unknown || unknown.is_some() && is_transient;
+            let (error, pause) = (unknown.take().unwrap_or(error), 1 << retries);
+            if !repeats
+                || retries == MAX_RETRIES
+                || millis(budget.left(self.env.now()).timeout) <= pause
+            {
+                return Err(match error {
+                    // The request path would repeat this error's command without a fence.
+                    RequestError::OwnersChanged { write: true, .. } => undecided(level, error),
+                    error => error,
+                });
+            }
+            self.env.pause(pause).await;
+            let latest = self.cluster.catalog().find_table(|it| it.id == table.def.id).cloned();
+            (table, unknown, retries) = (latest.unwrap_or(table), Some(error), retries + 1);
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Settles what a failed leader or coordinator has left behind: pending votes, and holds.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_coordinator::leadership::{Ballot, SlotHold};
+use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::stage::{FinishRequest, Inquiry, Ticket};
+use meridian_service::CallContext;
+use meridian_transport::Class;
+use meridian_types::{Millis, NodeId};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::ReplicatedParts;
+use crate::cluster::ClusterView;
+use crate::coordinate::PendingWrites;
+use crate::env::{Env, Host, Spawner};
+use crate::load::Budget;
+use crate::net::Rpc;
+use crate::replica::{Place, Votes};
+
+/// How often unsettled vnodes are checked, in milliseconds.
+const CHECK_EVERY_MS: u64 = 50;
+
+/// How long the leader leaves a hold to its coordinator, and the pause between two inquiries.
+const LEADER_WAIT_MS: u64 = 200;
+
+/// How long the other replicas wait. Their attempt deposes the leader.
+const FOLLOWER_WAIT_MS: u64 = 1_500;
+
+/// The number of votes and holds that are settled at once.
+const AT_ONCE: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Leftover {
+    Vote(Ballot),
+    Hold(Ticket),
+}
+
+/// Watches this replica's unsettled vnodes.
+pub(crate) struct HoldResolver {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    votes: Arc<Votes>,
+    pending: Arc<PendingWrites>,
+    parts: Arc<ReplicatedParts>,
+    /// When each was first seen or last tried; `None` during an attempt.
+    waiting: Mutex<BTreeMap<(Place, Leftover), Option<Millis>>>,
+    permits: Arc<Semaphore>,
+}
+
+impl HoldResolver {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        votes: Arc<Votes>,
+        pending: Arc<PendingWrites>,
+        parts: Arc<ReplicatedParts>,
+    ) -> Self {
+        let (waiting, permits) = (Mutex::default(), Arc::new(Semaphore::new(AT_ONCE)));
+        Self { env, cluster, rpc, votes, pending, parts, waiting, permits }
+    }
+
+    /// Runs for the node's lifetime.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            self.votes.any_marked().await;
+            self.env.pause(CHECK_EVERY_MS).await;
+            self.check();
+        }
+    }
+
+    fn check(self: &Arc<Self>) {
+        let (unsettled, now, mut waiting) =
+            (self.votes.unsettled(), self.env.now(), self.waiting.lock());
+        let before = std::mem::take(&mut *waiting);
+        for (place, acceptor) in unsettled {
+            let (vote, leads) = (acceptor.vote, acceptor.promised.leader == self.env.id());
+            let is_open = vote.pending.is_some() || vote.state.holds.is_empty();
+            let holds =
+                vote.state.holds.into_iter().map(|hold| (Leftover::Hold(hold.ticket), Some(hold)));
+            for (leftover, hold) in
+                holds.chain(is_open.then_some((Leftover::Vote(vote.ballot), None)))
+            {
+                let wait = match &hold {
+                    Some(hold) if leads && !self.is_alive(hold.coordinator) => CHECK_EVERY_MS,
+                    _ if leads => LEADER_WAIT_MS,
+                    _ => FOLLOWER_WAIT_MS,
+                };
+                let mut since = before.get(&(place, leftover)).copied().unwrap_or(Some(now));
+                if since.is_some_and(|since| now.since(since) >= wait)
+                    && let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned()
+                {
+                    since = None;
+                    self.spawn(move |this| async move {
+                        this.settle(place, hold).await;
+                        this.waiting.lock().insert((place, leftover), Some(this.env.now()));
+                        drop(permit);
+                    });
+                }
+                waiting.insert((place, leftover), since);
+            }
+        }
+    }
+
+    /// Any round decides a pending vote, so that needs only the release of no hold.
+    async fn settle(&self, place: Place, hold: Option<SlotHold>) {
+        let mut request = FinishRequest::release(place, Ticket(0));
+        if let Some(hold) = hold {
+            let Some(logged) = self.outcome(place, &hold).await else { return };
+            (request.ticket, request.is_logged) = (hold.ticket, true);
+            request.write_id = logged.first().and_then(|write| write.write_id);
+            request.writes = logged.into_iter().map(|write| (write.row, write.delta)).collect();
+        }
+        let call = CallContext {
+            id: self.env.fresh_request_id(),
+            timeout: self.env.options().request_timeout,
+        };
+        if let Err(error) =
+            self.parts.finish(&Budget::new(&call, self.env.now()), request, true).await
+        {
+            tracing::debug!(%error, vnode = %place.1, "cannot settle an interrupted transaction yet");
+        }
+    }
+
+    /// The deltas with which a hold ends, or `None` while its transaction may still go either way.
+    async fn outcome(&self, (keyspace, vnode): Place, hold: &SlotHold) -> Option<Vec<NamedWrite>> {
+        let inquiry = Inquiry { batch: hold.batch, part: None };
+        if !matches!(
+            self.ask(hold.coordinator, inquiry).await,
+            None | Some(ReplicaReply::Needed(false))
+        ) {
+            return None;
+        }
+        // A coordinator commits only after it has found the holds of reading parts standing.
+        let Some(dots) = hold.dots else { return Some(Vec::new()) };
+        let inquiry = Inquiry { part: Some((keyspace, vnode, dots)), ..inquiry };
+        // The coordinator logs a batch only after another node has, if there is one.
+        let matters = |node: &&NodeId| {
+            self.cluster.topology().node(**node).is_some()
+                && (**node != hold.coordinator || hold.holders.len() == 1 || self.responds(**node))
+        };
+        let mut answers: FuturesUnordered<_> =
+            hold.holders.iter().filter(matters).map(|node| self.ask(*node, inquiry)).collect();
+        let mut is_aborted = true;
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Some(ReplicaReply::KeptBefore(batch)) => return Some(batch.writes),
+                answer => is_aborted &= answer == Some(ReplicaReply::Needed(false)),
+            }
+        }
+        is_aborted.then(Vec::new)
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        node == self.env.id() || self.cluster.is_alive(node)
+    }
+
+    fn responds(&self, node: NodeId) -> bool {
+        self.is_alive(node)
+            && self.cluster.peers().get(node).is_none_or(|it| !it.silence.is_stalled())
+    }
+
+    async fn ask(&self, node: NodeId, inquiry: Inquiry) -> Option<ReplicaReply> {
+        self.responds(node).then_some(())?;
+        let reply = pin!(self.pending.ask_about_pending(
+            node,
+            Class::Foreground,
+            ReplicaRequest::Inquire(inquiry)
+        ));
+        match select(reply, pin!(self.rpc.fallen_silent(node))).await {
+            Either::Left((reply, _)) => reply.ok(),
+            Either::Right(_) => None,
+        }
+    }
+}
+
+impl Spawner for HoldResolver {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

@@ -1,0 +1,144 @@
+//! Commands take effect once or never, at whichever moment their leader or coordinator fails.
+
+use futures::future::{join, join_all};
+use meridian_coordinator::message::ReplicaRequest;
+use meridian_service::{Transaction, TransactionOutcome};
+use meridian_transport::Class;
+use meridian_wire::replica::PeerMessage;
+
+use super::across_slots::{KEYS, context, increments, number, replies, run_all};
+use super::counts::create;
+use super::*;
+
+fn cluster(replicas: u8) -> Cluster {
+    let dcs = [(DcId(1), "dc", replicas.into())];
+    let cluster = Cluster::replicated(&dcs, &[("dc", replicas)], SyncPolicy::default());
+    create(&cluster);
+    cluster.world.pass(5_000);
+    cluster
+}
+
+type Outcomes = Result<Vec<TransactionOutcome>, RequestError>;
+
+/// Runs the transactions separately.
+fn run_each(
+    cluster: &Cluster,
+    node: u32,
+    all: Vec<Transaction>,
+) -> impl Future<Output = Outcomes> + use<> {
+    let node = Arc::clone(&cluster.nodes[&NodeId(node)]);
+    async move {
+        join_all(all.into_iter().map(|it| node.transact(context(), it))).await.into_iter().collect()
+    }
+}
+
+fn cut_off_after(cluster: &Cluster, node: u32, millis: u64) -> impl Future<Output = ()> + use<> {
+    let world = Arc::clone(&cluster.world);
+    async move {
+        world.sleep(millis).await;
+        world.island.lock().insert(NodeId(node));
+    }
+}
+
+fn heal(cluster: &Cluster) {
+    cluster.world.island.lock().clear();
+    cluster.world.pass(2_000);
+}
+
+#[test]
+fn a_client_of_a_healthy_node_gets_every_number_once() {
+    for replicas in [3, 5] {
+        let (cluster, mut expected) = (cluster(replicas), 0);
+        for (after_ms, victim) in (0..12).flat_map(|it| [(it, 2), (it, 3)]) {
+            let calls = run_each(&cluster, 1, increments(&KEYS, 1));
+            let (outcomes, ()) =
+                cluster.world.run(join(calls, cut_off_after(&cluster, victim, after_ms)));
+            expected += 1;
+            assert_eq!(
+                replies(&outcomes.unwrap()),
+                [expected; 6],
+                "node {victim} after {after_ms} ms"
+            );
+            heal(&cluster);
+        }
+        assert_eq!(KEYS.map(|key| number(&cluster, 2, key)), [expected; 6]);
+    }
+}
+
+#[test]
+fn a_command_that_later_ones_have_passed_never_takes_effect() {
+    let cluster = cluster(3);
+    for after_ms in 0..8 {
+        let calls = run_each(&cluster, 1, increments(&KEYS, 100));
+        drop(cluster.world.run(join(calls, cut_off_after(&cluster, 1, after_ms))));
+        let last =
+            replies(&cluster.world.run(run_each(&cluster, 2, increments(&KEYS, 1))).unwrap());
+        heal(&cluster);
+        cluster.world.pass(10_000);
+        assert_eq!(KEYS.map(|key| number(&cluster, 1, key)), last[..], "after {after_ms} ms");
+    }
+    assert!(cluster.nodes.values().all(|node| !node.store().has_reservations()));
+}
+
+#[test]
+fn a_submission_that_arrives_after_its_retry_is_refused() {
+    let mut cluster = cluster(3);
+    cluster.world.island.lock().insert(NodeId(2));
+    cluster.world.run(run_each(&cluster, 1, increments(&KEYS, 1))).unwrap();
+    let mut late = std::mem::take(&mut *cluster.world.sent.lock());
+    late.retain(|(_, to, bytes)| {
+        let body = PeerMessage::decode(bytes.clone()).map(|message| message.body);
+        *to == NodeId(2) && matches!(body, Ok(PeerBody::Request(ReplicaRequest::Transact(_))))
+    });
+    assert!(!late.is_empty());
+    heal(&cluster);
+    cluster.world.pass(10_000);
+    // No replica remembers the write IDs after this.
+    for node in (1..=3).map(NodeId) {
+        cluster.stop(node);
+        cluster.start(node, 1);
+        cluster.world.pass(1_000);
+    }
+    late.into_iter()
+        .for_each(|(from, to, bytes)| cluster.world.hand(from, to, Class::Foreground, bytes));
+    cluster.world.pass(1_000);
+    assert_eq!(KEYS.map(|key| number(&cluster, 3, key)), [1; 6]);
+}
+
+/// Node 1 coordinates the first transaction, and node 2 only leads parts of it.
+#[test]
+fn the_next_transaction_sees_all_of_an_interrupted_one_or_none() {
+    let cluster = cluster(3);
+    for (after_ms, victim) in (0..20).step_by(2).flat_map(|it| [(it, 1), (it, 2)]) {
+        let first = run_all(&cluster, 1, increments(&KEYS, 100));
+        let (cut, next) =
+            (cut_off_after(&cluster, victim, after_ms), run_all(&cluster, 3, increments(&KEYS, 1)));
+        let (first, next) = cluster.world.run(join(first, async {
+            cut.await;
+            next.await
+        }));
+        let case = format!("node {victim} after {after_ms} ms");
+        assert!(victim == 1 || first.is_ok(), "{case}: {first:?}");
+        let seen = replies(&next.expect(&case));
+        assert_eq!(seen, [seen[0]; 6], "{case}");
+        heal(&cluster);
+    }
+    cluster.world.pass(30_000);
+    let last = KEYS.map(|key| number(&cluster, 1, key));
+    assert_eq!((last, last[0] % 100), ([last[0]; 6], 20));
+}
+
+#[test]
+fn the_commands_that_wait_for_a_round_share_the_next() {
+    let cluster = cluster(3);
+    cluster.world.sent.lock().clear();
+    let mut numbers =
+        replies(&cluster.world.run(run_each(&cluster, 1, increments(&["a"; 50], 1))).unwrap());
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(1..=50));
+    let sent = cluster.world.sent.lock();
+    let messages = sent.iter().filter_map(|(.., bytes)| PeerMessage::decode(bytes.clone()).ok());
+    let proposals =
+        messages.filter(|it| matches!(it.body, PeerBody::Request(ReplicaRequest::Propose(_))));
+    assert!((2..=6).contains(&proposals.count()));
+}
