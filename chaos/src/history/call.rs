@@ -78,8 +78,15 @@ impl Call {
     #[must_use]
     pub fn summary(&self) -> String {
         let commands: Vec<_> = self.commands.iter().map(ToString::to_string).collect();
+        let text = |(command, reply): (&Command, &Reply)| match (command.data, reply) {
+            (DataType::Account, Reply::Sum(balance)) => balance.to_string(),
+            (DataType::Account, Reply::Elements(all)) => {
+                format!("{:?}", Vec::from_iter(all.iter().map(|it| it.1)))
+            }
+            _ => reply.to_string(),
+        };
         let result = match &self.result {
-            Ok(replies) => replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+            Ok(replies) => Vec::from_iter(self.commands.iter().zip(replies).map(text)).join("; "),
             Err(failure) if self.may_have_run() => format!("unknown ({})", failure.code),
             Err(failure) => format!("not applied ({})", failure.code),
         };
@@ -98,6 +105,11 @@ impl Call {
         Command::only_read(&self.commands)
     }
 
+    /// Whether it sees all its keys at one moment. A block that only reads takes its slots one by one.
+    pub(crate) fn is_isolated(&self) -> bool {
+        !self.only_reads() || !Command::cross_slots(&self.commands)
+    }
+
     /// Whether it runs at SERIAL or LOCAL_SERIAL.
     #[must_use]
     pub fn is_serial(&self) -> bool {
@@ -108,6 +120,8 @@ impl Call {
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self.commands.as_slice() {
+            all if all.iter().any(|it| it.watched().is_some()) => "watched transaction",
+            [only] => only.name(),
             all if Command::cross_slots(all) => "cross-slot batch",
             [first, rest @ ..] if rest.iter().all(|it| it.key == first.key) => first.name(),
             _ => "transaction",
@@ -133,7 +147,19 @@ impl Command {
     }
 
     pub(crate) fn cross_slots(commands: &[Self]) -> bool {
-        commands.windows(2).any(|pair| pair[0].key / 2 != pair[1].key / 2)
+        let mut slots = commands.iter().flat_map(Self::keys).map(|key| key / 2);
+        slots.next().is_some_and(|first| slots.any(|slot| slot != first))
+    }
+
+    /// Every key that the command uses.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = u8> + use<> {
+        let other = if let Op::Move(to) = self.op { Some(to) } else { self.watched() };
+        std::iter::once(self.key).chain(other)
+    }
+
+    /// The key that the client watches and reads before it sends the command.
+    pub(crate) fn watched(&self) -> Option<u8> {
+        if let Op::AssignFrom(source, _) = self.op { Some(source) } else { None }
     }
 
     /// The name of the corresponding Redis command.
@@ -144,10 +170,12 @@ impl Command {
             (Op::Assign(..), DataType::List) => "RPUSH",
             (Op::Pop, DataType::List) => "LPOP",
             (Op::Move(_), _) => "LMOVE",
-            (Op::Read, DataType::String) => "GET",
+            (Op::Read, DataType::String | DataType::Account) => "GET",
             (Op::Read, DataType::Set) => "SMEMBERS",
             (Op::Read, DataType::Hash) => "HGETALL",
-            (Op::Assign(..), DataType::String) => "SET",
+            (Op::Assign(..), DataType::String | DataType::Account) | (Op::AssignFrom(..), _) => {
+                "SET"
+            }
             (Op::Assign(..), DataType::Set) => "SADD",
             (Op::Assign(..), DataType::Hash) => "HSET",
             (Op::AssignUntil(..), _) => "SET PXAT",
@@ -179,6 +207,8 @@ pub enum DataType {
     Hash,
     /// A list of numbers. Every value is element 0, and replies are in list order.
     List,
+    /// A string that holds a balance, which is 0 if absent. Its amounts are arbitrary numbers.
+    Account,
 }
 
 /// An operation. Its values must come from [`Self::value`] and [`Self::increment`].
@@ -213,6 +243,9 @@ pub enum Op {
     CompareAndSet(i64, i64),
     /// Moves the first element of a list to the end of the list with this key, and returns it.
     Move(u8),
+    /// Gives an account the balance of this one plus an amount, and returns the sum. The client
+    /// watches and reads the source before it sends the call's transaction.
+    AssignFrom(u8, i64),
 }
 
 impl Op {
@@ -247,6 +280,13 @@ pub enum Reply {
     Applied(bool),
 }
 
+impl Reply {
+    /// The balance in the reply to a read of an account.
+    pub(crate) fn balance(&self) -> i64 {
+        if let Self::Elements(all) = self { all.first().map_or(0, |it| it.1) } else { 0 }
+    }
+}
+
 /// Prints a number as its parts: `v3+i5` is the value of call 3 plus the increment of call 5.
 struct Parts(i64);
 
@@ -267,6 +307,8 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} k{}", self.name(), self.key)?;
         match (self.op, self.data) {
+            (Op::AssignFrom(source, by), _) => write!(f, " (watched k{source}){by:+}"),
+            (Op::Add(_, by), DataType::Account) => write!(f, " {by}"),
             (Op::Assign(element, _), DataType::Set) | (Op::Remove(element), _) => {
                 write!(f, " e{element}")
             }

@@ -417,6 +417,14 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// A transaction did not run, because a key that it watched had changed.
+    pub(crate) const ABORTED: Self = Self { effect: Effect::NotApplied, code: "aborted" };
+
+    /// Whether the state of a key made the node refuse the command. That is an answer, not an outage.
+    pub(crate) fn is_conflict(&self) -> bool {
+        *self == Self::ABORTED || self.code == "siblings"
+    }
+
     /// The code of a serial request whose coordinator got no reply from the proposing replica.
     pub const PROPOSER_LOST: &'static str = "proposer lost";
 

@@ -70,7 +70,7 @@ impl Client<'_> {
                 false => target.run(self.node, &call.commands).await,
             };
             let Err(failure) = call.result else { return };
-            if failure.code == "siblings" {
+            if failure.is_conflict() {
                 return;
             }
             let was_not_sent =

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::remote::Remote;
 use super::run::Run;
 use crate::check::{Contract, Report};
-use crate::history::{Call, Object};
+use crate::history::{Call, Command, Object};
 use crate::sim::Micros;
 use crate::workload::commands::Target;
 
@@ -51,7 +51,11 @@ pub(super) async fn wait(run: &Run) {
 /// The calls of each object on which a multi-key call has an unknown outcome.
 fn with_unknown_batches(run: &Run) -> BTreeMap<Object, Vec<Call>> {
     let history = run.history.lock();
-    let is_open = |it: &&Call| it.commands.len() > 1 && it.result.is_err() && it.may_have_run();
+    let is_open = |it: &&Call| {
+        (it.commands.len() > 1 || Command::cross_slots(&it.commands))
+            && it.result.is_err()
+            && it.may_have_run()
+    };
     let mut objects: BTreeMap<_, _> =
         history.calls.iter().filter(is_open).map(|call| (call.object, Vec::new())).collect();
     for call in &history.calls {

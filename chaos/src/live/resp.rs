@@ -19,6 +19,7 @@ use super::Access;
 use super::remote::NOT_REACHED;
 use crate::history::{Command, DataType, Failure, Op, Reply};
 use crate::workload::commands::Target;
+use crate::workload::commands::accounts::{Balances, unsent};
 use crate::workload::commands::request::{foreign, groups, number, text};
 
 /// Idle connections that are kept for a node.
@@ -70,9 +71,14 @@ impl Pool {
         let Ok(Ok(mut socket)) = timeout_at(deadline, self.socket_for(target)).await else {
             return Err(NOT_REACHED);
         };
-        let groups = groups(commands);
+        // A failure drops the connection, and its watches with it.
+        let watched = timeout_at(deadline, socket.watch(target, commands)).await;
+        let balances = watched.unwrap_or(Err(Failure::NO_REPLY)).map_err(unsent)?;
+        let resolved = balances.resolve(commands);
+        let groups = groups(&resolved);
+        let is_block = groups.len() > 1 || commands.iter().any(|it| it.watched().is_some());
         let mut requests: Vec<_> = groups.iter().map(|group| words(target, group)).collect();
-        if groups.len() > 1 {
+        if is_block {
             requests.insert(0, vec![word("MULTI")]);
             requests.push(vec![word("EXEC")]);
         }
@@ -84,7 +90,8 @@ impl Pool {
             idle.push(socket);
         }
         let frames = match frames.pop() {
-            Some(Frame::Array(frames)) if groups.len() > 1 => frames,
+            Some(Frame::Array(frames)) if is_block => frames,
+            Some(Frame::Null) if is_block => return Err(Failure::ABORTED),
             Some(Frame::Error(message)) => return Err(failure(&message)),
             last => Vec::from_iter(last),
         };
@@ -97,7 +104,7 @@ impl Pool {
             let reply = frames.get(index).and_then(|frame| reply(group, frame));
             std::iter::repeat_n(reply.unwrap_or_else(foreign), group.len())
         });
-        Ok(replies.collect())
+        Ok(balances.replies(commands, replies.collect()))
     }
 
     /// A connection that has selected the target's table and level.
@@ -143,6 +150,21 @@ impl Socket {
             .socket()
             .try_read(&mut [0])
             .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// Watches and reads the keys on which the commands depend.
+    async fn watch(&mut self, target: &Target, commands: &[Command]) -> Result<Balances, Failure> {
+        let mut balances = Balances::default();
+        for read in Balances::reads(commands) {
+            let requests = [vec![word("WATCH"), target.key(&read)], words(target, &[read])];
+            let frames = self.exchange(&requests).await.or(Err(Failure::NO_REPLY))?;
+            if let [Frame::Error(message), _] | [_, Frame::Error(message)] = frames.as_slice() {
+                return Err(failure(message));
+            }
+            let got = frames.last().and_then(|frame| reply(&[read], frame));
+            balances.record(&read, &[got.unwrap_or_else(foreign)]);
+        }
+        Ok(balances)
     }
 
     /// Sends commands that must succeed.
@@ -243,10 +265,11 @@ fn reply(group: &[Command], frame: &Frame) -> Option<Reply> {
             return existed(*n, true);
         }
         (Op::Add(..), _, Frame::Integer(sum)) => return Some(Reply::Sum(*sum)),
-        (Op::Read | Op::Swap(_), DataType::String, Frame::Null) | (Op::Pop, _, Frame::Null) => {
-            Vec::new()
+        (Op::Read | Op::Swap(_), DataType::String | DataType::Account, Frame::Null)
+        | (Op::Pop, _, Frame::Null) => Vec::new(),
+        (Op::Read | Op::Swap(_), DataType::String | DataType::Account, _) => {
+            vec![(0, value(frame)?)]
         }
-        (Op::Read | Op::Swap(_), DataType::String, _) => vec![(0, value(frame)?)],
         (Op::Pop, _, _) => vec![(element(frame)?, 0)],
         (Op::Read, DataType::Set, Frame::Array(members)) => {
             members.iter().map(|member| Some((element(member)?, 0))).collect::<Option<_>>()?

@@ -61,6 +61,8 @@ impl Scenario {
         let weighted = workload.reads.iter().chain(&workload.writes).chain(serial);
         let has_sessions = workload.sessions > 0 || uses(|kind| kind == OpKind::SessionCommands);
         let levels = weighted.filter(|(_, weight)| **weight > 0).map(|(level, _)| *level);
+        let levels =
+            levels.chain(uses(OpKind::uses_accounts).then_some(ConsistencyLevel::LocalQuorum));
         levels.chain(has_sessions.then_some(ConsistencyLevel::One)).collect()
     }
 }

@@ -6,6 +6,8 @@ use super::{Scenario, ScenarioError};
 const SHIPPED: &[(&str, &str)] = &[
     ("anti-entropy-alone", include_str!("../../scenarios/anti-entropy-alone.toml")),
     ("any-intents", include_str!("../../scenarios/any-intents.toml")),
+    ("bank", include_str!("../../scenarios/bank.toml")),
+    ("bank-cross-slot", include_str!("../../scenarios/bank-cross-slot.toml")),
     ("calm", include_str!("../../scenarios/calm.toml")),
     ("commands-clients", include_str!("../../scenarios/commands-clients.toml")),
     ("commands-crash", include_str!("../../scenarios/commands-crash.toml")),
@@ -68,6 +70,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("split-commands", include_str!("../../scenarios/split-commands.toml")),
     ("typed", include_str!("../../scenarios/typed.toml")),
     ("whole-cluster-restored", include_str!("../../scenarios/whole-cluster-restored.toml")),
+    ("write-skew", include_str!("../../scenarios/write-skew.toml")),
     ("year-of-restarts", include_str!("../../scenarios/year-of-restarts.toml")),
 ];
 

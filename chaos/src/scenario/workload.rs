@@ -131,6 +131,12 @@ pub enum OpKind {
     MergeCommands,
     /// On a typed table: `RPUSH`, `LPOP`, `LRANGE`, and `LMOVE` within and across slots.
     ListCommands,
+    /// On a typed table: transfers between two accounts of one slot, and reads of both.
+    Bank,
+    /// On a typed table: transfers between four accounts in three slots, and reads of all.
+    CrossSlotBank,
+    /// On a typed table: transactions that watch a key and write one in another slot.
+    WriteSkew,
 }
 
 impl OpKind {
@@ -166,6 +172,9 @@ impl OpKind {
             | Self::ExpiryCommands
             | Self::Transaction
             | Self::CrossSlot
+            | Self::Bank
+            | Self::CrossSlotBank
+            | Self::WriteSkew
             | Self::SerialMixed
             | Self::ReadModifyWrite
             | Self::LwwReadModifyWrite
@@ -186,12 +195,20 @@ impl OpKind {
                     | Self::HashCommands
                     | Self::Transaction
                     | Self::CrossSlot
+                    | Self::Bank
+                    | Self::CrossSlotBank
+                    | Self::WriteSkew
                     | Self::ReadModifyWrite
                     | Self::LwwReadModifyWrite
                     | Self::CompareAndSet
                     | Self::BatchCommands
                     | Self::MergeCommands
             )
+    }
+
+    /// Whether its keys are accounts, which only one datacenter uses, at `LOCAL_QUORUM` or above.
+    pub(crate) fn uses_accounts(self) -> bool {
+        matches!(self, Self::Bank | Self::CrossSlotBank | Self::WriteSkew)
     }
 
     /// Its name in a scenario's `mix`.
@@ -232,6 +249,9 @@ impl OpKind {
                 | Self::HashCommands
                 | Self::Transaction
                 | Self::CrossSlot
+                | Self::Bank
+                | Self::CrossSlotBank
+                | Self::WriteSkew
         )
     }
 }

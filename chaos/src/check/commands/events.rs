@@ -54,7 +54,13 @@ impl Event<'_> {
                 (0, value, false)
             }
             Op::Add(element, by) => (element, by, true),
-            Op::Read | Op::Remove(_) | Op::Pop | Op::Move(_) | Op::Delete | Op::Expire(_) => {
+            Op::Read
+            | Op::Remove(_)
+            | Op::Pop
+            | Op::Move(_)
+            | Op::AssignFrom(..)
+            | Op::Delete
+            | Op::Expire(_) => {
                 return None;
             }
         };

@@ -3,6 +3,7 @@
 //! Each [`Contract`] is a function of one object's [`Call`]s, so it can also judge a history that was
 //! recorded from real processes.
 
+mod accounts;
 mod agreement;
 mod atomicity;
 mod events;
@@ -72,6 +73,12 @@ impl Contract {
             Self::Visibility | Self::Order | Self::Atomicity if lists::applies(calls) => {
                 lists::check(self, calls, table, report)
             }
+            // A balance does not identify its writes, so only the order can explain it.
+            Self::Visibility if accounts::applies(calls) => {
+                report.coverage.count(Treatment::Exempt, acknowledged(calls));
+                Ok(())
+            }
+            Self::Atomicity if accounts::applies(calls) => accounts::check(calls, table, report),
             Self::Visibility => visibility::check(calls, table, report),
             Self::Order => order::check(calls, table, report),
             Self::Atomicity => atomicity::check(calls, table, report),

@@ -138,6 +138,10 @@ impl State {
         parts.into_iter().map(|(element, (assigned, added))| (element, assigned + added)).collect()
     }
 
+    fn balance(&self, key: u8) -> i64 {
+        self.elements(key, ConflictPolicy::Typed).first().map_or(0, |it| it.1)
+    }
+
     fn reply(&self, command: Command, popped: Option<u8>, policy: ConflictPolicy) -> Reply {
         let all = self.elements(command.key, policy);
         let find = |element| all.iter().copied().find(|(it, _)| *it == element);
@@ -145,6 +149,7 @@ impl State {
             Op::Read | Op::Swap(_) => Reply::Elements(all),
             Op::Assign(element, _) | Op::Remove(element) => Reply::Existed(find(element).is_some()),
             Op::Add(element, by) => Reply::Sum(find(element).map_or(0, |(_, value)| value) + by),
+            Op::AssignFrom(source, by) => Reply::Sum(self.balance(source) + by),
             Op::Update(_) | Op::Move(_) => Reply::Done,
             Op::CompareAndSet(old, _) => Reply::Applied(all == [(0, old)]),
             Op::Pop => {
@@ -166,6 +171,7 @@ impl State {
             Op::Pop => return self.remove(key, |it| Some(it) == popped),
             Op::CompareAndSet(old, _) if !self.visible(key).map(|it| it.value).eq([old]) => return,
             Op::CompareAndSet(_, value) => (0, value, false),
+            Op::AssignFrom(source, by) => (0, self.balance(source) + by, false),
             Op::Update(bit) => (0, bit, true),
             Op::Add(element, by) => (element, by, true),
             Op::Assign(element, value) => (element, value, false),

@@ -14,6 +14,7 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel};
 use super::model::State;
 use super::{Anomaly, Report, TableFacts, Treatment, acknowledged};
 use crate::history::{Call, Command, Op, Reply};
+use crate::sim::Micros;
 
 /// Configurations of one object that are visited, at most. Most objects need under a hundred.
 const MAX_VISITS: usize = 50_000;
@@ -36,7 +37,8 @@ pub(super) fn check<'a>(
     let treatment = |call: &Call| {
         let applies = call.dc == home
             && !call.is_serial()
-            && !Command::cross_slots(&call.commands)
+            && call.is_isolated()
+            && (!Command::cross_slots(&call.commands) || super::accounts::applies(&[call]))
             && call.commands.iter().all(is_ordered);
         if call.is_final || applies && table.overlaps(call, ConsistencyLevel::LocalQuorum, home) {
             Treatment::Judged
@@ -56,21 +58,45 @@ pub(super) fn check<'a>(
     let mut search = Search { policy: table.policy, acknowledged: Vec::new(), unknown: Vec::new() };
     for &call in calls {
         match (&call.result, treatment(call)) {
-            (Ok(replies), Treatment::Judged) => search.acknowledged.push((call, replies)),
+            (Ok(replies), Treatment::Judged) => search.acknowledged.push(Answered {
+                call,
+                replies,
+                earliest: earliest(call, calls),
+            }),
             (Ok(_), skipped) => report.coverage.count(skipped, 1),
             (Err(_), _) => search.unknown.extend((!call.only_reads()).then_some(call)),
         }
     }
+    search.acknowledged.sort_by_key(|it| it.earliest);
     report.checked += search.acknowledged.len() as u64;
     let result = search.run(report);
     report.coverage.count(result.unwrap_or(Treatment::Judged), search.acknowledged.len());
     result.map(drop)
 }
 
+/// The earliest time at which a call can stand in the order.
+///
+/// The slots of a transaction change one after another, and reads do not wait for that. A read may
+/// therefore precede any transaction across slots that was not acknowledged when the read began.
+fn earliest(call: &Call, calls: &[&Call]) -> Micros {
+    if call.is_final || !call.only_reads() {
+        return call.began;
+    }
+    let open = calls.iter().filter(|it| it.result.is_err() || it.ended >= call.began);
+    let open = open.filter(|it| !it.only_reads() && Command::cross_slots(&it.commands));
+    open.map(|it| it.began).fold(call.began, Micros::min)
+}
+
+struct Answered<'a> {
+    call: &'a Call,
+    replies: &'a [Reply],
+    earliest: Micros,
+}
+
 struct Search<'a> {
     policy: ConflictPolicy,
-    /// In the order in which they began.
-    acknowledged: Vec<(&'a Call, &'a [Reply])>,
+    /// Sorted by their earliest times.
+    acknowledged: Vec<Answered<'a>>,
     unknown: Vec<&'a Call>,
 }
 
@@ -131,18 +157,18 @@ impl<'a> Search<'a> {
     fn remaining<'b>(
         &'b self,
         at: &'b Configuration,
-    ) -> impl Iterator<Item = (usize, &'b (&'a Call, &'a [Reply]))> {
+    ) -> impl Iterator<Item = (usize, &'b Answered<'a>)> {
         self.acknowledged.iter().enumerate().filter(|(index, _)| !at.acknowledged.contains(index))
     }
 
     /// The remaining call that ended first. The next call in the order began before that.
     fn due(&self, at: &Configuration) -> Option<&'a Call> {
-        self.remaining(at).map(|(_, (call, _))| *call).min_by_key(|call| call.ended)
+        self.remaining(at).map(|(_, it)| it.call).min_by_key(|call| call.ended)
     }
 
     fn after_acknowledged(&self, at: &Configuration, due: &Call) -> Vec<(&'a Call, Configuration)> {
-        let ready = self.remaining(at).take_while(|(_, (call, _))| call.began <= due.ended);
-        let run = |(index, (call, replies)): (usize, &(&'a Call, &[Reply]))| {
+        let ready = self.remaining(at).take_while(|(_, it)| it.earliest <= due.ended);
+        let run = |(index, Answered { call, replies, .. }): (usize, &Answered<'a>)| {
             let state = at.state.after(call, replies, self.policy)?;
             let mut next = Configuration { state, ..at.clone() };
             next.acknowledged.insert(index);

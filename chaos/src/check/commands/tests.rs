@@ -315,3 +315,59 @@ fn a_queue_loses_repeats_and_reorders_nothing() {
     ends(none(), none()).fails(Atomicity, "a move does not lose its element");
     ends(a(), a()).fails(Atomicity, "a move removes its element from the source");
 }
+
+fn transfer(from: u8, to: u8, amount: i64) -> [(u8, Op); 2] {
+    [(from, Op::AssignFrom(from, -amount)), (to, Op::Add(0, amount))]
+}
+
+impl History {
+    fn balances(&self, all: &[(u8, i64)]) -> Self {
+        let reads = Vec::from_iter(all.iter().map(|it| (it.0, Op::Read)));
+        self.call(&reads, Ok(all.iter().map(|it| elements(&[(0, it.1)])).collect()))
+    }
+}
+
+#[test]
+fn transfers_keep_the_total() {
+    for to in [1, 2] {
+        let first = typed(DataType::Account).call(&transfer(0, to, 5), failed(Effect::Unknown));
+        let second =
+            |history: &History| history.call(&transfer(0, to, 7), Ok(vec![Sum(-7), Sum(7)]));
+        let ends = |a, b| second(&first).converged().balances(&[(0, a), (to, b)]);
+        ends(-7, 7).passes();
+        ends(-12, 12).passes();
+        ends(-7, 12).fails(Atomicity, "transfers keep the total");
+        ends(-5, 5).fails(Order, UNORDERED);
+
+        let half = [(0, -7), (to, 12)];
+        assert_eq!(second(&first).balances(&half).check(Atomicity).is_err(), to == 1);
+        for merging in [first.at(US, L::LocalQuorum), first.at(EU, L::LocalOne)] {
+            assert_eq!(
+                second(&merging).converged().balances(&half).check(Atomicity).unwrap().checked,
+                0
+            );
+        }
+    }
+}
+
+#[test]
+fn transactions_that_watch_each_others_key_do_not_both_commit() {
+    let first = typed(DataType::Account).then(Op::AssignFrom(2, 5), Sum(5));
+    let second = |result| first.call(&[(2, Op::AssignFrom(0, 7))], result).overlapping();
+    second(Ok(vec![Sum(12)])).passes();
+    second(Err(Failure::ABORTED)).passes();
+    second(Err(Failure::ABORTED)).balances(&[(2, 12)]).fails(Order, UNORDERED);
+    let skewed = second(Ok(vec![Sum(7)])).check(Order).unwrap_err().what;
+    assert!(skewed.contains("SET k0 (watched k2)+5 -> 5"), "{skewed}");
+    assert!(skewed.contains("SET k2 (watched k0)+7 -> 7"), "{skewed}");
+}
+
+#[test]
+fn only_a_read_may_lag_behind_an_open_transaction_across_slots() {
+    let start = typed(DataType::Account).call(&transfer(0, 2, 1), Ok(vec![Sum(-1), Sum(1)]));
+    let debited = |result| start.call(&transfer(0, 2, 5), result).balances(&[(0, -6)]);
+    debited(failed(Effect::Unknown)).balances(&[(2, 1)]).passes();
+    debited(Ok(vec![Sum(-6), Sum(6)])).balances(&[(2, 1)]).fails(Order, UNORDERED);
+    let credited = debited(failed(Effect::Unknown)).call(&[(2, Op::Add(0, 2))], Ok(vec![Sum(3)]));
+    credited.fails(Order, UNORDERED);
+}

@@ -195,6 +195,11 @@ fn why_vacuous(history: &History) -> Option<String> {
     if let Some((kind, (attempts, _))) = kinds.iter().find(|(_, it)| it.0 >= OFTEN && !it.1) {
         return Some(format!("none of {attempts} attempts at {kind} succeeded"));
     }
+    let watched =
+        history.calls.iter().filter(|it| it.commands.iter().any(|it| it.watched().is_some()));
+    if watched.clone().count() as u64 >= OFTEN && watched.clone().all(|it| it.result.is_err()) {
+        return Some("no watched transaction committed".to_owned());
+    }
     // Whether each object was written, and whether it was read at the end.
     let mut objects: BTreeMap<Object, (bool, bool)> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| call.result.is_ok()) {

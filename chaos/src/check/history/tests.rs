@@ -351,3 +351,15 @@ fn every_reply_is_judged_unjudged_or_exempt() {
     assert_eq!(counts(&as_list(L::One), "visibility"), [0, 5, 0]);
     assert_eq!(counts(&as_list(L::One), "atomicity"), [0, 1, 4]);
 }
+
+#[test]
+fn aborted_transactions_are_no_outage_but_prove_nothing() {
+    let abort = |script: Script, _| {
+        script.call(Op::AssignFrom(2, -3), Err(Failure::ABORTED)).with(|history| {
+            history.calls.last_mut().unwrap().commands[0].data = DataType::Account;
+        })
+    };
+    let run = |aborts| (0..aborts).fold(written(), abort).ends_with(&[A]);
+    run(1).expecting("LOCAL_QUORUM stays 100% available in eu").passes();
+    run(OFTEN).is_inconclusive("no watched transaction committed");
+}

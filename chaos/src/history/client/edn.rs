@@ -124,6 +124,7 @@ fn step(command: Command, result: Option<&Reply>) -> (&'static str, String) {
         (Op::Assign(element, _), DataType::Set) => ("add", element.to_string()),
         (Op::Assign(field, value), DataType::Hash) => ("write", format!("{{{field} {value}}}")),
         (Op::Assign(_, value), DataType::List) => ("append", value.to_string()),
+        (Op::AssignFrom(source, by), _) => ("write-from", format!("[{source} {by}]")),
         (Op::Move(to), _) => ("move", to.to_string()),
         (Op::Assign(_, value), _) => ("write", value.to_string()),
         (Op::AssignUntil(value, at), _) => ("write-until", format!("[{value} {}]", nanos(at))),
@@ -154,7 +155,7 @@ fn reply(data: DataType, reply: &Reply) -> String {
         (Reply::Elements(all), DataType::List) => {
             format!("[{}]", join(all.iter().map(|(_, value)| value.to_string())))
         }
-        (Reply::Elements(all), DataType::String) => match all.as_slice() {
+        (Reply::Elements(all), DataType::String | DataType::Account) => match all.as_slice() {
             [] => "nil".to_owned(),
             [(_, value)] => value.to_string(),
             siblings => format!("[{}]", join(siblings.iter().map(|(_, value)| value.to_string()))),

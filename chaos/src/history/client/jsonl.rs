@@ -362,7 +362,8 @@ impl Reader {
         if let Some(command) = commands.iter().find(|command| !has_valid_values(command)) {
             return Err(format!(
                 "{} has an invalid number; assigned values are 1 to 8191 times 2^40, and \
-                 increments are powers of two below 2^40",
+                 increments are powers of two below 2^40; an account takes only `read`, and \
+                 `add` or `assign-from` with an amount between -2^40 and 2^40",
                 command.name()
             ));
         }
@@ -393,6 +394,11 @@ fn has_valid_values(command: &Command) -> bool {
     let unit = Op::value(0);
     let is_value = |value: i64| (unit..1 << 53).contains(&value) && value % unit == 0;
     match command.op {
+        Op::Add(0, by) | Op::AssignFrom(_, by) if command.data == DataType::Account => {
+            (1 - unit..unit).contains(&by)
+        }
+        op if command.data == DataType::Account => op == Op::Read,
+        Op::AssignFrom(..) => false,
         Op::Assign(_, value) if command.data == DataType::Set => value == 0,
         Op::Assign(_, value)
         | Op::AssignUntil(value, _)

@@ -88,8 +88,7 @@ impl History {
     pub fn traffic(&self) -> impl Iterator<Item = Request> {
         let calls = self.calls.iter().filter(|call| !call.is_final).map(|call| {
             let Call { node, dc, level, began, ended, .. } = *call;
-            // Refusing a command because its key has siblings is an answer, not an outage.
-            let failure = call.result.as_ref().err().copied().filter(|it| it.code != "siblings");
+            let failure = call.result.as_ref().err().copied().filter(|it| !it.is_conflict());
             Request { kind: call.kind(), node, dc, level, began, ended, failure }
         });
         calls.chain(self.requests.iter().copied()).filter(|request| request.began >= self.ready)

@@ -2,6 +2,7 @@
 //!
 //! This file runs them in the simulator. [`crate::live`] runs the same ones on real processes.
 
+pub(crate) mod accounts;
 mod list;
 mod mix;
 mod objects;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use meridian_service::CallContext;
 use meridian_types::{ConsistencyLevel, DcId, Millis, NodeId, RequestId, TableId, TableName};
 
+use super::accounts;
 use super::mix::Choice;
 use super::request::{FOREIGN, Session, Target};
 use crate::history::{Call, Command, DataType, Object, Op, OpId, Reply, SessionId};
@@ -108,6 +109,11 @@ impl Objects {
             (false, true) => weighed(&workload.reads, draw)?,
             (false, false) => weighed(&workload.writes, draw)?,
         };
+        let level = match level {
+            ConsistencyLevel::EachQuorum | ConsistencyLevel::All => level,
+            _ if kind.uses_accounts() => ConsistencyLevel::LocalQuorum,
+            _ => level,
+        };
         let is_local = match kind {
             OpKind::CompareAndSet => level == ConsistencyLevel::LocalSerial,
             OpKind::StringCommands
@@ -116,7 +122,7 @@ impl Objects {
             | OpKind::HashCommands
             | OpKind::Transaction
             | OpKind::CrossSlot => level == ConsistencyLevel::LocalQuorum && draw.below(4) > 0,
-            _ => false,
+            _ => kind.uses_accounts(),
         };
         let number = draw.below(u64::from(workload.keys));
         let lane = Lane { table: table.id, kind, home: is_local.then_some(dc), number };
@@ -126,7 +132,10 @@ impl Objects {
         let (object, nth) = self.next(lane, if fresh { 0 } else { most });
         let revision = self.known.get(&object)?.revision.as_ref().map(|(value, _)| *value);
         let choice = Choice { policy, reads, is_local, is_serial, nth, deadline, revision };
-        let commands = choice.draw(kind, draw);
+        let commands = match kind.uses_accounts() {
+            true => accounts::draw(kind, choice, draw),
+            false => choice.draw(kind, draw),
+        };
         let (mut call, mut target) =
             self.begin(object, (node, dc), level, commands, (now, workload.deadline))?;
         if kind == OpKind::SessionCommands {
@@ -167,10 +176,7 @@ impl Objects {
         (now, timeout): (Micros, Micros),
     ) -> Option<(Call, Target)> {
         let known = self.known.get_mut(&object)?;
-        known.keys.extend(commands.iter().map(|it| (it.key, it.data)));
-        if let [Command { op: Op::Move(to), data, .. }] = commands[..] {
-            known.keys.insert((to, data));
-        }
+        known.keys.extend(commands.iter().flat_map(|it| it.keys().map(|key| (key, it.data))));
         self.calls += 1;
         // Other operations have lower ids.
         let id = OpId(1 << 63 | self.calls);

@@ -1,16 +1,19 @@
 //! Translates commands into requests, and outcomes into replies.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_runtime::Node;
 use meridian_service::{
     AtomicBatch, CallContext, Change, Condition, Delete, End, Expiry, Get, InSession, KeyPart,
-    Outcome, Pop, Program, Put, PutItem, ReadKey, Request, Results, Service, SessionOutcome, Shows,
-    Step, StepOutcome, TableWrite, Touch, Transaction,
+    KeyVersion, Outcome, Pop, Program, Put, PutItem, ReadKey, Request, Results, Service,
+    SessionOutcome, Shows, Step, StepOutcome, TableWrite, Touch, Transaction,
 };
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis};
 
 use super::Table;
+use super::accounts::{Balances, unsent};
 use crate::history::{Command, DataType, Failure, Object, Op, Reply, SessionId};
 use crate::scenario::OpKind;
 use crate::sim::Micros;
@@ -52,19 +55,36 @@ impl Connection for Node {
         if let [command @ Command { data: DataType::List, .. }] = commands {
             return Ok(vec![super::list::run(self, target, command).await?]);
         }
-        let groups = groups(commands);
+        let (mut balances, mut versions) = (Balances::default(), Vec::new());
+        for read in Balances::reads(commands) {
+            let (version, replies) = target.watch(self, read).await.map_err(unsent)?;
+            balances.record(&read, &replies);
+            versions.push((read, version));
+        }
+        let resolved = balances.resolve(commands);
+        let groups = groups(&resolved);
         let slots = groups.chunk_by(|a, b| a[0].key / 2 == b[0].key / 2);
-        let mut parts: Vec<_> = slots.map(|slot| target.transaction(slot)).collect();
+        let mut parts: BTreeMap<_, _> =
+            slots.map(|slot| (slot[0][0].key / 2, target.transaction(slot))).collect();
+        for (read, version) in versions {
+            let part = parts.entry(read.key / 2).or_insert_with(|| target.transaction(&[]));
+            part.keys.push(target.key(&read));
+            part.watched.push((target.key(&read), version));
+        }
+        let mut parts = Vec::from_iter(parts.into_values());
         let outcomes = match parts.len() {
             1 => self.transact(target.context, parts.remove(0)).await.map(|one| vec![one]),
             _ => self.transact_all(target.context, parts).await,
         };
-        let outcomes = outcomes.map_err(|error| failure(&error))?.into_iter();
-        let outcomes = outcomes.flat_map(|outcome| match outcome.results {
+        let outcomes = outcomes.map_err(|error| failure(&error))?;
+        if outcomes.iter().any(|outcome| outcome.results.is_none()) {
+            return Err(Failure::ABORTED);
+        }
+        let outcomes = outcomes.into_iter().flat_map(|outcome| match outcome.results {
             Some(Results::Outcomes(outcomes)) => outcomes,
             _ => Vec::new(),
         });
-        Ok(target.replies(&groups, &outcomes.collect::<Vec<_>>()))
+        Ok(balances.replies(commands, target.replies(&groups, &outcomes.collect::<Vec<_>>())))
     }
 }
 
@@ -116,7 +136,7 @@ impl Target {
         if let ([command], true) = (commands, self.is_updated()) {
             return Ok(vec![self.run_update(connection, command).await?]);
         }
-        if commands.iter().any(|command| command.data == DataType::List) {
+        if commands.iter().any(|it| it.data == DataType::List || it.watched().is_some()) {
             return connection.transaction(self, commands).await;
         }
         let groups = groups(commands);
@@ -151,6 +171,15 @@ impl Target {
     /// The wall time of a time in the run.
     pub(crate) fn wall(&self, at: Micros) -> Millis {
         self.epoch.plus(at.to_millis())
+    }
+
+    /// Does what `WATCH` and `GET` do on a Redis connection.
+    async fn watch(&self, node: &Node, read: Command) -> Result<(KeyVersion, Vec<Reply>), Failure> {
+        let mut probe = self.transaction(&[]);
+        (probe.keys, probe.read_only, probe.with_versions) = (vec![self.key(&read)], false, true);
+        let mut probed = node.transact(self.context, probe).await.map_err(|it| failure(&it))?;
+        let got = node.send(self.context, self.request(&[read])).await?;
+        Ok((probed.versions.pop().unwrap_or_default(), self.replies(&[&[read]], &[got])))
     }
 
     async fn send_one(
@@ -230,7 +259,7 @@ impl Target {
             }
             (Op::AssignUntil(value, deadline), _) => (value, at(deadline), None),
             (Op::AssignIfAbsent(value), _) => (value, Expiry::Never, Some(Condition::Absent)),
-            (Op::Read, DataType::String) => {
+            (Op::Read, DataType::String | DataType::Account) => {
                 return Request::Get(Get { table, key, consistency, with_context });
             }
             (Op::Read, _) => {
@@ -261,7 +290,7 @@ impl Target {
             table: self.table.name.clone(),
             key: self.key(&group[0]),
             kind: Some(match data {
-                DataType::String => Kind::Value,
+                DataType::String | DataType::Account => Kind::Value,
                 DataType::Set => Kind::Set,
                 DataType::Hash => Kind::Map,
                 DataType::List => Kind::LIST,
@@ -336,7 +365,9 @@ fn step(command: &Command) -> Option<Step> {
     };
     Some(match command.data {
         DataType::Hash => Step::of_field(name(element), operation),
-        DataType::String | DataType::Set | DataType::List => Step::new(operation),
+        DataType::String | DataType::Set | DataType::List | DataType::Account => {
+            Step::new(operation)
+        }
     })
 }
 
