@@ -36,6 +36,20 @@ pub enum Fault {
     },
 }
 
+impl Fault {
+    /// The nodes whose own clients may notice the fault. Of impaired links these are the smaller
+    /// side, or both if the sides are equally large.
+    pub(crate) fn impaired(&self) -> Vec<NodeId> {
+        match self {
+            Self::Node { node, .. } => vec![*node],
+            Self::Ways { ways: Ways { from, to, .. }, .. } => {
+                let fewest = from.len().min(to.len());
+                [from, to].into_iter().filter(|it| it.len() == fewest).flatten().copied().collect()
+            }
+        }
+    }
+}
+
 /// An end of a fault's window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Edge {

@@ -80,7 +80,8 @@ impl Client<'_> {
             others.retain(|other| !tried.contains(&other.id));
             let Some(&other) = self.draw.pick(&others) else { return };
             self.node = other;
-            if !was_not_sent {
+            // A node that used up the deadline is to blame for the call, not the next one.
+            if !was_not_sent || self.run.now() >= call.began + self.run.scenario.workload.deadline {
                 return;
             }
         }

@@ -174,7 +174,16 @@ impl Run {
             report(self.now(), Event::Fault { text: text.clone(), edge: Edge::End });
         }
         let (id, kind, ended) = (planned.id, planned.fault.kind().to_owned(), self.now());
-        self.history.lock().faults.push(FaultWindow { id, kind, text, began, ended, effect });
+        let nodes = planned.fault.impaired();
+        self.history.lock().faults.push(FaultWindow {
+            id,
+            kind,
+            text,
+            nodes,
+            began,
+            ended,
+            effect,
+        });
         let mut delay = self.delay.lock();
         *delay = (*delay).max(ended - planned.until);
         self.pending.send_modify(|pending| {

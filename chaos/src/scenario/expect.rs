@@ -17,6 +17,8 @@ impl Scenario {
             } else if expectation.level().is_some_and(|level| !levels.contains(&level)) {
                 let names: Vec<_> = levels.iter().map(|level| level.name()).collect();
                 format!("a level that the workload uses ({})", names.join(", "))
+            } else if expectation.fault_kind().is_some_and(|kind| !self.may_inject(kind)) {
+                "a kind of fault that the scenario injects".to_owned()
             } else {
                 continue;
             };
@@ -48,6 +50,11 @@ impl Scenario {
             }
             None => Ok(()),
         }
+    }
+
+    fn may_inject(&self, kind: &str) -> bool {
+        self.faults.iter().any(|line| line.kind.name() == kind)
+            || self.nemesis.iter().any(|it| it.kinds.is_empty() || it.kinds.contains(kind))
     }
 
     /// The levels at which clients may send requests.

@@ -77,6 +77,7 @@ const SHIPPED: &[(&str, &str)] = &[
 /// Scenarios for `meridian chaos run`. They take minutes of real time, so CI does not run them all.
 const EXPERIMENTS: &[(&str, &str)] = &[
     ("damage", include_str!("../../experiments/damage.toml")),
+    ("failover", include_str!("../../experiments/failover.toml")),
     ("kills", include_str!("../../experiments/kills.toml")),
     ("lost-updates", include_str!("../../experiments/lost-updates.toml")),
     ("network", include_str!("../../experiments/network.toml")),
@@ -86,6 +87,7 @@ const EXPERIMENTS: &[(&str, &str)] = &[
     ("soak", include_str!("../../experiments/soak.toml")),
     ("splits", include_str!("../../experiments/splits.toml")),
     ("topology", include_str!("../../experiments/topology.toml")),
+    ("upgrade", include_str!("../../experiments/upgrade.toml")),
 ];
 
 /// The names of the scenarios that are part of the program.

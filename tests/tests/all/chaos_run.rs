@@ -1,6 +1,7 @@
 //! `meridian chaos run` on real processes, and the link faults of `meridian dev`.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -106,6 +107,30 @@ fn read_modify_write_loses_updates_on_an_lww_table_only() {
     assert_eq!(ended.code, 1, "{}", ended.text);
     assert_eq!(ended.check("visibility", "lww")["verdict"], "fail");
     assert_eq!(ended.check("visibility", "siblings")["verdict"], "pass");
+}
+
+#[test]
+fn a_node_is_upgraded_at_its_first_stop_while_transactions_run() {
+    let mix = "bank = 1, cross-slot-bank = 1, write-skew = 1";
+    let mut rest = STRINGS.replace("string-commands = 1", mix);
+    for at in ["500ms", "3s"] {
+        rest += &format!("[[fault]]\nat = '{at}'\nnode = '*'\nkind = 'stop'\n");
+    }
+    let (workspace, program) = (Workspace::with_scenario(&rest), binary().unwrap());
+    for name in ["old", "new"] {
+        let exec = format!("exec '{}' \"$@\"", program.display());
+        workspace.write(name, &format!("#!/bin/sh\necho {name} >> started\n{exec}\n"));
+        fs::set_permissions(workspace.0.path().join(name), fs::Permissions::from_mode(0o700))
+            .unwrap();
+    }
+    let run = |until| {
+        let line = format!("run test.toml --upgrade-from ./old --binary ./new --until {until}");
+        workspace.chaos(&Vec::from_iter(line.split(' ')))
+    };
+    assert!(run("100ms").text.contains("needs a `stop` fault"));
+    let ended = run("1500ms");
+    assert_eq!((ended.code, &*workspace.read("started")), (0, "old\nnew\n"), "{}", ended.text);
+    assert!(ended.check("atomicity", "t")["checked"].as_u64() > Some(0));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use meridian_types::{ConsistencyLevel, DcId};
 
 use super::{CheckResult, failed, worst};
-use crate::history::{Expectation, History};
+use crate::history::{Expectation, FaultWindow, History, Request};
 use crate::report::duration;
 use crate::run::Verdict;
 use crate::scenario::InvariantName;
@@ -13,12 +13,17 @@ use crate::sim::Micros;
 
 const MILLION: u64 = 1_000_000;
 
+/// How long a fault counts after its end, while its node reconnects and takes its vnodes back.
+const RECOVERY: Micros = Micros::from_secs(3);
+
 /// The requests of one datacenter at one level.
 #[derive(Default)]
 struct Served {
     sent: u64,
     /// Of the successful ones, sorted.
     latencies: Vec<Micros>,
+    slowest: Option<Request>,
+    first_failed: Option<Request>,
 }
 
 pub(super) fn check(history: &History) -> Vec<CheckResult> {
@@ -39,8 +44,38 @@ pub(super) fn check(history: &History) -> Vec<CheckResult> {
                 Some((latency < *under, duration(latency)))
             })
         }
+        Expectation::Succeeds { level, within, dc, .. } => {
+            in_each_dc(expectation, history, (*level, dc.as_deref()), |served| {
+                let describe = |it: Request| {
+                    format!("{} on {} at {}", it.kind, history.node_name(it.node), it.began)
+                };
+                let (slowest, sent) = (served.slowest?, served.sent);
+                let (errors, stall) =
+                    (sent - served.latencies.len() as u64, slowest.ended - slowest.began);
+                let first = served.first_failed.and_then(|it| {
+                    Some(format!(" (first: `{}` for {})", it.failure?.code, describe(it)))
+                });
+                let text = format!(
+                    "{errors} of {sent} failed{}, longest {} ({})",
+                    first.unwrap_or_default(),
+                    duration(stall),
+                    describe(slowest)
+                );
+                Some((errors == 0 && stall <= *within, text))
+            })
+        }
     };
     history.expectations.iter().map(one).collect()
+}
+
+/// Whether the faults during a request make it one that the expectation is about.
+fn counts(expectation: &Expectation, history: &History, request: &Request) -> bool {
+    let Expectation::Succeeds { during, .. } = expectation else { return true };
+    let is_active =
+        |it: &&FaultWindow| it.began <= request.ended && request.began <= it.ended + RECOVERY;
+    let mut active = history.faults.iter().filter(is_active);
+    active.clone().all(|it| !it.nodes.is_empty() && !it.nodes.contains(&request.node))
+        && during.as_ref().is_none_or(|kind| active.any(|it| it.kind == *kind))
 }
 
 /// The nearest-rank percentile of sorted times, given in millionths.
@@ -84,9 +119,15 @@ fn in_each_dc(
         let why = format!("the cluster has no datacenter `{}`", only.unwrap_or_default());
         return CheckResult::new(expectation, 0, Verdict::Unknown(why));
     }
-    for request in history.traffic().filter(|request| request.level == level) {
+    for request in
+        history.traffic().filter(|it| it.level == level && counts(expectation, history, it))
+    {
         if let Some(served) = dcs.get_mut(&request.dc) {
             served.sent += 1;
+            served.slowest =
+                served.slowest.into_iter().chain([request]).max_by_key(|it| it.ended - it.began);
+            let failed = served.first_failed.into_iter().chain(request.failure.map(|_| request));
+            served.first_failed = failed.min_by_key(|it| it.began);
             served
                 .latencies
                 .extend(request.failure.is_none().then(|| request.ended - request.began));

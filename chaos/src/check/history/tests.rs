@@ -261,7 +261,8 @@ fn a_fault_without_an_effect_is_inconclusive_whatever_the_invariants() {
     let with = |effect: FaultEffect| {
         let (kind, text) = ("cut".to_owned(), "us <-> eu cut".to_owned());
         let (id, began, ended) = (FaultId(3), Micros::ZERO, Micros::ZERO);
-        let fault = FaultWindow { id, kind, text, began, ended, effect: Some(effect) };
+        let fault =
+            FaultWindow { id, kind, text, nodes: Vec::new(), began, ended, effect: Some(effect) };
         written().ends_with(&[A]).with(|history| {
             history.invariants = [Visibility].into();
             history.faults.push(fault);
@@ -304,6 +305,29 @@ fn expectations_hold_in_each_datacenter_separately() {
     }
     run.expecting("ONE stays 1% available").is_inconclusive("no request in eu");
     run.expecting("ONE stays 1% available in mars").is_inconclusive("no datacenter `mars`");
+}
+
+#[test]
+fn errors_and_stalls_count_only_on_healthy_nodes() {
+    // The request that fails is sent to node 1 at second 5.
+    let run = (0..4).fold(written(), |it, _| it.gets(&[A])).fails(Op::Read, Effect::Unknown);
+    let killed = |nodes: &[NodeId], second, limit: &str| {
+        let (id, kind, text, nodes) = (FaultId(1), "kill".to_owned(), String::new(), nodes.into());
+        let (began, ended) = (Micros::from_secs(second), Micros::from_secs(second));
+        let fault = FaultWindow { id, kind, text, nodes, began, ended, effect: None };
+        let run = run.ends_with(&[A]).with(|history| history.faults.push(fault));
+        run.expecting(&format!("LOCAL_QUORUM succeeds within {limit} in eu"))
+    };
+    let (own, other) = (&[NodeId(1)], &[NodeId(2)]);
+    killed(own, 2, "10ms on healthy nodes").passes();
+    assert_eq!(killed(own, 2, "9ms on healthy nodes").violated(), [Availability]);
+    assert_eq!(killed(own, 1, "10ms on healthy nodes").violated(), [Availability]);
+    killed(other, 1, "10ms on healthy nodes during kill").passes();
+    killed(other, 2, "10ms on healthy nodes during pause").is_inconclusive("no request");
+    killed(&[], 2, "10ms on healthy nodes during kill").is_inconclusive("no request");
+    let judged = killed(other, 2, "10ms on healthy nodes during kill").judged();
+    let what = &judged.violations().next().unwrap().1.what;
+    assert!(what.contains("1 of 4 failed (first: `timeout` for GET on eu-1 at 5s)"), "{what}");
 }
 
 #[test]

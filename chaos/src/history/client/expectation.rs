@@ -6,6 +6,7 @@ use std::str::FromStr;
 use meridian_types::ConsistencyLevel;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::scenario::FaultKind;
 use crate::sim::Micros;
 
 const MILLION: u32 = 1_000_000;
@@ -34,6 +35,17 @@ pub enum Expectation {
         /// The coordinators' datacenter.
         dc: Option<String>,
     },
+    /// `LOCAL_QUORUM succeeds within 200ms on healthy nodes during kill`.
+    Succeeds {
+        /// The level of the requests.
+        level: ConsistencyLevel,
+        /// The longest that any request to a healthy node may take.
+        within: Micros,
+        /// The kind of fault; `None` for the whole run.
+        during: Option<String>,
+        /// The coordinators' datacenter.
+        dc: Option<String>,
+    },
     /// `converges within 10s`, counted from the end of the workload and of the last fault.
     Converges(Micros),
 }
@@ -43,14 +55,23 @@ impl Expectation {
     #[must_use]
     pub fn dc(&self) -> Option<&str> {
         match self {
-            Self::Available { dc, .. } | Self::Latency { dc, .. } => dc.as_deref(),
+            Self::Available { dc, .. } | Self::Latency { dc, .. } | Self::Succeeds { dc, .. } => {
+                dc.as_deref()
+            }
             Self::Converges(_) => None,
         }
     }
 
+    /// The kind of fault that it names.
+    pub(crate) fn fault_kind(&self) -> Option<&str> {
+        if let Self::Succeeds { during, .. } = self { during.as_deref() } else { None }
+    }
+
     pub(crate) fn level(&self) -> Option<ConsistencyLevel> {
         match self {
-            Self::Available { level, .. } | Self::Latency { level, .. } => Some(*level),
+            Self::Available { level, .. }
+            | Self::Latency { level, .. }
+            | Self::Succeeds { level, .. } => Some(*level),
             Self::Converges(_) => None,
         }
     }
@@ -60,7 +81,8 @@ impl Expectation {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid expectation `{text}`: {why}; write it like `LOCAL_QUORUM stays 99.9% available in \
-     every DC`, `QUORUM p99 stays under 300ms in eu` or `converges within 10s`"
+     every DC`, `QUORUM p99 stays under 300ms in eu`, `LOCAL_QUORUM succeeds within 1s on \
+     healthy nodes during pause` or `converges within 10s`"
 )]
 pub struct ExpectationError {
     text: String,
@@ -82,6 +104,13 @@ fn parse(words: &[&str]) -> Result<Expectation, String> {
         [rest @ .., "in", dc] => (rest, Some((*dc).to_owned())),
         _ => (words, None),
     };
+    let (words, during) = match words {
+        [rest @ .., "during", kind] if rest.ends_with(&["nodes"]) => {
+            let known = FaultKind::names().find(|known| known == kind);
+            (rest, Some(known.ok_or_else(|| format!("unknown fault kind `{kind}`"))?.to_owned()))
+        }
+        _ => (words, None),
+    };
     let level = |word: &str| word.parse::<ConsistencyLevel>().map_err(|error| error.to_string());
     // A unit may be a word of its own.
     let span = |words: &[&str]| words.concat().parse::<Micros>().map_err(|error| error.to_string());
@@ -97,6 +126,9 @@ fn parse(words: &[&str]) -> Result<Expectation, String> {
         [name, rank, "stays", "under", time @ ..] => {
             let ppm = percent(rank.strip_prefix('p').ok_or("the percentile has no `p`")?)?;
             Ok(Expectation::Latency { level: level(name)?, ppm, under: span(time)?, dc })
+        }
+        [name, "succeeds", "within", time @ .., "on", "healthy", "nodes"] => {
+            Ok(Expectation::Succeeds { level: level(name)?, within: span(time)?, during, dc })
         }
         _ => Err("unknown form".to_owned()),
     }
@@ -117,6 +149,11 @@ impl fmt::Display for Expectation {
             Self::Converges(within) => return write!(f, "converges within {within}"),
             Self::Available { level, ppm, dc } => {
                 write!(f, "{level} stays {}% available", percent(ppm))?;
+                dc
+            }
+            Self::Succeeds { level, within, during, dc } => {
+                write!(f, "{level} succeeds within {within} on healthy nodes")?;
+                during.iter().try_for_each(|kind| write!(f, " during {kind}"))?;
                 dc
             }
             Self::Latency { level, ppm, under, dc } => {
@@ -153,6 +190,10 @@ mod tests {
             ),
             ("one stays 100% available", "ONE stays 100% available in every DC"),
             ("QUORUM p99.99 stays under 300 ms in eu", "QUORUM p99.99 stays under 300ms in eu"),
+            (
+                "ONE succeeds within 1 s on healthy nodes during kill",
+                "ONE succeeds within 1s on healthy nodes during kill in every DC",
+            ),
             ("converges within 10 s", "converges within 10s"),
         ] {
             let expectation: Expectation = text.parse().unwrap();
@@ -170,6 +211,8 @@ mod tests {
             ("QUORUM stays % available", "is not a number"),
             ("QUORUM stays 0.999 available", "no `%`"),
             ("MOST stays 99% available", "unknown consistency level `MOST`"),
+            ("ONE succeeds within 1s on healthy nodes during kil", "unknown fault kind `kil`"),
+            ("ONE stays 9% available during kill", "unknown form"),
             ("converges within 10", "invalid duration `10`"),
             ("converges within 10s in eu", "unknown form"),
         ] {

@@ -81,6 +81,8 @@ struct FaultLine {
     id: u32,
     kind: String,
     text: String,
+    #[serde(default)]
+    nodes: Vec<String>,
     began_us: u64,
     ended_us: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -153,9 +155,12 @@ impl History {
             out.write_all(&text)
         };
         write(Line::History(self.header()))?;
-        for FaultWindow { id, kind, text, began, ended, effect } in self.faults.iter().cloned() {
+        for FaultWindow { id, kind, text, nodes, began, ended, effect } in
+            self.faults.iter().cloned()
+        {
             let (id, began_us, ended_us) = (id.0, began.0, ended.0);
-            write(Line::Fault(FaultLine { id, kind, text, began_us, ended_us, effect }))?;
+            let nodes = nodes.into_iter().map(|node| self.node_name(node)).collect();
+            write(Line::Fault(FaultLine { id, kind, text, nodes, began_us, ended_us, effect }))?;
         }
         let mut calls: Vec<_> = self.calls.iter().collect();
         calls.sort_by_key(|call| (call.began, call.id));
@@ -284,9 +289,19 @@ impl Reader {
             }
             Line::History(header) => self.add_header(header)?,
             _ if !self.has_header => return Err("the first record must be `history`".to_owned()),
-            Line::Fault(FaultLine { id, kind, text, began_us, ended_us, effect }) => {
+            Line::Fault(FaultLine { id, kind, text, nodes, began_us, ended_us, effect }) => {
                 let (id, (began, ended)) = (FaultId(id), interval(began_us, ended_us)?);
-                self.history.faults.push(FaultWindow { id, kind, text, began, ended, effect });
+                let nodes = nodes.iter().map(|name| Ok(find(&self.nodes, "node", name)?.0));
+                let nodes = nodes.collect::<Result<_, String>>()?;
+                self.history.faults.push(FaultWindow {
+                    id,
+                    kind,
+                    text,
+                    nodes,
+                    began,
+                    ended,
+                    effect,
+                });
             }
             Line::Call(call) => self.add_call(call)?,
             Line::Request(RequestLine { began_us, ended_us, node, level, kind, result }) => {

@@ -141,6 +141,8 @@ pub struct FaultWindow {
     pub kind: String,
     /// The fault and its targets in one line.
     pub text: String,
+    /// The nodes that it impaired. Empty if the history does not say.
+    pub nodes: Vec<NodeId>,
     /// When it was injected.
     pub began: Micros,
     /// When it was healed.

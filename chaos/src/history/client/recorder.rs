@@ -54,6 +54,7 @@ impl Recorder {
                 id: planned.id,
                 kind: planned.fault.kind().to_owned(),
                 text: planned.fault.text(case.scenario.shape.topology()),
+                nodes: planned.fault.impaired(),
                 began: planned.at,
                 ended: planned.until,
                 effect: None,

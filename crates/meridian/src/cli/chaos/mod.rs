@@ -45,7 +45,7 @@ enum ChaosCommand {
     ///
     /// Starts a cluster on loopback, runs clients, injects faults, heals, checks and cleans up. Exits
     /// with 1 on a violation, and with 2 if the run is interrupted or inconclusive.
-    Run(run::RunArgs),
+    Run(Box<run::RunArgs>),
     /// Simulate a scenario once per seed and check its invariants.
     ///
     /// Exits with 1 if a seed fails, and with 2 if too many seeds are inconclusive.

@@ -52,7 +52,10 @@ impl Testbed {
         let clock = || node.clock.as_ref().context("the node does not run under libfaketime");
         match what {
             NodeFault::Kill {} => self.hold(node, Order::Kill).await,
-            NodeFault::Stop {} => self.hold(node, Order::Terminate).await,
+            NodeFault::Stop {} => {
+                node.state.lock().await.old_program = None;
+                self.hold(node, Order::Terminate).await
+            }
             NodeFault::Pause {} => pause(node, true).await,
             NodeFault::Wipe { part } => {
                 self.hold(node, Order::Kill).await?;

@@ -47,6 +47,8 @@ pub(crate) struct Settings<'a> {
     pub(crate) folder: &'a Path,
     /// The node executable. `None`: this one.
     pub(crate) binary: Option<&'a Path>,
+    /// The executable that each node runs until its first `stop` fault.
+    pub(crate) upgrade_from: Option<&'a Path>,
     /// Configuration keys of all nodes.
     pub(crate) set: &'a [(String, String)],
     /// Becomes true when topology changes should no longer be waited for.
@@ -72,6 +74,8 @@ struct Node {
 #[derive(Default)]
 struct State {
     process: Option<Process>,
+    /// The executable to run until the node is upgraded.
+    old_program: Option<PathBuf>,
     /// Active faults that keep the node down.
     held: u32,
     /// Active faults that keep it paused.
@@ -122,7 +126,7 @@ impl Testbed {
         config::check(scenario, schedule, &newcomers)?;
         let file = config::write_topology(scenario, &newcomers, settings.folder)?;
         let mut folder = Folder::take(settings.folder, false, file.to_str())?;
-        if settings.binary.is_some() {
+        if settings.binary.or(settings.upgrade_from).is_some() {
             folder.use_released_keys();
         }
         let program = match settings.binary {
@@ -148,7 +152,8 @@ impl Testbed {
             let clock = Clock::of(scenario, schedule, info.id, &folder.node(name))?;
             (plan.environment, plan.quiet) =
                 (clock.iter().flat_map(|it| it.environment()).collect(), true);
-            let state = State { held: u32::from(is_new), ..State::default() }.into();
+            let old_program = settings.upgrade_from.map(Path::to_owned);
+            let state = State { held: u32::from(is_new), old_program, ..State::default() }.into();
             nodes
                 .insert(info.id, Node { info: info.clone(), ports: all[name], plan, clock, state });
         }
@@ -229,7 +234,8 @@ impl Testbed {
         if state.held > 0 || state.process.is_some() {
             return Ok(true);
         }
-        let process = Process::start(&node.plan, self.ended.clone())?;
+        let program = state.old_program.as_ref().unwrap_or(&node.plan.program).clone();
+        let process = Process::start(&Plan { program, ..node.plan.clone() }, self.ended.clone())?;
         let (ended, is_paused) = (process.ended.clone(), state.paused > 0);
         if is_paused {
             process.order(Order::Pause);

@@ -13,6 +13,7 @@ use anyhow::Context;
 use clap::Args;
 use meridian_chaos::history::History;
 use meridian_chaos::live::{Access, Deployment, Endpoints, Experiment, Injector, Start, updates};
+use meridian_chaos::run::Case;
 use meridian_chaos::scenario::{self as library, Mode, Scenario};
 use meridian_chaos::schedule::Schedule;
 use meridian_chaos::sim::Micros;
@@ -53,6 +54,12 @@ pub(super) struct RunArgs {
     /// Run the nodes from this executable, such as another release.
     #[arg(long, value_name = "FILE", conflicts_with = "cluster")]
     binary: Option<PathBuf>,
+    /// Start the nodes from this older executable, and upgrade each at its first `stop` fault.
+    #[arg(long, value_name = "FILE", conflicts_with = "cluster")]
+    upgrade_from: Option<PathBuf>,
+    /// Stop clients and faults after this time, such as 5m, if the scenario lasts longer.
+    #[arg(long, value_name = "TIME")]
+    until: Option<Micros>,
     /// Set a configuration key on all nodes, such as `storage.sync=always`. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value, conflicts_with = "cluster")]
     set: Vec<(String, String)>,
@@ -95,7 +102,14 @@ pub(super) fn run(args: &RunArgs, output: Output) -> Result<(), Failure> {
     let mode = external.as_ref().map_or(Mode::Local, External::mode);
     let shape = external.as_ref().map(|cluster| cluster.shape.clone());
     let scenario = Arc::new(scenario::read(&args.scenario, &mode, shape)?);
-    let schedule = Schedule::drawn(&scenario, args.seed).map_err(anyhow::Error::new)?;
+    let case = Case { until: args.until, ..Case::whole(scenario, &args.scenario, args.seed) };
+    let (scenario, schedule) =
+        (Arc::new(case.reduced()), case.schedule().map_err(anyhow::Error::new)?);
+    if args.upgrade_from.is_some() && schedule.planned().iter().all(|it| it.fault.kind() != "stop")
+    {
+        let why = "--upgrade-from needs a `stop` fault, and this run has none; try the scenario `upgrade`";
+        return Err(Failure::No(why.to_owned()));
+    }
     if args.schedule {
         let text = schedule.text(scenario.shape.topology());
         let faults: Vec<_> = text.lines().map(str::trim).collect();
@@ -111,6 +125,7 @@ pub(super) fn run(args: &RunArgs, output: Output) -> Result<(), Failure> {
         None => runtime.block_on(runner.on_local())?,
     };
     history.source = format!("meridian chaos run {} --seed {}", args.scenario, args.seed);
+    history.source.extend(args.until.map(|until| format!(" --until {until}")));
     for (table, updates) in updates(&history) {
         let name = history.tables.get(&table).map_or("", |(name, _)| name);
         let (lost, all) = (updates.lost, updates.acknowledged);
@@ -153,7 +168,8 @@ impl Runner<'_> {
             None => temporary.insert(tempfile::tempdir()?).path().to_owned(),
         };
         let (binary, set) = (self.args.binary.as_deref(), self.args.set.as_slice());
-        let settings = Settings { folder: &folder, binary, set, interrupt: self.interrupt.clone() };
+        let (upgrade_from, interrupt) = (self.args.upgrade_from.as_deref(), self.interrupt.clone());
+        let settings = Settings { folder: &folder, binary, upgrade_from, set, interrupt };
         let testbed = Testbed::prepare(&self.scenario, &self.schedule, settings).await?;
         let shape = &self.scenario.shape;
         self.output.note(format_args!("starting {} ...", shape.title()));
