@@ -87,6 +87,7 @@ const EXPERIMENTS: &[(&str, &str)] = &[
     ("soak", include_str!("../../experiments/soak.toml")),
     ("splits", include_str!("../../experiments/splits.toml")),
     ("topology", include_str!("../../experiments/topology.toml")),
+    ("transactions", include_str!("../../experiments/transactions.toml")),
     ("upgrade", include_str!("../../experiments/upgrade.toml")),
 ];
 

@@ -96,7 +96,11 @@ fn proof<'a>(anomaly: &Anomaly<'a>, calls: &[&'a Call], facts: &TableFacts) -> V
         Some(cause) => {
             [cause].into_iter().chain(anomaly.witness(calls, facts)).map(|it| it.id).collect()
         }
-        None => writes.take(RECENT_WRITES).map(|call| call.id).collect(),
+        None => {
+            // A write with an unknown outcome can take effect long after it was sent.
+            let unknown = writes.clone().filter(|call| call.result.is_err()).take(RECENT_WRITES);
+            writes.take(RECENT_WRITES).chain(unknown).map(|call| call.id).collect()
+        }
     };
     let lines = calls.iter().filter_map(|&call| {
         let is_essential = call.id == wrong.id || others.contains(&call.id);
