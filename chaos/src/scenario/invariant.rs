@@ -54,7 +54,7 @@ pub enum InvariantName {
     Availability,
     /// A command sees every write that a read at its level would have seen.
     Visibility,
-    /// The commands of one datacenter on one hash slot are linearizable.
+    /// The commands of one datacenter are linearizable.
     Order,
     /// A command or transaction is all or nothing.
     Atomicity,

@@ -211,17 +211,18 @@ impl<'a> Queue<'a, '_> {
             if lost > unknown_pops {
                 return Err(anomaly("a move does not lose its element", read, push));
             }
-            let takes = self.count(|it| it.may_have_taken(QUEUE, value));
             let is_queued = self
                 .count(|it| it.call.id == read.call.id && it.key == QUEUE && it.returned(value))
                 > 0;
-            // Datacenters may each pop the same moved element.
+            // Datacenters may each take the same element, and each pop it once it is moved.
             let pops =
                 self.events.iter().filter(|it| is_pop(it) && it.key != QUEUE && it.returned(value));
             let place = |call: &Call| {
                 let is_local = self.table.overlaps(call, ConsistencyLevel::LocalQuorum, call.dc);
                 (call.dc, (!is_local).then_some(call.id))
             };
+            let takes = self.events.iter().filter(|it| it.may_have_taken(QUEUE, value));
+            let takes = takes.map(|it| place(it.call)).collect::<BTreeSet<_>>().len();
             let again = pops.map(|it| place(it.call)).collect::<BTreeSet<_>>().len().max(1);
             if copies > if is_queued { 1 } else { takes * again } {
                 return Err(anomaly("a move removes its element from the source", read, push));

@@ -70,7 +70,15 @@ impl Contract {
         report: &mut Report,
     ) -> Result<(), Anomaly<'a>> {
         match self {
-            Self::Visibility | Self::Order | Self::Atomicity if lists::applies(calls) => {
+            Self::Order if lists::applies(calls) => {
+                lists::check(self, calls, table, report)?;
+                // The rules of lists have counted these calls.
+                let counted = (report.checked, report.coverage.clone());
+                let result = order::check(calls, table, report);
+                (report.checked, report.coverage) = counted;
+                result
+            }
+            Self::Visibility | Self::Atomicity if lists::applies(calls) => {
                 lists::check(self, calls, table, report)
             }
             // A balance does not identify its writes, so only the order can explain it.

@@ -1,7 +1,8 @@
-//! The acknowledged commands of one datacenter on one hash slot are linearizable.
+//! The commands of one datacenter are linearizable, whatever their clients were told.
 //!
 //! So no increment returns a number twice, one `SET NX` wins, a member is popped once, and a
-//! transaction is one step. Calls with an unknown outcome take effect at any later time, or never.
+//! transaction is one step. A call with an unknown outcome runs whole at any later time, or never.
+//! Only reads may lag behind a transaction across slots; see [`earliest`].
 //! The search is Wing and Gong's, with Lowe's cache of visited configurations.
 //!
 //! It applies to objects whose writes all reach a local majority in one datacenter and are
@@ -38,7 +39,6 @@ pub(super) fn check<'a>(
         let applies = call.dc == home
             && !call.is_serial()
             && call.is_isolated()
-            && (!Command::cross_slots(&call.commands) || super::accounts::applies(&[call]))
             && call.commands.iter().all(is_ordered);
         if call.is_final || applies && table.overlaps(call, ConsistencyLevel::LocalQuorum, home) {
             Treatment::Judged
@@ -55,7 +55,7 @@ pub(super) fn check<'a>(
             return Ok(());
         }
     }
-    let mut search = Search { policy: table.policy, acknowledged: Vec::new(), unknown: Vec::new() };
+    let mut search = Search { acknowledged: Vec::new(), unknown: Vec::new() };
     for &call in calls {
         match (&call.result, treatment(call)) {
             (Ok(replies), Treatment::Judged) => search.acknowledged.push(Answered {
@@ -94,7 +94,6 @@ struct Answered<'a> {
 }
 
 struct Search<'a> {
-    policy: ConflictPolicy,
     /// Sorted by their earliest times.
     acknowledged: Vec<Answered<'a>>,
     unknown: Vec<&'a Call>,
@@ -169,7 +168,7 @@ impl<'a> Search<'a> {
     fn after_acknowledged(&self, at: &Configuration, due: &Call) -> Vec<(&'a Call, Configuration)> {
         let ready = self.remaining(at).take_while(|(_, it)| it.earliest <= due.ended);
         let run = |(index, Answered { call, replies, .. }): (usize, &Answered<'a>)| {
-            let state = at.state.after(call, replies, self.policy)?;
+            let state = at.state.after(call, replies)?;
             let mut next = Configuration { state, ..at.clone() };
             next.acknowledged.insert(index);
             Some((*call, next))
@@ -181,7 +180,7 @@ impl<'a> Search<'a> {
         let mut all = Vec::new();
         for (index, call) in self.unknown.iter().enumerate() {
             if call.began <= due.ended && !at.unknown.contains(&index) {
-                for state in at.state.after_late(call) {
+                for state in at.state.after_unknown(call) {
                     let mut next = Configuration { state, ..at.clone() };
                     next.unknown.insert(index);
                     all.push(next);

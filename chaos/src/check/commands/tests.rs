@@ -192,24 +192,49 @@ fn a_member_is_popped_once() {
 }
 
 #[test]
-fn an_unknown_command_merges_once_at_any_later_time() {
+fn an_unknown_command_runs_whole_at_any_later_time_or_never() {
     let added = typed(DataType::String).unknown(Op::Add(0, 1)).then(Op::Add(0, 2), Sum(2));
     added.gets(&[2]).gets(&[3]).passes();
     added.gets(&[3]).gets(&[2]).fails(Order, UNORDERED);
 
-    // The deposed leader deleted the assignment, and never saw the increment.
     let set = typed(DataType::String).then(Op::Assign(0, A), Done);
     let deleted = set.unknown(Op::Delete).then(Op::Add(0, 2), Sum(A + 2));
-    for value in [&[A + 2][..], &[2], &[]] {
-        deleted.gets(value).passes();
-    }
+    deleted.gets(&[A + 2]).gets(&[]).passes();
     deleted.gets(&[A]).fails(Order, UNORDERED);
-    deleted.gets(&[2]).gets(&[]).fails(Order, UNORDERED);
+    // Only a delete of another datacenter can remove the assignment and miss the increment.
+    deleted.gets(&[2]).fails(Order, UNORDERED);
+    let remote = set.at(US, L::LocalQuorum).unknown(Op::Delete).at(EU, L::LocalQuorum);
+    remote.then(Op::Add(0, 2), Sum(A + 2)).gets(&[2]).passes();
 
-    let [_, siblings, _] = strings();
-    let won = siblings.unknown(Op::AssignIfAbsent(A)).then(Op::AssignIfAbsent(B), Existed(false));
-    won.gets(&[A, B]).passes();
-    won.gets(&[A]).fails(Order, UNORDERED);
+    for history in strings() {
+        let won =
+            history.unknown(Op::AssignIfAbsent(A)).then(Op::AssignIfAbsent(B), Existed(false));
+        won.gets(&[B]).passes();
+        won.gets(&[A, B]).fails(Order, UNORDERED);
+        won.gets(&[A]).fails(Order, UNORDERED);
+    }
+
+    let members = typed(DataType::Set).then(Op::Assign(1, 0), Done).then(Op::Assign(2, 0), Done);
+    let left = |all| members.unknown(Op::Pop).then(Op::Read, elements(all));
+    left(&[(1, 0)]).passes();
+    left(&[(2, 0)]).passes();
+    left(&[]).fails(Order, UNORDERED);
+}
+
+#[test]
+fn only_another_datacenter_can_move_a_job_again() {
+    for to in [1, 2] {
+        let open = typed(DataType::List).then(Op::Assign(0, A), Done).unknown(Op::Move(to));
+        let ends = |dc, copies| {
+            let moved = open.at(dc, L::LocalQuorum).then(Op::Move(to), elements(&[(0, A)]));
+            let lists = vec![elements(&[]), Reply::Elements(vec![(0, A); copies])];
+            moved.converged().call(&[(0, Op::Read), (to, Op::Read)], Ok(lists))
+        };
+        ends(EU, 1).passes();
+        ends(US, 2).passes();
+        ends(EU, 2).fails(Order, UNORDERED);
+        ends(EU, 2).fails(Atomicity, "a move removes its element from the source");
+    }
 }
 
 #[test]
