@@ -105,11 +105,6 @@ impl Call {
         Command::only_read(&self.commands)
     }
 
-    /// Whether it sees all its keys at one moment. A block that only reads takes its slots one by one.
-    pub(crate) fn is_isolated(&self) -> bool {
-        !self.only_reads() || !Command::cross_slots(&self.commands)
-    }
-
     /// Whether it runs at SERIAL or LOCAL_SERIAL.
     #[must_use]
     pub fn is_serial(&self) -> bool {

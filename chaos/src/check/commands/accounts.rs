@@ -32,7 +32,7 @@ pub(super) fn check<'a>(
         let read = call.commands.iter().zip(replies).filter(|it| it.0.data == DataType::Account);
         let balances: BTreeMap<_, _> = read.map(|(it, reply)| (it.key, reply.balance())).collect();
         let is_judged = is_bank
-            && (call.is_final || is_ordered(call) && call.is_isolated())
+            && (call.is_final || is_ordered(call))
             && accounts.iter().all(|key| balances.contains_key(key));
         report.coverage.count(if is_judged { Treatment::Judged } else { Treatment::Exempt }, 1);
         report.checked += u64::from(is_judged);

@@ -36,10 +36,7 @@ pub(super) fn check<'a>(
         _ => true,
     };
     let treatment = |call: &Call| {
-        let applies = call.dc == home
-            && !call.is_serial()
-            && call.is_isolated()
-            && call.commands.iter().all(is_ordered);
+        let applies = call.dc == home && !call.is_serial() && call.commands.iter().all(is_ordered);
         if call.is_final || applies && table.overlaps(call, ConsistencyLevel::LocalQuorum, home) {
             Treatment::Judged
         } else if applies && !table.is_durable(call) {

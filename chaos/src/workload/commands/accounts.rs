@@ -9,9 +9,6 @@ use crate::history::{Command, DataType, Failure, Op, Reply};
 use crate::scenario::OpKind;
 use crate::sim::Draw;
 
-/// The key that an audit across slots writes. A block that only reads is not isolated across slots.
-const AUDIT: u8 = 5;
-
 /// Large enough that different transfers rarely add up to the same balance.
 const MAX_AMOUNT: u64 = 9_999;
 
@@ -30,9 +27,7 @@ pub(super) fn draw(kind: OpKind, choice: Choice, draw: &mut Draw) -> Vec<Command
         (OpKind::WriteSkew, true) => vec![on(from, Op::Read)],
         (OpKind::WriteSkew, false) => vec![on(to, Op::AssignFrom(from, amount))],
         (OpKind::CrossSlotBank, true) if draw.below(3) > 0 => {
-            let op = Op::Assign(0, Op::value(choice.nth));
-            let audit = Command { key: AUDIT, data: DataType::String, op };
-            keys.iter().map(|key| on(*key, Op::Read)).chain([audit]).collect()
+            keys.iter().map(|key| on(*key, Op::Read)).collect()
         }
         (_, true) => vec![on(0, Op::Read), on(1, Op::Read)],
         (_, false) => {

@@ -14,7 +14,7 @@ use super::counts::{create, sets};
 use super::paused_replica::change;
 use super::*;
 
-pub(super) const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 fn typed(nodes: u32) -> Cluster {
     let cluster = Cluster::of(nodes);

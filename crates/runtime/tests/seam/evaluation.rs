@@ -2,8 +2,7 @@
 
 use meridian_crdt::typed::{Element, Operation};
 use meridian_service::{
-    Change, ChangeOutcome, Effect, KeyVersion, Program, Shows, Step, Transaction,
-    TransactionOutcome,
+    Change, ChangeOutcome, KeyVersion, Program, Shows, Step, Transaction, TransactionOutcome,
 };
 use meridian_types::WriteId;
 

@@ -6,9 +6,12 @@ use meridian_service::{Transaction, TransactionOutcome};
 use meridian_transport::Class;
 use meridian_wire::replica::PeerMessage;
 
-use super::across_slots::{KEYS, context, increments, number, replies, run_all};
+use super::across_slots::{context, increments, number, replies, run_all};
 use super::counts::create;
 use super::*;
+
+/// Enough keys that every node leads some.
+const KEYS: [&str; 12] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11"];
 
 fn cluster(replicas: u8) -> Cluster {
     let dcs = [(DcId(1), "dc", replicas.into())];
@@ -56,12 +59,12 @@ fn a_client_of_a_healthy_node_gets_every_number_once() {
             expected += 1;
             assert_eq!(
                 replies(&outcomes.unwrap()),
-                [expected; 6],
+                [expected; KEYS.len()],
                 "node {victim} after {after_ms} ms"
             );
             heal(&cluster);
         }
-        assert_eq!(KEYS.map(|key| number(&cluster, 2, key)), [expected; 6]);
+        assert_eq!(KEYS.map(|key| number(&cluster, 2, key)), [expected; KEYS.len()]);
     }
 }
 
@@ -102,7 +105,7 @@ fn a_submission_that_arrives_after_its_retry_is_refused() {
     late.into_iter()
         .for_each(|(from, to, bytes)| cluster.world.hand(from, to, Class::Foreground, bytes));
     cluster.world.pass(1_000);
-    assert_eq!(KEYS.map(|key| number(&cluster, 3, key)), [1; 6]);
+    assert_eq!(KEYS.map(|key| number(&cluster, 3, key)), [1; KEYS.len()]);
 }
 
 /// Node 1 coordinates the first transaction, and node 2 only leads parts of it.
@@ -120,12 +123,12 @@ fn the_next_transaction_sees_all_of_an_interrupted_one_or_none() {
         let case = format!("node {victim} after {after_ms} ms");
         assert!(victim == 1 || first.is_ok(), "{case}: {first:?}");
         let seen = replies(&next.expect(&case));
-        assert_eq!(seen, [seen[0]; 6], "{case}");
+        assert_eq!(seen, [seen[0]; KEYS.len()], "{case}");
         heal(&cluster);
     }
     cluster.world.pass(30_000);
     let last = KEYS.map(|key| number(&cluster, 1, key));
-    assert_eq!((last, last[0] % 100), ([last[0]; 6], 20));
+    assert_eq!((last, last[0] % 100), ([last[0]; KEYS.len()], 20));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use meridian_service::{KeyVersion, Program, Results, Transaction, TransactionOutcome};
+use meridian_types::ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
 
 use super::{Attempt, Queued};
 use crate::codec::budget::ReplyBudget;
@@ -196,10 +197,13 @@ pub(crate) async fn run(db: Db<'_>, commands: &[&Queued], watched: &Watches) -> 
     replies.map(Attempt::Done).ok_or(CommandError::UnexpectedOutcome)
 }
 
-/// Runs the parts. Only a block that writes and spans several slots needs the batchlog.
+/// Runs the parts. Those of a block that only reads run separately if they cannot be held together.
 async fn commit(db: Db<'_>, parts: Vec<Part>) -> Result<Vec<TransactionOutcome>, RequestError> {
     let has_several = parts.len() > 1;
-    if has_several && parts.iter().any(|part| part.writes) {
+    let can_hold = matches!(db.level, LocalQuorum | Quorum | EachQuorum | All)
+        && parts.len() <= db.limits().data.batch_keys
+        && parts.iter().all(|part| part.table == *db.table);
+    if has_several && (can_hold || parts.iter().any(|part| part.writes)) {
         let parts = parts.into_iter().map(|part| part.transaction(db.level)).collect();
         return db.caller()?.transact_all(parts).await;
     }

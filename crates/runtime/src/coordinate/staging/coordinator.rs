@@ -27,6 +27,7 @@ use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, LeaderRouter, 
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
+use crate::replica::reply_lost;
 
 /// The number of parts that are staged or committed at once.
 const PARTS_AT_ONCE: usize = 256;
@@ -303,6 +304,10 @@ impl StagedBatches {
             };
             match result {
                 Err(RequestError::OwnersChanged { .. }) => self.env.pause(OWNERS_PAUSE_MS).await,
+                // At most the hold was recorded, and the part is never committed.
+                Err(error) if error.effect() == Effect::Unknown && error != reply_lost(level) => {
+                    return Err(not_applied(level, "the replicas of a key did not answer"));
+                }
                 result => return result,
             }
         }
