@@ -26,7 +26,7 @@ pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};
 pub(crate) use leadership::{
     Follower, KEYS_HELD, LeaderPermit, LeaderRouter, Leadership, Led, Ordering, Prober, Sequencer,
-    Turn, Work, unreplicated,
+    Turn, Work, is_ordered, unreplicated,
 };
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::WriteCoordinator;

@@ -2,9 +2,11 @@
 
 use meridian_coordinator::message::{PageReply, PageRequest, PageRow, ReadKind, Refusal};
 use meridian_crdt::RowVersion;
-use meridian_store::Commit;
+use meridian_service::KeyVersion;
+use meridian_store::{Commit, StoreError};
 use meridian_types::{
-    Epoch, KeyspaceId, Mutation, NodeId, ReadClass, RowKey, Token, VnodeId, VnodeKind, broken,
+    Epoch, KeyspaceId, Millis, Mutation, NodeId, ReadClass, RowKey, Token, VnodeId, VnodeKind,
+    broken,
 };
 
 use super::Replica;
@@ -97,6 +99,13 @@ impl Replica {
     ) -> Result<(), Refusal> {
         self.admit_read(keyspace, vnode, epoch, class)?;
         if self.is_eligible(keyspace, vnode, class) { Ok(()) } else { Err(Refusal::Rebuilding) }
+    }
+
+    /// Changes with every write of the row, and when one of its values expires.
+    pub(crate) fn row_version(&self, name: &RowKey, now: Millis) -> Result<KeyVersion, StoreError> {
+        let version = self.store.key_version(name, now)?;
+        let live = self.store.read(name)?.row.live(now).count() as u128;
+        Ok(KeyVersion(version ^ live.reverse_bits()))
     }
 
     /// Whether this replica may vote. One that has lost data must first inherit the others' promises.

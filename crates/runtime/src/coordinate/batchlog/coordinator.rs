@@ -243,9 +243,7 @@ impl BatchCoordinator {
             };
             let replicas = keyspace.placement.replicas(write.row.vnode);
             // A hold whose batch is gone ends without its deltas, so its next leader must find them.
-            let is_typed =
-                view.find_table(|it| it.id == write.row.table).is_some_and(|it| it.is_typed());
-            let home = replicas.dc_of(write.delta.entry.dot.actor.node).filter(|_| is_typed);
+            let home = replicas.dc_of(write.delta.entry.dot.actor.node);
             is_whole(write, replicas, holders)
                 && home.is_none_or(|dc| {
                     Electorate::of(replicas.held(), dc).is_majority(|it| holders.contains(&it))

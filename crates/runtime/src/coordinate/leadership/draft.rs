@@ -8,7 +8,7 @@ use meridian_crdt::Delta;
 use meridian_evaluator::saved_results;
 use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
 use meridian_store::{StagedFor, Store};
-use meridian_types::{Partitioner, RowKey, RowName};
+use meridian_types::{ConflictPolicy, Partitioner, RowKey, RowName};
 
 use super::job::{Job, Work, command_of, refused};
 use crate::replica::{Attempt, Evaluated, Evaluator, Voter, keys_of, reply_lost};
@@ -179,7 +179,12 @@ impl Draft<'_, '_> {
         let mut done =
             self.answer(job, Ok(TransactionOutcome { results, ..TransactionOutcome::default() }));
         if let Some((row, _)) = writes.first().filter(|_| stands) {
-            let key = RowName::split(&row.key).unwrap_or_default().0;
+            let is_typed = self
+                .store
+                .table(row.table)
+                .is_some_and(|it| it.options.policy == ConflictPolicy::Typed);
+            let key =
+                RowName::split(&row.key).filter(|_| is_typed).map_or(row.key.clone(), |it| it.0);
             self.groups.push(PendingGroup {
                 writes: writes.clone(),
                 write_id: *write_id,

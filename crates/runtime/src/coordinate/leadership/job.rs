@@ -159,7 +159,7 @@ impl Job {
 }
 
 /// Whether any two acknowledged writes at this level share a replica.
-pub(super) const fn is_ordered(level: ConsistencyLevel) -> bool {
+pub(crate) const fn is_ordered(level: ConsistencyLevel) -> bool {
     use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
     matches!(level, LocalQuorum | EachQuorum | Quorum | All)
 }

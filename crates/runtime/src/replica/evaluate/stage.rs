@@ -1,12 +1,17 @@
 //! Evaluates a part of a transaction across slots without storing its deltas.
 
+use bytes::Bytes;
 use meridian_crdt::typed::Format;
-use meridian_evaluator::Stop;
-use meridian_service::{RequestError, Transaction};
-use meridian_store::StagedFor;
-use meridian_types::Epoch;
+use meridian_crdt::{Delta, Entry};
+use meridian_evaluator::{Stop, new_deadline};
+use meridian_service::{
+    Outcome, Program, PutItem, PutOutcome, Request, RequestError, Results, Transaction,
+    TransactionOutcome,
+};
+use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
+use meridian_types::{Epoch, KeptAs, WriteId};
 
-use super::{Attempt, Evaluator, Uncommitted, retry, unstored};
+use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
 use crate::cluster::TableRef;
 
 impl Evaluator {
@@ -23,6 +28,12 @@ impl Evaluator {
             let why = "a transaction needs at least one key".to_owned();
             return Err(RequestError::InvalidArgument { what: "keys", why });
         };
+        if !table.is_typed() {
+            let staged = self.stage_row(table, first, transaction, staged);
+            return staged
+                .map(Attempt::Done)
+                .map_err(|it| self.replica.request_error(&it, transaction.consistency));
+        }
         let (level, now) = (transaction.consistency, self.env.wall());
         self.with_snapshot(table, (first, level), Some(epoch), now, |snapshot| {
             if let Some(retried) = retry::earlier_attempt(snapshot, transaction)? {
@@ -37,4 +48,51 @@ impl Evaluator {
             Ok(Attempt::Done(unstored(snapshot, results, group)))
         })
     }
+
+    /// Stages one put or delete on an LWW or siblings table. It replaces every value of its key.
+    fn stage_row(
+        &self,
+        table: &TableRef,
+        key: &Bytes,
+        transaction: &Transaction,
+        staged: StagedFor<'_>,
+    ) -> Result<Evaluated, StoreError> {
+        let (row, now) = (self.store.row_key(&table.def, key.clone()), self.env.wall());
+        let asked = Reserving {
+            row: &row,
+            write_id: transaction.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid())),
+            keeper: staged.coordinator,
+            kept_as: KeptAs::Batch(staged.batch),
+            holders: staged.holders.to_vec(),
+            over_what_is_here: true,
+            must_win: true,
+        };
+        let (delta, retried) = match self.store.reserve(asked, now)? {
+            Reserved::Written { delta, .. } => (delta, true),
+            Reserved::Dot { dot, context, not_below } => {
+                let (item, default) = (put_of(transaction), table.def.options.default_end(now));
+                let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
+                let (stamp, value) =
+                    (self.store.tick(now)?.max(not_below), item.and_then(|it| it.value.clone()));
+                (Delta { entry: Entry { dot, stamp, expires, value }, context }, false)
+            }
+        };
+        // Checked after the reservation, whose context covers any plain put that came in between.
+        let version = self.replica.row_version(&row, now)?;
+        let runs = retried || transaction.watched.iter().all(|(_, watched)| *watched == version);
+        let stamp = delta.entry.stamp;
+        let done = Outcome::Put(PutOutcome { applied: true, stamp, ..PutOutcome::default() });
+        let results = runs.then(|| Results::Outcomes(vec![done]));
+        let outcome = Ok(TransactionOutcome { results, stamp, ..TransactionOutcome::default() });
+        let (clock, commit) =
+            self.store.clock_with_commit(row.keyspace, row.vnode).unwrap_or_default();
+        Ok(Evaluated { outcome, group: vec![(row, delta)], commit, clock, retried })
+    }
+}
+
+/// What a transaction of one request writes, unless it deletes.
+fn put_of(transaction: &Transaction) -> Option<&PutItem> {
+    let Program::Requests(requests) = &transaction.program else { return None };
+    let Request::Put(put) = requests.first()? else { return None };
+    put.item.value.is_some().then_some(&put.item)
 }

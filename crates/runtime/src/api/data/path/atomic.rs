@@ -49,7 +49,7 @@ struct Sorted<'c> {
     parts: BTreeMap<Rank, Part>,
 }
 
-/// A transaction on one vnode of a typed table.
+/// A transaction on one vnode.
 struct Part {
     vnode: (KeyspaceId, VnodeId),
     transaction: Transaction,

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use meridian_crdt::{Context, Row};
-use meridian_service::{
-    Condition, KeyVersion, RequestError, Results, Transaction, TransactionOutcome,
-};
+use meridian_service::{Condition, RequestError, Results, Transaction, TransactionOutcome};
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WriteContext};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc, Millis, RowKey};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
 
 use super::scope::Scope;
 use crate::api::data::command::{Action, ValueCommand, ValueReply};
@@ -154,7 +152,7 @@ impl RowEvaluator {
         let name = self.store.row_key(&table.def, key);
         // Taken before the row, so that it never covers a write that the reply does not show.
         let is_versioned = transaction.with_versions || !transaction.watched.is_empty();
-        let version = || is_versioned.then(|| self.version(&name, now)).transpose();
+        let version = || is_versioned.then(|| self.replica.row_version(&name, now)).transpose();
         let mut current = version().map_err(refused)?;
         let read = self.store.read_with_commit(&name).map_err(refused)?;
         let (row, mut clock, mut commit) = (read.version.row, read.version.clock, read.commit);
@@ -199,13 +197,6 @@ impl RowEvaluator {
         outcome.results = runs.then_some(Results::Outcomes(outcomes));
         outcome.versions.extend(current.filter(|_| transaction.with_versions));
         Ok(Evaluated { outcome: Ok(outcome), group, commit, clock, retried })
-    }
-
-    /// Changes with every write of the row, and when one of its values expires.
-    fn version(&self, name: &RowKey, now: Millis) -> Result<KeyVersion, StoreError> {
-        let version = self.store.key_version(name, now)?;
-        let live = self.store.read(name)?.row.live(now).count() as u128;
-        Ok(KeyVersion(version ^ live.reverse_bits()))
     }
 }
 

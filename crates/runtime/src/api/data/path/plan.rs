@@ -16,6 +16,7 @@ use crate::api::data::command::{Action, Command, ValueCommand};
 use crate::api::data::resolve::Resolver;
 use crate::api::data::serial::scope_of;
 use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::is_ordered;
 use crate::coordinate::read_level;
 use crate::env::Env;
 
@@ -176,6 +177,10 @@ impl Planner {
                 self.check_value(&table, command)?;
                 self.store.vnode_of(&command.key)
             }
+            Command::Program(part) if self.can_stage_row(&table, part) => {
+                only_command(part)?.iter().try_for_each(|it| self.check_value(&table, it))?;
+                self.locate(part)?
+            }
             Command::Program(part) if !part.with_versions => {
                 check_support(Feature::Collection, &table, part.consistency)?;
                 self.locate(part)?
@@ -188,6 +193,23 @@ impl Planner {
             }
         };
         Ok((table, vnode))
+    }
+
+    /// Whether a part is one write that replaces a plain key whole, as in a rename. Only a
+    /// replicated hold keeps conditional writes off such a key.
+    fn can_stage_row(&self, table: &TableRef, part: &Transaction) -> bool {
+        let is_blind = |it: ValueCommand| {
+            it.action.writes()
+                && !it.action.reads_expiry()
+                && it.condition.is_none()
+                && it.context.is_none()
+        };
+        !table.is_typed()
+            && table.l2.is_none()
+            && !part.with_versions
+            && is_ordered(part.consistency)
+            && !self.cluster.has_non_voter()
+            && only_command(part).is_ok_and(|command| command.is_some_and(is_blind))
     }
 
     fn check_value(&self, table: &TableRef, command: &ValueCommand) -> Result<(), RequestError> {
