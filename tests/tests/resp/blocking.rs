@@ -116,18 +116,37 @@ async fn a_client_that_leaves_during_its_first_pop_takes_nothing(
     let signal = |action| {
         nodes[1..].iter().try_for_each(|it| cluster.meridian(&["dev", action, &it.name]).map(drop))
     };
-    let keys: Vec<_> = (0..9).map(|n| format!("prompt{n}")).collect();
-    keys.iter().for_each(|key| assert_eq!(other.tell(&format!("RPUSH {key} job")), Integer(1)));
+    let cases = [
+        ("RPUSH @ a", "BLPOP @ 0", "LRANGE @ 0 -1", "a"),
+        ("RPUSH @ a b", "BLMPOP 0 1 @ LEFT COUNT 2", "LRANGE @ 0 -1", "a b"),
+        ("RPUSH @ a b", "BLMPOP 0 1 @ RIGHT COUNT 2", "LRANGE @ 0 -1", "a b"),
+        ("RPUSH @ a b c", "BLMPOP 0 1 @ LEFT COUNT 2", "LRANGE @ 0 -1", "a b c"),
+        ("ZADD @ -inf a", "BZPOPMIN @ 0", "ZRANGE @ 0 -1 WITHSCORES", "a -inf"),
+        ("ZADD @ 1 a 2.5 b", "BZPOPMAX @ 0", "ZRANGE @ 0 -1 WITHSCORES", "a 1 b 2.5"),
+    ];
+    // A pop begins only if the running node leads its key, so each case needs several keys.
+    let cases = || cases.iter().flat_map(|case| [case; 9]).enumerate();
+    let on_key = |commands: &str, n| commands.replace('@', &format!("prompt{n}"));
+    let deadline = |n: usize| if n.is_multiple_of(3) { -1 } else { 4_102_444_800_123 };
+    for (n, (add, ..)) in cases() {
+        other.tell(&on_key(add, n));
+        if deadline(n) > 0 {
+            other.tell(&format!("PEXPIREAT prompt{n} {}", deadline(n)));
+        }
+    }
     signal("pause")?;
-    for key in &keys {
+    for (n, (_, pop, ..)) in cases() {
         let mut client = Client::connect(&nodes[0].resp);
-        client.write(&format!("CLIENT SETNAME leaver;BLPOP {key} 0"));
+        client.write(&format!("CLIENT SETNAME leaver;{}", on_key(pop, n)));
         assert!(client.read().is_ok());
     }
     signal("resume")?;
     let mut have_left = || !words(&other.tell("CLIENT LIST")).contains("leaver");
     eventually("the pops have ended", || std::future::ready(have_left())).await?;
-    assert_eq!(other.tell(&format!("EXISTS {}", keys.join(" "))), Integer(9));
+    for (n, (_, pop, read, expected)) in cases() {
+        assert_eq!(words(&other.tell(&on_key(read, n))), *expected, "{pop}");
+        assert_eq!(other.tell(&on_key("PEXPIRETIME @", n)), Integer(deadline(n)), "{pop}");
+    }
     Ok(())
 }
 

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use meridian_crdt::typed::list::Side;
 use meridian_service::{End, ListOperation, Pop};
+use meridian_types::Hlc;
 
+use super::db::Support;
+use super::db::contents::string_of;
 use super::elements::{name_of, pairs_of};
 use super::lists::parse_side;
 use super::prelude::*;
@@ -88,10 +91,17 @@ enum Take {
 }
 
 /// What a pop has removed.
+#[derive(Default)]
 pub(crate) struct Taken {
     key: Bytes,
     members: Vec<KeyElement>,
     values: Vec<Bytes>,
+    /// The key's deadline before a blocking pop.
+    expires: Option<Millis>,
+}
+
+fn unstamped(element: Element) -> KeyElement {
+    KeyElement { field: None, element, stamp: Hlc::ZERO }
 }
 
 /// A pop from the first key that has elements.
@@ -131,11 +141,43 @@ impl MultiPop {
         Ok(if self.is_move() { Reply::Null } else { Reply::NullArray })
     }
 
-    pub(crate) async fn take(&self, db: Db<'_>, key: &Bytes) -> Result<Option<Taken>> {
+    /// Pops from one key, and keeps what [`Self::put_back`] needs.
+    pub(crate) async fn take_reversibly(&self, db: Db<'_>, key: &Bytes) -> Result<Option<Taken>> {
+        let command = match (&self.take, db.support()) {
+            (Take::Values(Side::Left), Support::Programs) => "LPOP",
+            (Take::Values(Side::Right), Support::Programs) => "RPOP",
+            (Take::Members(End::Lowest), Support::Programs) => "ZPOPMIN",
+            (Take::Members(End::Highest), Support::Programs) => "ZPOPMAX",
+            // A move is never undone, and the service refuses the other pops.
+            _ => return self.take(db, key).await,
+        };
+        let count = if self.is_list() { self.wanted() } else { self.wanted().min(Pop::MAX_COUNT) };
+        let (expires, words) = db.pop_with_deadline(command, key, count).await?;
+        if words.is_empty() {
+            return Ok(None);
+        }
+        let mut taken = Taken { key: key.clone(), expires, ..Taken::default() };
+        let Take::Members(end) = self.take else {
+            return Ok(Some(Taken { values: words, ..taken }));
+        };
+        for [member, score] in words.as_chunks::<2>().0 {
+            let score = parse_float(score).ok_or(CommandError::UnexpectedOutcome)?;
+            taken.members.push(unstamped(Element::Scored(member.clone(), score)));
+        }
+        if taken.members.len() == count && count < self.wanted() {
+            // An error would lose the members that are already removed.
+            taken
+                .members
+                .extend(pop_members(db, key, self.wanted() - count, end).await.unwrap_or_default());
+        }
+        Ok(Some(taken))
+    }
+
+    async fn take(&self, db: Db<'_>, key: &Bytes) -> Result<Option<Taken>> {
         let operation = match self.take {
             Take::Members(end) => {
                 let members = pop_members(db, key, self.wanted(), end).await?;
-                let taken = Taken { key: key.clone(), members, values: Vec::new() };
+                let taken = Taken { key: key.clone(), members, ..Taken::default() };
                 return Ok(Some(taken).filter(|it| !it.members.is_empty()));
             }
             Take::Values(side) => ListOperation::Pop { side, count: self.wanted() as u64 },
@@ -144,10 +186,10 @@ impl MultiPop {
             }
         };
         let values = db.list(key, operation).await?.values;
-        Ok((!values.is_empty()).then(|| Taken { key: key.clone(), members: Vec::new(), values }))
+        Ok((!values.is_empty()).then(|| Taken { key: key.clone(), values, ..Taken::default() }))
     }
 
-    pub(crate) fn reply(&self, Taken { key, members, mut values }: Taken) -> Reply {
+    pub(crate) fn reply(&self, Taken { key, members, mut values, .. }: Taken) -> Reply {
         let mut items = vec![Reply::Bulk(key)];
         match (&self.take, self.count) {
             (Take::Move { .. }, _) => return Reply::optional(values.pop()),
@@ -164,18 +206,49 @@ impl MultiPop {
 
     /// Undoes a pop whose client has disconnected. A moved element stays at its destination, where
     /// the application looks for the work of failed clients.
-    pub(crate) async fn put_back(&self, db: Db<'_>, mut taken: Taken) -> Result<()> {
-        if let Take::Values(side) = self.take {
-            taken.values.reverse();
-            return db.push_all(&taken.key, side, &taken.values).await;
-        }
-        let mut steps = score_steps(scored_members(taken.members));
-        // A score that was set since the pop is newer.
-        steps.iter_mut().for_each(|step| step.only = Only::Absent);
-        for steps in steps.chunks(db.limits().data.batch_keys) {
-            db.change(&taken.key, steps.to_vec()).await?;
+    pub(crate) async fn put_back(&self, db: Db<'_>, taken: Taken) -> Result<()> {
+        let Taken { key, members, values, expires } = taken;
+        let values = values.into_iter().rev().map(|value| unstamped(Element::Value(value)));
+        let (kind, all) = match self.take {
+            Take::Members(_) => (Some(Kind::SortedSet), members),
+            Take::Values(_) => (Some(Kind::LIST), values.collect()),
+            Take::Move { .. } => return Ok(()),
+        };
+        for chunk in all.chunks(db.limits().data.batch_keys) {
+            let mut attempts = 0;
+            // A key that exists keeps its deadline. One that is gone is created with its old one.
+            while !self.add_if_exists(db, &key, chunk.to_vec()).await? {
+                let mut elements = chunk.to_vec();
+                if matches!(self.take, Take::Values(Side::Left)) {
+                    elements.reverse();
+                }
+                let contents = KeyOutcome { kind, expires, elements, ..KeyOutcome::default() };
+                if db.restore(&key, contents, true).await? {
+                    break;
+                }
+                db.back_off(&mut attempts).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Returns whether the key exists.
+    async fn add_if_exists(
+        &self,
+        db: Db<'_>,
+        key: &Bytes,
+        elements: Vec<KeyElement>,
+    ) -> Result<bool> {
+        if let Take::Values(side) = self.take {
+            let values = elements.into_iter().filter_map(|it| string_of(it.element)).collect();
+            let push = ListOperation::Push { side, values, only_existing: true };
+            return Ok(db.list(key, push).await?.changed > 0);
+        }
+        let mut steps = score_steps(scored_members(elements));
+        // A score that was set since the pop is newer.
+        steps.iter_mut().for_each(|step| step.only = Only::Absent);
+        let change = db.target().change(key.clone(), steps);
+        Ok(db.send(Change { condition: Some(Condition::Present), ..change }).await?.applied)
     }
 
     /// `numkeys key [key ...] end [COUNT count]` at `n`.

@@ -84,7 +84,7 @@ impl<'a> Blocked<'a> {
             if !is_turn || self.interrupt.ending() == Some(Ending::Disconnected) {
                 continue;
             }
-            match pop.take(self.db, key).await {
+            match pop.take_reversibly(self.db, key).await {
                 Ok(None) => {}
                 // Workers treat an error as fatal, and the client has asked to wait.
                 Err(CommandError::Request(error))
@@ -122,7 +122,7 @@ impl<'a> Blocked<'a> {
                 }
                 key = turn => &pop.sources[key],
             };
-            match pop.take(self.db, key).await {
+            match pop.take_reversibly(self.db, key).await {
                 Ok(Some(taken)) => return Ok(Ok(taken)),
                 Ok(None) => {}
                 Err(CommandError::Request(error)) if may_keep_waiting(pop, &error) => {}

@@ -166,12 +166,22 @@ impl<'a> Caller<'a> {
 
     pub(crate) async fn transact(
         &self,
-        mut transaction: Transaction,
+        transaction: Transaction,
     ) -> Result<TransactionOutcome, RequestError> {
         let is_pop = matches!(
             &transaction.program,
             Program::List(ListCommand { operation: ListOperation::Pop { .. }, .. })
         );
+        self.transact_with(transaction, is_pop, has_committed).await
+    }
+
+    /// Runs a transaction. `wrote` tells from its outcome whether it has changed data.
+    pub(crate) async fn transact_with(
+        &self,
+        mut transaction: Transaction,
+        is_pop: bool,
+        wrote: fn(&TransactionOutcome) -> bool,
+    ) -> Result<TransactionOutcome, RequestError> {
         let (context, rights, writes) =
             (self.context_for(is_pop), &*self.rights(), !transaction.read_only);
         let result = match self.session {
@@ -186,7 +196,7 @@ impl<'a> Caller<'a> {
             }
             None => self.front.transact(rights, context, transaction).await,
         };
-        self.record(writes, &result, has_committed);
+        self.record(writes, &result, wrote);
         result
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod caller;
 pub(crate) mod contents;
 pub(crate) mod guard;
 pub(crate) mod multi_key;
+pub(crate) mod pop;
 pub(crate) mod request;
 pub(crate) mod slot;
 pub(crate) mod window;
