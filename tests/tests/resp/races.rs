@@ -8,6 +8,7 @@ use std::thread::scope;
 use anyhow::Result;
 use meridian_tests::Cluster;
 
+use crate::blocking::words;
 use crate::client::Value::Integer;
 use crate::client::{Client, Value};
 
@@ -22,7 +23,7 @@ struct Race {
     holds: fn(&Value, &Value, &Value) -> bool,
 }
 
-const STRING_RACES: [Race; 6] = [
+const STRING_RACES: [Race; 4] = [
     Race {
         before: "PING",
         rivals: ["SET @ a NX GET", "SET @ b NX GET"],
@@ -46,6 +47,15 @@ const STRING_RACES: [Race; 6] = [
         rivals: ["PING", "PING"],
         after: "GET @",
         holds: |_, _, end| end.text() == Some("last"),
+    },
+];
+
+const RENAME_RACES: [Race; 3] = [
+    Race {
+        before: "SET @ v",
+        rivals: ["RENAME @ @a", "RENAME @ @a"],
+        after: "MGET @ @a",
+        holds: |a, b, end| a.is_ok() != b.is_ok() && words(end) == "$-1 v",
     },
     Race {
         before: "SET @ v",
@@ -278,8 +288,11 @@ async fn racing_commands_are_atomic() -> Result<()> {
     let cluster = Cluster::start("three-node").await?;
     cluster.meridian(&["table", "create", "redis.plain", "--policy", "lww"])?;
     let mut clients = Client::of_each(&cluster);
-    let typed = STRING_RACES.iter().chain(&TYPED_RACES).map(|race| (race, "0"));
-    let races = typed.chain(STRING_RACES.iter().map(|race| (race, "redis.plain"))).enumerate();
+    let strings = || STRING_RACES.iter().chain(&RENAME_RACES);
+    let typed = strings().chain(&TYPED_RACES).map(|race| (race, "0"));
+    let plain = strings().map(|race| (race, "redis.plain"));
+    let serial = RENAME_RACES[..2].iter().map(|race| (race, "redis.plain;CONSISTENCY SERIAL"));
+    let races = typed.chain(plain).chain(serial).enumerate();
     let wrong: Vec<_> =
         races.filter_map(|(n, (race, table))| race.run(&mut clients, table, n)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -4,11 +4,16 @@
 //! and both keys are written through the batchlog only if the source is unchanged.
 
 use meridian_front::access::permissions;
+use meridian_types::Hlc;
 
 use super::connection::parse_database;
 use super::db::guard::Guard;
+use super::db::request::single_value;
 use super::db::{Backend, Support};
 use super::prelude::*;
+
+/// For how many attempts a move waits while its destination looks like another move's copy.
+const WAITING_ATTEMPTS: u64 = 8;
 
 /// `COPY source destination [DB number] [REPLACE]`.
 pub(super) fn copy(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
@@ -92,11 +97,11 @@ impl<'a> KeyMove<'a> {
     async fn run(self) -> Result<Option<bool>> {
         let (Self { source, from, target, to, .. }, mut attempts) = (self, 0);
         loop {
-            let (guard, contents) = (source.guard(from).await?, source.contents(from).await?);
+            let (guard, contents) = read_guarded(source, from).await?;
             if contents.kind.is_none() || from == to && source.table == target.table {
                 return Ok(contents.kind.map(|_| false));
             }
-            match self.attempt(contents, &guard).await? {
+            match self.attempt(contents, &guard, attempts).await? {
                 None => source.back_off(&mut attempts).await?,
                 is_moved => return Ok(is_moved),
             }
@@ -104,7 +109,12 @@ impl<'a> KeyMove<'a> {
     }
 
     /// Returns whether the key was moved, or `None` if a concurrent write interfered.
-    async fn attempt(self, contents: KeyOutcome, guard: &Guard) -> Result<Option<bool>> {
+    async fn attempt(
+        self,
+        contents: KeyOutcome,
+        guard: &Guard,
+        attempts: u64,
+    ) -> Result<Option<bool>> {
         let Self { source, from, target, to, only_new } = self;
         if [source.support(), target.support()] == [Support::Programs; 2] {
             let mut write = target.restoring(to, contents.clone(), false);
@@ -121,34 +131,76 @@ impl<'a> KeyMove<'a> {
                 parts => return Ok(parts?.iter().all(|it| it.results.is_some()).then_some(true)),
             }
         }
-        Box::pin(self.copy_then_delete(contents, guard)).await
+        Box::pin(self.copy_then_delete(contents, guard, attempts)).await
     }
 
     /// Copies first, so that a failure in between loses nothing. If the source has changed
     /// meanwhile, the destination gets its previous contents back.
-    async fn copy_then_delete(self, contents: KeyOutcome, guard: &Guard) -> Result<Option<bool>> {
+    ///
+    /// INVARIANT: a move undoes only its own write, and restores exactly what that write replaced.
+    /// An equal value may be the copy of a concurrent move that has deleted the source.
+    async fn copy_then_delete(
+        self,
+        contents: KeyOutcome,
+        guard: &Guard,
+        attempts: u64,
+    ) -> Result<Option<bool>> {
         let Self { source, from, target, to, only_new } = self;
-        let (previous, copied) = match guard {
-            Guard::None => Default::default(),
-            _ => (target.contents(to).await?, contents.clone()),
-        };
         // Rights are not checked again after the first write, which may be to another table.
         if let Backend::Service(caller) = source.backend {
             caller.authorize(permissions::write(source.table))?;
         }
-        if !target.restore(to, contents, only_new).await? {
+        let delete =
+            || source.write_if_unchanged(from, guard, vec![source.target().delete(from.clone())]);
+        if *guard == Guard::None {
+            return Ok(Some(
+                target.restore(to, contents, only_new).await? && delete().await?.is_some(),
+            ));
+        }
+        let (before, previous) = read_guarded(target, to).await?;
+        // Another move could no longer undo a copy that this one has overwritten.
+        if attempts < WAITING_ATTEMPTS
+            && is_same(&previous, &contents)
+            && last_write(&previous) >= last_write(&contents)
+        {
+            return Ok(None);
+        }
+        if only_new && previous.kind.is_some() {
             return Ok(Some(false));
         }
-        let delete = vec![source.target().delete(from.clone())];
-        if source.write_if_unchanged(from, guard, delete).await?.is_some() {
+        let copied_at = target.restore_if_unchanged(to, &before, contents.clone()).await?;
+        if copied_at.is_none() {
+            return Ok(None);
+        }
+        if delete().await?.is_some() {
             return Ok(Some(true));
         }
-        let guard = target.guard(to).await?;
-        if is_same(&target.contents(to).await?, &copied) {
-            target.restore_if_unchanged(to, &guard, previous).await?;
+        let (after, found) = read_guarded(target, to).await?;
+        if is_same(&found, &contents) && last_write(&found) <= copied_at {
+            target.restore_if_unchanged(to, &after, previous).await?;
         }
         Ok(None)
     }
+}
+
+/// A guard, and contents of the key that are at least as new.
+async fn read_guarded(db: Db<'_>, key: &Bytes) -> Result<(Guard, KeyOutcome)> {
+    let guard = db.guard(key).await?;
+    // On an untyped table only a plain get can be pinned. `contents` refuses the level ANY there.
+    if db.support() != Support::Versions || db.level == ConsistencyLevel::Any {
+        return Ok((guard, db.contents(key).await?));
+    }
+    let (got, mut contents) = (db.send(db.target().get(key.clone())).await?, KeyOutcome::default());
+    let written = got.values.first().map(|it| (it.stamp, it.expires));
+    if let Some((value, (stamp, expires))) = single_value(got)?.zip(written) {
+        (contents.kind, contents.expires) = (Some(Kind::Value), expires);
+        contents.elements.push(KeyElement { field: None, element: Element::Value(value), stamp });
+    }
+    Ok((guard, contents))
+}
+
+fn last_write(contents: &KeyOutcome) -> Option<Hlc> {
+    contents.elements.iter().map(|it| it.stamp).max()
 }
 
 /// Whether two keys hold the same elements, whenever those were written.

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use meridian_crdt::typed::list::Side;
 use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_service::{
-    Change, Condition, Expiry, KeyElement, KeyOutcome, KeyPart, ListOperation, PutItem, Request,
-    RequestError, Step, Transaction,
+    Change, Condition, Expiry, KeyElement, KeyOutcome, KeyPart, ListOperation, Put, PutItem,
+    Request, RequestError, Step, Transaction,
 };
+use meridian_types::Hlc;
 
 use super::guard::Guard;
-use super::request::{check_kind, put_item};
+use super::request::{TypedRequest, check_kind, put_item};
 use super::window::Window;
 use super::{Db, Support};
 use crate::codec::budget::MAX_REPLY_BYTES;
@@ -161,38 +162,33 @@ impl Db<'_> {
         self.call(self.target().delete(key.clone())).await?;
         let values: Vec<_> =
             contents.elements.into_iter().filter_map(|it| string_of(it.element)).collect();
-        self.push_all(key, Side::Right, &values).await?;
+        for values in values.chunks(self.limits().data.batch_keys) {
+            let (side, values) = (Side::Right, values.to_vec());
+            self.list(key, ListOperation::Push { side, values, only_existing: false }).await?;
+        }
         if contents.expires.is_some() {
             self.change(key, vec![Step::new(Operation::Expire(contents.expires))]).await?;
         }
         Ok(())
     }
 
-    /// Pushes any number of values to a list.
-    pub(crate) async fn push_all(self, key: &Bytes, side: Side, values: &[Bytes]) -> Result<()> {
-        for values in values.chunks(self.limits().data.batch_keys) {
-            let values = values.to_vec();
-            self.list(key, ListOperation::Push { side, values, only_existing: false }).await?;
-        }
-        Ok(())
-    }
-
-    /// Gives a key these contents, unless it has changed since the guard was taken.
+    /// Gives a key these contents, and returns the timestamp of the write. `None` means that the
+    /// key has changed since the guard was taken.
     pub(crate) async fn restore_if_unchanged(
         self,
         key: &Bytes,
         guard: &Guard,
         contents: KeyOutcome,
-    ) -> Result<()> {
+    ) -> Result<Option<Hlc>> {
         if self.support() == Support::Programs {
             let mut transaction = self.restoring(key, contents, false);
             transaction.watched = guard.watching(key);
-            self.transact(transaction).await?;
-        } else {
-            let put = Request::Put(self.target().put(item_of(key, contents)?, None));
-            self.write_if_unchanged(key, guard, vec![put]).await?;
+            let done = self.transact(transaction).await?;
+            return Ok(done.results.is_some().then_some(done.stamp));
         }
-        Ok(())
+        let put = Request::Put(self.target().put(item_of(key, contents)?, None));
+        let done = self.write_if_unchanged(key, guard, vec![put]).await?;
+        Ok(done.map(Put::outcome).transpose()?.map(|it| it.stamp))
     }
 
     /// The transaction that runs [`Self::restore`].
