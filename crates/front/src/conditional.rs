@@ -83,10 +83,16 @@ impl GuardedPut {
             // A serial context from the client is a guard of its own, and at least as old as this one.
             let has_own_guard = version.is_none() && put.item.context.is_some();
             let replaces = matches!(precondition.if_match, Some(Versions::Listed(_)));
-            if !has_own_guard && (version.is_none() || replaces) {
+            let uses_read_context = !has_own_guard && (version.is_none() || replaces);
+            if uses_read_context {
                 put.item.context = got.context;
             }
-            match self.write(put, version).await? {
+            let written = match self.write(put, version).await {
+                // The table has been truncated or recreated since the read.
+                Err(RequestError::Context(_)) if uses_read_context => None,
+                result => result?,
+            };
+            match written {
                 Some(done) => return Ok(PutOutcome { existed: Some(exists), ..done }),
                 None if has_own_guard => return Ok(refused),
                 None => {}

@@ -36,3 +36,25 @@ async fn a_write_that_follows_a_read_replaces_the_siblings() -> Result<()> {
     assert_eq!(words(&client.tell("CONSISTENCY ANY;MULTI;DEL k;SET other v;EXEC")), "1 +OK");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_truncate_aborts_a_watch_and_a_stale_context_protects_only_siblings() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let mut client = Client::connect(&cluster.nodes()?[0].resp);
+    for (policy, survivors) in [("typed", "0"), ("lww", "0"), ("siblings", "1")] {
+        cluster.meridian(&["table", "create", &format!("redis.{policy}"), "--policy", policy])?;
+        assert!(client.tell(&format!("SELECT redis.{policy}")).is_ok());
+        for level in ["SERIAL", "LOCAL_SERIAL", "QUORUM"] {
+            for block in ["SET w 2;", "DEL w;", ""] {
+                let reply = client.tell(&format!(
+                    "CONSISTENCY {level};WATCH w;SET w 1;FLUSHDB;MULTI;{block}EXEC"
+                ));
+                assert!(reply.is_null(), "{policy}, {level}, {block} {reply:?}");
+            }
+        }
+        let context = words(&client.tell("MERIDIAN.SET k 1"));
+        let replies = client.pipeline(&format!("SET k 2;MERIDIAN.DEL k CTX {context};EXISTS k"));
+        assert_eq!(words(&replies[2]), survivors, "{policy}: {replies:?}");
+    }
+    Ok(())
+}

@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use meridian_service::{
-    Expiry, Get, KeyVersion, Outcome, PutItem, PutOutcome, Request, Results, Transaction,
+    Expiry, Get, KeyVersion, Outcome, PutItem, PutOutcome, Request, RequestError, Results,
+    Transaction,
 };
 use meridian_types::ConflictPolicy;
 
@@ -85,6 +86,21 @@ impl Db<'_> {
     /// Runs writes of one key, atomically where the table allows it, and returns the last outcome.
     /// `None` means that the key has changed since the guard was taken and nothing was written.
     pub(crate) async fn write_if_unchanged(
+        self,
+        key: &Bytes,
+        guard: &Guard,
+        writes: Vec<Request>,
+    ) -> Result<Option<Outcome>> {
+        match self.write_guarded(key, guard, writes).await {
+            // The table has been truncated or recreated since the context was read.
+            Err(CommandError::Request(RequestError::Context(_))) if *guard != Guard::None => {
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+
+    async fn write_guarded(
         self,
         key: &Bytes,
         guard: &Guard,
