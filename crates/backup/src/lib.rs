@@ -18,6 +18,8 @@ mod prune;
 mod repository;
 mod restore;
 mod temporary;
+#[doc(hidden)]
+pub mod type_conflicts;
 mod verify;
 
 pub use connection::{CallError, Connection};

@@ -5,9 +5,10 @@ mod rows;
 mod schema;
 mod select;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{ConsistencyLevel, TableName};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::error::Result;
@@ -64,6 +65,8 @@ pub struct Restored {
     pub records: u64,
     /// The number of records that it skipped because they had expired.
     pub expired: u64,
+    /// The number of records that it skipped because the live key or field has another type.
+    pub conflicts: u64,
     /// Whether it continued an interrupted restore.
     pub resumed: bool,
 }
@@ -78,7 +81,14 @@ pub async fn restore(
     options: &RestoreOptions,
     job: &Job,
 ) -> Result<Restored> {
-    let mut restore = Restore { cluster, repository, options, job, is_writable: true };
+    let mut restore = Restore {
+        cluster,
+        repository,
+        options,
+        job,
+        is_writable: true,
+        listed_conflicts: Mutex::default(),
+    };
     match Lease::acquire(repository, Holder::Restore, job).await {
         Ok(lease) => lease.hold(Box::pin(restore.run())).await,
         Err(error @ BackupError::Storage { action: "write", .. }) => {
@@ -99,6 +109,8 @@ struct Restore<'a, C> {
     job: &'a Job,
     /// Whether the repository accepts a lock and a checkpoint.
     is_writable: bool,
+    /// The type conflicts that the operator has been told of.
+    listed_conflicts: Mutex<BTreeSet<String>>,
 }
 
 impl<C: Connection> Restore<'_, C> {
@@ -180,6 +192,7 @@ impl<C: Connection> Restore<'_, C> {
             tables: tables.into_iter().map(|def| def.name).collect(),
             records: counts.sent.saturating_sub(counts.expired),
             expired: counts.expired,
+            conflicts: counts.conflicts,
             resumed,
         })
     }

@@ -16,6 +16,7 @@ use crate::chunk::Chunk;
 use crate::error::Result;
 use crate::job::{compute, retry};
 use crate::manifest::Part;
+use crate::type_conflicts::{LiveTable, SavedTypes, Verdict};
 
 /// A request stays within both limits, unless it is a single record.
 const REQUEST_RECORDS: u64 = MAX_IMPORTED as u64;
@@ -24,6 +25,9 @@ const REQUEST_BYTES: usize = 1 << 20;
 /// The limit on typed tables, where some records need a transaction of their own.
 const TYPED_RECORDS: u64 = 1_000;
 
+/// The number of conflicting keys and fields that are named.
+const LISTED_CONFLICTS: usize = 1_000;
+
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 
 /// Numbers of records.
@@ -31,20 +35,26 @@ const SAVE_EVERY: Duration = Duration::from_secs(2);
 pub(super) struct Counts {
     pub(super) sent: u64,
     pub(super) expired: u64,
+    /// These are not part of `sent`.
+    pub(super) conflicts: u64,
 }
 
 /// The records of one request.
 struct Batch {
     base64: String,
     records: u64,
-    bytes: usize,
+    encoded: Bytes,
 }
 
 /// Splits verified records into requests.
 fn batches(content: &Bytes, max_records: u64) -> Vec<Batch> {
     let (mut batches, mut start, mut end, mut records) = (Vec::new(), 0, 0, 0);
     let mut cut = |bytes: &[u8], records| {
-        batches.push(Batch { base64: to_base64(bytes), records, bytes: bytes.len() });
+        batches.push(Batch {
+            base64: to_base64(bytes),
+            records,
+            encoded: content.slice_ref(bytes),
+        });
     };
     for (_, encoded) in Records::new(content).flatten() {
         if records == max_records || records > 0 && end - start + encoded.len() > REQUEST_BYTES {
@@ -79,12 +89,14 @@ impl<C: Connection> Restore<'_, C> {
                 is_repeat,
                 ..ImportRowsRequest::default()
             };
-            let is_typed = def.options.policy == ConflictPolicy::Typed;
-            let max_records = if is_typed { TYPED_RECORDS } else { REQUEST_RECORDS };
-            self.copy_part((request, max_records), (number, part), checkpoint)
+            self.copy_part((request, def), (number, part), checkpoint)
         });
         let add = async |all: Counts, part: Counts| {
-            Ok(Counts { sent: all.sent + part.sent, expired: all.expired + part.expired })
+            Ok(Counts {
+                sent: all.sent + part.sent,
+                expired: all.expired + part.expired,
+                conflicts: all.conflicts + part.conflicts,
+            })
         };
         let copy = copies.buffer_unordered(self.job.concurrency()).try_fold(Counts::default(), add);
         let keep_saving = async {
@@ -103,20 +115,26 @@ impl<C: Connection> Restore<'_, C> {
     /// Sends a part's records in order, because siblings are listed oldest first.
     async fn copy_part(
         &self,
-        (template, max_records): (ImportRowsRequest, u64),
+        (template, def): (ImportRowsRequest, &TableDef),
         (number, part): (usize, &Part),
         checkpoint: &Checkpoint,
     ) -> Result<Counts> {
         let (mut counts, written) = (Counts::default(), checkpoint.written(number));
+        let (is_typed, mut types) =
+            (def.options.policy == ConflictPolicy::Typed, SavedTypes::default());
+        let max_records = if is_typed { TYPED_RECORDS } else { REQUEST_RECORDS };
         let chunks = self.repository.read_index(part).await?;
         let (done, left) = chunks.split_at(written.min(chunks.len()));
         self.job.advance(done.iter().map(Chunk::length).sum(), 0);
         for chunk in left {
             let content = self.repository.read_chunk(chunk).await?;
-            for Batch { base64, records, bytes } in
-                compute(move || batches(&content, max_records)).await?
-            {
+            for mut batch in compute(move || batches(&content, max_records)).await? {
+                let bytes = batch.encoded.len();
                 self.job.throttle(bytes).await;
+                if is_typed && template.is_repeat {
+                    Box::pin(self.skip_conflicts(def, &mut batch, &mut types, &mut counts)).await?;
+                }
+                let Batch { base64, records, .. } = batch;
                 let mut is_repeat = template.is_repeat;
                 let attempt = || {
                     let (records, is_repeat) =
@@ -124,12 +142,50 @@ impl<C: Connection> Restore<'_, C> {
                     let request = ImportRowsRequest { records, is_repeat, ..template.clone() };
                     async move { self.cluster.admin(&request).await }
                 };
-                counts.expired += retry(attempt).await?.expired;
+                if !base64.is_empty() {
+                    counts.expired += retry(attempt).await?.expired;
+                }
                 counts.sent += records;
                 self.job.advance(bytes as u64, bytes as u64);
             }
-            checkpoint.advance(number);
+            // A resumed restore must find and report the conflicts again.
+            if counts.conflicts == 0 {
+                checkpoint.advance(number);
+            }
         }
         Ok(counts)
+    }
+
+    /// Removes the records that would replace live data of another type, and reports them.
+    async fn skip_conflicts(
+        &self,
+        TableDef { name, .. }: &TableDef,
+        batch: &mut Batch,
+        types: &mut SavedTypes,
+        counts: &mut Counts,
+    ) -> Result<()> {
+        let records = Records::new(&batch.encoded).flatten();
+        let (saved, encodings): (Vec<_>, Vec<_>) =
+            records.map(|(record, encoded)| (types.of(&record), encoded)).unzip();
+        let table =
+            LiveTable { name, level: self.options.consistency, call: |request| self.call(request) };
+        let mut left = Vec::new();
+        for (verdict, encoded) in table.check(&saved).await?.into_iter().zip(encodings) {
+            match verdict {
+                Verdict::Write => left.extend_from_slice(encoded),
+                Verdict::Expired => counts.expired += 1,
+                Verdict::Conflict(why) => {
+                    counts.conflicts += 1;
+                    batch.records -= 1;
+                    let (note, mut listed) =
+                        (format!("{name}: {why}"), self.listed_conflicts.lock());
+                    if listed.len() < LISTED_CONFLICTS && listed.insert(note.clone()) {
+                        self.job.note(note);
+                    }
+                }
+            }
+        }
+        batch.base64 = to_base64(&left);
+        Ok(())
     }
 }

@@ -22,7 +22,7 @@ use crate::manifest::Function;
 use crate::{BackupError, CallError, Connection};
 
 impl<C: Connection> Restore<'_, C> {
-    async fn call(&self, request: Request) -> Result<Outcome> {
+    pub(super) async fn call(&self, request: Request) -> Result<Outcome> {
         retry(|| self.cluster.call(request.clone())).await
     }
 

@@ -6,6 +6,7 @@ use anyhow::Result;
 use meridian_tests::{Cluster, eventually};
 
 use super::partitions::{FAR, run};
+use super::timelines::{import, member};
 use super::{Location, files};
 
 /// How to add an element to each type, and how to count them.
@@ -48,7 +49,7 @@ async fn a_joined_collection_gets_the_later_deadline() -> Result<()> {
 
     for (location, command) in [(backups, "restore --allow-non-empty"), (export, "import")] {
         write("new", 1)?;
-        run(node, "SET string new, SET set new, SET list new")?;
+        run(node, "SET string new, DEL set list")?;
         location.run(&format!("{command} --table redis.db0 --address {}", node.grpc))?;
         for (key, ((add, count), deadlines)) in cases.clone().enumerate() {
             let expected = deadlines[2].map_or_else(|| ":-1".to_owned(), |at| format!(":{at}"));
@@ -57,6 +58,48 @@ async fn a_joined_collection_gets_the_later_deadline() -> Result<()> {
         }
         let replaced = run(node, "PEXPIRETIME string, PEXPIRETIME set, PEXPIRETIME list")?;
         assert_eq!(replaced, vec![format!(":{FAR}"); 3], "{command}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn live_data_of_another_type_is_kept_and_reported() -> Result<()> {
+    let (cluster, folder) = (Cluster::start("one-node").await?, tempfile::tempdir()?);
+    let node = &cluster.nodes()?[0];
+    let types = || TYPES.into_iter().chain([("SET KEY ITEM", "STRLEN")]);
+    let pairs = types().flat_map(|saved| types().map(move |live| (saved, live)));
+    let cases: Vec<_> = pairs.filter(|(saved, live)| saved != live).enumerate().collect();
+    let add = |how: &str, key: &usize| how.replace("KEY", &key.to_string()).replace("ITEM", "x");
+    for (key, (saved, _)) in &cases {
+        run(node, &format!("{}, PEXPIREAT {key} {FAR}", add(saved.0, key)))?;
+    }
+    run(node, "HSET map a old c old, MERIDIAN.FIELD b SADD map old, INCR counter")?;
+    import(&cluster, &[member(("uneven", Some(FAR)), ("old", None))]).await?;
+    let [backups, export, rows] = ["backups", "db0.jsonl", "rows.jsonl"]
+        .map(|name| Location::directory(&folder.path().join(name)));
+    backups.run(&format!("backup create --address {}", node.grpc))?;
+    cluster.meridian(&["export", "redis.db0", &export.name])?;
+    for (key, (_, live)) in &cases {
+        run(node, &format!("DEL {key}, {}", add(live.0, key)))?;
+    }
+    run(node, "DEL map uneven, MERIDIAN.FIELD a SADD map new, HSET map b new, HSET uneven f new")?;
+
+    let refuses = |location: &Location, command: &str| {
+        let command = format!("{command} --table redis.db0 --address {}", node.grpc);
+        location.refuses(&command, "key `uneven` has another type")
+    };
+    std::fs::write(&rows.name, r#"{"id":"uneven"}"#)?;
+    refuses(&rows, "import --key id")?;
+    for (location, command) in [(backups, "restore --allow-non-empty"), (export, "import")] {
+        run(node, "HDEL map c, INCR counter")?;
+        refuses(&location, command)?;
+        for (key, (saved, live)) in &cases {
+            let found = run(node, &format!("{} {key}, TTL {key}", live.1))?;
+            assert_eq!(found, [":1", ":-1"], "{command}, {saved:?}, {live:?}");
+        }
+        let read =
+            "MERIDIAN.FIELD a SMEMBERS map, HGET map b, HGET uneven f, HGET map c, GET counter";
+        assert_eq!(run(node, read)?, ["new", "new", "new", "old", "1"], "{command}");
     }
     Ok(())
 }

@@ -90,7 +90,15 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     let text = format_args!(
         "restored backup {id} in {seconds:.1} s: {tables}, {records} written, {expired} expired"
     );
-    output.answer(&json!(restored), text)
+    output.answer(&json!(restored), text)?;
+    if restored.conflicts == 0 {
+        return Ok(());
+    }
+    Err(Failure::Partial(format!(
+        "skipped {} whose live key or field has another type; delete those and repeat the restore, \
+         or restore under another name with --as",
+        count(restored.conflicts, "record")
+    )))
 }
 
 /// A keyspace that exists keeps its replication factors.

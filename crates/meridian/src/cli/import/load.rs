@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_backup::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict};
 use meridian_client::operations::ImportRowsRequest;
 use meridian_service::{Batch, Expiry, Outcome, PutItem, Request, RequestError};
 use meridian_transfer::{Item, is_string};
-use meridian_types::{ConsistencyLevel, TableDef, WriteId};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, WriteId};
 use meridian_wire::records::{Record, to_base64};
 use tokio::sync::mpsc;
 
@@ -98,6 +99,8 @@ struct Sending {
     line: u64,
     record: Record,
     write_id: WriteId,
+    /// Set if the table may hold the key with another type, which must stay.
+    saved: Option<SavedType>,
 }
 
 impl Loader<'_> {
@@ -111,6 +114,9 @@ impl Loader<'_> {
         let (mut next, mut has_more) = (None::<Piece>, true);
         // The number of the last piece with records, while it is running.
         let (mut started, mut newest) = (0_u64, None);
+        let checks_types = self.table.options.policy == ConflictPolicy::Typed
+            && matches!(self.method, Method::Puts | Method::Records { is_repeat: true });
+        let mut types = checks_types.then(SavedTypes::default);
         while has_more || !running.is_empty() {
             // Siblings keep their order only if the pieces of a key are written one by one.
             let may_start = |piece: &mut Piece| {
@@ -121,7 +127,9 @@ impl Loader<'_> {
                 if piece.items.iter().any(|item| item.record.is_ok()) {
                     newest = Some(started);
                 }
-                running.push(self.store(started, piece));
+                let records = piece.items.iter().flat_map(|item| &item.record);
+                let saved = records.filter_map(|record| Some(types.as_mut()?.of(record))).collect();
+                running.push(self.store(started, piece, saved));
             }
             let (number, stored) = tokio::select! {
                 piece = pieces.recv(), if has_more && next.is_none() => {
@@ -153,11 +161,17 @@ impl Loader<'_> {
         (summary, None)
     }
 
-    async fn store(&self, number: u64, piece: Piece) -> (u64, Stored) {
+    async fn store(&self, number: u64, piece: Piece, saved: Vec<SavedType>) -> (u64, Stored) {
+        let mut saved = saved.into_iter();
         let (mut stored, mut left) = (Stored::default(), Vec::new());
         for Item { line, record } in piece.items {
             match record {
-                Ok(record) => left.push(Sending { line, record, write_id: new_write_id() }),
+                Ok(record) => left.push(Sending {
+                    line,
+                    record,
+                    write_id: new_write_id(),
+                    saved: saved.next(),
+                }),
                 Err(why) => stored.failed.push((line, why)),
             }
         }
@@ -207,7 +221,9 @@ impl Loader<'_> {
             }
             back_off(attempt).await;
             let is_last = attempt == ATTEMPTS;
+            let checked = Box::pin(self.skip_conflicts(left, stored)).await;
             let result = match self.method {
+                _ if checked.is_err() || left.is_empty() => checked,
                 Method::Puts => self.put(left).await.map(|results| {
                     let outcomes = std::mem::take(left).into_iter().zip(results);
                     *left = keep_retryable(outcomes, is_last, stored);
@@ -227,6 +243,36 @@ impl Loader<'_> {
             match result {
                 Err(failure) if is_last || !is_retryable(&failure) => return Err(failure),
                 Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes and counts the rows that would replace live data of another type.
+    async fn skip_conflicts(
+        &self,
+        rows: &mut Vec<Sending>,
+        stored: &mut Stored,
+    ) -> Result<(), Failure> {
+        let saved: Option<Vec<_>> = rows.iter().map(|row| row.saved.clone()).collect();
+        let Some(saved) = saved else { return Ok(()) };
+        // These levels cannot read a collection.
+        let level = match self.level {
+            ConsistencyLevel::Any => ConsistencyLevel::One,
+            ConsistencyLevel::Serial => ConsistencyLevel::Quorum,
+            ConsistencyLevel::LocalSerial => ConsistencyLevel::LocalQuorum,
+            level => level,
+        };
+        let table = LiveTable {
+            name: &self.table.name,
+            level,
+            call: |request| Box::pin(self.session.call(request)),
+        };
+        for (verdict, row) in table.check(&saved).await?.into_iter().zip(std::mem::take(rows)) {
+            match verdict {
+                Verdict::Write => rows.push(row),
+                Verdict::Expired => stored.expired += 1,
+                Verdict::Conflict(why) => stored.failed.push((row.line, why)),
             }
         }
         Ok(())
@@ -328,7 +374,7 @@ mod tests {
     use super::*;
 
     fn sending(line: u64) -> Sending {
-        Sending { line, record: Record::default(), write_id: new_write_id() }
+        Sending { line, record: Record::default(), write_id: new_write_id(), saved: None }
     }
 
     #[test]
