@@ -58,6 +58,8 @@ async fn options_are_obeyed_or_refused_in_every_form_of_a_request() {
         assert_eq!(ask(request, body).0, status, "{request}");
     }
     assert_eq!(ask("GET /v1/kv/app/typed/k", "").2, "kept");
+    let (status, _, reply) = ask("POST /v1/sets/app/typed/s?ttl=99s", r#"{"pop":1}"#);
+    assert!(status == 400 && reply.contains("with `ttl` or `expires`"), "{reply}");
     ask("PUT /v1/kv/app/typed/%FF", "binary");
     assert!(ask("GET /v1/kv/app/typed?prefix=%FF", "").2.contains("/w=="));
 

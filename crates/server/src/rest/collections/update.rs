@@ -75,6 +75,9 @@ fn change(call: &Call, mut steps: Vec<Step>, pop: Option<Pop>) -> Result<Change,
     if steps.is_empty() && pop.is_none() {
         return Err(invalid("body", "the update is empty".to_owned()));
     }
+    if pop.is_some() && !steps.is_empty() {
+        return Err(invalid("pop", "cannot be combined with other parts of an update".to_owned()));
+    }
     if let Some(field) = call.own(&IN_FIELD)? {
         if pop.is_some() {
             return Err(invalid("pop", "cannot be used on a map field".to_owned()));
@@ -87,6 +90,10 @@ fn change(call: &Call, mut steps: Vec<Step>, pop: Option<Pop>) -> Result<Change,
     let shows = if steps.iter().any(is_increment) { Shows::After } else { Shows::Nothing };
     match call.expiry()? {
         Expiry::TableDefault | Expiry::Keep => {}
+        _ if pop.is_some() => {
+            let why = "cannot be combined with `ttl` or `expires`; set the expiry with `:touch`";
+            return Err(invalid("pop", why.to_owned()));
+        }
         Expiry::Never => steps.push(Step::new(Operation::Expire(None))),
         Expiry::At(at) => steps.push(Step::new(Operation::Expire(Some(at)))),
     }
