@@ -50,7 +50,7 @@ const STRING_RACES: [Race; 4] = [
     },
 ];
 
-const RENAME_RACES: [Race; 3] = [
+const RENAME_RACES: [Race; 4] = [
     Race {
         before: "SET @ v",
         rivals: ["RENAME @ @a", "RENAME @ @a"],
@@ -68,6 +68,12 @@ const RENAME_RACES: [Race; 3] = [
         rivals: ["RENAME @ @a", "SET @ new"],
         after: "MGET @ @a",
         holds: |_, _, end| end.items().iter().any(|value| value.text() == Some("new")),
+    },
+    Race {
+        before: "MSET @ v @a w",
+        rivals: ["RENAME @ @a", "RENAME @a @"],
+        after: "MGET @ @a",
+        holds: |_, _, end| matches!(&*words(end), "v $-1" | "$-1 w"),
     },
 ];
 

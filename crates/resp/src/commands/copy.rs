@@ -116,8 +116,9 @@ impl<'a> KeyMove<'a> {
         attempts: u64,
     ) -> Result<Option<bool>> {
         let Self { source, from, target, to, only_new } = self;
-        if [source.support(), target.support()] == [Support::Programs; 2] {
-            let mut write = target.restoring(to, contents.clone(), false);
+        if matches!(guard, Guard::Version(_))
+            && let Some(mut write) = target.replacing(to, &contents)
+        {
             if only_new {
                 write.watched = target.guard(to).await?.watching(to);
                 if target.kind(to).await?.is_some() {
@@ -126,7 +127,7 @@ impl<'a> KeyMove<'a> {
             }
             let delete = source.guarded(from, guard, vec![source.target().delete(from.clone())]);
             match source.caller()?.transact_all(vec![delete, write]).await {
-                // The key is too large for the batchlog, or the tables are in two keyspaces.
+                // The key is too large for the batchlog, or its table or level allows no hold.
                 Err(RequestError::InvalidArgument { .. }) => {}
                 parts => return Ok(parts?.iter().all(|it| it.results.is_some()).then_some(true)),
             }

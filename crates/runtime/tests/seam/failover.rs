@@ -2,7 +2,7 @@
 
 use futures::future::{join, join_all};
 use meridian_coordinator::message::ReplicaRequest;
-use meridian_service::{Transaction, TransactionOutcome};
+use meridian_service::{Program, Transaction, TransactionOutcome};
 use meridian_transport::Class;
 use meridian_wire::replica::PeerMessage;
 
@@ -144,4 +144,33 @@ fn the_commands_that_wait_for_a_round_share_the_next() {
     let proposals =
         messages.filter(|it| matches!(it.body, PeerBody::Request(ReplicaRequest::Propose(_))));
     assert!((2..=6).contains(&proposals.count()));
+}
+
+#[test]
+fn an_interrupted_move_on_an_untyped_table_leaves_the_value_under_one_key() {
+    let (cluster, level) = (cluster(3), ConsistencyLevel::LocalQuorum);
+    let mut moves = Vec::new();
+    for after_ms in (0..30).step_by(3) {
+        let [from, to] = ["from", "to"].map(|name| format!("{name}{after_ms}"));
+        cluster.put(1, &from, "value", level);
+        let part = |key: &str, keeps_value: bool| {
+            let Request::Put(mut write) = put(key, "value", level) else {
+                panic!("a put is built")
+            };
+            write.item.value.take_if(|_| !keeps_value);
+            Transaction::new(
+                cities(),
+                vec![write.item.key.clone()],
+                Program::Requests(vec![Request::Put(write)]),
+                level,
+            )
+        };
+        let call = run_all(&cluster, 1, vec![part(&from, false), part(&to, true)]);
+        drop(cluster.world.run(join(call, cut_off_after(&cluster, 1, after_ms))));
+        let [left, moved] = [from, to].map(|key| cluster.get(2, &key, level).len());
+        assert_eq!(left + moved, 1, "after {after_ms} ms");
+        moves.push(moved);
+        heal(&cluster);
+    }
+    assert_eq!((moves.first(), moves.last()), (Some(&0), Some(&1)));
 }

@@ -191,13 +191,20 @@ impl Db<'_> {
         Ok(done.map(Put::outcome).transpose()?.map(|it| it.stamp))
     }
 
+    /// The part of a transaction across slots that gives a key these contents, if there can be one.
+    pub(crate) fn replacing(self, key: &Bytes, contents: &KeyOutcome) -> Option<Transaction> {
+        match self.support() {
+            Support::Programs => Some(self.restoring(key, contents.clone(), false)),
+            Support::Versions => {
+                let put = self.target().put(item_of(key, contents.clone()).ok()?, None);
+                Some(self.guarded(key, &Guard::None, vec![Request::Put(put)]))
+            }
+            Support::Requests | Support::Serial => None,
+        }
+    }
+
     /// The transaction that runs [`Self::restore`].
-    pub(crate) fn restoring(
-        self,
-        key: &Bytes,
-        contents: KeyOutcome,
-        only_new: bool,
-    ) -> Transaction {
+    fn restoring(self, key: &Bytes, contents: KeyOutcome, only_new: bool) -> Transaction {
         let mut writer = Writer::new(Job::Restore, 0);
         let only_new = Bytes::from(if only_new { "1" } else { "0" });
         writer.push(&[key.clone(), program::encode_contents(contents), only_new]);
