@@ -89,11 +89,11 @@ impl Cases {
         }
     }
 
-    /// How many different values there are by now.
-    pub(super) fn values(&self) -> usize {
-        let mut all: Vec<&Bytes> = self.families.iter().flatten().collect();
+    /// The different values so far.
+    pub(super) fn distinct(&self) -> Vec<Bytes> {
+        let mut all = self.families.concat();
         all.sort_unstable();
         all.dedup();
-        all.len()
+        all
     }
 }

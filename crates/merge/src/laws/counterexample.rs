@@ -40,6 +40,9 @@ impl fmt::Display for Counterexample {
         for (name, value) in ["a", "b", "c"].iter().zip(&self.values) {
             writeln!(f, "  {name} = {}", shown(value))?;
         }
+        if self.values.len() > 3 {
+            writeln!(f, "  ... ({} siblings in all)", self.values.len())?;
+        }
         writeln!(f)?;
         let width = self.calls.iter().map(|call| call.text.len()).max().unwrap_or_default();
         for call in &self.calls {

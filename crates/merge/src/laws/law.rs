@@ -97,14 +97,14 @@ impl Trial<'_> {
     }
 }
 
-/// Whether the laws of a strength hold for one to three siblings, each of which the function takes.
+/// Whether the laws of a strength hold for one or more siblings, each of which the function takes.
 ///
 /// # Errors
 /// The first law that does not.
 pub(super) fn hold(function: &dyn MergeFn, strength: Strength, values: &[Bytes]) -> Broken {
     let trial = Trial { function, values };
     let all: Vec<&Bytes> = values.iter().collect();
-    let names = ["a", "a, b", "a, b, c"][values.len().min(3) - 1];
+    let names = ["a", "a, b", "a, b, c", "all"][values.len().min(4) - 1];
     let whole = trial.call(names, &all);
     trial.same(Law::Determinism, &whole, trial.call(names, &all))?;
     trial.answer(&whole)?;
@@ -115,7 +115,7 @@ pub(super) fn hold(function: &dyn MergeFn, strength: Strength, values: &[Bytes])
         [a] => idempotent(&trial, &whole, a),
         [a, b] => pairs(&trial, &whole, a, b),
         [a, b, c] => triples(&trial, &whole, [a, b, c]),
-        _ => Ok(()),
+        _ => many(&trial, &whole, all),
     }
 }
 
@@ -142,4 +142,17 @@ fn triples(trial: &Trial<'_>, whole: &Call, [a, b, c]: [&Bytes; 3]) -> Broken {
         trial.same(Law::Commutativity, whole, trial.call(names, &order))?;
     }
     Ok(())
+}
+
+fn many(trial: &Trial<'_>, whole: &Call, mut all: Vec<&Bytes>) -> Broken {
+    let (first, second) = all.split_at(all.len() / 2);
+    let folded = trial.call("first half", first);
+    let after_fold = [&[trial.answer(&folded)?], second].concat();
+    trial.same(
+        Law::Associativity,
+        whole,
+        trial.call("merge(first half), the rest", &after_fold),
+    )?;
+    all.reverse();
+    trial.same(Law::Commutativity, whole, trial.call("all in reverse", &all))
 }

@@ -4,7 +4,7 @@
 //! the same values in another order and keep different answers for good. So before a function is used, it
 //! is asked to merge many small values that are likely to catch it: [`samples`](Samples) that show what it
 //! takes, and edits of them ([`edits`](edits::edits)): ties, two changes of one ancestor, subsets,
-//! deletions, and the function's own answers fed back.
+//! deletions, and the function's own answers fed back. Large values and many siblings follow.
 //!
 //! What breaks a law is made smaller as long as it still does, and explained ([`Counterexample`]).
 //!
@@ -13,6 +13,8 @@
 mod cases;
 mod counterexample;
 pub mod edits;
+mod growth;
+mod large;
 mod law;
 
 #[cfg(test)]
@@ -50,7 +52,8 @@ pub struct Golden {
 /// How thorough a check is.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
-    /// How many groups of one to three siblings are tried. Each costs about ten merges.
+    /// How many groups of one to three siblings are tried. Each costs about ten merges. The work on
+    /// large values grows with this number too.
     pub cases: u32,
     /// Decides which.
     pub seed: u64,
@@ -148,6 +151,8 @@ pub fn check(
         }
         cases.feed_back(function, &case);
     }
+    large::hold(function, strength, (&values, cases.distinct()), effort)
+        .map_err(Refusal::Broken)?;
     let golden = samples.golden.len();
-    Ok(Passed { strength, values: cases.values(), cases: effort.cases, golden })
+    Ok(Passed { strength, values: cases.distinct().len(), cases: effort.cases, golden })
 }

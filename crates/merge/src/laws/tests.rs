@@ -169,3 +169,41 @@ fn the_same_seed_finds_the_same() {
     let first = |siblings: &[Bytes]| Ok(siblings[0].clone());
     assert_eq!(caught(&first, &["x", "[1,2]"]), caught(&first, &["x", "[1,2]"]));
 }
+
+fn union(siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
+    crate::builtin("deep-merge-json").unwrap().merge(siblings)
+}
+
+fn items(value: &Bytes) -> usize {
+    value.split(|byte| *byte == b',').count()
+}
+
+#[test]
+fn a_function_that_breaks_only_on_large_values_is_found() {
+    for (sample, limit) in [(r#"["a"]"#, 20), (r#"{"cart":{"tea":1}}"#, 100), ("[1]", 1_000)] {
+        let gives_up = |siblings: &[Bytes]| {
+            let merged = union(siblings)?;
+            if items(&merged) > limit { union(&siblings[..1]) } else { Ok(merged) }
+        };
+        let caught = caught(&gives_up, &[sample]);
+        assert!(items(&caught.values[0]) <= limit, "{caught}");
+    }
+}
+
+#[test]
+fn a_function_that_ignores_siblings_beyond_a_number_is_found() {
+    let caught = caught(&|all: &[Bytes]| union(&all[..all.len().min(64)]), &["[1]"]);
+    assert!(caught.to_string().contains("(65 siblings in all)"), "{caught}");
+}
+
+#[test]
+fn a_function_may_reject_large_values_but_not_crash_on_them() {
+    let passes = |fault: MergeFault| {
+        let limited = |all: &[Bytes]| {
+            union(all).and_then(|it| if items(&it) > 50 { Err(fault.clone()) } else { Ok(it) })
+        };
+        check(&limited, Strength::Lattice, &samples(&["[1]"]), Effort::default()).is_ok()
+    };
+    assert!(passes(MergeFault::NotUnderstood("too many".into())));
+    assert!(!passes(MergeFault::Crashed("out of bounds".into())));
+}
