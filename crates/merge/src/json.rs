@@ -2,17 +2,16 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
-use serde::Deserializer as _;
-use serde::de::{Error as _, MapAccess, Visitor};
+use serde::de::Error as _;
 use serde_json::value::RawValue;
 
 use crate::MergeFault;
 use crate::number::Decimal;
 
-/// Arrays and objects inside each other. Each level is scanned once for those above it.
+/// Arrays and objects inside each other.
 const MAX_DEPTH: usize = 32;
 
 /// A JSON value. The derived order is total: by kind in the order below, then by value.
@@ -30,8 +29,19 @@ pub(crate) enum Json {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Number(pub(crate) String);
 
+impl Number {
+    /// Whether the number has no sign, fraction or exponent.
+    pub(crate) fn is_count(&self) -> bool {
+        self.0.bytes().all(|byte| byte.is_ascii_digit())
+    }
+}
+
 impl Ord for Number {
     fn cmp(&self, other: &Self) -> Ordering {
+        // JSON allows no leading zeros, so the longer one is greater.
+        if self.is_count() && other.is_count() {
+            return (self.0.len(), &self.0).cmp(&(other.0.len(), &other.0));
+        }
         match (Decimal::read(&self.0), Decimal::read(&other.0)) {
             (Some(mine), Some(theirs)) => mine.compare(&theirs),
             // No JSON number gets here.
@@ -59,7 +69,8 @@ impl Json {
     }
 
     pub(crate) fn parse(bytes: &[u8], duplicates: Duplicates) -> Result<Self, serde_json::Error> {
-        of(serde_json::from_slice(bytes)?, 0, duplicates)
+        let valid: &RawValue = serde_json::from_slice(bytes)?;
+        Builder { rest: valid.get(), duplicates }.value(0)
     }
 
     /// The kind of the value, for messages.
@@ -108,8 +119,13 @@ impl Json {
 }
 
 fn write_text(text: &str, out: &mut String) {
-    // A `String` always has a JSON spelling.
-    out.push_str(&serde_json::Value::from(text).to_string());
+    if text.bytes().any(|byte| matches!(byte, 0..b' ' | b'"' | b'\\')) {
+        out.push_str(&serde_json::Value::from(text).to_string());
+    } else {
+        out.push('"');
+        out.push_str(text);
+        out.push('"');
+    }
 }
 
 fn invalid(why: serde_json::Error) -> MergeFault {
@@ -123,61 +139,93 @@ pub(crate) enum Duplicates {
     Reject,
 }
 
-/// Collects the unparsed fields of an object.
-impl<'de> Visitor<'de> for Duplicates {
-    type Value = BTreeMap<String, &'de RawValue>;
+/// Builds a value in one pass over text whose syntax `serde_json` has checked. That crate's visitors
+/// would lose the spelling of numbers.
+struct Builder<'a> {
+    rest: &'a str,
+    duplicates: Duplicates,
+}
 
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
+impl<'a> Builder<'a> {
+    fn take(&mut self, bytes: usize) -> &'a str {
+        let (taken, rest) = self.rest.split_at_checked(bytes).unwrap_or((self.rest, ""));
+        self.rest = rest;
+        taken
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut fields = BTreeMap::new();
-        while let Some((name, value)) = map.next_entry::<String, _>()? {
-            if self == Self::Reject && fields.contains_key(&name) {
-                let name: String = name.chars().take(64).collect();
-                return Err(A::Error::custom(format_args!("the field {name:?} appears twice")));
+    fn take_while(&mut self, matches: impl Fn(u8) -> bool) -> &'a str {
+        self.take(self.rest.bytes().position(|byte| !matches(byte)).unwrap_or(self.rest.len()))
+    }
+
+    /// Skips whitespace and separators, and returns the first byte of the next token.
+    fn peek(&mut self) -> Option<u8> {
+        self.take_while(|byte| matches!(byte, 0..=b' ' | b',' | b':'));
+        self.rest.bytes().next()
+    }
+
+    /// Whether the open array or object has another member. Consumes its end otherwise.
+    fn has_member(&mut self) -> bool {
+        let ends = matches!(self.peek(), None | Some(b']' | b'}'));
+        self.take(usize::from(ends));
+        !ends
+    }
+
+    fn value(&mut self, depth: usize) -> Result<Json, serde_json::Error> {
+        if depth > MAX_DEPTH {
+            return Err(serde_json::Error::custom(format_args!(
+                "nested more than {MAX_DEPTH} levels deep"
+            )));
+        }
+        Ok(match self.peek() {
+            Some(b'{') => Json::Object(self.object(depth)?),
+            Some(b'[') => {
+                self.take(1);
+                let mut items = Vec::new();
+                while self.has_member() {
+                    items.push(self.value(depth + 1)?);
+                }
+                Json::Array(items)
             }
-            fields.insert(name, value);
+            Some(b'"') => Json::Text(self.string()?),
+            _ => match self.take_while(|byte| !matches!(byte, 0..=b' ' | b',' | b']' | b'}')) {
+                "null" => Json::Null,
+                "true" => Json::Bool(true),
+                "false" => Json::Bool(false),
+                number => Json::Number(Number(number.to_owned())),
+            },
+        })
+    }
+
+    fn object(&mut self, depth: usize) -> Result<BTreeMap<String, Json>, serde_json::Error> {
+        self.take(1);
+        let mut fields = BTreeMap::new();
+        while self.has_member() {
+            let field = fields.entry(self.string()?);
+            if self.duplicates == Duplicates::Reject && matches!(field, Entry::Occupied(_)) {
+                let name: String = field.key().chars().take(64).collect();
+                let why = format!("the field {name:?} appears twice");
+                return Err(serde_json::Error::custom(why));
+            }
+            *field.or_insert(Json::Null) = self.value(depth + 1)?;
         }
         Ok(fields)
     }
-}
 
-/// Goes level by level, because numbers keep their text only as raw values.
-fn of(raw: &RawValue, depth: usize, duplicates: Duplicates) -> Result<Json, serde_json::Error> {
-    if depth > MAX_DEPTH {
-        return Err(serde_json::Error::custom(format_args!(
-            "nested more than {MAX_DEPTH} levels deep"
-        )));
+    fn string(&mut self) -> Result<String, serde_json::Error> {
+        let (mut end, mut has_escapes) = (1, false);
+        loop {
+            match self.rest.as_bytes().get(end) {
+                None | Some(b'"') => break,
+                Some(b'\\') => (end, has_escapes) = (end + 2, true),
+                Some(_) => end += 1,
+            }
+        }
+        let quoted = self.take(end + 1);
+        match quoted.get(1..end) {
+            Some(text) if !has_escapes => Ok(text.to_owned()),
+            _ => serde_json::from_str(quoted),
+        }
     }
-    let text = raw.get();
-    Ok(match text.as_bytes().first() {
-        Some(b'{') => {
-            let fields = serde_json::Deserializer::from_str(text).deserialize_map(duplicates);
-            // The position would be relative to this object, not to the document.
-            let fields = fields.map_err(|why| match why.to_string().rsplit_once(" at line ") {
-                Some((text, _)) if why.is_data() => serde_json::Error::custom(text),
-                _ => why,
-            })?;
-            let fields =
-                fields.into_iter().map(|(name, raw)| Ok((name, of(raw, depth + 1, duplicates)?)));
-            Json::Object(fields.collect::<Result<_, serde_json::Error>>()?)
-        }
-        Some(b'[') => {
-            let items: Vec<&RawValue> = serde_json::from_str(text)?;
-            Json::Array(
-                items
-                    .into_iter()
-                    .map(|raw| of(raw, depth + 1, duplicates))
-                    .collect::<Result<_, _>>()?,
-            )
-        }
-        Some(b'"') => Json::Text(serde_json::from_str(text)?),
-        Some(b't' | b'f') => Json::Bool(text == "true"),
-        Some(b'n') | None => Json::Null,
-        Some(_) => Json::Number(Number(text.to_owned())),
-    })
 }
 
 #[cfg(test)]
@@ -191,7 +239,9 @@ mod tests {
         );
         let text = r#"{"a":{"x":"é\n"},"b":[],"n":12345678901234567890123.4500}"#;
         assert_eq!(read.unwrap().to_bytes(), text);
-        for text in ["null", "true", "false", "[1,[2,{}]]", r#""""#, "-0.0"] {
+        for text in
+            ["null", "true", "false", "[1,[2,{}]]", r#""""#, "-0.0", r#"{"\\":["\"],",1E+2]}"#]
+        {
             assert_eq!(Json::read(text.as_bytes()).unwrap().to_bytes(), text);
         }
     }

@@ -6,6 +6,7 @@
 //!
 //! A join only grows: it cannot know that an element or field which one side lacks was removed there.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
@@ -28,49 +29,79 @@ fn merged(
     siblings: &[Bytes],
     check: impl Fn(Json) -> Result<Json, MergeFault>,
 ) -> Result<Bytes, MergeFault> {
-    let documents = siblings.iter().map(|sibling| check(Json::read(sibling)?).map(normal));
-    let joined = documents.reduce(|joined, next| Ok(join(joined?, next?)));
-    let nothing = || Err(MergeFault::NotUnderstood("there is no value to merge".into()));
-    joined.unwrap_or_else(nothing).map(|document| document.to_bytes())
+    let read = |sibling: &[u8]| {
+        let mut document = check(Json::read(sibling)?)?;
+        normalize(&mut document);
+        Ok(document)
+    };
+    let nothing = || MergeFault::NotUnderstood("there is no value to merge".into());
+    Ok(join_all(siblings, read, join)?.ok_or_else(nothing)?.to_bytes())
 }
 
-/// A document as a join would leave it: the arrays that may meet others are sets in order. Elements of
+/// Reads and joins siblings, always the two smallest first. A large document is then visited once,
+/// not once for each small change beside it.
+pub(crate) fn join_all<T>(
+    siblings: &[Bytes],
+    read: impl Fn(&[u8]) -> Result<T, MergeFault>,
+    join: impl Fn(T, T) -> T,
+) -> Result<Option<T>, MergeFault> {
+    // A sibling is parsed only when it is joined, because its tree is many times its size.
+    let mut queue: BTreeMap<(usize, usize), Option<T>> =
+        siblings.iter().enumerate().map(|(at, sibling)| ((sibling.len(), at), None)).collect();
+    let parsed = |at: usize, joined: Option<T>| joined.map_or_else(|| read(&siblings[at]), Ok);
+    while let Some(((size, at), smaller)) = queue.pop_first() {
+        let smaller = parsed(at, smaller)?;
+        let Some(((more, at), larger)) = queue.pop_first() else { return Ok(Some(smaller)) };
+        queue.insert((size + more, at), Some(join(parsed(at, larger)?, smaller)));
+    }
+    Ok(None)
+}
+
+/// Leaves a document as a join would: the arrays that may meet others are sets in order. Elements of
 /// arrays are taken or left as a whole, so they stay as they are.
-pub(crate) fn normal(document: Json) -> Json {
+pub(crate) fn normalize(document: &mut Json) {
     match document {
-        Json::Array(items) => Json::Array(set(items)),
-        Json::Object(fields) => {
-            Json::Object(fields.into_iter().map(|(name, value)| (name, normal(value))).collect())
-        }
-        scalar => scalar,
+        Json::Array(items) => make_set(items),
+        Json::Object(fields) => fields.values_mut().for_each(normalize),
+        _ => {}
     }
 }
 
-fn set(mut items: Vec<Json>) -> Vec<Json> {
-    items.sort_unstable();
+fn make_set(items: &mut Vec<Json>) {
+    // The stable sort merges two sorted runs in linear time.
+    items.sort();
     items.dedup();
-    items
+}
+
+/// Unites two objects, and joins the values of the fields that both have.
+pub(crate) fn join_fields(
+    mut mine: BTreeMap<String, Json>,
+    theirs: BTreeMap<String, Json>,
+    join: impl Fn(&str, Json, Json) -> Json,
+) -> BTreeMap<String, Json> {
+    for (name, value) in theirs {
+        match mine.entry(name) {
+            Entry::Vacant(free) => {
+                free.insert(value);
+            }
+            Entry::Occupied(mut held) => {
+                let earlier = held.insert(Json::Null);
+                held.insert(join(held.key(), earlier, value));
+            }
+        }
+    }
+    mine
 }
 
 pub(crate) fn join(mine: Json, theirs: Json) -> Json {
     match (mine, theirs) {
-        (Json::Object(mut mine), Json::Object(theirs)) => {
-            for (name, value) in theirs {
-                match mine.entry(name) {
-                    Entry::Vacant(free) => {
-                        free.insert(value);
-                    }
-                    Entry::Occupied(mut held) => {
-                        let joined = join(std::mem::replace(held.get_mut(), Json::Null), value);
-                        held.insert(joined);
-                    }
-                }
-            }
-            Json::Object(mine)
+        (Json::Object(mine), Json::Object(theirs)) => {
+            Json::Object(join_fields(mine, theirs, |_, mine, theirs| join(mine, theirs)))
         }
         (Json::Array(mut mine), Json::Array(theirs)) => {
             mine.extend(theirs);
-            Json::Array(set(mine))
+            make_set(&mut mine);
+            Json::Array(mine)
         }
         // Of two kinds the higher one, of two scalars the greater: both is the order of `Json`.
         (mine, theirs) => mine.max(theirs),

@@ -7,6 +7,7 @@ mod join;
 mod order;
 mod parse;
 mod samples;
+mod validate;
 
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::builtin::json::join_all;
 use crate::json::Json;
 use crate::{MergeFault, MergeFn};
 
@@ -39,6 +41,8 @@ pub struct Rules {
 #[error("invalid merge rules: {0}")]
 pub struct RulesError(String);
 
+type Object = BTreeMap<String, Json>;
+
 /// The name whose rule applies to all fields that have none of their own.
 const OTHERS: &str = "*";
 
@@ -52,6 +56,11 @@ enum Rule {
     /// Taken from the sibling in which the named field of the same object is greatest. That field
     /// has this rule too.
     LatestBy(String),
+    /// The totals that each writer has `added` and `removed`.
+    Counter,
+    /// An observed-remove map: each key holds its additions by ID, and `null` removes an addition
+    /// for good. The inner rule merges two values of one addition.
+    Map(Box<Self>),
     Nested(Fields),
 }
 
@@ -90,17 +99,13 @@ impl Rules {
 
 impl MergeFn for Rules {
     fn merge(&self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
-        let mut merged = BTreeMap::new();
-        for sibling in siblings {
-            let object = match Json::read_strict(sibling)? {
-                Json::Object(object) => join::validate(&self.root, object, ""),
-                other => {
-                    Err(format!("the value is {}, but the rules need an object", other.kind()))
-                }
-            };
-            merged = join::objects(&self.root, merged, object.map_err(MergeFault::NotUnderstood)?);
-        }
-        Ok(Json::Object(merged).to_bytes())
+        let read = |sibling: &[u8]| {
+            validate::document(&self.root, Json::read_strict(sibling)?)
+                .map_err(MergeFault::NotUnderstood)
+        };
+        let merged =
+            join_all(siblings, read, |mine, theirs| join::objects(&self.root, mine, theirs))?;
+        Ok(Json::Object(merged.unwrap_or_default()).to_bytes())
     }
 
     fn samples(&self) -> Vec<Bytes> {

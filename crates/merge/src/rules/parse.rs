@@ -13,8 +13,10 @@ const MAX_RULES: usize = 256;
 /// Leaves room for the samples' own nesting below the JSON parser's limit.
 const MAX_DEPTH: usize = 16;
 
-const CHOICES: &str =
-    r#"use "max", "min", "union", "deep", "latest by FIELD" or an object of rules"#;
+const CHOICES: &str = concat!(
+    r#"use "max", "min", "union", "deep", "counter", "map", ["map", RULE], "#,
+    r#""latest by FIELD" or an object of rules"#
+);
 
 /// Decodes UTF-8 or UTF-16, with or without a byte order mark.
 fn decode(source: &[u8]) -> Option<String> {
@@ -69,17 +71,33 @@ fn fields(
     }
     let mut rules = BTreeMap::new();
     for (name, value) in object {
-        let path = path_of(parent, &name);
-        let rule = match value {
-            Json::Object(inner) => Rule::Nested(fields(inner, &path, depth + 1, count)?),
-            Json::Text(text) => named(&text)
-                .ok_or_else(|| format!("`{path}` has the unknown rule {text:?}; {CHOICES}"))?,
-            other => return Err(format!("the rule of `{path}` is {}; {CHOICES}", other.kind())),
-        };
+        let rule = rule(value, &path_of(parent, &name), depth, count)?;
         rules.insert(name, rule);
     }
     add_timestamps(&mut rules, parent)?;
     Ok(Fields(rules))
+}
+
+fn rule(value: Json, path: &str, depth: usize, count: &mut usize) -> Result<Rule, String> {
+    let is_map =
+        |word: &Json| matches!(word, Json::Text(it) if matches!(named(it), Some(Rule::Map(_))));
+    match value {
+        Json::Object(inner) => fields(inner, path, depth + 1, count).map(Rule::Nested),
+        Json::Text(text) => {
+            named(&text).ok_or_else(|| format!("`{path}` has the unknown rule {text:?}; {CHOICES}"))
+        }
+        // The keys and the IDs of a map are two levels of the value.
+        Json::Array(mut pair) if pair.len() == 2 && is_map(&pair[0]) => {
+            match rule(pair.remove(1), path, depth + 2, count)? {
+                Rule::LatestBy(_) | Rule::Map(_) => Err(format!(
+                    "the values of the map `{path}` cannot have this rule directly; give it to \
+                     their fields, as in [\"map\", {{\"*\": RULE}}]"
+                )),
+                inner => Ok(Rule::Map(Box::new(inner))),
+            }
+        }
+        other => Err(format!("the rule of `{path}` is {}; {CHOICES}", other.kind())),
+    }
 }
 
 fn named(text: &str) -> Option<Rule> {
@@ -90,6 +108,8 @@ fn named(text: &str) -> Option<Rule> {
         ("min", "") => Some(Rule::Min),
         ("union", "") => Some(Rule::Union),
         ("deep", "") => Some(Rule::Deep),
+        ("counter", "") => Some(Rule::Counter),
+        ("map", "") => Some(Rule::Map(Box::new(Rule::Deep))),
         ("latest", rest) => {
             let (by, field) = rest.split_once(char::is_whitespace)?;
             let field = field.trim_start();
@@ -121,22 +141,25 @@ fn add_timestamps(rules: &mut BTreeMap<String, Rule>, parent: &str) -> Result<()
 
 /// Writes rules so that they parse to the same rules, and to no greater number of them.
 pub(super) fn to_json(fields: &Fields) -> Json {
-    let text = |text: &str| Json::Text(text.to_owned());
     let is_implied = |name: &str, rule: &Rule| {
         matches!(rule, Rule::LatestBy(stamp) if stamp == name)
             && fields.0.iter().any(|(other, its)| other != name && its == rule)
     };
     let written = fields.0.iter().filter(|(name, rule)| !is_implied(name, rule));
-    let written = written.map(|(name, rule)| {
-        let rule = match rule {
-            Rule::Max => text("max"),
-            Rule::Min => text("min"),
-            Rule::Union => text("union"),
-            Rule::Deep => text("deep"),
-            Rule::LatestBy(stamp) => Json::Text(format!("latest by {stamp}")),
-            Rule::Nested(inner) => to_json(inner),
-        };
-        (name.clone(), rule)
-    });
-    Json::Object(written.collect())
+    Json::Object(written.map(|(name, rule)| (name.clone(), rule_to_json(rule))).collect())
+}
+
+fn rule_to_json(rule: &Rule) -> Json {
+    let text = |text: &str| Json::Text(text.to_owned());
+    match rule {
+        Rule::Max => text("max"),
+        Rule::Min => text("min"),
+        Rule::Union => text("union"),
+        Rule::Deep => text("deep"),
+        Rule::Counter => text("counter"),
+        Rule::Map(inner) if **inner == Rule::Deep => text("map"),
+        Rule::Map(inner) => Json::Array(vec![text("map"), rule_to_json(inner)]),
+        Rule::LatestBy(stamp) => Json::Text(format!("latest by {stamp}")),
+        Rule::Nested(inner) => to_json(inner),
+    }
 }

@@ -5,6 +5,7 @@ use crate::laws::{Effort, Samples, check};
 const PROFILE: &str = r#"{
     "visits": "max", "joined": "min", "tags": "union", "extra": "deep",
     "name": "latest by at", "city": "latest by at",
+    "likes": "counter", "cart": "map", "notes": ["map", {"*": "latest by at"}],
     "devices": {"*": {"*": "latest by seen"}}
 }"#;
 
@@ -82,6 +83,11 @@ fn a_value_that_the_rules_do_not_describe_is_a_fault_that_names_the_field() {
         (r#"{"visits":1,"visits":2}"#, r#""visits" appears twice"#),
         (r#"{"name":"a"}"#, "`name` is latest by `at`, which is missing"),
         (r#"{"name":{"at":1}}"#, r#"{"*": "latest by at"}"#),
+        (r#"{"cart":{"tea":null}}"#, r#"{"ID": null} removes"#),
+        (r#"{"notes":{"a":{"id":1}}}"#, "`notes.a.id` is a number"),
+        (r#"{"likes":3}"#, "totals of each writer"),
+        (r#"{"likes":{"a":{"added":-1}}}"#, "`likes.a.added` must be an integer"),
+        (r#"{"likes":{"a":{"plus":1}}}"#, "`likes.a.plus` is not part"),
         (r#"{"at":{}}"#, "`at` is an object"),
         (r#"{"devices":{"tv":7}}"#, "`devices.tv` is a number"),
     ] {
@@ -121,6 +127,8 @@ fn an_invalid_file_is_rejected_with_its_cause() {
         (r#"{"a":{"b":"sum"}}"#, r#"`a.b` has the unknown rule "sum""#),
         (r#"{"a":"latest"}"#, "latest by FIELD"),
         (r#"{"a":"latest by b\u0000"}"#, "unknown rule"),
+        (r#"{"a":["map"]}"#, "is an array"),
+        (r#"{"a":["map","latest by t"]}"#, "give it to their fields"),
         (r#"{"a":1}"#, "is a number"),
         (r#"{"a":"max","a":"min"}"#, "appears twice"),
         (r#"{"a":"latest by t","t":"min"}"#, r#"must be "max""#),
@@ -130,4 +138,50 @@ fn an_invalid_file_is_rejected_with_its_cause() {
         let error = Rules::parse(file.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(cause), "{file}: {error}");
     }
+}
+
+#[test]
+fn a_map_removes_only_the_additions_that_the_writer_saw() {
+    let siblings = [
+        r#"{"cart":{"milk":{"p1":1},"tea":{"p2":1}}}"#,
+        r#"{"cart":{"milk":{"p1":null},"tea":{"p2":null}}}"#,
+        r#"{"cart":{"milk":{"l1":2},"tea":{"p2":null}}}"#,
+    ];
+    let expected = r#"{"cart":{"milk":{"l1":2,"p1":null},"tea":{"p2":null}}}"#;
+    assert_eq!(merged(PROFILE, &siblings).as_deref(), Ok(expected));
+    let rules = Rules::parse(PROFILE.as_bytes()).unwrap();
+    assert_eq!(Rules::parse(&rules.to_bytes()).unwrap().root, rules.root);
+}
+
+#[test]
+fn a_counter_keeps_the_greatest_totals_of_each_writer() {
+    let siblings = [
+        r#"{"likes":{"a":{"added":9,"removed":2}}}"#,
+        r#"{"likes":{"a":{"added":10},"b":{"removed":1}}}"#,
+    ];
+    let expected = r#"{"likes":{"a":{"added":10,"removed":2},"b":{"removed":1}}}"#;
+    assert_eq!(merged(PROFILE, &siblings).as_deref(), Ok(expected));
+}
+
+#[test]
+fn the_rules_that_remove_are_lattices() {
+    for rule in [r#""counter""#, r#""map""#, r#"["map","counter"]"#, r#"["map",{"*":"map"}]"#] {
+        let rules = Rules::parse(format!(r#"{{"a":{rule}}}"#).as_bytes()).unwrap();
+        let effort = Effort { cases: 500, ..Effort::default() };
+        let passed = check(&rules, Strength::Lattice, &Samples::default(), effort);
+        assert!(passed.unwrap_or_else(|why| panic!("{rule}: {why}")).values > 50);
+    }
+}
+
+#[test]
+fn a_large_document_is_joined_once_however_many_changes_lie_beside_it() {
+    let mut siblings = vec![Bytes::from("change"); 99];
+    siblings.insert(0, vec![0; 100_000].into());
+    let visited = std::cell::Cell::new(0);
+    let join = |mine: usize, theirs| {
+        visited.set(visited.get() + mine + theirs);
+        mine + theirs
+    };
+    assert_eq!(join_all(&siblings, |it| Ok(it.len()), join), Ok(Some(100_594)));
+    assert!(visited.get() < 110_000, "{visited:?}");
 }
