@@ -61,6 +61,7 @@ mod counters;
 mod dot;
 mod dotset;
 mod evidence;
+mod fold;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -80,6 +81,7 @@ pub use counters::CounterSet;
 pub use dot::{Actor, Dot};
 pub use dotset::DotSet;
 pub use evidence::{Evidence, Promise};
+pub use fold::Fold;
 pub use quorums::Quorums;
 pub use renewal::Renewal;
 pub use row::{Coverage, Covers, Delta, Entry, Row, RowVersion};

@@ -12,6 +12,7 @@ use meridian_types::{Hlc, Millis};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::dotset::DOTS;
+use crate::fold::{Record, Records};
 use crate::{Context, CounterSet, Dot, DotSet, Entry, Row};
 
 /// Tells a renewal from a client's value that expired at time zero. The last byte is the version.
@@ -67,11 +68,16 @@ impl Renewal {
         }
         let mut new = Self { until, versions, overrides: DotSet::default() };
         let mut context = Context::default();
-        for (dot, old) in Renewals::of(row).0 {
+        let earlier = Renewals::of(row);
+        for &(dot, ref old) in &earlier.all {
             new.overrides.union_with(&old.overrides);
             new.overrides.insert_counters(dot.actor, &CounterSet::up_to(dot.counter));
             // A renewal stays if it has ended another value, which would return without it.
-            if row.entries().iter().all(|entry| !old.names(entry) || new.names(entry)) {
+            if row
+                .entries()
+                .iter()
+                .all(|entry| !earlier.applies(dot, old, entry) || new.names(entry))
+            {
                 context.insert(dot);
             }
         }
@@ -152,22 +158,47 @@ impl Entry {
     }
 }
 
-/// The renewals of one row, decoded once.
+/// The renewals and fold records of one row, decoded once. They decide when its values expire.
 #[derive(Clone)]
-pub(crate) struct Renewals(Vec<(Dot, Renewal)>);
+pub(crate) struct Renewals<'r> {
+    row: &'r Row,
+    all: Vec<(Dot, Renewal)>,
+    folds: Records,
+}
 
-impl Renewals {
-    pub(crate) fn of(row: &Row) -> Self {
-        Self(row.entries().iter().filter_map(|it| Some((it.dot, it.renewal()?))).collect())
+impl<'r> Renewals<'r> {
+    pub(crate) fn of(row: &'r Row) -> Self {
+        let all = row.entries().iter().filter_map(|it| Some((it.dot, it.renewal()?))).collect();
+        Self { row, all, folds: Records::of(row) }
     }
 
-    /// Of concurrent renewals the longest wins.
-    fn expiry_of(&self, entry: &Entry) -> Option<Millis> {
-        let naming = || self.0.iter().filter(|(_, it)| it.names(entry));
-        let is_overridden = |dot: Dot| naming().any(|(_, it)| it.overrides.contains(dot));
-        let deadlines = naming().filter(|(dot, _)| !is_overridden(*dot)).map(|(_, it)| it.until);
+    /// Whether the renewal with this dot names `entry`, or a value that was concurrently folded into it.
+    fn applies(&self, dot: Dot, renewal: &Renewal, entry: &Entry) -> bool {
+        let is_part = |fold: &Record, named| {
+            let context = self.row.write_contexts.get(entry.dot);
+            context.map_or(&fold.sources, Context::dots).contains(named)
+                && !fold.replaced.contains(named)
+        };
+        let fold = self.folds.get(entry.dot).filter(|fold| !fold.renewals.contains(dot));
+        renewal.names(entry) || fold.is_some_and(|fold| renewal.dots().any(|it| is_part(fold, it)))
+    }
+
+    /// Of concurrent renewals the longest wins. One for a part of a folded value can only extend it.
+    pub(crate) fn expiry_of(&self, entry: &Entry) -> Option<Millis> {
+        let fold = self.folds.get(entry.dot);
+        if fold.is_some_and(|fold| self.folds.superseding(self.row, fold).next().is_some()) {
+            return Some(Record::EXPIRES);
+        }
         let longer = |one: Option<Millis>, other| one.zip(other).map(|(one, other)| one.max(other));
-        deadlines.reduce(longer).unwrap_or(entry.expires)
+        let deadline = |it: &Renewal| {
+            let is_whole = fold
+                .is_none_or(|fold| it.names(entry) || fold.inputs.is_subset(&it.dots().collect()));
+            if is_whole { it.until } else { longer(it.until, entry.expires) }
+        };
+        let applying = || self.all.iter().filter(|(dot, it)| self.applies(*dot, it, entry));
+        let is_overridden = |dot: Dot| applying().any(|(_, it)| it.overrides.contains(dot));
+        let current = applying().filter(|(dot, _)| !is_overridden(*dot));
+        current.map(|(_, it)| deadline(it)).reduce(longer).unwrap_or(entry.expires)
     }
 
     pub(crate) fn shows(&self, entry: &Entry, now: Millis) -> bool {
@@ -182,15 +213,22 @@ impl Row {
         Renewals::of(self).expiry_of(entry)
     }
 
-    /// A view of this row without renewals, whose values carry their renewed expiry. It must not be
-    /// stored or sent to a replica.
+    /// Whether `renewal` is a renewal that applies to `entry`. Both are entries of this row.
+    #[must_use]
+    pub fn is_renewed_by(&self, entry: &Entry, renewal: &Entry) -> bool {
+        renewal.renewal().is_some_and(|it| Renewals::of(self).applies(renewal.dot, &it, entry))
+    }
+
+    /// A view of this row without renewals and fold records, whose values carry their effective
+    /// expiry. It must not be stored or sent to a replica.
     #[must_use]
     pub fn renewed(&self) -> Cow<'_, Self> {
         let renewals = Renewals::of(self);
-        if renewals.0.is_empty() {
+        if renewals.all.is_empty() && renewals.folds.is_empty() {
             return Cow::Borrowed(self);
         }
-        let values = self.entries().iter().filter(|entry| !entry.is_renewal());
+        let values =
+            self.entries().iter().filter(|it| !it.is_renewal() && it.describes_fold().is_none());
         let values = values.map(|it| Entry { expires: renewals.expiry_of(it), ..it.clone() });
         Cow::Owned(Self::new(values, self.context().clone()))
     }

@@ -11,6 +11,7 @@ use meridian_types::{ConflictPolicy, Hlc, Millis, Mutation, NodeId, broken};
 use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::fold::Records;
 use crate::renewal::Renewals;
 use crate::write_contexts::WriteContexts;
 use crate::{Context, Dot, DotSet, VnodeClock};
@@ -203,7 +204,8 @@ impl Row {
             let entries = self.entries.iter().filter(|entry| (entry.stamp > stamp) == is_later);
             entries.map(|entry| entry.dot).collect()
         };
-        let later = dots(true);
+        let mut later = dots(true);
+        later.union_with(&Records::of(self).sources_after(self, stamp));
         let mut seen = seen.seen.difference(&later);
         // A retired incarnation is covered as a whole or not at all.
         if later.actors().any(|(actor, _)| seen.is_closed(actor)) {

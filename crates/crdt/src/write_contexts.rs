@@ -5,7 +5,8 @@
 //! peers that it is not, and give a reader of that replica a context that spares the lost value.
 //!
 //! These contexts are only evidence ([`Row::may_have_replaced`]): an entry without one may have
-//! replaced anything, and they count in neither equality nor digests.
+//! replaced anything, and they count in neither equality nor digests. They also show that a
+//! folded value is superseded; without that evidence the value stays visible.
 
 use meridian_types::ConflictPolicy;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
@@ -31,7 +32,7 @@ impl PartialEq for WriteContexts {
 impl Eq for WriteContexts {}
 
 impl WriteContexts {
-    fn get(&self, dot: Dot) -> Option<&Context> {
+    pub(crate) fn get(&self, dot: Dot) -> Option<&Context> {
         self.0.binary_search_by_key(&dot, |(dot, _)| *dot).ok().map(|at| &self.0[at].1)
     }
 
@@ -63,7 +64,11 @@ impl WriteContexts {
     }
 }
 
-fn without_gaps(dots: &DotSet) -> DotSet {
+pub(crate) fn ranges(dots: &DotSet) -> usize {
+    dots.actors().map(|(_, it)| it.ranges().len()).sum()
+}
+
+pub(crate) fn without_gaps(dots: &DotSet) -> DotSet {
     let mut filled = dots.clone();
     dots.actors().for_each(|(actor, it)| filled.insert_counters(actor, &it.without_gaps()));
     filled
@@ -116,11 +121,13 @@ impl Row {
         self.apply(policy, delta);
     }
 
-    /// As [`Self::apply_keeping_context`], but only for a [lineage](Self::lineage). On a typed table
+    /// As [`Self::apply_keeping_context`], but only for a [lineage](Self::lineage) or a fold. On a typed table
     /// every new member of a collection replaces nothing, and would otherwise carry a whole clock.
     pub fn apply_keeping_lineage(&mut self, policy: ConflictPolicy, delta: Delta) {
         let replaces = self.entries().iter().any(|entry| delta.context.contains(entry.dot));
-        match (replaces || delta.context.is_empty()) && self.is_unread_by(&delta.context) {
+        let is_fold = self.entries().iter().any(|it| it.describes_fold() == Some(delta.entry.dot));
+        match is_fold || (replaces || delta.context.is_empty()) && self.is_unread_by(&delta.context)
+        {
             true => self.apply_keeping_context(policy, delta),
             false => self.apply(policy, delta),
         }
@@ -154,8 +161,7 @@ impl Row {
             lineage.union_with(self.write_contexts.get(entry.dot)?);
             lineage.insert(entry.dot);
         }
-        let ranges: usize = lineage.dots().actors().map(|(_, it)| it.ranges().len()).sum();
-        if ranges > MAX_LINEAGE_RANGES {
+        if ranges(lineage.dots()) > MAX_LINEAGE_RANGES {
             let filled = without_gaps(lineage.dots()).intersection(seen.dots());
             lineage.seen.union_with(&filled);
         }

@@ -102,7 +102,9 @@ pub(super) fn settle(disputes: &[Dispute], versions: &mut Versions) {
             let stays = |own: &&Entry| *verdict == Verdict::Lost || own.dot != entry.dot;
             let entries = version.row.entries().iter().filter(stays);
             let entries = entries.chain(is_restored.then_some(entry)).cloned();
-            version.row = Row::new(entries, version.row.context().clone());
+            let mut settled = Row::new(entries, version.row.context().clone());
+            settled.copy_write_contexts(&version.row);
+            version.row = settled;
         }
     }
 }

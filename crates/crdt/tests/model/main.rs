@@ -20,6 +20,7 @@ mod cleared;
 mod closing;
 mod damage;
 mod earlier;
+mod folds;
 mod intents;
 mod lww;
 mod reclaimed;

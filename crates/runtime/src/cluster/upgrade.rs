@@ -15,6 +15,9 @@ const FULL_SIZE_PROTOCOL: u32 = 4;
 /// The protocol from which replicas vote on commands before they apply them.
 const VOTING_PROTOCOL: u32 = 4;
 
+/// The protocol from which a node reads the records of folded values.
+const FOLD_PROTOCOL: u32 = 4;
+
 /// What this node knows about the protocol versions of the others.
 #[derive(Default)]
 pub(super) struct Upgrade {
@@ -40,6 +43,11 @@ impl ClusterView {
     /// Whether any node is too old to take part in transactions with replicated holds.
     pub(crate) fn has_non_voter(&self) -> bool {
         self.has_peer_before(VOTING_PROTOCOL)
+    }
+
+    /// Whether every node hides a superseded folded value.
+    pub(crate) fn supports_fold_records(&self) -> bool {
+        !self.has_peer_before(FOLD_PROTOCOL)
     }
 
     fn has_peer_before(&self, protocol: u32) -> bool {

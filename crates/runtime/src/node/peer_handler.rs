@@ -16,7 +16,7 @@ use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMess
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
 use crate::api::admin::Operations;
-use crate::api::data::{Origin, RequestPath, WaitLineHost, WatchSource};
+use crate::api::data::{Folder, Origin, RequestPath, WaitLineHost, WatchSource};
 use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads, Stager};
@@ -132,6 +132,7 @@ pub(crate) struct PeerHandler {
     path: Arc<RequestPath>,
     watch_source: Arc<WatchSource>,
     wait_line_host: Arc<WaitLineHost>,
+    folder: Arc<Folder>,
 }
 
 impl PeerHandler {
@@ -160,6 +161,7 @@ impl PeerHandler {
         path: Arc<RequestPath>,
         watch_source: Arc<WatchSource>,
         wait_line_host: Arc<WaitLineHost>,
+        folder: Arc<Folder>,
     ) -> Self {
         Self {
             env,
@@ -185,6 +187,7 @@ impl PeerHandler {
             path,
             watch_source,
             wait_line_host,
+            folder,
         }
     }
 
@@ -267,6 +270,9 @@ impl PeerHandler {
     }
 
     fn serve_peer(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
+        if let ReplicaRequest::Reserve(write) | ReplicaRequest::ReserveLate(write, _) = &request {
+            self.folder.note_logged_write(&write.row);
+        }
         match request {
             ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write),
             ReplicaRequest::WriteGroup(group) => self.follower.serve_group(caller, *group),

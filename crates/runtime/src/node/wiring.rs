@@ -13,9 +13,9 @@ use crate::api::admin::{
     ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, UserAdmin, UserReplica, VnodeAdmin,
 };
 use crate::api::data::{
-    AtomicBatches, Committer, Dispatcher, Drain, Exporter, Importer, Planner, Reads, RequestPath,
-    Resolver, RowEvaluator, RowReader, Scans, SerialOps, SerialUpkeep, SiblingCaps, TypedReads,
-    WaitLineHost, WaitLines, WatchSource, Watches,
+    AtomicBatches, Committer, Dispatcher, Drain, Exporter, Folder, Importer, Planner, Reads,
+    RequestPath, Resolver, RowEvaluator, RowReader, Scans, SerialOps, SerialUpkeep, SiblingCaps,
+    TypedReads, WaitLineHost, WaitLines, WatchSource, Watches,
 };
 use crate::api::{ListMoves, Router};
 use crate::cache::L2;
@@ -217,10 +217,12 @@ impl Subsystems {
         let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
 
         let resolver = build!(Resolver: env);
-        let row_reader = build!(RowReader: env store read_coordinator merger resolver);
+        let folder = build!(Folder: env store cluster replica read_coordinator write_coordinator
+            merger);
+        let row_reader = build!(RowReader: env store read_coordinator merger resolver folder);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leadership resolver row_reader);
-        let sibling_caps = build!(SiblingCaps: env store hints read_coordinator merger);
+        let sibling_caps = build!(SiblingCaps: env store hints read_coordinator folder);
         let typed_reads = build!(TypedReads: env store cluster read_coordinator snapshots
             row_reader);
         let reads = build!(Reads: env l2 resolver row_reader typed_reads);
@@ -313,7 +315,7 @@ impl Subsystems {
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub discovery load
             replica_server repair_server catalog_sync acceptor snapshots stager pending batches
             follower migration catalog_server operations router path watch_source
-            wait_line_host);
+            wait_line_host folder);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper load hints
             handoff rebuild_state anti_entropy rebuilder modes reconfiguration migration);
 

@@ -11,6 +11,7 @@ mod evaluation;
 mod expiry;
 mod failover;
 mod fields;
+mod folding;
 mod kept;
 mod late;
 mod layouts;

@@ -91,6 +91,8 @@ pub(super) struct Judged {
     told: Vec<Arc<Evidence>>,
     /// What all of them have.
     agreed: VnodeClock,
+    /// Whether this replica has every write in the reports.
+    has_reported_writes: bool,
     stable: Hlc,
     /// A deadline up to this time is final: it has passed on every clock, and this replica has
     /// every renewal that was made before.
@@ -112,13 +114,34 @@ impl Judged {
         Evidence::is_known(self.told.iter().map(|told| &**told), dot)
     }
 
+    /// Whether a row must keep its garbage, because that may supersede or renew a folded value. A
+    /// replica that folded before it received a tombstone has the fold in the same report.
+    fn awaits_fold(&self, table: &Table, row: &Row) -> bool {
+        table.def.options.merge.is_some() && !self.has_reported_writes
+            || row.superseded_folds().into_iter().any(|dot| {
+                let is_awaited = |entry| self.awaits_renewal(row, entry);
+                !self.is_known(dot) || row.entry(dot).is_some_and(is_awaited)
+            })
+    }
+
+    fn awaits_renewal(&self, row: &Row, entry: &Entry) -> bool {
+        row.entries().iter().any(|it| row.is_renewed_by(entry, it) && !self.is_known(it.dot))
+    }
+
     fn is_dead(&self, policy: ConflictPolicy, row: &Row, entry: &Entry) -> bool {
         if let Some(renewal) = entry.renewal() {
             // A renewal leaves with the last of its versions, and waits for those that are late.
-            let mut named = row.entries().iter().filter(|it| renewal.names(it) && !it.is_renewal());
+            let mut named =
+                row.entries().iter().filter(|it| row.is_renewed_by(it, entry) && !it.is_renewal());
             return self.is_known(entry.dot)
                 && renewal.dots().all(|dot| self.is_known(dot))
                 && named.all(|version| self.is_dead(policy, row, version));
+        }
+        // A fold record leaves with its value.
+        if let Some(value) = entry.describes_fold().and_then(|dot| row.entry(dot))
+            && !(self.is_over(row, value) && self.is_known(value.dot))
+        {
+            return false;
         }
         if !self.is_over(row, entry) {
             return false;
@@ -140,12 +163,9 @@ impl Judged {
 
     /// Whether the entry shows nothing to a reader by any clock of the cluster.
     fn is_over(&self, row: &Row, entry: &Entry) -> bool {
-        let is_awaited = |other: &Entry| {
-            other.renewal().is_some_and(|it| it.names(entry)) && !self.is_known(other.dot)
-        };
         entry.value.is_none()
             || row.expiry_of(entry).is_some_and(|at| at <= self.closed)
-                && !row.entries().iter().any(is_awaited)
+                && !self.awaits_renewal(row, entry)
     }
 }
 
@@ -236,6 +256,7 @@ impl Collector<'_> {
         let horizon = horizon.unwrap_or_default();
         Ok(Some(Judged {
             awaits_retirement: clock.dots().closings().ne(horizon.stable().closings()),
+            has_reported_writes: told.iter().all(|told| told.clock.is_covered_by(&clock)),
             reclaims: reclaiming.is_some(),
             rewrites: reclaiming.is_some_and(|it| it.rewrites),
             horizon,
@@ -348,8 +369,9 @@ impl Collector<'_> {
         }
         let policy = table.policy();
         let before = table.row_now(key)?;
+        let waits = judged.awaits_fold(table, &before);
         let (dead, kept): (Vec<Entry>, Vec<Entry>) =
-            before.entries().iter().cloned().partition(|entry| is_dead(&before, entry));
+            before.entries().iter().cloned().partition(|entry| !waits && is_dead(&before, entry));
         let mut after = Row::new(kept, before.context().clone());
         if policy == ConflictPolicy::Siblings {
             after.copy_write_contexts(&before);

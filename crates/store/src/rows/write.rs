@@ -1,7 +1,7 @@
 //! Writes of plain values that this replica leads.
 
 use bytes::Bytes;
-use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Renewal, Row};
+use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Fold, Renewal, Row};
 use meridian_lsm::Commit;
 use meridian_types::{Epoch, Hlc, Limits, Millis, RowKey, WriteId};
 
@@ -123,6 +123,32 @@ impl LocalWrites<'_> {
         dots.mint_for(&delta)?;
         self.minter.hold(&vnode, std::iter::once(dot))?;
         Ok(delta)
+    }
+
+    pub(crate) fn mint_fold(
+        &self,
+        row: &RowKey,
+        (fold, merged): (&Fold, Bytes),
+        (epoch, with_record): (Epoch, bool),
+        now: Millis,
+    ) -> Result<(Vec<Delta>, Commit), StoreError> {
+        let place = self.tables.locate(row)?;
+        Limits::DEFAULT.check_value(merged.len())?;
+        let mut vnode = self.writer.lock_in_epoch(&place.table.vnodes, place.vnode, Some(epoch))?;
+        let stored = place.table.row_now(&place.key)?;
+        if !fold.applies_to(&proven(stored.clone(), vnode.clock()), now) {
+            return Ok((Vec::new(), vnode.commit()));
+        }
+        let (mut dots, mut deltas) = (self.minter.dots(&vnode), Vec::new());
+        if with_record {
+            deltas.push(fold.record_delta(dots.mint(fold.context())?, dots.peek()?));
+        }
+        deltas.push(fold.value_delta(dots.mint(fold.context())?, merged));
+        let (mut staged, mut stored) = (StagedGroup::default(), Some(stored));
+        for delta in &deltas {
+            staged.add(&vnode, place.clone(), delta.clone(), stored.take())?;
+        }
+        Ok((deltas, staged.store(&mut vnode, HlcBounds::default())?))
     }
 
     pub(crate) fn mint_group(

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::{Delta, Dot};
+use bytes::Bytes;
+use meridian_crdt::{Delta, Dot, Fold};
 use meridian_lsm::Commit;
 use meridian_types::{Epoch, Hlc, KeyspaceId, Millis, RowKey, TableDef, VnodeId, WriteId};
 
@@ -129,6 +130,21 @@ impl Store {
         now: Millis,
     ) -> Result<(Vec<(RowKey, Delta)>, Commit), StoreError> {
         self.local_writes().mint_group(values, (epoch, skip_stored), now)
+    }
+
+    /// Stores the merged value of a fold, and returns the group to replicate. The group is empty if
+    /// an input has been replaced or has expired since the fold was planned.
+    ///
+    /// # Errors
+    /// As [`Self::mint`].
+    pub fn mint_fold(
+        &self,
+        row: &RowKey,
+        (fold, merged): (&Fold, Bytes),
+        (epoch, with_record): (Epoch, bool),
+        now: Millis,
+    ) -> Result<(Vec<Delta>, Commit), StoreError> {
+        self.local_writes().mint_fold(row, (fold, merged), (epoch, with_record), now)
     }
 
     /// As [`Self::reserve_as_of`], for a write without an earlier timestamp.

@@ -186,7 +186,9 @@ pub(crate) fn proven(row: Row, clock: &VnodeClock) -> Row {
         return row;
     }
     let entries = row.entries().iter().filter(|entry| clock.contains(entry.dot));
-    Row::new(entries.cloned(), row.context().clone())
+    let mut proven = Row::new(entries.cloned(), row.context().clone());
+    proven.copy_write_contexts(&row);
+    proven
 }
 
 pub(crate) fn has_orphans(row: &Row, clock: &VnodeClock) -> bool {

@@ -6,6 +6,7 @@
 
 mod backup;
 mod command;
+mod folding;
 mod many;
 mod merge_failures;
 mod path;
@@ -22,6 +23,7 @@ mod watch;
 
 pub(crate) use backup::{Exporter, Importer};
 pub(crate) use command::{Action, Command, Reply, ValueCommand, ValueReply};
+pub(crate) use folding::Folder;
 pub(crate) use path::{
     AtomicBatches, Batch, Committer, Dispatcher, Drain, Origin, Planner, Replies, RequestPath,
     RowEvaluator,

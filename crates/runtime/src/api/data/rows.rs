@@ -2,8 +2,7 @@
 //!
 //! Every read for a client ends in [`RowReader::shown_values`]: single ones, those of many keys, scans, and each of
 //! them in a session. What the node reads for itself (the value before a conditional write, what a replica
-//! stores, what is compared) is what was written. A merged value is never written back, so two datacenters
-//! never answer each other's merges.
+//! stores, what is compared) is the stored siblings. A read that merges many of them schedules a fold.
 
 use std::sync::Arc;
 
@@ -17,6 +16,7 @@ use meridian_types::{ConsistencyLevel, Mutation, OnMergeFault, TableMerge, Table
 use tracing::Instrument;
 
 use super::command::ValueCommand;
+use super::folding::Folder;
 use super::merge_failures::MergeFailures;
 use super::resolve::Resolver;
 use crate::cluster::TableRef;
@@ -34,6 +34,7 @@ pub(crate) struct RowReader {
     read_coordinator: Arc<ReadCoordinator>,
     merger: Arc<Merger>,
     resolver: Arc<Resolver>,
+    folder: Arc<Folder>,
     failures: MergeFailures,
 }
 
@@ -44,8 +45,17 @@ impl RowReader {
         read_coordinator: Arc<ReadCoordinator>,
         merger: Arc<Merger>,
         resolver: Arc<Resolver>,
+        folder: Arc<Folder>,
     ) -> Self {
-        Self { env, store, read_coordinator, merger, resolver, failures: MergeFailures::default() }
+        Self {
+            env,
+            store,
+            read_coordinator,
+            merger,
+            resolver,
+            folder,
+            failures: MergeFailures::default(),
+        }
     }
 
     /// What a reader sees of a row now: several values become one where the table says how.
@@ -70,6 +80,7 @@ impl RowReader {
     ) -> Result<Vec<ReadValue>, RequestError> {
         match &table.def.options.merge {
             Some(merge) if values.len() > 1 && !broken(Mutation::ShowSiblings) => {
+                self.folder.note_siblings(table, key, values.len());
                 Box::pin(self.merged((&table.def.name, key), merge, values)).await
             }
             _ => Ok(values),
@@ -99,6 +110,10 @@ impl RowReader {
         };
         tracing::debug!(function = merge.function, %fault, "cannot merge siblings");
         self.failures.report(subject, &merge.function, &fault, self.env.now());
+        // A shutdown or a split cancels merges, which is no reason to fall back.
+        if self.env.is_stopping() {
+            return Err(RequestError::Stopping);
+        }
         match merge.on_fault {
             OnMergeFault::Siblings => Ok(siblings),
             // Siblings are sorted by dot, so equal timestamps are resolved as in an LWW table.
@@ -107,7 +122,11 @@ impl RowReader {
             }
             OnMergeFault::Error => Err(RequestError::NotMerged {
                 function: merge.function.clone(),
-                why: fault.to_string(),
+                why: format!(
+                    "{fault} (key `{}` of {})",
+                    subject.1[..subject.1.len().min(400)].escape_ascii(),
+                    subject.0
+                ),
             }),
         }
     }

@@ -11,13 +11,14 @@ use meridian_coordinator::BatchWrite;
 use meridian_crdt::{Context, Entry, Renewal, Row};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{LocalWrite, Store, WriteContext};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, Strength, murmur3};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, murmur3};
 
 use super::command::ValueCommand;
-use super::many::{KEYS_AT_ONCE, MAX_ATOMIC_BYTES};
+use super::folding::Folder;
+use super::many::KEYS_AT_ONCE;
 use super::resolve::RowEdit;
 use crate::cluster::TableRef;
-use crate::coordinate::{Merger, ReadCoordinator};
+use crate::coordinate::ReadCoordinator;
 use crate::env::Env;
 use crate::hints::Hints;
 use crate::replica::Edit;
@@ -37,16 +38,16 @@ impl NewValue {
         row.entries().iter().filter(stays).collect()
     }
 
-    fn fits_beside(&self, siblings: &[&Entry]) -> bool {
-        let bytes = siblings.iter().filter_map(|entry| entry.value.as_ref()).map(Bytes::len).sum();
-        Siblings { count: siblings.len(), bytes }.has_room_for(self.value.len())
-    }
-
     /// Whether this write shows the same bytes as `entry` for at least as long.
     fn repeats(&self, entry: &Entry) -> bool {
         let outlives = self.expires.is_none_or(|new| entry.expires.is_some_and(|old| old <= new));
         outlives && entry.value.as_ref() == Some(&self.value)
     }
+}
+
+fn measure(siblings: &[&Entry]) -> Siblings {
+    let bytes = siblings.iter().filter_map(|entry| entry.value.as_ref()).map(Bytes::len).sum();
+    Siblings { count: siblings.len(), bytes }
 }
 
 fn key_hash(table: &TableRef, key: &[u8]) -> u128 {
@@ -64,7 +65,7 @@ pub(crate) struct SiblingCaps {
     store: Store,
     hints: Arc<Hints>,
     read_coordinator: Arc<ReadCoordinator>,
-    merger: Arc<Merger>,
+    folder: Arc<Folder>,
     tracker: SiblingTracker,
 }
 
@@ -74,9 +75,9 @@ impl SiblingCaps {
         store: Store,
         hints: Arc<Hints>,
         read_coordinator: Arc<ReadCoordinator>,
-        merger: Arc<Merger>,
+        folder: Arc<Folder>,
     ) -> Self {
-        Self { tracker: SiblingTracker::default(), env, store, hints, read_coordinator, merger }
+        Self { tracker: SiblingTracker::default(), env, store, hints, read_coordinator, folder }
     }
 
     /// Whether this write must read its row to check the caps.
@@ -109,12 +110,11 @@ impl SiblingCaps {
         }
         // The write itself, or the next read, reports an unreadable row.
         let stored = self.store.read(&self.store.row_key(&table.def, key.clone()));
-        let (Edit::Put { value, expires }, Ok(stored)) = (&mut write.edit, stored) else {
+        let (Edit::Put { value, expires }, Ok(stored)) = (&write.edit, stored) else {
             return Ok(());
         };
         let new = NewValue { value: value.clone(), expires: expires.flatten(), context };
-        let new = self.fit(table, key, &stored.row, new, usize::MAX).await?;
-        (*value, write.context) = (new.value, WriteContext::Seen(new.context));
+        write.context = WriteContext::Seen(self.fit(table, key, stored.row, new).await?);
         Ok(())
     }
 
@@ -126,8 +126,6 @@ impl SiblingCaps {
         tables: &[Arc<TableRef>],
         writes: &mut [BatchWrite],
     ) -> Result<(), RequestError> {
-        let size = |it: &BatchWrite| it.row.key.len() + it.value.as_ref().map_or(0, Bytes::len);
-        let mut room = MAX_ATOMIC_BYTES.saturating_sub(writes.iter().map(size).sum());
         let mut reads = Vec::new();
         for (table, write) in tables.iter().zip(writes) {
             if self.needs_cap_check(table, &write.row.key, write.value.as_ref()) {
@@ -144,11 +142,8 @@ impl SiblingCaps {
             // Rebuilding replicas accept writes before they answer reads.
             let Some((table, write, row)) = read else { continue };
             let Some(value) = write.value.clone() else { continue };
-            room += value.len();
             let new = NewValue { value, expires: write.expires, context: write.context.clone() };
-            let new = self.fit(table, &write.row.key, &row, new, room).await?;
-            room -= new.value.len();
-            (write.value, write.context) = (Some(new.value), new.context);
+            write.context = self.fit(table, &write.row.key, row, new).await?;
         }
         Ok(())
     }
@@ -169,56 +164,39 @@ impl SiblingCaps {
         added.map_err(|full| RequestError::Siblings { count: full.count })
     }
 
-    /// Makes a write fit into `row` without changing what readers see, or refuses it.
+    /// Makes a write fit into `row` without changing what readers see, or refuses it. Returns the
+    /// context to write with.
     async fn fit(
-        self: &Arc<Self>,
+        &self,
         table: &TableRef,
-        key: &[u8],
-        row: &Row,
+        key: &Bytes,
+        mut row: Row,
         mut new: NewValue,
-        max_merged_bytes: usize,
-    ) -> Result<NewValue, RequestError> {
+    ) -> Result<Context, RequestError> {
         if Renewal::from_write(Some(&new.value), new.expires).is_some() {
-            return Ok(new);
+            return Ok(new.context);
         }
-        let row = row.renewed();
-        let siblings = new.siblings(&row);
-        let fits = new.fits_beside(&siblings);
+        let fits = measure(&new.siblings(&row.renewed())).has_room_for(new.value.len());
+        // Before the fold, so that the key's other writers wait for it too.
         self.tracker.looked(key_hash(table, key), !fits);
+        let is_lattice = self.folder.lattice(table).is_some();
+        if is_lattice {
+            let name = self.store.row_key(&table.def, key.clone());
+            row = self.folder.make_room(&name, &new.context).await.unwrap_or(row);
+        }
         if fits {
-            return Ok(new);
+            return Ok(new.context);
         }
         // Readers see neither duplicates nor expired values, so the write may supersede them.
-        let now = self.env.wall();
+        let (row, now) = (row.renewed(), self.env.wall());
         let (hidden, live): (Vec<&Entry>, Vec<&Entry>) =
-            siblings.into_iter().partition(|entry| new.repeats(entry) || !entry.is_visible(now));
+            new.siblings(&row).into_iter().partition(|it| new.repeats(it) || !it.is_visible(now));
         hidden.iter().for_each(|entry| new.context.insert(entry.dot));
-        if new.fits_beside(&live) || hidden.iter().any(|entry| new.repeats(entry)) {
-            return Ok(new);
+        let has_room =
+            if is_lattice { Siblings::lattice_has_room_for } else { Siblings::has_room_for };
+        if has_room(measure(&live), new.value.len()) || hidden.iter().any(|it| new.repeats(it)) {
+            return Ok(new.context);
         }
-        let merged = self.lattice_join(table, &live, &new).await;
-        let merged = merged.filter(|merged| merged.len() <= max_merged_bytes);
-        new.value = merged.ok_or(RequestError::Siblings { count: live.len() })?;
-        live.iter().for_each(|entry| new.context.insert(entry.dot));
-        Ok(new)
-    }
-
-    /// Merges the siblings into the new value. Only a lattice gives readers the same result
-    /// afterwards, and only if none of the values expires.
-    async fn lattice_join(
-        self: &Arc<Self>,
-        table: &TableRef,
-        siblings: &[&Entry],
-        new: &NewValue,
-    ) -> Option<Bytes> {
-        let merge = table.def.options.merge.as_ref()?;
-        let expires = new.expires.is_some() || siblings.iter().any(|entry| entry.expires.is_some());
-        if expires || self.merger.strength_of(&merge.function)? != Strength::Lattice {
-            return None;
-        }
-        let mut values: Vec<_> = siblings.iter().filter_map(|entry| entry.value.clone()).collect();
-        values.push(new.value.clone());
-        let merged = self.merger.merge(&merge.function, values).await.ok()?;
-        self.env.options().limits.check_value(merged.len()).is_ok().then_some(merged)
+        Err(RequestError::Siblings { count: live.len() })
     }
 }

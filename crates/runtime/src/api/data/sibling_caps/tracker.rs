@@ -10,8 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use meridian_types::murmur3;
 use parking_lot::Mutex;
 
-/// The number of siblings above which a write is refused, or merges them all.
+/// The number of siblings above which a write is refused.
 const MAX_SIBLINGS: usize = 100;
+
+/// The cap on a lattice table. It leaves room for values whose deadlines are too far apart to fold,
+/// and for logged writes, which do not wait for a fold.
+const MAX_LATTICE_SIBLINGS: usize = 500;
 
 /// The cap on the total size of a key's siblings.
 const MAX_SIBLING_BYTES: usize = 32 << 20;
@@ -39,6 +43,10 @@ pub(crate) struct Siblings {
 impl Siblings {
     pub(crate) fn has_room_for(self, value_bytes: usize) -> bool {
         self.count < MAX_SIBLINGS && self.bytes + value_bytes <= MAX_SIBLING_BYTES
+    }
+
+    pub(crate) fn lattice_has_room_for(self, value_bytes: usize) -> bool {
+        self.count < MAX_LATTICE_SIBLINGS && self.bytes + value_bytes <= MAX_SIBLING_BYTES
     }
 }
 

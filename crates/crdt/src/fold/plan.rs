@@ -1,0 +1,212 @@
+//! Groups a row's values by deadline, and builds the deltas that fold each group.
+
+use bytes::Bytes;
+use meridian_types::{Hlc, Millis};
+
+use super::Records;
+use super::record::{Lifetime, Record};
+use crate::renewal::Renewals;
+use crate::write_contexts::{ranges, without_gaps};
+use crate::{Context, CounterSet, Delta, Dot, DotSet, Entry, Row, RowVersion};
+
+/// Folding postpones the expiry of a write by at most its TTL divided by this.
+const TTL_DIVISOR: u64 = 16;
+
+/// The most ranges in a record's `replaced`. Dropping dots there can only keep data visible.
+const MAX_REPLACED_RANGES: usize = 256;
+
+/// A planned replacement of several values of a row by their merged value.
+#[derive(Clone, Debug)]
+pub struct Fold {
+    inputs: Vec<Entry>,
+    expires: Option<Millis>,
+    lifetime: Lifetime,
+    context: Context,
+    sources: DotSet,
+    replaced: DotSet,
+    renewals: DotSet,
+}
+
+impl RowVersion {
+    /// Plans folds of the live values that `chosen` covers. No write will expire earlier, or later
+    /// by more than `max_delay_ms` or a sixteenth of its TTL.
+    #[must_use]
+    pub fn plan_folds(&self, chosen: &Context, max_delay_ms: u64, now: Millis) -> Vec<Fold> {
+        let (records, renewals) = (Records::of(&self.row), Renewals::of(&self.row));
+        let values = self.row.live(now).filter(|entry| chosen.contains(entry.dot));
+        let mut values = Vec::from_iter(values.map(|entry| (renewals.expiry_of(entry), entry)));
+        values.sort_by_key(|(expires, _)| *expires);
+        let mut folds: Vec<Fold> = Vec::new();
+        for (expires, entry) in values {
+            let since = |start: Millis| {
+                let first_deadline = expires.unwrap_or_default();
+                Lifetime {
+                    first_deadline,
+                    shortest_ttl_ms: first_deadline.0.saturating_sub(start.0),
+                }
+            };
+            let lifetime = match records.get(entry.dot) {
+                _ if expires != entry.expires => since(now),
+                Some(record) => record.lifetime,
+                None => since(entry.stamp.millis()),
+            };
+            let alone = Fold::of(entry, expires, lifetime);
+            if !folds.last_mut().is_some_and(|last| last.try_extend(&alone, max_delay_ms)) {
+                folds.push(alone);
+            }
+        }
+        folds.retain(|fold| fold.inputs.len() > 1);
+        for fold in &mut folds {
+            fold.inputs.sort_by_key(|entry| entry.dot);
+            fold.collect_sources(&self.row, &records);
+            fold.context = self.context_replacing(&fold.removed(&self.row, &records), &records);
+        }
+        folds
+    }
+
+    /// A compact context that covers these entries, what they replaced, and no other entry.
+    fn context_replacing(&self, removed: &DotSet, records: &Records) -> Context {
+        let (mut lineage, mut staying, mut is_complete) =
+            (removed.clone(), DotSet::default(), true);
+        for entry in self.row.entries() {
+            let written_with = self.row.write_contexts.get(entry.dot).map(Context::dots);
+            let is_removed = removed.contains(entry.dot);
+            is_complete &= !is_removed || written_with.is_some();
+            let dots = if is_removed { &mut lineage } else { &mut staying };
+            dots.insert(entry.dot);
+            let sources = records.get(entry.dot).map(|record| &record.sources);
+            written_with.into_iter().chain(sources).for_each(|more| dots.union_with(more));
+        }
+        // Writes to other keys leave gaps between the dots. A gap stays open where another entry
+        // has replaced a value, or a replica that lacks that entry would be left with neither.
+        let mut filler = self.row.reader_context(&self.clock).seen.counted();
+        if is_complete {
+            filler = filler.intersection(&without_gaps(&lineage));
+        }
+        lineage.union_with(&filler.difference(&staying));
+        Context { seen: lineage }
+    }
+}
+
+impl Fold {
+    fn of(entry: &Entry, expires: Option<Millis>, lifetime: Lifetime) -> Self {
+        let (context, sources, replaced, renewals) = Default::default();
+        Self {
+            inputs: vec![entry.clone()],
+            expires,
+            lifetime,
+            context,
+            sources,
+            replaced,
+            renewals,
+        }
+    }
+
+    /// Adds values that expire no earlier, unless that postpones a deadline too far.
+    fn try_extend(&mut self, later: &Self, max_delay_ms: u64) -> bool {
+        let first_deadline = self.lifetime.first_deadline.min(later.lifetime.first_deadline);
+        let shortest_ttl_ms = self.lifetime.shortest_ttl_ms.min(later.lifetime.shortest_ttl_ms);
+        let limit = first_deadline.plus(max_delay_ms.min(shortest_ttl_ms / TTL_DIVISOR));
+        let fits =
+            self.expires == later.expires || self.expires.is_some() && later.expires <= Some(limit);
+        if fits {
+            self.inputs.extend_from_slice(&later.inputs);
+            self.expires = later.expires;
+            self.lifetime = Lifetime { first_deadline, shortest_ttl_ms };
+        }
+        fits
+    }
+
+    fn collect_sources(&mut self, row: &Row, records: &Records) {
+        let unknown = DotSet::default();
+        for entry in &self.inputs {
+            let written_with = row.write_contexts.get(entry.dot).map_or(&unknown, Context::dots);
+            if let Some(earlier) = records.get(entry.dot) {
+                // Readers of the earlier fold cover its context, so gaps within that may close.
+                self.sources.union_with(&without_gaps(&earlier.sources).intersection(written_with));
+                self.sources.union_with(&earlier.sources);
+                self.replaced.union_with(&earlier.replaced);
+                self.renewals.union_with(&earlier.renewals);
+            } else {
+                self.sources.insert(entry.dot);
+                self.replaced.union_with(written_with);
+            }
+        }
+        for Entry { dot, .. } in row.entries().iter().filter(|entry| entry.is_renewal()) {
+            self.renewals.insert_counters(dot.actor, &CounterSet::up_to(dot.counter));
+        }
+    }
+
+    /// The inputs, the folded values that they supersede, and the records of both.
+    fn removed(&self, row: &Row, records: &Records) -> DotSet {
+        let mut removed = self.input_dots();
+        for (dot, record) in &records.0 {
+            let is_superseded = record.sources.is_subset(&self.replaced);
+            if row.entry(record.value).is_some()
+                && (removed.contains(record.value) || is_superseded)
+            {
+                removed.insert(record.value);
+                removed.insert(*dot);
+            }
+        }
+        removed
+    }
+
+    fn input_dots(&self) -> DotSet {
+        self.inputs.iter().map(|entry| entry.dot).collect()
+    }
+
+    /// A fold keeps the timestamp that readers saw on the merged value.
+    fn stamp(&self) -> Hlc {
+        self.inputs.iter().map(|entry| entry.stamp).max().unwrap_or_default()
+    }
+
+    /// The values to merge, as readers pass them: in dot order, and equal ones once.
+    #[must_use]
+    pub fn values(&self) -> Vec<Bytes> {
+        let mut values = Vec::new();
+        for value in self.inputs.iter().filter_map(|entry| entry.value.as_ref()) {
+            if !values.contains(value) {
+                values.push(value.clone());
+            }
+        }
+        values
+    }
+
+    /// The context of the folded value.
+    #[must_use]
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// Whether every input is still live in `row`. Otherwise the fold must not be stored.
+    #[must_use]
+    pub fn applies_to(&self, row: &Row, now: Millis) -> bool {
+        self.input_dots().is_subset(&row.live(now).map(|entry| entry.dot).collect())
+    }
+
+    /// The record of the folded value with the dot `value`. Replicas must apply both deltas
+    /// atomically, the record first.
+    #[must_use]
+    pub fn record_delta(&self, dot: Dot, value: Dot) -> Delta {
+        let is_long = ranges(&self.replaced) > MAX_REPLACED_RANGES;
+        let record = Record {
+            value,
+            inputs: self.input_dots(),
+            sources: self.sources.clone(),
+            replaced: if is_long { self.replaced.base() } else { self.replaced.clone() },
+            renewals: self.renewals.clone(),
+            lifetime: self.lifetime,
+        };
+        let (expires, value) = (Some(Record::EXPIRES), Some(record.to_bytes()));
+        let entry = Entry { dot, stamp: self.stamp(), expires, value };
+        Delta { entry, context: Context::default() }
+    }
+
+    /// The write of the merged [values](Self::values). Without a record it is an ordinary sibling.
+    #[must_use]
+    pub fn value_delta(&self, dot: Dot, merged: Bytes) -> Delta {
+        let entry = Entry { dot, stamp: self.stamp(), expires: self.expires, value: Some(merged) };
+        Delta { entry, context: self.context.clone() }
+    }
+}

@@ -1,0 +1,241 @@
+//! Folds on several replicas, concurrent with each other and with writes, deletes and renewals.
+//!
+//! A value is a set of write numbers, two bytes each, and the merge is their union.
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_base::random::SplitMix64;
+use meridian_crdt::{Actor, ConflictPolicy, Context, Delta, Dot, Entry, Renewal, Row, RowVersion};
+use meridian_types::{Hlc, Incarnation, Millis, NodeId};
+
+const POLICY: ConflictPolicy = ConflictPolicy::Siblings;
+
+type Numbers = BTreeSet<u16>;
+
+fn numbers<'a>(values: impl IntoIterator<Item = &'a Bytes>) -> Numbers {
+    values.into_iter().flat_map(|it| it.as_chunks().0).map(|it| u16::from_be_bytes(*it)).collect()
+}
+
+#[derive(Default)]
+struct World {
+    replicas: [RowVersion; 3],
+    /// Every group of deltas. Any replica may receive any of them at any time.
+    sent: Vec<Vec<Delta>>,
+    /// The contents of every folded value.
+    folded: Vec<Numbers>,
+    now: Millis,
+}
+
+impl World {
+    fn next_dot(&self, at: usize) -> Dot {
+        let actor = Actor { node: NodeId(at.try_into().unwrap()), incarnation: Incarnation(1) };
+        Dot::new(actor, self.replicas[at].clock.highest(actor) + 1)
+    }
+
+    fn deliver(&mut self, to: usize, group: usize) {
+        let RowVersion { row, clock } = &mut self.replicas[to];
+        for delta in &self.sent[group] {
+            if Arc::make_mut(clock).insert(delta.entry.dot) {
+                row.apply_keeping_context(POLICY, delta.clone());
+            }
+        }
+        row.strip(clock);
+        *row = Row::from_bytes(&row.to_bytes().into()).unwrap();
+    }
+
+    fn deliver_all(&mut self) {
+        (0..3).for_each(|to| (0..self.sent.len()).for_each(|group| self.deliver(to, group)));
+    }
+
+    fn pull(&mut self, to: usize, from: usize) {
+        let peer = self.replicas[from].clone();
+        let RowVersion { row, clock } = &mut self.replicas[to];
+        row.sweep(POLICY, Arc::make_mut(clock), &peer.row, &peer.clock);
+        Arc::make_mut(clock).join(&peer.clock);
+    }
+
+    fn send(&mut self, from: usize, group: Vec<Delta>) {
+        self.sent.push(group);
+        self.deliver(from, self.sent.len() - 1);
+    }
+
+    fn write(&mut self, at: usize, value: Option<Bytes>, expires: Option<u64>, context: Context) {
+        let (dot, stamp) = (self.next_dot(at), Hlc::new(self.now, 0));
+        let entry = Entry { dot, stamp, expires: expires.map(Millis), value };
+        self.send(at, vec![Delta { entry, context }]);
+    }
+
+    fn put(&mut self, at: usize, number: u16, expires: Option<u64>) {
+        self.write(at, Some(number.to_be_bytes().to_vec().into()), expires, Context::default());
+    }
+
+    fn write_other_key(&mut self, at: usize) {
+        let dot = self.next_dot(at);
+        Arc::make_mut(&mut self.replicas[at].clock).insert(dot);
+    }
+
+    fn renew(&mut self, at: usize, until: u64) {
+        let (renewal, context) =
+            Renewal::of(&self.replicas[at].row, self.now, Some(Millis(until))).unwrap();
+        self.write(at, Some(renewal.to_bytes()), Some(0), context);
+    }
+
+    fn context(&self, at: usize) -> Context {
+        self.replicas[at].row.reader_context(&self.replicas[at].clock)
+    }
+
+    fn read(&self, at: usize, now: u64) -> Numbers {
+        numbers(self.replicas[at].row.live(Millis(now)).filter_map(|it| it.value.as_ref()))
+    }
+
+    fn fold(&mut self, at: usize, chosen: &Context) {
+        for fold in self.replicas[at].plan_folds(chosen, u64::MAX, self.now) {
+            let (merged, record) = (numbers(&fold.values()), self.next_dot(at));
+            let bytes = merged.iter().flat_map(|it| it.to_be_bytes()).collect();
+            let dot = Dot::new(record.actor, record.counter + 1);
+            self.send(at, vec![fold.record_delta(record, dot), fold.value_delta(dot, bytes)]);
+            self.folded.push(merged);
+        }
+    }
+
+    fn fold_all(&mut self, at: usize) {
+        self.fold(at, &self.context(at));
+    }
+}
+
+#[test]
+fn random_histories_converge_and_lose_nothing_that_no_client_replaced() {
+    for seed in 0..500 {
+        let (mut world, mut random) = (World::default(), SplitMix64::new(seed));
+        let (mut kept, mut reads) = (Numbers::new(), vec![(Numbers::new(), Context::default())]);
+        for step in 0..80 {
+            let at = random.index(3);
+            match random.index(16) {
+                0..4 => {
+                    world.put(at, step, None);
+                    kept.insert(step);
+                }
+                4..7 => {
+                    let dots = world.replicas[at].row.entries().iter().map(|entry| entry.dot);
+                    let chosen = dots.filter(|_| random.index(4) > 0).collect();
+                    let before = world.read(at, 0);
+                    world.fold(at, &chosen);
+                    assert!(world.read(at, 0).is_subset(&before), "seed {seed}");
+                }
+                7 => {
+                    let seen = world.context(at);
+                    let at_one = world.replicas[at].row.lineage(&seen).filter(|_| step % 2 == 0);
+                    reads.push((world.read(at, 0), at_one.unwrap_or(seen)));
+                }
+                8 => {
+                    let (shown, context) = reads[random.index(reads.len())].clone();
+                    let value = (step % 3 > 0).then(|| step.to_be_bytes().to_vec().into());
+                    kept = &(&kept - &shown) | &numbers(&value);
+                    world.write(at, value, None, context);
+                }
+                9 => world.write_other_key(at),
+                10 => world.pull(at, random.index(3)),
+                _ if world.sent.is_empty() => {}
+                _ => world.deliver(at, random.index(world.sent.len())),
+            }
+        }
+        world.deliver_all();
+        let shown = world.read(0, 0);
+        assert!((1..3).all(|at| world.read(at, 0) == shown), "seed {seed}");
+        assert!(kept.is_subset(&shown), "seed {seed} lost {:?}", &kept - &shown);
+        assert!(
+            (&shown - &kept).iter().all(|n| world.folded.iter().any(|it| it.contains(n))),
+            "seed {seed}"
+        );
+
+        // A delete of everything wins against the folds that follow its read.
+        [(0, 1), (0, 2)].into_iter().for_each(|(to, from)| world.pull(to, from));
+        world.write(0, None, None, world.context(0));
+        (1..3).for_each(|at| world.fold_all(at));
+        world.deliver_all();
+        assert!((0..3).all(|at| world.read(at, 0).is_empty()), "seed {seed}");
+    }
+}
+
+/// Three replicas with the writes 1 and 2.
+fn two_values(expires: Option<u64>) -> World {
+    let mut world = World::default();
+    (1..=2).for_each(|number| world.put(0, number, expires));
+    world.deliver_all();
+    world
+}
+
+#[test]
+fn a_write_that_was_folded_itself_still_supersedes_a_late_fold() {
+    let mut world = two_values(None);
+    world.fold_all(1);
+    world.write(0, Some(vec![0, 3].into()), None, world.context(0));
+    world.put(0, 4, None);
+    world.fold_all(0);
+    world.deliver_all();
+    assert_eq!(world.read(2, 0), [3, 4].into());
+}
+
+#[test]
+fn a_late_delete_spares_a_folded_value_with_a_later_write() {
+    let mut world = two_values(None);
+    world.now = Millis(10);
+    world.put(0, 3, None);
+    world.fold_all(0);
+    let context = world.replicas[0].row.context_as_of(&world.context(0), Hlc::new(Millis(5), 0));
+    world.write(0, None, None, context);
+    assert!(world.read(0, 10).contains(&3));
+}
+
+#[test]
+fn a_concurrent_renewal_applies_to_the_fold_but_shortens_only_what_it_saw() {
+    for (until, is_partial, ends) in
+        [(200, false, 200), (50, false, 50), (200, true, 200), (50, true, 100)]
+    {
+        let mut world = two_values(Some(100));
+        world.renew(0, until);
+        if is_partial {
+            world.put(1, 3, Some(100));
+        }
+        world.fold_all(1);
+        world.deliver_all();
+        assert!(world.read(2, ends - 1).contains(&1) && world.read(2, ends).is_empty(), "{until}");
+    }
+}
+
+#[test]
+fn repeated_folds_bound_the_delay_of_expiry_and_the_size_of_records() {
+    for ttl in [Some(1_600), None] {
+        let mut world = World::default();
+        for number in 0..400 {
+            world.now = Millis(number.into());
+            world.put(0, number, ttl.map(|ttl| world.now.0 + ttl));
+            world.write_other_key(0);
+            world.fold_all(0);
+        }
+        assert!(world.replicas[0].row.to_bytes().len() < 800 + ttl.map_or(200, |_| 800));
+        for (number, ttl) in (0..400).filter_map(|number| Some((number, ttl?))) {
+            let shows = |age| world.read(0, u64::from(number) + age).contains(&number);
+            assert!(shows(ttl - 1) && !shows(ttl + ttl / 16), "{number}");
+        }
+    }
+}
+
+#[test]
+fn a_record_has_a_fixed_encoding() {
+    let mut world = two_values(Some(100));
+    world.fold_all(0);
+    let actor = b"\0\0\0\0\0\0\0\0\x01";
+    let both = [&b"\x0e\x01\x01"[..], actor, b"\x01\0\x01"].concat();
+    let parts: [&[u8]; 6] =
+        [b"\xfffold\0\x01", actor, b"\x04", &both, &both, b"\x02\x01\0\x02\x01\0\x64\x64"];
+    let (record, bytes) = (&world.sent[2][0].entry, Bytes::from(parts.concat()));
+    assert_eq!(record.value.as_ref(), Some(&bytes));
+    for length in 0..bytes.len() {
+        let cut = Entry { value: Some(bytes.slice(..length)), ..record.clone() };
+        assert_eq!(cut.describes_fold(), None);
+    }
+}

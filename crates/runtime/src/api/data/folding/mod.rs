@@ -1,0 +1,266 @@
+//! Folds the siblings of lattice tables: in the background, and before a write to a full row.
+//!
+//! Any replica may fold without coordination (`docs/internals/folding.md`).
+
+mod select;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use meridian_coordinator::WritePlan;
+use meridian_crdt::{Context, Delta, Fold, Row, RowVersion};
+use meridian_service::{CallContext, RequestError};
+use meridian_store::Store;
+use meridian_types::{ConflictPolicy, ConsistencyLevel, RowKey, Strength, TableId, murmur3};
+use parking_lot::Mutex;
+
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{Group, Merger, ReadCoordinator, WriteCoordinator};
+use crate::env::{Env, Host, Spawner};
+use crate::replica::Replica;
+
+/// How long a replica holds a value before it folds it in the background.
+const SETTLE_MS: u64 = 10_000;
+
+/// Added at random to each wait, so that replicas rarely fold the same values.
+const JITTER_MS: u64 = 4_000;
+
+/// How far a background fold may postpone the expiry of a write.
+const BACKGROUND_DELAY_MS: u64 = 1_000;
+
+/// The most keys with a task. Others are found again by a later read or write.
+const MAX_TASKS: usize = 4_096;
+
+/// The number of locks that the keys share.
+const LOCKS: usize = 64;
+
+/// How often a writer plans a fold whose inputs are replaced while it merges them.
+const ATTEMPTS: usize = 3;
+
+/// No reply waits for a fold, and a replica that misses it still has its inputs.
+const LEVEL: ConsistencyLevel = ConsistencyLevel::One;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    Background,
+    MakeRoom,
+}
+
+/// Replaces siblings by their merged value.
+pub(crate) struct Folder {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    replica: Arc<Replica>,
+    reads: Arc<ReadCoordinator>,
+    writes: Arc<WriteCoordinator>,
+    merger: Arc<Merger>,
+    tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
+    /// Held from the read of a row to its fold.
+    locks: [tokio::sync::Mutex<()>; LOCKS],
+    /// Background folds run one at a time.
+    background: tokio::sync::Mutex<()>,
+}
+
+impl Folder {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        replica: Arc<Replica>,
+        reads: Arc<ReadCoordinator>,
+        writes: Arc<WriteCoordinator>,
+        merger: Arc<Merger>,
+    ) -> Self {
+        let (tasks, background) = Default::default();
+        let locks = std::array::from_fn(|_| tokio::sync::Mutex::default());
+        Self { env, store, cluster, replica, reads, writes, merger, tasks, locks, background }
+    }
+
+    /// The table's merge function, if it is a lattice.
+    pub(super) fn lattice<'t>(&self, table: &'t TableRef) -> Option<&'t str> {
+        let function = &table.def.options.merge.as_ref()?.function;
+        (self.merger.strength_of(function)? == Strength::Lattice).then_some(function)
+    }
+
+    /// The current definition of a row's table, if this node can fold the row.
+    fn table_of(&self, name: &RowKey) -> Option<Arc<TableRef>> {
+        let def = self.store.table(name.table).filter(|def| def.options.merge.is_some())?;
+        let table = Arc::clone(self.cluster.catalog().table(&def.name)?);
+        let is_replica = table.keyspace.placement.replicas(name.vnode).contains(self.env.id());
+        let is_current = table.def.id == name.table && !self.env.is_stopping();
+        (is_replica && is_current && self.lattice(&table).is_some()).then_some(table)
+    }
+
+    /// Whether the caller may start this task. It must call [`Self::end`] afterwards.
+    fn begin(&self, task: Task, name: &RowKey) -> bool {
+        if self.table_of(name).is_none() {
+            return false;
+        }
+        let mut tasks = self.tasks.lock();
+        // Waiting background tasks must not keep a full row from being folded.
+        let limit = if task == Task::Background { MAX_TASKS / 2 } else { MAX_TASKS };
+        tasks.len() < limit && tasks.insert((task, name.table, name.key.clone()))
+    }
+
+    fn end(&self, task: Task, name: RowKey) {
+        self.tasks.lock().remove(&(task, name.table, name.key));
+    }
+
+    fn new_call(&self) -> CallContext {
+        CallContext { id: self.env.fresh_request_id(), timeout: self.env.options().request_timeout }
+    }
+
+    fn lock_of(&self, name: &RowKey) -> &tokio::sync::Mutex<()> {
+        &self.locks[murmur3::x64_128(&name.key) as usize % LOCKS]
+    }
+
+    /// Schedules background folds for a key that was seen with this many values.
+    pub(super) fn note_siblings(self: &Arc<Self>, table: &TableRef, key: &[u8], values: usize) {
+        if values < select::MIN_VALUES {
+            return;
+        }
+        let name = self.store.row_key(&table.def, Bytes::copy_from_slice(key));
+        if self.begin(Task::Background, &name) {
+            self.spawn(|this| Self::fold_until_quiet(Arc::downgrade(&this), name));
+        }
+    }
+
+    /// Checks a row for a logged write, whose coordinator may not be a replica.
+    pub(crate) fn note_logged_write(self: &Arc<Self>, name: &RowKey) {
+        if self.begin(Task::MakeRoom, name) {
+            let name = name.clone();
+            self.spawn(|this| async move {
+                this.make_room(&name, &Context::default()).await;
+                this.end(Task::MakeRoom, name);
+            });
+        }
+    }
+
+    /// The reference is weak so that a waiting task does not keep a stopped node's store open.
+    async fn fold_until_quiet(folder: Weak<Self>, name: RowKey) {
+        let mut settled = Context::default();
+        while let Some(this) = folder.upgrade() {
+            match this.fold_settled(&name, &settled).await {
+                Some(values) if values != settled => settled = values,
+                _ => return this.end(Task::Background, name),
+            }
+            let delay = SETTLE_MS + this.env.random() % JITTER_MS;
+            let wait = this.env.sleep(this.env.now().plus(delay));
+            drop(this);
+            wait.await;
+        }
+    }
+
+    /// Folds the values that the previous pass saw. Returns those for the next pass, if one is needed.
+    async fn fold_settled(self: &Arc<Self>, name: &RowKey, settled: &Context) -> Option<Context> {
+        let table = self.table_of(name).filter(|_| self.cluster.supports_fold_records())?;
+        let mut settled = settled.clone();
+        if !settled.is_empty() {
+            // Another replica may hold a write that removes only some of these values.
+            let (key, all) = (name.key.clone(), ConsistencyLevel::All);
+            let read = self.reads.get_row(&self.new_call(), &table, key, all, false, None).ok()?;
+            let row = read.answer().await.ok()?.row;
+            settled.intersect_with(&row.live(self.env.wall()).map(|entry| entry.dot).collect());
+        }
+        let _one_at_a_time = self.background.lock().await;
+        let _exclusive = self.lock_of(name).lock().await;
+        let (mut stored, now) = (self.store.read(name).ok()?, self.env.wall());
+        if stored.row.live(now).count() < select::MIN_VALUES {
+            return None;
+        }
+        self.fold((&table, name), &mut stored, &settled, BACKGROUND_DELAY_MS).await;
+        Some(stored.row.live(now).map(|entry| entry.dot).collect())
+    }
+
+    /// Folds the older values of a full row, except those that the next write replaces. Returns the
+    /// resulting row, or `None` if this node cannot fold it.
+    pub(super) async fn make_room(
+        self: &Arc<Self>,
+        name: &RowKey,
+        replaced: &Context,
+    ) -> Option<Row> {
+        let table = self.table_of(name)?;
+        let (mut exclusive, mut attempts) = (None, 0);
+        loop {
+            let (mut stored, now) = (self.store.read(name).ok()?, self.env.wall());
+            self.note_siblings(&table, &name.key, stored.row.live(now).count());
+            let chosen = select::overflow(&stored.row, replaced, now);
+            if chosen.is_empty() || attempts == ATTEMPTS {
+                return Some(stored.row);
+            }
+            if exclusive.is_none() {
+                // Another writer may fold the row meanwhile, so it is read again.
+                exclusive = Some(self.lock_of(name).lock().await);
+            } else if self.fold((&table, name), &mut stored, &chosen, u64::MAX).await {
+                return Some(stored.row);
+            } else {
+                attempts += 1;
+            }
+        }
+    }
+
+    /// Folds the chosen values, also in `stored`. Returns false if that version was outdated.
+    async fn fold(
+        self: &Arc<Self>,
+        (table, name): (&TableRef, &RowKey),
+        stored: &mut RowVersion,
+        chosen: &Context,
+        max_delay_ms: u64,
+    ) -> bool {
+        for fold in stored.plan_folds(chosen, max_delay_ms, self.env.wall()) {
+            match self.write(table, name, fold).await {
+                Ok(deltas) if deltas.is_empty() => return false,
+                Ok(deltas) => {
+                    for delta in deltas {
+                        stored.row.apply_keeping_context(ConflictPolicy::Siblings, delta);
+                    }
+                }
+                // The siblings stay, and reads report a failing merge.
+                Err(error) => {
+                    tracing::debug!(table = %table.def.name, %error, "cannot fold siblings");
+                }
+            }
+        }
+        true
+    }
+
+    /// Merges, stores and starts to replicate one fold. An outdated fold has no deltas.
+    async fn write(
+        self: &Arc<Self>,
+        table: &TableRef,
+        name: &RowKey,
+        fold: Fold,
+    ) -> Result<Vec<Delta>, RequestError> {
+        let Some(function) = self.lattice(table) else { return Ok(Vec::new()) };
+        let not_merged = |why| RequestError::NotMerged { function: function.to_owned(), why };
+        let merged = match <[Bytes; 1]>::try_from(fold.values()) {
+            Ok([only]) => Ok(only),
+            Err(values) => self.merger.merge(function, values).await,
+        };
+        let merged = merged.map_err(|fault| not_merged(fault.to_string()))?;
+        self.env.options().limits.check_value(merged.len())?;
+        let (dc, replicas) = (self.env.dc(), table.keyspace.placement.replicas(name.vnode));
+        let alive = |node| self.cluster.is_alive(node);
+        let plan =
+            WritePlan::new(LEVEL, dc, self.env.id(), replicas, alive, self.cluster.topology())?;
+        let options = (plan.epochs.of(dc), self.cluster.supports_fold_records());
+        let minted = self.store.mint_fold(name, (&fold, merged), options, self.env.wall());
+        let (deltas, commit) = minted.map_err(|error| self.replica.request_error(&error, LEVEL))?;
+        let writes = deltas.iter().map(|delta| (name.clone(), delta.clone())).collect();
+        let group = Group { writes, write_id: None, basis: None };
+        let call = self.new_call();
+        self.spawn(|this| async move {
+            // Hints and repair deliver the fold where this fails.
+            drop(this.writes.replicate_group(&call, plan, &group, Some(commit)).await);
+        });
+        Ok(deltas)
+    }
+}
+
+impl Spawner for Folder {
+    fn host(&self) -> &dyn Host {
+        &**self.env.host()
+    }
+}

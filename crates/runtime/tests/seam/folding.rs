@@ -1,0 +1,124 @@
+//! Lattice tables fold their siblings, and contexts still replace what they cover.
+
+use std::ops::Range;
+
+use meridian_service::{AtomicBatch, Batch, TableWrite};
+use meridian_types::ConsistencyLevel::{All, One};
+use meridian_types::OnMergeFault;
+
+use super::merging::{Table, texts};
+use super::*;
+
+/// Enough for two background passes.
+const QUIET_MS: u64 = 30_000;
+
+fn tags(cluster: &Cluster) -> Table<'_> {
+    Table::create(cluster, "geo.tags", "union-json", OnMergeFault::Siblings).unwrap()
+}
+
+fn list(numbers: Range<u32>) -> String {
+    format!("{:?}", Vec::from_iter(numbers)).replace(' ', "")
+}
+
+fn item(number: u32) -> PutItem {
+    let value = Some(format!("[{number}]").into());
+    PutItem { key: "key".into(), value, expiry: Expiry::Never, context: None, write_id: None }
+}
+
+fn write(Table { cluster, name }: &Table<'_>, node: u32, item: PutItem) {
+    let batch = Batch { table: name.clone(), items: vec![item], consistency: One };
+    let done = cluster.world.run(cluster.call(node, Request::Batch(batch)));
+    assert!(matches!(&done, Ok(Outcome::Batch(it)) if it.results[0].is_ok()), "{done:?}");
+}
+
+fn entries(Table { cluster, name }: &Table<'_>, node: u32) -> usize {
+    let store = cluster.nodes[&NodeId(node)].store();
+    let row = store.row_key(store.catalog().table(name).unwrap(), "key".into());
+    store.read(&row).unwrap().row.entries().len()
+}
+
+/// Three nodes that collect tombstones.
+fn collecting() -> Cluster {
+    let mut cluster = Cluster::synced(3, SyncPolicy::Always);
+    cluster.collects = true;
+    for node in (1..=3).map(NodeId) {
+        cluster.stop(node);
+        cluster.start(node, 1);
+        cluster.world.pass(5_000);
+    }
+    cluster
+}
+
+#[test]
+fn a_quiet_key_is_folded_and_an_earlier_context_replaces_it() {
+    let cluster = collecting();
+    let table = tags(&cluster);
+    (0..20).for_each(|n| write(&table, 1 + n % 3, item(n)));
+    let before = table.get_from(1).unwrap();
+    cluster.world.pass(2 * QUIET_MS);
+    assert!(table.stored().iter().all(|&count| count < 8), "{:?}", table.stored());
+    assert_eq!(table.get_from(2).unwrap().values, before.values);
+    table.put(2, "[21]", None);
+    table.put(3, "[20]", before.context);
+    assert_eq!(texts(&table.get_from(1).unwrap()), ["[20,21]"]);
+}
+
+#[test]
+fn a_delete_wins_against_a_concurrent_fold_and_both_are_collected() {
+    let cluster = collecting();
+    let table = tags(&cluster);
+    (0..99).for_each(|n| table.put(1, &list(n..n + 1), None));
+    let context = table.get_from(1).unwrap().context;
+    cluster.world.island.lock().insert(NodeId(3));
+    write(&table, 1, PutItem { value: None, context, ..item(0) });
+    (99..149).for_each(|n| write(&table, 3, item(n)));
+    assert!(entries(&table, 3) < 149, "node 3 has folded");
+    cluster.world.pass(QUIET_MS);
+    cluster.world.island.lock().clear();
+    for round in 0..5 {
+        cluster.world.pass(QUIET_MS);
+        assert_eq!(texts(&table.get_from(2).unwrap()), [list(99..149)], "round {round}");
+    }
+    assert_eq!([1, 2, 3].map(|node| entries(&table, node)), [2; 3], "one value and its record");
+}
+
+#[test]
+fn values_with_a_ttl_are_folded_and_expire() {
+    let cluster = Cluster::of(3);
+    let table = tags(&cluster);
+    write(&table, 1, item(0));
+    for n in 1..600 {
+        let expiry = Expiry::At(cluster.world.wall().plus(20_000));
+        write(&table, 1, PutItem { expiry, ..item(n) });
+        cluster.world.pass(5);
+    }
+    assert_eq!(texts(&table.get_from(2).unwrap()), [list(0..600)]);
+    cluster.world.pass(20_000);
+    assert_eq!(texts(&table.get_from(2).unwrap()), ["[0]"]);
+}
+
+#[test]
+fn replicas_fold_the_atomic_batches_of_another_coordinator() {
+    let dcs = [(DcId(1), "dc", 3), (DcId(2), "edge", 1)];
+    let cluster = Cluster::in_dcs(&dcs, SyncPolicy::default());
+    let table = tags(&cluster);
+    for n in 0..200 {
+        let writes = vec![TableWrite { table: table.name.clone(), item: item(n) }];
+        let batch = Request::AtomicBatch(AtomicBatch { writes, consistency: All });
+        cluster.world.run(cluster.call(4, batch)).unwrap();
+    }
+    assert!(entries(&table, 1) < 110);
+    assert_eq!(texts(&table.get_from(4).unwrap()), [list(0..200)]);
+}
+
+#[test]
+fn a_resolver_and_a_failing_merge_keep_their_siblings() {
+    let cluster = Cluster::of(3);
+    let resolver = Table::create(&cluster, "geo.log", "joined", OnMergeFault::Siblings).unwrap();
+    for table in [tags(&cluster), resolver] {
+        (0..10).for_each(|n| table.put(1, &format!("text {n}"), None));
+        table.get_from(1).unwrap();
+        cluster.world.pass(QUIET_MS);
+        assert_eq!(table.stored(), [10; 3]);
+    }
+}
