@@ -36,7 +36,7 @@ pub use doors::{Door, DoorMetrics};
 pub use health::HealthMetrics;
 pub use hints::{HintFate, HintMetrics};
 pub use histogram::{Histogram, Snapshot};
-pub use merges::{MergeMetrics, Merges};
+pub use merges::{MergeCosts, MergeMetrics, Merges};
 pub use metrics::Metrics;
 pub use peers::{PeerMetrics, Peers};
 pub use prometheus_client::metrics::counter::Counter;

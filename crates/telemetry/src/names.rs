@@ -53,6 +53,11 @@ pub(crate) const MERGES: Named = ("merges", "Successful merge function calls");
 pub(crate) const MERGE_FAULTS: Named =
     ("merge_faults", "Failed merge function calls, handled by the table's failure policy");
 pub(crate) const MERGED_SIBLINGS: Named = ("merged_siblings", "Siblings passed to merge functions");
+pub(crate) const MERGE_DURATION: Named = ("merge_duration", "Duration of a merge function call");
+pub(crate) const MERGE_FUEL: Named =
+    ("merge_fuel", "Fuel used by merge modules; rules count 20 units per input byte");
+pub(crate) const MERGE_INPUT: Named =
+    ("merge_input", "Size of the siblings passed to a merge function call");
 pub(crate) const MERGE_TIME: Named = ("merge_time", "Time spent in merge functions");
 
 pub(crate) const HINTS_STORED: Named = ("hints_stored", "Hints stored for a peer");

@@ -25,6 +25,7 @@ fn scrape() -> String {
     metrics.door(Door::Resp).accepted.inc();
     metrics.peers().peer("eu-1", "eu").acks.inc();
     metrics.merges().function("max").siblings.inc();
+    metrics.merges().costs("max").observe(Duration::ZERO, 1, 1);
     metrics.storage().set(StorageGauge::WalBytes, 1);
     metrics.hints().set(HintFate::Superseded, 1);
     metrics.set_connection_limit(Door::Resp, 1);
