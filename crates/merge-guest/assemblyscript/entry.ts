@@ -68,6 +68,8 @@ function run<F>(userMerge: F, siblings: string[]): string {
 // Decoding replaces invalid bytes, which would change the stored data.
 function decode(start: usize, size: u32): string {
   const text = String.UTF8.decodeUnsafe(start, size);
+  // Only ASCII has one character per byte.
+  if (text.length == size) return text;
   const again = String.UTF8.encode(text);
   if (again.byteLength != size || memory.compare(changetype<usize>(again), start, size) != 0) {
     reject("a sibling is not UTF-8");

@@ -1,4 +1,5 @@
 import { reject } from "./error";
+import { TextBuilder, codeAt } from "./text";
 
 export enum Kind {
   Null,
@@ -9,6 +10,7 @@ export enum Kind {
   Object,
 }
 
+const HEX = "0123456789abcdef";
 const KIND_NAMES = ["null", "a boolean", "a number", "a string", "an array", "an object"];
 
 /**
@@ -118,16 +120,35 @@ export class Json {
 
   /** Compact JSON. Comparing it is a simple way to break a tie. */
   toString(): string {
-    if (this.kind == Kind.String) return quote(this.text);
-    if (this.kind == Kind.Array) {
-      return "[" + this.items!.map<string>((item: Json) => item.toString()).join(",") + "]";
+    const out = new TextBuilder();
+    this.write(out);
+    return out.toString();
+  }
+
+  private write(out: TextBuilder): void {
+    if (this.kind == Kind.String) {
+      quote(this.text, out);
+    } else if (this.kind == Kind.Array) {
+      const items = this.items!;
+      out.add("[");
+      for (let i = 0; i < items.length; i++) {
+        if (i > 0) out.add(",");
+        items[i].write(out);
+      }
+      out.add("]");
+    } else if (this.kind == Kind.Object) {
+      const names = this.keys();
+      out.add("{");
+      for (let i = 0; i < names.length; i++) {
+        if (i > 0) out.add(",");
+        quote(names[i], out);
+        out.add(":");
+        this.fields!.get(names[i]).write(out);
+      }
+      out.add("}");
+    } else {
+      out.add(this.text);
     }
-    if (this.kind != Kind.Object) return this.text;
-    const fields = this.keys();
-    for (let i = 0; i < fields.length; i++) {
-      fields[i] = quote(fields[i]) + ":" + this.get(fields[i]).toString();
-    }
-    return "{" + fields.join(",") + "}";
   }
 
   private is(kind: Kind): bool {
@@ -138,19 +159,25 @@ export class Json {
   }
 }
 
-function quote(text: string): string {
-  const parts = ['"'];
+function quote(text: string, out: TextBuilder): void {
+  out.add('"');
   let start = 0;
-  for (let at = 0; at < text.length; at++) {
-    const code = text.codePointAt(at);
-    if (code > 0xffff) at++;
+  for (let at = 0, length = text.length; at < length; at++) {
+    const code = codeAt(text, at);
     const isQuoted = code == 0x22 || code == 0x5c;
     // UTF-8 cannot hold an unpaired surrogate.
-    if (!isQuoted && code >= 0x20 && (code < 0xd800 || code > 0xdfff)) continue;
-    parts.push(text.substring(start, at));
-    parts.push(isQuoted ? "\\" + text.charAt(at) : "\\u" + code.toString(16).padStart(4, "0"));
-    start = at + 1;
+    if (isQuoted || code < 0x20 || (code & 0xf800) == 0xd800) {
+      if (text.codePointAt(at) > 0xffff) {
+        at++;
+      } else {
+        out.addRange(text, start, at);
+        out.add(isQuoted ? "\\" : "\\u");
+        if (isQuoted) out.addCode(code);
+        else for (let bit = 12; bit >= 0; bit -= 4) out.addCode(codeAt(HEX, (code >> bit) & 15));
+        start = at + 1;
+      }
+    }
   }
-  parts.push(text.substring(start));
-  return parts.join("") + '"';
+  out.addRange(text, start, text.length);
+  out.add('"');
 }

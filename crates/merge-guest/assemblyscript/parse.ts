@@ -1,8 +1,25 @@
 import { reject } from "./error";
 import { Json, Kind } from "./json";
+import { TextBuilder, codeAt } from "./text";
 
 const MAX_DEPTH = 64;
 const HEX = "0123456789abcdefABCDEF";
+
+const QUOTE = 0x22;
+const PLUS = 0x2b;
+const COMMA = 0x2c;
+const MINUS = 0x2d;
+const DOT = 0x2e;
+const ZERO = 0x30;
+const COLON = 0x3a;
+const UPPER_E = 0x45;
+const OPEN_ARRAY = 0x5b;
+const BACKSLASH = 0x5c;
+const CLOSE_ARRAY = 0x5d;
+const LOWER_E = 0x65;
+const LOWER_U = 0x75;
+const OPEN_OBJECT = 0x7b;
+const CLOSE_OBJECT = 0x7d;
 
 /** Parses JSON (RFC 8259). Invalid input or a repeated field rejects the merge. */
 export function parse(text: string): Json {
@@ -25,67 +42,81 @@ class Parser {
   }
 
   skipSpace(): void {
-    while (this.take(" ") || this.take("\n") || this.take("\r") || this.take("\t")) {}
+    let code = this.peek();
+    while (code <= 0x20 && (code == 0x20 || code == 0x0a || code == 0x0d || code == 0x09)) {
+      code = this.text.charCodeAt(++this.at);
+    }
   }
 
   value(depth: i32): Json {
     if (depth > MAX_DEPTH) this.fail("nested too deeply");
-    if (this.token("{")) return this.object(depth + 1);
-    if (this.take("[")) return this.array(depth + 1);
-    if (this.take('"')) return Json.string(this.string());
-    if (this.take("true")) return Json.boolean(true);
-    if (this.take("false")) return Json.boolean(false);
-    if (this.take("null")) return new Json();
-    return this.number();
+    if (this.token(QUOTE)) return Json.string(this.string());
+    else if (this.take(OPEN_OBJECT)) return this.object(depth + 1);
+    else if (this.take(OPEN_ARRAY)) return this.array(depth + 1);
+    else if (this.peek() < COLON) return this.number();
+    else if (this.word("true")) return Json.boolean(true);
+    else if (this.word("false")) return Json.boolean(false);
+    else if (!this.word("null")) this.fail("expected a value");
+    return new Json();
   }
 
-  private take(word: string): bool {
-    const found =
-      this.text.charCodeAt(this.at) == word.charCodeAt(0) && this.text.startsWith(word, this.at);
+  // -1 at the end of the input.
+  private peek(): i32 {
+    return this.text.charCodeAt(this.at);
+  }
+
+  private take(code: i32): bool {
+    const found = this.peek() == code;
+    if (found) this.at++;
+    return found;
+  }
+
+  private word(word: string): bool {
+    const found = this.text.startsWith(word, this.at);
     if (found) this.at += word.length;
     return found;
   }
 
-  private token(word: string): bool {
+  private token(code: i32): bool {
     this.skipSpace();
-    return this.take(word);
+    return this.take(code);
   }
 
-  private expect(word: string): void {
-    if (!this.token(word)) this.fail("expected " + word);
+  private expect(code: i32): void {
+    if (!this.token(code)) this.fail("expected " + String.fromCharCode(code));
   }
 
   private object(depth: i32): Json {
     const object = Json.object();
-    if (this.token("}")) return object;
+    if (this.token(CLOSE_OBJECT)) return object;
     do {
-      this.expect('"');
+      this.expect(QUOTE);
       const name = this.string();
       if (object.has(name)) this.fail(`the field "${name}" appears twice`);
-      this.expect(":");
+      this.expect(COLON);
       object.set(name, this.value(depth));
-    } while (this.token(","));
-    this.expect("}");
+    } while (this.token(COMMA));
+    this.expect(CLOSE_OBJECT);
     return object;
   }
 
   private array(depth: i32): Json {
     const items = new Array<Json>();
-    if (this.token("]")) return Json.array(items);
+    if (this.token(CLOSE_ARRAY)) return Json.array(items);
     do {
       items.push(this.value(depth));
-    } while (this.token(","));
-    this.expect("]");
+    } while (this.token(COMMA));
+    this.expect(CLOSE_ARRAY);
     return Json.array(items);
   }
 
   private number(): Json {
     const start = this.at;
-    this.take("-");
-    if (!this.take("0")) this.digits();
-    if (this.take(".")) this.digits();
-    if (this.take("e") || this.take("E")) {
-      if (!this.take("+")) this.take("-");
+    this.take(MINUS);
+    if (!this.take(ZERO)) this.digits();
+    if (this.take(DOT)) this.digits();
+    if (this.take(LOWER_E) || this.take(UPPER_E)) {
+      if (!this.take(PLUS)) this.take(MINUS);
       this.digits();
     }
     return new Json(Kind.Number, this.text.substring(start, this.at));
@@ -93,30 +124,44 @@ class Parser {
 
   private digits(): void {
     const start = this.at;
-    while (((this.text.charCodeAt(this.at) - 0x30) as u32) < 10) this.at++;
+    while (((this.text.charCodeAt(this.at) - ZERO) as u32) < 10) this.at++;
     if (this.at == start) this.fail("expected a value");
   }
 
   // Starts after the opening quote.
   private string(): string {
-    const parts = new Array<string>();
-    while (true) {
-      const start = this.at;
-      let code = this.text.charCodeAt(this.at);
-      while (code >= 0x20 && code != 0x22 && code != 0x5c) code = this.text.charCodeAt(++this.at);
-      parts.push(this.text.substring(start, this.at));
-      if (!this.take("\\")) break;
-      parts.push(this.escape());
-    }
-    if (!this.take('"')) this.fail("unterminated string");
-    return parts.join("");
+    const first = this.unescaped();
+    return this.take(QUOTE) ? first : this.escapedString(first);
   }
 
-  private escape(): string {
-    if (!this.take("u")) {
+  private unescaped(): string {
+    const text = this.text;
+    const start = this.at;
+    let end = start;
+    for (const length = text.length; end < length; end++) {
+      const code = codeAt(text, end);
+      if (code < 0x20 || code == QUOTE || code == BACKSLASH) break;
+    }
+    this.at = end;
+    return text.substring(start, end);
+  }
+
+  private escapedString(first: string): string {
+    const out = new TextBuilder();
+    out.add(first);
+    while (this.take(BACKSLASH)) {
+      out.addCode(this.escape());
+      out.add(this.unescaped());
+    }
+    if (!this.take(QUOTE)) this.fail("unterminated string");
+    return out.toString();
+  }
+
+  private escape(): i32 {
+    if (!this.take(LOWER_U)) {
       const index = this.at < this.text.length ? '"\\/bfnrt'.indexOf(this.text.charAt(this.at++)) : -1;
       if (index < 0) this.fail("invalid escape");
-      return '"\\/\b\f\n\r\t'.charAt(index);
+      return '"\\/\b\f\n\r\t'.charCodeAt(index);
     }
     let code = 0;
     for (let i = 0; i < 4; i++) {
@@ -124,6 +169,6 @@ class Parser {
       if (index < 0) this.fail("invalid escape");
       code = code * 16 + (index < 16 ? index : index - 6);
     }
-    return String.fromCharCode(code);
+    return code;
   }
 }

@@ -92,11 +92,21 @@ pub fn merge_json<T: Serialize + DeserializeOwned, R: Merged<T>>(
     siblings: &[impl AsRef<[u8]>],
 ) -> Result<Vec<u8>, String> {
     let parse = |(index, sibling): (usize, &[u8])| {
-        serde_json::from_slice(sibling).map_err(|error| format!("sibling {}: {error}", index + 1))
+        // One check of the whole text costs less fuel than serde's check of each string.
+        let parsed = match str::from_utf8(sibling) {
+            Ok(text) => serde_json::from_str(text),
+            Err(_) => serde_json::from_slice(sibling),
+        };
+        parsed.map_err(|error| format!("sibling {}: {error}", index + 1))
     };
     let siblings = siblings.iter().map(AsRef::as_ref).enumerate().map(parse);
     let merged = merge(siblings.collect::<Result<_, _>>()?).into_result()?;
-    serde_json::to_vec(&merged).map_err(|error| format!("cannot encode the result: {error}"))
+    let encoded = serde_json::to_vec(&merged);
+    if cfg!(target_arch = "wasm32") {
+        // The node discards the instance, so freeing would only cost fuel.
+        std::mem::forget(merged);
+    }
+    encoded.map_err(|error| format!("cannot encode the result: {error}"))
 }
 
 /// Version 1 of the module interface. Each merge runs in a new instance, so nothing is freed.

@@ -1,13 +1,10 @@
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
-/// Use ordered collections, so that equal values have equal bytes. Without `deny_unknown_fields`,
-/// a merge would drop the fields that this type lacks.
+/// Without `deny_unknown_fields`, a merge would drop the fields that this type lacks.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Player {
-    badges: BTreeSet<String>,
+    badges: Vec<String>,
     best_score: u64,
 }
 
@@ -17,6 +14,9 @@ fn merge(siblings: Vec<Player>) -> Player {
         merged.badges.extend(player.badges);
         merged.best_score = merged.best_score.max(player.best_score);
     }
+    // Equal values must have equal bytes. A `BTreeSet` does that too, for more fuel.
+    merged.badges.sort();
+    merged.badges.dedup();
     merged
 }
 

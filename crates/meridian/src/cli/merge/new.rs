@@ -76,6 +76,7 @@ const ASSEMBLYSCRIPT: Template = Template {
         ("meridian/index.ts", guest!("assemblyscript/index.ts")),
         ("meridian/json.ts", guest!("assemblyscript/json.ts")),
         ("meridian/parse.ts", guest!("assemblyscript/parse.ts")),
+        ("meridian/text.ts", guest!("assemblyscript/text.ts")),
     ],
 };
 
