@@ -30,6 +30,7 @@
 #![deny(missing_docs)]
 
 mod abi;
+mod budget;
 mod guarded;
 mod limits;
 mod module;
@@ -37,6 +38,8 @@ mod package;
 mod wasm;
 
 pub use abi::ABI_VERSION;
+pub use budget::Budget;
+#[expect(deprecated, reason = "a released name")]
 pub use guarded::Guarded;
 pub use limits::Limits;
 pub use module::{MergeModule, ModuleError, module_id};

@@ -2,6 +2,8 @@
 
 /// Limits of one merge, and of the module itself. All are the same on every node, because a merge that
 /// succeeds on one replica and fails on another gives readers different answers.
+///
+/// Fuel, memory and output are minimums, which grow with the input: see [`Budget`](crate::Budget).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Steps: about one for each simple instruction, more for copying memory. The default is some tenths
@@ -22,7 +24,8 @@ impl Default for Limits {
         Self {
             fuel: 50_000_000,
             memory_bytes: 32 << 20,
-            input_bytes: 8 << 20,
+            // Twice the cap on the siblings of a key, which concurrent writes can exceed.
+            input_bytes: 64 << 20,
             output_bytes: 8 << 20,
             module_bytes: 1 << 20,
         }

@@ -5,10 +5,11 @@ use meridian_merge::{MergeFault, MergeFn, Rules};
 use meridian_types::ModuleId;
 
 use crate::abi::{self, ABI_VERSION};
+use crate::budget::Budget;
 use crate::limits::Limits;
 use crate::wasm::Wasm;
 
-/// The fuel that rules are charged per input byte. It only counts towards the budget of a law check.
+/// The fuel that rules are charged per input byte. It limits only a law check.
 const RULES_FUEL_PER_BYTE: u64 = 20;
 
 /// The identity of these bytes, whether they are a module or not.
@@ -53,6 +54,7 @@ pub enum ModuleError {
 pub struct MergeModule {
     id: ModuleId,
     limits: Limits,
+    budget: Budget,
     code: Code,
 }
 
@@ -71,12 +73,13 @@ impl MergeModule {
         if source.len() > limits.module_bytes {
             return Err(ModuleError::TooLarge { bytes: source.len(), most: limits.module_bytes });
         }
+        let budget = Budget::of(source);
         let code = if Rules::detect(source) {
             Code::Rules(Rules::parse(source).map_err(|why| ModuleError::Invalid(why.to_string()))?)
         } else {
-            Code::Wasm(Wasm::new(source, limits)?)
+            Code::Wasm(Wasm::new(source, budget.limits(limits, 0))?)
         };
-        Ok(Self { id: module_id(source), limits, code })
+        Ok(Self { id: module_id(source), limits, budget, code })
     }
 
     /// Its identity.
@@ -85,10 +88,10 @@ impl MergeModule {
         self.id
     }
 
-    /// The limits that it runs in.
+    /// Its limits for the smallest input.
     #[must_use]
     pub fn limits(&self) -> Limits {
-        self.limits
+        self.budget.limits(self.limits, 0)
     }
 
     /// The names of its exports. Rules have none.
@@ -105,22 +108,26 @@ impl MergeModule {
     /// # Errors
     /// Those of [`MergeFn::merge`].
     pub fn merge_measured(&self, siblings: &[Bytes]) -> Result<(Bytes, u64), MergeFault> {
-        self.merge_within(siblings, self.limits.fuel)
+        let (merged, fuel) = self.run(siblings, &|| false);
+        Ok((merged?, fuel))
     }
 
-    /// As [`Self::merge_measured`], with this much fuel.
-    pub(crate) fn merge_within(
+    /// Merges, and returns the fuel used also after a fault. A WebAssembly module polls
+    /// `is_cancelled` several times a second, and fails once it returns true.
+    pub fn run(
         &self,
         siblings: &[Bytes],
-        fuel: u64,
-    ) -> Result<(Bytes, u64), MergeFault> {
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> (Result<Bytes, MergeFault>, u64) {
         let (bytes, most) = (abi::list_bytes(siblings), self.limits.input_bytes);
         if bytes > most {
-            return Err(MergeFault::TooLarge { what: "siblings", bytes, most });
+            return (Err(MergeFault::TooLarge { what: "siblings", bytes, most }), 0);
         }
         match &self.code {
-            Code::Wasm(wasm) => wasm.merge(siblings, fuel),
-            Code::Rules(rules) => Ok((rules.merge(siblings)?, bytes as u64 * RULES_FUEL_PER_BYTE)),
+            Code::Wasm(wasm) => {
+                wasm.merge(siblings, self.budget.limits(self.limits, bytes), is_cancelled)
+            }
+            Code::Rules(rules) => (rules.merge(siblings), bytes as u64 * RULES_FUEL_PER_BYTE),
         }
     }
 }

@@ -5,7 +5,7 @@ use meridian_merge::MergeFault;
 use wasmi::errors::{ErrorKind, InstantiationError};
 use wasmi::{
     CompilationMode, Config, EnforcedLimits, Engine, Instance, Memory, Module, Store, StoreLimits,
-    StoreLimitsBuilder, TrapCode, WasmParams, WasmResults,
+    StoreLimitsBuilder, TrapCode, TypedResumableCall, WasmParams, WasmResults,
 };
 
 use crate::abi::{self, ABI_VERSION};
@@ -15,11 +15,14 @@ use crate::module::ModuleError;
 /// The maximum length of a module's own error message.
 const MAX_MESSAGE_BYTES: usize = 256;
 
+/// The fuel between two checks for cancellation. It also limits a `start` function, which cannot
+/// be resumed.
+const FUEL_SLICE: u64 = 50_000_000;
+
 /// A compiled module. Dropping it frees its code.
 #[derive(Debug)]
 pub(crate) struct Wasm {
     module: Module,
-    limits: Limits,
     pub(crate) samples: Vec<Bytes>,
 }
 
@@ -32,8 +35,8 @@ impl Wasm {
         if let Some(import) = module.imports().next() {
             return Err(ModuleError::Imports(format!("`{}.{}`", import.module(), import.name())));
         }
-        let mut loaded = Self { module, limits, samples: Vec::new() };
-        loaded.check_exports()?;
+        let mut loaded = Self { module, samples: Vec::new() };
+        loaded.check_exports(limits)?;
         Ok(loaded)
     }
 
@@ -42,8 +45,9 @@ impl Wasm {
         self.module.exports().map(|export| export.name())
     }
 
-    fn check_exports(&mut self) -> Result<(), ModuleError> {
-        let mut run = self.start(self.limits.fuel).map_err(ModuleError::Unusable)?;
+    fn check_exports(&mut self, limits: Limits) -> Result<(), ModuleError> {
+        let mut run = self.start(limits, &|| false).map_err(ModuleError::Unusable)?;
+        run.initialize().map_err(ModuleError::Unusable)?;
         let instance = run.instance;
         let has = |found: bool, what| if found { Ok(()) } else { Err(ModuleError::Missing(what)) };
         has(run.memory.is_some(), "memory `memory`")?;
@@ -65,60 +69,109 @@ impl Wasm {
         Ok(())
     }
 
-    fn start(&self, fuel: u64) -> Result<Run, MergeFault> {
-        let allowed = Limits { fuel, ..self.limits };
+    fn start<'a>(
+        &self,
+        allowed: Limits,
+        is_cancelled: &'a dyn Fn() -> bool,
+    ) -> Result<Run<'a>, MergeFault> {
         let limits = StoreLimitsBuilder::new()
-            .memory_size(self.limits.memory_bytes)
+            .memory_size(allowed.memory_bytes)
             // Functions that are called through pointers; a large Rust module has some hundred.
             .table_elements(100_000)
             .trap_on_grow_failure(true)
             .build();
         let mut store = Store::new(self.module.engine(), limits);
         store.limiter(|limits| limits);
-        let fault = |why| fault(&why, allowed);
+        let fuel = allowed.fuel.min(FUEL_SLICE);
+        let fault = |why| fault(&why, Limits { fuel, ..allowed });
         store.set_fuel(fuel).map_err(fault)?;
         let instance = Instance::new(&mut store, &self.module, &[]).map_err(fault)?;
         let memory = instance.get_memory(&store, "memory");
-        let mut run = Run { store, instance, memory, limits: allowed };
-        // A reactor module runs its constructors here.
-        if instance.get_func(&run.store, "_initialize").is_some() {
-            run.call::<(), ()>("_initialize", ())?;
-        }
-        Ok(run)
+        Ok(Run { store, instance, memory, limits: allowed, granted: fuel, is_cancelled })
     }
 
     /// Merges siblings that fit the input limit. Returns the result and the fuel used.
-    pub(crate) fn merge(&self, siblings: &[Bytes], fuel: u64) -> Result<(Bytes, u64), MergeFault> {
-        let mut input = Vec::with_capacity(abi::list_bytes(siblings));
-        abi::write_list(siblings, &mut input);
-        let mut run = self.start(fuel)?;
-        // Limits keep it far below 2 GiB.
-        let length = i32::try_from(input.len()).unwrap_or(i32::MAX);
-        let place: i32 = run.call("alloc", length)?;
-        run.write(place.cast_unsigned() as usize, &input)?;
-        let merged = run.call("merge", (place, length)).and_then(|answer| run.answer(answer));
-        let merged = merged.map_err(|fault| run.explain(fault))?;
-        Ok((merged, fuel - run.store.get_fuel().unwrap_or_default()))
+    pub(crate) fn merge(
+        &self,
+        siblings: &[Bytes],
+        limits: Limits,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> (Result<Bytes, MergeFault>, u64) {
+        match self.start(limits, is_cancelled) {
+            Ok(mut run) => (run.merge(siblings), run.fuel_used()),
+            Err(fault) => (Err(fault), 0),
+        }
     }
 }
 
 /// One instance, for one merge.
-struct Run {
+struct Run<'a> {
     store: Store<StoreLimits>,
     instance: Instance,
     memory: Option<Memory>,
     limits: Limits,
+    /// The fuel that the store has received so far.
+    granted: u64,
+    is_cancelled: &'a dyn Fn() -> bool,
 }
 
-impl Run {
+impl Run<'_> {
+    /// Runs the constructors of a reactor module.
+    fn initialize(&mut self) -> Result<(), MergeFault> {
+        match self.instance.get_func(&self.store, "_initialize") {
+            Some(_) => self.call("_initialize", ()),
+            None => Ok(()),
+        }
+    }
+
+    fn merge(&mut self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
+        self.initialize()?;
+        let mut input = Vec::with_capacity(abi::list_bytes(siblings));
+        abi::write_list(siblings, &mut input);
+        // Limits keep it far below 2 GiB.
+        let length = i32::try_from(input.len()).unwrap_or(i32::MAX);
+        let place: i32 = self.call("alloc", length)?;
+        self.write(place.cast_unsigned() as usize, &input)?;
+        drop(input);
+        let merged = self.call("merge", (place, length)).and_then(|answer| self.answer(answer));
+        merged.map_err(|fault| self.explain(fault))
+    }
+
     fn call<P: WasmParams, R: WasmResults>(
         &mut self,
         name: &str,
         with: P,
     ) -> Result<R, MergeFault> {
         let function = self.instance.get_typed_func::<P, R>(&self.store, name);
-        let called = function.and_then(|function| function.call(&mut self.store, with));
-        called.map_err(|why| fault(&why, self.limits))
+        let mut call = function.and_then(|function| function.call_resumable(&mut self.store, with));
+        loop {
+            match call.map_err(|why| fault(&why, self.limits))? {
+                TypedResumableCall::Finished(result) => return Ok(result),
+                TypedResumableCall::HostTrap(trap) => {
+                    return Err(fault(trap.host_error(), self.limits));
+                }
+                TypedResumableCall::OutOfFuel(paused) => {
+                    self.refuel()?;
+                    call = paused.resume(&mut self.store);
+                }
+            }
+        }
+    }
+
+    fn refuel(&mut self) -> Result<(), MergeFault> {
+        if self.granted == self.limits.fuel {
+            return Err(MergeFault::OutOfFuel { fuel: self.limits.fuel });
+        }
+        if (self.is_cancelled)() {
+            return Err(MergeFault::Crashed("the merge was cancelled".into()));
+        }
+        let used = self.fuel_used();
+        self.granted = self.limits.fuel.min(self.granted + FUEL_SLICE);
+        self.store.set_fuel(self.granted - used).map_err(|why| fault(&why, self.limits))
+    }
+
+    fn fuel_used(&self) -> u64 {
+        self.granted - self.store.get_fuel().unwrap_or_default()
     }
 
     /// Replaces the reason of a rejection or a trap with the module's own message, if it has one.

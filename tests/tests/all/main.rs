@@ -30,6 +30,7 @@ mod lost_nodes;
 mod lost_rows;
 mod membership;
 mod merge_functions;
+mod merge_limits;
 mod operations;
 mod process_kills;
 mod redis;

@@ -3,11 +3,10 @@
 
 use bytes::Bytes;
 use meridian_merge::laws::{Effort, Law, Refusal, Samples, check};
-use meridian_merge::{Breaker, MergeFault, MergeFn, Strength};
+use meridian_merge::{MergeFault, MergeFn, Strength};
 use meridian_merge_wasm::{
-    Guarded, Limits, MergeModule, ModuleError, Package, PackageError, module_id,
+    Budget, Limits, MergeModule, ModuleError, Package, PackageError, module_id,
 };
-use meridian_types::Millis;
 
 const MEMORY: &str = r#"(memory (export "memory") 1)"#;
 const ABI: &str = r#"(func (export "meridian_abi") (result i32) (i32.const 1))"#;
@@ -194,46 +193,57 @@ fn a_module_is_named_by_its_bytes() {
     assert_eq!(module_id(b"").to_string(), known);
 }
 
-/// Loops where the first sibling begins with an `x`.
-#[test]
-fn a_value_that_hangs_the_module_is_tried_once_and_many_suspend_it() {
-    let body = format!(
-        "(loop $hang (br_if $hang (i32.eq (i32.const 120)
-            (i32.load8_u (i32.add (local.get $at) (i32.const 8)))))) {FIRST}"
+const ENDLESS: &str = "(loop $again (br $again)) (unreachable)";
+
+fn with_budget(body: &str, budget: Budget) -> MergeModule {
+    let text = format!(
+        r#"(module {MEMORY} {ABI} {ALLOC}
+            (func (export "merge") (param i32 i32) (result i64) {body}))"#
     );
-    let guarded = Guarded::new(merging(&body));
-    let pair = |first: String| [Bytes::from(first), Bytes::from_static(b"other")];
-    let hangs = Err(MergeFault::OutOfFuel { fuel: LIMITS.fuel });
-    for _ in 0..100 {
-        assert_eq!(guarded.merge(&pair("x".into()), Millis(0)), hangs);
-        assert_eq!(guarded.merge(&pair("fine".into()), Millis(0)).unwrap(), "fine");
-    }
-    for n in 0..Breaker::TRIPS_AT {
-        assert_eq!(guarded.merge(&pair(format!("x{n}")), Millis(0)), hangs);
-    }
-    assert_eq!(guarded.merge(&pair("x, new".into()), Millis(1)), Err(MergeFault::Suspended));
-    assert_eq!(guarded.merge(&pair("fine".into()), Millis(Breaker::PAUSE_MS)).unwrap(), "fine");
-    assert_eq!(guarded.merge(&pair("fine".into()), Millis(Breaker::PAUSE_MS)).unwrap(), "fine");
+    let wasm = wat::parse_str(text).unwrap_or_else(|why| panic!("{why}"));
+    MergeModule::new(&budget.attach(&wasm), LIMITS).unwrap_or_else(|why| panic!("{why}"))
 }
 
-/// The module spends some hundred units of fuel per input byte.
 #[test]
-fn oversized_keys_do_not_stop_small_keys_from_merging() {
-    let guarded = Guarded::new(merging(&format!(
-        "(global.set $calls (i32.mul (local.get $length) (i32.const 50)))
-        (loop $work
-            (global.set $calls (i32.sub (global.get $calls) (i32.const 1)))
-            (br_if $work (global.get $calls))) {FIRST}"
-    )));
-    let merge = |bytes: u32, now| {
-        guarded.merge(&["a".into(), "b".repeat(bytes as usize).into()], Millis(now))
-    };
-    for n in 0..Breaker::TRIPS_AT {
-        assert_eq!(merge(9_000 + n, 0), Err(MergeFault::OutOfFuel { fuel: LIMITS.fuel }));
+fn fuel_and_memory_grow_with_the_input_as_the_module_says() {
+    let mut budget = Budget::default();
+    (budget.fuel_per_byte, budget.memory_per_byte) = (Some(30), Some(1_000));
+    budget.min_memory_mb = Some(1);
+    let greedy = with_budget("(drop (memory.grow (i32.const 1000))) (i64.const 0)", budget);
+    for (input, fuel, bytes) in [(10, LIMITS.fuel, 1 << 20), (10_000, 300_000, 10_000_000)] {
+        // The list adds eight bytes.
+        let siblings = [Bytes::from(vec![0; input - 8])];
+        let (merged, used) = with_budget(ENDLESS, budget).run(&siblings, &|| false);
+        assert_eq!(merged, Err(MergeFault::OutOfFuel { fuel }));
+        assert!((fuel - 10..=fuel).contains(&used), "{used}");
+        assert_eq!(greedy.merge(&siblings), Err(MergeFault::OutOfMemory { bytes }));
     }
-    assert_eq!(merge(1, 1).unwrap(), "a");
-    assert_eq!(merge(200, 1), Err(MergeFault::Suspended), "the fuel is still reduced");
-    assert_eq!(merge(200, Breaker::PAUSE_MS).unwrap(), "a");
+}
+
+#[test]
+fn a_long_merge_can_be_cancelled() {
+    let mut budget = Budget::default();
+    budget.min_fuel_millions = Some(500);
+    // Skipped code is charged, which spends the fuel quickly.
+    let skipped = "(local.set 1 (i32.add (local.get 0) (local.get 1)))".repeat(500);
+    let body = format!("(loop $again (br_if $again (local.get 0)) {skipped}) (unreachable)");
+    let module = with_budget(&body, budget);
+    assert_eq!(module.merge(&siblings()), Err(MergeFault::OutOfFuel { fuel: 500_000_000 }));
+    let (merged, used) = module.run(&siblings(), &|| true);
+    assert_eq!(merged, Err(MergeFault::Crashed("the merge was cancelled".into())));
+    assert!(used <= 50_000_000, "{used}");
+}
+
+#[test]
+fn stored_limits_stay_readable_and_are_replaced_in_place() {
+    let stored =
+        b"\0asm\x01\0\0\0\0\x22\x11meridian.limits.1\x01\0\0\0\x02\0\0\0\0\0\0\0\x04\0\0\0";
+    let budget = Budget::of(stored);
+    assert_eq!((budget.min_fuel_millions, budget.min_memory_mb), (Some(1), None));
+    assert_eq!(budget.rates(), (2, 4));
+    assert_eq!(budget.attach(stored), stored);
+    assert_eq!(Budget::default().attach(stored), stored[..8]);
+    assert_eq!(budget.attach(b"{}"), b"{}");
 }
 
 /// Where a module was registered `merge` gave other bytes: readers there and here would disagree.

@@ -2,9 +2,11 @@
 
 mod comparison;
 mod function;
+mod limits;
 mod new;
 mod preview;
 mod registered;
+mod run;
 mod samples;
 mod warning;
 
@@ -44,13 +46,7 @@ enum MergeCommand {
         preview: preview::PreviewArgs,
     },
     /// Merge the given values in order and print the result. Needs no cluster.
-    Run {
-        /// WebAssembly module (`.wasm` or `.wat`), JSON rules file or name of a built-in function.
-        function: String,
-        /// Sibling values to merge.
-        #[arg(required = true)]
-        values: Vec<String>,
-    },
+    Run(run::RunArgs),
     /// Show a module's hash, exports and fuel cost, or the versions of a registered function.
     Inspect {
         /// Module file or name of a registered function.
@@ -67,6 +63,11 @@ enum MergeCommand {
     Register(RegisterArgs),
     /// List the registered merge functions.
     List(ConnectArgs),
+    /// Show or change the fuel and memory limits of a registered module.
+    ///
+    /// A change registers and promotes the active module with the new limits, so `merge rollback`
+    /// reverts it. Later versions inherit the limits.
+    Limits(limits::LimitsArgs),
     /// Activate another registered version of a function.
     Promote {
         /// Function name.
@@ -100,7 +101,7 @@ struct RegisterArgs {
 struct TestArgs {
     /// WebAssembly module (`.wasm` or `.wat`), JSON rules file or name of a built-in function.
     function: String,
-    /// Laws to check: a `lattice` may also collapse stored siblings; a `resolver` only combines
+    /// Laws to check: a `lattice` may also fold stored siblings; a `resolver` only combines
     /// them on reads.
     #[arg(long = "as", value_name = "STRENGTH", default_value = "lattice")]
     strength: Strength,
@@ -121,6 +122,8 @@ struct TestArgs {
     /// Test only the samples, without mutating them.
     #[arg(long)]
     only_samples: bool,
+    #[command(flatten)]
+    budget: limits::BudgetArgs,
 }
 
 pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
@@ -129,11 +132,12 @@ pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
         MergeCommand::Test { test, preview } => match &preview.table {
             Some(table) => wait(preview::run(&test, (table, &preview), output)),
             None => {
-                let function = Function::open(&test.function)?;
+                let function = test.budget.open(&test.function)?;
                 Verdict::of(&test, function.merge_fn(), &test.read_samples()?).print(output)
             }
         },
-        MergeCommand::Run { function, values } => try_out(&function, &values, output),
+        MergeCommand::Run(args) => run::run(args, output),
+        MergeCommand::Limits(args) => wait(limits::run(args, output)),
         MergeCommand::Inspect { function, connect } => match Path::new(&function).exists() {
             true => inspect(&function, output),
             false => wait(registered::inspect(&function, &connect, output)),
@@ -271,17 +275,6 @@ fn outcome_json(outcome: &Result<Bytes, MergeFault>) -> Value {
         Ok(value) => bytes_json(value),
         Err(fault) => json!({ "fault": fault.to_string() }),
     }
-}
-
-fn try_out(function: &str, values: &[String], output: Output) -> Result<(), Failure> {
-    let siblings: Vec<Bytes> = values.iter().map(|value| Bytes::from(value.clone())).collect();
-    let merged = Function::open(function)?.merge_fn().merge(&siblings);
-    let merged = merged.map_err(|fault| Failure::No(fault.to_string()))?;
-    let person = match std::str::from_utf8(&merged) {
-        Ok(text) => text.to_owned(),
-        Err(_) => merged.escape_ascii().to_string(),
-    };
-    output.answer(&bytes_json(&merged), person)
 }
 
 fn inspect(name: &str, output: Output) -> Result<(), Failure> {

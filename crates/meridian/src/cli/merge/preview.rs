@@ -9,7 +9,7 @@ use clap::Args;
 use meridian_client::operations::{ExportModuleRequest, ExportRowsRequest};
 use meridian_merge::builtin;
 use meridian_merge::laws::Golden;
-use meridian_merge_wasm::Package;
+use meridian_merge_wasm::{Budget, Package};
 use meridian_service::{FunctionView, ModuleState, ModuleView, Outcome, Request};
 use meridian_types::{ConflictPolicy, TableDef, TableName};
 use meridian_wire::records::{Records, from_base64};
@@ -55,6 +55,15 @@ pub(super) async fn run(
         }
     };
     let current = current_function(&session, &def, &functions).await?;
+    let candidate = match (test.budget.apply(&test.function, candidate)?, &current) {
+        // A file inherits the active version's limits, as it will when it is registered.
+        (Function::Module { wasm, .. }, Some(Function::Module { wasm: active, .. }))
+            if Path::new(&test.function).is_file() =>
+        {
+            Function::load(&test.function, Budget::of(&wasm).or(Budget::of(active)).attach(&wasm))?
+        }
+        (candidate, _) => candidate,
+    };
     let current = current.as_ref().map(Function::merge_fn);
     let mut comparison = Comparison::new(current, candidate.merge_fn(), args.show.into());
     let limit = args.limit.unwrap_or(u64::MAX);
@@ -104,7 +113,7 @@ fn find_version<'a>(
 }
 
 /// Downloads a registered version with the results that it must reproduce.
-async fn fetch(
+pub(super) async fn fetch(
     session: &Session,
     name: &str,
     version: &ModuleView,

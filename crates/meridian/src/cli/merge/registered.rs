@@ -19,12 +19,12 @@ const DIGITS: usize = 12;
 
 /// How long a cluster has to change a function by default: every node tries the module first, which may take some
 /// seconds of a processor, and more where nodes are busy.
-const TRIED_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const TRIED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Checks the module here first, as `merge test` does: a node tries fewer values.
 pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), Failure> {
     let RegisterArgs { name, test, connect } = args;
-    let Function::Module { module, wasm } = Function::open(&test.function)? else {
+    let Function::Module { module, wasm } = test.budget.open(&test.function)? else {
         return Err(Failure::No(format!(
             "`{}` is built in and needs no registration; use --policy merge:{0}",
             test.function
@@ -99,7 +99,10 @@ pub(super) async fn all(session: &Session) -> Result<Vec<FunctionView>, Failure>
     send(MergeFunctions::List, session).await
 }
 
-async fn send(request: MergeFunctions, session: &Session) -> Result<Vec<FunctionView>, Failure> {
+pub(super) async fn send(
+    request: MergeFunctions,
+    session: &Session,
+) -> Result<Vec<FunctionView>, Failure> {
     let answer = session.ask(Request::MergeFunctions(request), |outcome| match outcome {
         Outcome::Functions(functions) => Some(functions),
         _ => None,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use meridian_merge::laws::{Effort, Golden, Samples, check};
 use meridian_merge::{MergeFault, MergeFn, builtin};
-use meridian_merge_wasm::{Limits, MergeModule, Package};
+use meridian_merge_wasm::{Budget, Limits, MergeModule, Package};
 use meridian_service::{
     CallContext, Effect, FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView,
     Outcome, RegisterModule, RequestError,
@@ -107,9 +107,11 @@ impl FunctionAdmin {
         if is_builtin || own.names().any(|own| own == name) {
             return Err(refused("name", format!("`{name}` is the name of a built-in function")));
         }
-        let (bytes, strength) = (register.module.len(), register.strength);
         // Checked before any work is done or anything is sent.
         self.schema.refuse_without_majorities(None)?;
+        let register = self.off_thread(|this| this.inherit_budget(register)).await;
+        let register = register.map_err(stopping)??;
+        let (bytes, strength) = (register.module.len(), register.strength);
         let (id, package) = self.off_thread(|_| examined(register)).await.map_err(stopping)??;
         let message = CatalogMessage::Prove(package.clone());
         let timeout = millis(context.timeout);
@@ -130,6 +132,19 @@ impl FunctionAdmin {
             catalog.register_module(&name, module).map(|()| None)
         };
         self.schema.define(context, false, None, register).await.map(drop)
+    }
+
+    /// Gives a new version the fuel and memory settings of the active one, except those that it sets.
+    fn inherit_budget(&self, mut register: RegisterModule) -> Result<RegisterModule, RequestError> {
+        let Ok(function) = self.function(&register.name) else { return Ok(register) };
+        let stored = self.store.module(function.active.module.id);
+        let stored = stored.map_err(|why| not_kept(why.to_string()))?;
+        // A lost or corrupt module must stay replaceable.
+        if let Some(active) = stored.and_then(|bytes| Package::from_bytes(&bytes).ok()) {
+            let budget = Budget::of(&register.module).or(Budget::of(&active.wasm));
+            register.module = budget.attach(&register.module).into();
+        }
+        Ok(register)
     }
 
     async fn promote(
@@ -326,7 +341,8 @@ fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError>
 fn to_reproduce(module: &MergeModule, samples: Samples) -> Vec<(Vec<Bytes>, Bytes)> {
     let mut values = module.samples();
     values.extend(samples.values);
-    let pairs = values.windows(2).take(OWN_SAMPLES).map(<[Bytes]>::to_vec);
+    // A single sample is kept too, so that the package suffices to register the module again.
+    let pairs = values.windows(values.len().clamp(1, 2)).take(OWN_SAMPLES).map(<[Bytes]>::to_vec);
     let merge = |siblings: Vec<Bytes>| {
         let merged = module.merge(&siblings).ok()?;
         Some((siblings, merged))
@@ -348,16 +364,10 @@ impl MergeFn for Metered {
         if self.left.load(Ordering::Relaxed) == 0 {
             return Err(MergeFault::OutOfFuel { fuel: most });
         }
-        let merged = self.module.merge_measured(siblings);
-        let used = match &merged {
-            Ok((_, used)) => *used,
-            Err(MergeFault::OutOfFuel { .. }) => most,
-            // A failed merge does not report its fuel. Most fail early.
-            Err(_) => most / 1_000,
-        };
+        let (merged, used) = self.module.run(siblings, &|| false);
         let left = self.left.load(Ordering::Relaxed);
         self.left.store(left.saturating_sub(used), Ordering::Relaxed);
-        merged.map(|(merged, _)| merged)
+        merged
     }
 
     fn samples(&self) -> Vec<Bytes> {

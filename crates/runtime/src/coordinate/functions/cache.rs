@@ -1,18 +1,22 @@
 //! The results of merge functions, by function version and siblings.
 //!
-//! A result depends on nothing else, so an entry never becomes stale. Faults are not cached.
+//! A result depends on nothing else, so an entry never becomes stale. That includes a fault,
+//! so siblings on which a module loops cost their fuel only once.
 
 use bytes::Bytes;
-use meridian_merge::MergeFault;
 use meridian_telemetry::CacheMetrics;
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 
+use super::Merged;
+
 /// The size until [`MergeCache::resize`] is called.
 const DEFAULT_BYTES: u64 = 1 << 20;
-/// Larger sets of siblings are not cached, because hashing them would hold a request thread.
-const MAX_HASHED_BYTES: usize = 256 << 10;
+/// Larger results are kept apart, because one of them could evict all others.
+const MAX_SMALL_BYTES: u64 = 64 << 10;
+/// The space for the larger results: somewhat more than the largest that a function may return.
+const LARGE_BYTES: u64 = 68 << 20;
 /// The cost of an entry besides its value.
 const OVERHEAD: u64 = 200;
 
@@ -22,94 +26,117 @@ pub(super) type Key = [u8; 32];
 #[derive(Clone)]
 struct Weight;
 
-impl Weighter<Key, Bytes> for Weight {
-    fn weight(&self, _key: &Key, value: &Bytes) -> u64 {
-        OVERHEAD + value.len() as u64
+impl Weighter<Key, Merged> for Weight {
+    fn weight(&self, _key: &Key, merged: &Merged) -> u64 {
+        OVERHEAD + merged.as_ref().map_or_else(|fault| fault.to_string().len(), Bytes::len) as u64
     }
 }
 
-fn new_results(bytes: u64) -> Cache<Key, Bytes, Weight> {
-    Cache::with_weighter(usize::try_from(bytes / (2 * OVERHEAD)).unwrap_or(0).max(1), bytes, Weight)
+struct Results {
+    small: Cache<Key, Merged, Weight>,
+    large: Cache<Key, Merged, Weight>,
 }
 
-/// A cache of merged values, bounded in bytes.
+impl Results {
+    fn new(bytes: u64) -> Self {
+        let cache = |bytes: u64, entry_bytes: u64| {
+            let entries = usize::try_from(bytes / entry_bytes).unwrap_or(0).max(1);
+            Cache::with_weighter(entries, bytes, Weight)
+        };
+        let large_bytes = if bytes == 0 { 0 } else { LARGE_BYTES };
+        Self { small: cache(bytes, 2 * OVERHEAD), large: cache(large_bytes, MAX_SMALL_BYTES) }
+    }
+}
+
+/// A cache of merge results, bounded in bytes.
 pub(crate) struct MergeCache {
-    results: Mutex<Cache<Key, Bytes, Weight>>,
+    results: Mutex<Results>,
     metrics: CacheMetrics,
 }
 
 impl MergeCache {
     pub(super) fn new(metrics: CacheMetrics) -> Self {
-        Self { results: Mutex::new(new_results(DEFAULT_BYTES)), metrics }
+        Self { results: Mutex::new(Results::new(DEFAULT_BYTES)), metrics }
     }
 
-    /// Empties the cache and sets its size; 0 disables it.
+    /// Empties the cache and sets the space for small results; 0 disables the whole cache.
     pub(crate) fn resize(&self, bytes: u64) {
-        *self.results.lock() = new_results(bytes);
+        *self.results.lock() = Results::new(bytes);
         self.metrics.size_bytes.set(0);
     }
 
-    /// The key of a merge, if it is cacheable. `module` is empty for a function in this program.
-    pub(super) fn key(function: &str, module: &[u8], siblings: &[Bytes]) -> Option<Key> {
-        if siblings.iter().map(Bytes::len).sum::<usize>() > MAX_HASHED_BYTES {
-            return None;
-        }
+    /// The key of a merge. `module` is empty for a function in this program.
+    pub(super) fn key(function: &str, module: &[u8], siblings: &[Bytes]) -> Key {
         let mut hasher = blake3::Hasher::new();
         for part in [function.as_bytes(), module].into_iter().chain(siblings.iter().map(|it| &**it))
         {
             hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
         }
-        Some(hasher.finalize().into())
+        hasher.finalize().into()
     }
 
-    /// Returns the cached result, or else runs `merge` and caches its value.
-    pub(super) async fn get_or_merge(
-        &self,
-        key: Option<Key>,
-        merge: impl Future<Output = Result<Bytes, MergeFault>>,
-    ) -> Result<Bytes, MergeFault> {
-        if let Some(value) = key.and_then(|key| self.results.lock().get(&key).cloned()) {
-            self.metrics.hits.inc();
-            return Ok(value);
-        }
+    pub(super) fn get(&self, key: &Key) -> Option<Merged> {
+        let results = self.results.lock();
+        let merged = results.small.get(key).or_else(|| results.large.get(key))?;
+        self.metrics.hits.inc();
+        Some(merged.clone())
+    }
+
+    /// Stores the result of a merge that had to run, and counts the miss.
+    pub(super) fn insert(&self, key: Key, merged: &Merged) {
         self.metrics.misses.inc();
-        let value = merge.await?;
-        if let Some(key) = key {
-            // A copy, because the value may be a slice of a larger message.
-            let copy = Bytes::copy_from_slice(&value);
-            let mut results = self.results.lock();
-            results.insert(key, copy);
-            self.metrics.size_bytes.set(i64::try_from(results.weight()).unwrap_or(i64::MAX));
+        // A copy, because the value may be a slice of a larger message.
+        let copy = merged.clone().map(|value| Bytes::copy_from_slice(&value));
+        let Results { small, large } = &mut *self.results.lock();
+        match Weight.weight(&key, &copy) <= MAX_SMALL_BYTES {
+            true => small.insert(key, copy),
+            false => large.insert(key, copy),
         }
-        Ok(value)
+        let bytes = small.weight() + large.weight();
+        self.metrics.size_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::ready;
-
-    use futures::FutureExt;
+    use meridian_merge::MergeFault;
+    use meridian_merge_wasm::Limits;
     use meridian_telemetry::Metrics;
 
     use super::*;
 
+    fn new_cache() -> MergeCache {
+        MergeCache::new(Metrics::new().caches().level("merge"))
+    }
+
     #[test]
     fn a_result_is_reused_only_for_the_same_version_and_siblings() {
-        let cache = MergeCache::new(Metrics::new().caches().level("merge"));
-        let merge = |module: &[u8], siblings: [&'static str; 2], result: Option<&'static str>| {
-            let key = MergeCache::key("f", module, &siblings.map(Bytes::from));
-            let result = ready(result.map(Bytes::from).ok_or(MergeFault::Suspended));
-            cache.get_or_merge(key, result).now_or_never().unwrap().ok()
+        let cache = new_cache();
+        let key = |module: &[u8], siblings: [&'static str; 2]| {
+            MergeCache::key("f", module, &siblings.map(Bytes::from))
         };
-        assert_eq!(merge(b"v1", ["a", "bc"], None), None);
-        assert_eq!(merge(b"v1", ["a", "bc"], Some("first")).unwrap(), "first");
-        assert_eq!(merge(b"v1", ["a", "bc"], Some("not run")).unwrap(), "first");
-        assert_eq!(merge(b"v2", ["a", "bc"], Some("second")).unwrap(), "second");
-        assert_eq!(merge(b"v1", ["ab", "c"], Some("third")).unwrap(), "third");
-        cache.resize(0);
-        for result in ["fourth", "fifth"] {
-            assert_eq!(merge(b"v1", ["a", "bc"], Some(result)).unwrap(), result);
+        cache.insert(key(b"v1", ["a", "bc"]), &Ok("first".into()));
+        assert_eq!(cache.get(&key(b"v1", ["a", "bc"])), Some(Ok("first".into())));
+        assert_eq!(cache.get(&key(b"v2", ["a", "bc"])), None);
+        assert_eq!(cache.get(&key(b"v1", ["ab", "c"])), None);
+    }
+
+    #[test]
+    fn faults_and_results_of_any_size_are_kept_unless_the_cache_is_disabled() {
+        let cache = new_cache();
+        let results = [
+            ([1; 32], Ok("small".into())),
+            ([2; 32], Err(MergeFault::OutOfFuel { fuel: 1 })),
+            ([3; 32], Ok(vec![0; Limits::default().input_bytes].into())),
+        ];
+        for bytes in [DEFAULT_BYTES, 0] {
+            cache.resize(bytes);
+            for (key, merged) in &results {
+                cache.insert(*key, merged);
+            }
+            for (key, merged) in &results {
+                assert_eq!(cache.get(key).as_ref() == Some(merged), bytes > 0);
+            }
         }
     }
 }

@@ -6,30 +6,30 @@
 
 mod cache;
 mod fetch;
+mod queue;
+mod run;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use meridian_merge::{MergeFault, builtin, builtins, resolve};
-use meridian_merge_wasm::{Guarded, Limits, MergeModule, Package};
+use meridian_merge::{MergeFault, builtin, builtins};
+use meridian_merge_wasm::{Limits, MergeModule, Package};
 use meridian_store::{Store, StoreError};
-use meridian_telemetry::{MergeMetrics, Merges};
+use meridian_telemetry::Merges;
 use meridian_types::{Millis, ModuleId, Strength};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::cache::MergeCache;
+use self::queue::MergeQueue;
+use self::run::{Code, Loaded};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, OwnFunctions, Spawner};
 use crate::net::Rpc;
 
-/// The maximum size of the siblings that a built-in function merges.
-const MAX_MERGED_BYTES: usize = 1 << 20;
-
-/// Larger siblings are merged off the request threads, because some built-ins take quadratic time.
-const MAX_INLINE_BYTES: usize = 16 << 10;
+type Merged = Result<Bytes, MergeFault>;
 
 /// The loaded merge functions.
 pub(crate) struct Functions {
@@ -39,8 +39,8 @@ pub(crate) struct Functions {
     change: Mutex<()>,
     /// Notified when a needed module is missing.
     lacking: Notify,
-    /// The metrics of the built-in functions and of those that the embedding program supplies.
-    here: BTreeMap<String, MergeMetrics>,
+    /// The built-in functions and those that the embedding program supplies.
+    here: BTreeMap<String, Arc<Loaded>>,
 }
 
 /// The active module of a function.
@@ -71,21 +71,31 @@ struct Compiled {
     module: Result<Arc<Loaded>, String>,
 }
 
-struct Loaded {
-    module: Guarded,
-    metrics: MergeMetrics,
-}
-
 impl Functions {
     pub(crate) fn new(metrics: &Merges, own: &OwnFunctions) -> Self {
-        let names = builtins().map(|it| it.name).chain(own.names());
-        let here = names.map(|name| (name.to_owned(), metrics.function(name)));
+        let own = own.names().filter_map(|name| {
+            let function = own.get(name)?.clone();
+            Some((name, Code::Own(Box::new(move |siblings: &[Bytes]| function.merge(siblings)))))
+        });
+        let all = builtins().map(|it| (it.name, Code::Builtin(it))).chain(own);
+        let here = all.map(|(name, code)| (name.to_owned(), Loaded::new(name, code, metrics)));
         Self {
             active: ArcSwap::default(),
             change: Mutex::default(),
             lacking: Notify::default(),
             here: here.collect(),
         }
+    }
+
+    /// The version of a function that merges at this time.
+    fn serving(&self, name: &str, now: Millis) -> Result<Arc<Loaded>, MergeFault> {
+        // A newer node may know functions that this one does not.
+        let unknown = || "the function is not available on this node".to_owned();
+        let loaded = match self.active.load().get(name) {
+            Some(active) => active.at(now).module.clone(),
+            None => self.here.get(name).cloned().ok_or_else(unknown),
+        };
+        loaded.map_err(MergeFault::Crashed)
     }
 
     /// Whether a module can be used, or why not; `None` if it is not loaded.
@@ -104,6 +114,7 @@ pub(crate) struct Merger {
     rpc: Arc<Rpc>,
     functions: Functions,
     cache: MergeCache,
+    queue: MergeQueue,
 }
 
 impl Merger {
@@ -116,6 +127,7 @@ impl Merger {
         Self {
             functions: Functions::new(env.metrics().merges(), &env.options().merge_functions),
             cache: MergeCache::new(env.metrics().caches().level("merge")),
+            queue: MergeQueue::new(),
             env,
             store,
             cluster,
@@ -145,8 +157,7 @@ impl Merger {
             let known = known.find(|known| known.id == id && known.module.is_ok());
             known.cloned().unwrap_or_else(|| {
                 let module = self.prove_module(id).map(|module| {
-                    let metrics = self.env.metrics().merges().function(name);
-                    Arc::new(Loaded { module: Guarded::new(module), metrics })
+                    Loaded::new(name, Code::Module(Box::new(module)), self.env.metrics().merges())
                 });
                 if let Err(why) = &module {
                     tracing::warn!(
@@ -197,85 +208,6 @@ impl Merger {
         compiled.module.is_ok().then_some(compiled.id)
     }
 
-    /// Merges siblings for a reader.
-    ///
-    /// # Errors
-    /// Why there is no merged value. A missing function is a fault like any other.
-    pub(crate) async fn merge(
-        self: &Arc<Self>,
-        function: &str,
-        siblings: Vec<Bytes>,
-    ) -> Result<Bytes, MergeFault> {
-        let active = self.functions.active.load_full();
-        let compiled = active.get(function).map(|active| active.at(self.env.wall()));
-        let key = MergeCache::key(function, compiled.map_or(&[][..], |it| &it.id.0[..]), &siblings);
-        self.cache.get_or_merge(key, self.run(function, compiled, siblings)).await
-    }
-
-    /// Runs `compiled`, or else the function of this name that is part of the program.
-    async fn run(
-        self: &Arc<Self>,
-        function: &str,
-        compiled: Option<&Compiled>,
-        siblings: Vec<Bytes>,
-    ) -> Result<Bytes, MergeFault> {
-        if let Some(compiled) = compiled {
-            let loaded = compiled.module.clone().map_err(MergeFault::Crashed)?;
-            let metrics = loaded.metrics.clone();
-            let merge = move |them: &[Bytes], now| loaded.module.merge(them, now);
-            return self.merge_apart(metrics, siblings, merge).await;
-        }
-        // A newer node may know functions that this one does not.
-        let unknown =
-            || MergeFault::Crashed("the function is not available on this node".to_owned());
-        let metrics = self.functions.here.get(function).ok_or_else(unknown)?;
-        if let Some(own) = self.env.options().merge_functions.get(function).cloned() {
-            let merge = move |them: &[Bytes], _| own.merge(them);
-            return self.merge_apart(metrics.clone(), siblings, merge).await;
-        }
-        let builtin = builtin(function).ok_or_else(unknown)?;
-        let merge = move |them: &[Bytes], _| {
-            let bytes = them.iter().map(Bytes::len).sum();
-            if bytes > MAX_MERGED_BYTES {
-                let (what, most) = ("siblings", MAX_MERGED_BYTES);
-                return Err(MergeFault::TooLarge { what, bytes, most });
-            }
-            resolve(builtin, them)
-        };
-        if siblings.iter().map(Bytes::len).sum::<usize>() > MAX_INLINE_BYTES {
-            return self.merge_apart(metrics.clone(), siblings, merge).await;
-        }
-        self.counted(metrics, &siblings, merge)
-    }
-
-    /// Runs a possibly slow function without blocking the tasks of this thread.
-    async fn merge_apart(
-        self: &Arc<Self>,
-        metrics: MergeMetrics,
-        siblings: Vec<Bytes>,
-        merge: impl FnOnce(&[Bytes], Millis) -> Result<Bytes, MergeFault> + Send + 'static,
-    ) -> Result<Bytes, MergeFault> {
-        let merged = self.off_thread(move |this| this.counted(&metrics, &siblings, merge));
-        merged.await.unwrap_or_else(|_aborted| Err(MergeFault::Suspended))
-    }
-
-    fn counted(
-        &self,
-        metrics: &MergeMetrics,
-        siblings: &[Bytes],
-        merge: impl FnOnce(&[Bytes], Millis) -> Result<Bytes, MergeFault>,
-    ) -> Result<Bytes, MergeFault> {
-        let began = self.env.now();
-        let merged = merge(siblings, began);
-        // The clock has millisecond resolution: single merges are measured wrongly, but the sum is
-        // right.
-        metrics.time.inc_by(seconds(began, self.env.now()));
-        metrics.siblings.inc_by(siblings.len() as u64);
-        let count = if merged.is_ok() { &metrics.merged } else { &metrics.failed };
-        count.inc();
-        merged
-    }
-
     /// The modules among these that cannot serve reads on this node. Compiles those that are not
     /// active.
     pub(crate) fn unusable_modules(&self, modules: &[ModuleId]) -> Vec<(ModuleId, String)> {
@@ -291,9 +223,4 @@ impl Spawner for Merger {
     fn host(&self) -> &dyn Host {
         self.env.host().as_ref()
     }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "a merge takes less than 2^53 milliseconds")]
-fn seconds(began: Millis, ended: Millis) -> f64 {
-    ended.0.saturating_sub(began.0) as f64 / 1_000.0
 }
