@@ -32,6 +32,7 @@
 mod abi;
 mod budget;
 mod guarded;
+mod limiter;
 mod limits;
 mod module;
 mod package;

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use meridian_merge::MergeFault;
 use wasmi::errors::{ErrorKind, InstantiationError};
 use wasmi::{
-    CompilationMode, Config, EnforcedLimits, Engine, Instance, Memory, Module, Store, StoreLimits,
-    StoreLimitsBuilder, TrapCode, TypedResumableCall, WasmParams, WasmResults,
+    CompilationMode, Config, EnforcedLimits, Engine, Instance, Memory, Module, Store, TrapCode,
+    TypedResumableCall, WasmParams, WasmResults,
 };
 
 use crate::abi::{self, ABI_VERSION};
+use crate::limiter::Limiter;
 use crate::limits::Limits;
 use crate::module::ModuleError;
 
@@ -74,14 +75,9 @@ impl Wasm {
         allowed: Limits,
         is_cancelled: &'a dyn Fn() -> bool,
     ) -> Result<Run<'a>, MergeFault> {
-        let limits = StoreLimitsBuilder::new()
-            .memory_size(allowed.memory_bytes)
-            // Functions that are called through pointers; a large Rust module has some hundred.
-            .table_elements(100_000)
-            .trap_on_grow_failure(true)
-            .build();
-        let mut store = Store::new(self.module.engine(), limits);
-        store.limiter(|limits| limits);
+        let limiter = Limiter { memory_bytes: allowed.memory_bytes };
+        let mut store = Store::new(self.module.engine(), limiter);
+        store.limiter(|limiter| limiter);
         let fuel = allowed.fuel.min(FUEL_SLICE);
         let fault = |why| fault(&why, Limits { fuel, ..allowed });
         store.set_fuel(fuel).map_err(fault)?;
@@ -106,7 +102,7 @@ impl Wasm {
 
 /// One instance, for one merge.
 struct Run<'a> {
-    store: Store<StoreLimits>,
+    store: Store<Limiter>,
     instance: Instance,
     memory: Option<Memory>,
     limits: Limits,

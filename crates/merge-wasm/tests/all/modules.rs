@@ -197,7 +197,7 @@ const ENDLESS: &str = "(loop $again (br $again)) (unreachable)";
 
 fn with_budget(body: &str, budget: Budget) -> MergeModule {
     let text = format!(
-        r#"(module {MEMORY} {ABI} {ALLOC}
+        r#"(module {MEMORY} {ABI} {ALLOC} (table 0 funcref)
             (func (export "merge") (param i32 i32) (result i64) {body}))"#
     );
     let wasm = wat::parse_str(text).unwrap_or_else(|why| panic!("{why}"));
@@ -232,6 +232,36 @@ fn a_long_merge_can_be_cancelled() {
     let (merged, used) = module.run(&siblings(), &|| true);
     assert_eq!(merged, Err(MergeFault::Crashed("the merge was cancelled".into())));
     assert!(used <= 50_000_000, "{used}");
+}
+
+/// The first check for cancellation, after 50 million units, falls into the operation.
+#[test]
+fn a_pause_inside_a_bulk_operation_does_not_change_the_result() {
+    let mut budget = Budget::default();
+    budget.min_fuel_millions = Some(200);
+    let skipped = "(local.set 0 (i32.add (local.get 0) (local.get 1)))".repeat(50);
+    for operation in [
+        "(i32.store (i32.const 0) (memory.grow (local.get 1)))",
+        "(i32.store (i32.const 0) (table.grow (ref.null func) (i32.const 90000)))",
+        "(memory.fill (i32.const 12) (local.get 1) (i32.const 65000))",
+    ] {
+        let merge = |rounds: u64| {
+            let body = format!(
+                "(local $round i32)
+                (loop $burn (block $skip (br_if $skip (local.get 1)) {skipped})
+                    (local.set $round (i32.add (local.get $round) (i32.const 1)))
+                    (br_if $burn (i32.lt_u (local.get $round) (i32.const {rounds}))))
+                (i32.store (i32.const 4) (i32.add (i32.load (i32.const 4)) (i32.const 1)))
+                {operation}
+                (i32.store (i32.const 8) (i32.add (memory.size) (table.size))) (i64.const 16)"
+            );
+            with_budget(&body, budget).merge_measured(&siblings()).unwrap()
+        };
+        let (expected, cost) = merge(1);
+        let (merged, fuel) = merge((50_000_000 - cost / 2) / (merge(2).1 - cost));
+        assert!(fuel > 50_000_000, "{operation}: {fuel}");
+        assert_eq!(merged, expected, "{operation}");
+    }
 }
 
 #[test]
