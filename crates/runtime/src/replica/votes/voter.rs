@@ -297,6 +297,8 @@ impl<'a> Voter<'a> {
     pub(super) fn inherit(&mut self, other: &VnodeAcceptor) -> Result<(), StoreError> {
         let mut next = self.acceptor().clone();
         next.inherit(other);
+        // After a loss of data, this replica may have chosen a term that it had used before.
+        self.state.candidacy = self.leads();
         let is_joining = self.votes.replica.is_joining(self.place.0, self.place.1);
         if is_joining || next.vote.ballot != self.acceptor().vote.ballot {
             self.state.remembers_since = self.votes.env.now();
