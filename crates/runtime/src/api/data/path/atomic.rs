@@ -208,8 +208,15 @@ impl AtomicBatches {
         }
         // A retry through any node picks the same batchlog nodes.
         let ((high, low), alive) = (first.0.as_u64_pair(), |node| self.cluster.is_alive(node));
-        let (candidates, copies) =
+        let (mut candidates, copies) =
             keepers(self.cluster.topology(), self.env.dc(), self.env.id(), high ^ low, alive);
+        let is_stalled =
+            |it: &_| self.cluster.peers().get(*it).is_some_and(|it| it.silence.is_stalled());
+        if let Some(at) =
+            candidates.iter().position(is_stalled).filter(|_| candidates.len() > copies)
+        {
+            candidates.remove(at);
+        }
         let (id, deadline) =
             (BatchId(self.env.fresh_uuid()), batch_deadline(self.env.now(), &call));
         let plan = BatchPlan { id, stamp, writes, candidates, copies, deadline };
