@@ -264,7 +264,7 @@ fn a_batch_across_slots_ends_up_whole_or_absent() {
     reads(&batch.converged(), &[true; 3]).passes();
     reads(&batch.converged(), &[false; 3]).passes();
     reads(&batch.converged(), &[true, true, false]).fails(Atomicity, TORN);
-    reads(&batch, &[true, true, false]).passes();
+    reads(&batch, &[true, true, false]).fails(Order, UNORDERED);
     reads(&batch, &[true, false]).fails(Atomicity, TORN);
 }
 
@@ -365,7 +365,7 @@ fn transfers_keep_the_total() {
         ends(-5, 5).fails(Order, UNORDERED);
 
         let half = [(0, -7), (to, 12)];
-        assert_eq!(second(&first).balances(&half).check(Atomicity).is_err(), to == 1);
+        second(&first).balances(&half).fails(Atomicity, "transfers keep the total");
         for merging in [first.at(US, L::LocalQuorum), first.at(EU, L::LocalOne)] {
             assert_eq!(
                 second(&merging).converged().balances(&half).check(Atomicity).unwrap().checked,
