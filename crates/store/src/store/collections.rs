@@ -111,7 +111,13 @@ impl Store {
         now: Millis,
     ) -> Result<Look, StoreError> {
         let place = (table.id, self.vnode_of(key));
-        self.with_slot(place, None, now, |slot| single_key::look(slot, key, subkeys))?
+        match self.with_slot(place, None, now, |slot| single_key::look(slot, key, subkeys)) {
+            // A vnode that has moved away has no rows.
+            Err(StoreError::Left { .. }) => {
+                Ok(Look { elements: vec![None; subkeys.len()], ..Look::default() })
+            }
+            looked => looked?,
+        }
     }
 
     /// As [`Self::look`], for selected members. Returns `None` if [`Self::arrange`] must run first.
