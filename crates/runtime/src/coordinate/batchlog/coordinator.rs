@@ -482,6 +482,10 @@ fn error_of(
         let limit = usize::try_from(MAX_BATCH_BYTES).unwrap_or(usize::MAX);
         return RequestError::Overloaded { queue: "atomic batches", limit };
     }
+    if let BatchFailure::Unknown { writes: 0, .. } = failure {
+        let why = "too few batchlog nodes answered in time".to_owned();
+        return RequestError::Failed { level, acks: Vec::new(), why, write: true };
+    }
     let (why, write) = (failure.to_string(), failure.is_unknown());
     RequestError::Failed { level, acks: Vec::new(), why, write }
 }

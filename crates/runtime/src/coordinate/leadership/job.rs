@@ -171,8 +171,7 @@ pub(super) fn refused(level: ConsistencyLevel, why: impl std::fmt::Display) -> R
 }
 
 pub(super) fn undecided(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {
-    let why = format!("{why}; the write may still take effect");
-    RequestError::Failed { level, acks: Vec::new(), why, write: true }
+    RequestError::Failed { level, acks: Vec::new(), why: why.to_string(), write: true }
 }
 
 /// The error of a write that has taken effect, but not at its level.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use meridian_base::boxed::pin_with;
-use meridian_coordinator::WritePlan;
 use meridian_coordinator::leadership::Electorate;
+use meridian_coordinator::{Cause, Failure, WritePlan};
 use meridian_crdt::{Dot, VnodeClock};
 use meridian_service::{Effect, RequestError};
 use meridian_store::Commit;
@@ -184,7 +184,7 @@ impl Leadership {
     ) -> Verdict {
         let (&Turn { table, level, submission, .. }, (reply, verdict)) = (turn, oneshot::channel());
         self.load.check_time(&budget.left(self.env.now()), level)?;
-        let (table, budget) = (Arc::clone(table), *budget);
+        let (table, budget, tally) = (Arc::clone(table), *budget, permit.plan.tally.clone());
         self.sequencer.submit(Job {
             table,
             work: Arc::clone(work),
@@ -199,7 +199,8 @@ impl Leadership {
             }
             Either::Right(_) => {
                 let write = !self.sequencer.withdraw(turn.place(), work);
-                Err(RequestError::Timeout { level, acks: Vec::new(), write })
+                Err(Failure { level, write, cause: Cause::Silence, tally }
+                    .into_error(self.cluster.topology()))
             }
         }
     }

@@ -181,8 +181,12 @@ impl LeaderRouter {
                 Err(error) => Err(error),
             };
             let Err(error) = result else { return result };
-            let is_transient =
-                matches!(error, RequestError::OwnersChanged { .. } | RequestError::Failed { .. });
+            let is_transient = matches!(
+                error,
+                RequestError::OwnersChanged { .. }
+                    | RequestError::Failed { .. }
+                    | RequestError::Overloaded { .. }
+            );
             let repeats = error.effect() == Effect::Unknown || unknown.is_some() && is_transient;
             let (error, pause) = (unknown.take().unwrap_or(error), 1 << retries);
             if !repeats
