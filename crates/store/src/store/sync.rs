@@ -99,7 +99,7 @@ impl Store {
     /// As [`FullPull::sweep`], but without guarding the page's range.
     ///
     /// # Errors
-    /// As [`Self::join`]: what was joined before the error stays.
+    /// As [`Store::join`].
     pub fn sweep(
         &self,
         keyspace: KeyspaceId,
@@ -264,7 +264,7 @@ impl FullPull {
     /// that the page lacks are joined with an empty row. An error undoes nothing.
     ///
     /// # Errors
-    /// As [`Self::join`]: what was joined before the error stays.
+    /// As [`Store::join`].
     pub fn sweep(
         &self,
         after: Option<&PagePosition>,
