@@ -1,5 +1,6 @@
 //! The commands that Redis lacks: consistency levels, sessions, causal contexts and nested fields.
 
+use meridian_front::PipelineOrder;
 use meridian_front::token::{parse_token, token};
 
 use super::db::caller::CausalSession;
@@ -75,6 +76,22 @@ pub(super) fn faults(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
         return Err(refused("attributes need RESP3; send HELLO 3 first"));
     }
     cx.session.faults = mode;
+    Reply::OK.into()
+}
+
+/// `MERIDIAN.PIPELINE [DEFAULT | ORDERED | UNORDERED]`.
+pub(super) fn pipeline(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+    let name = |order| match order {
+        None => "DEFAULT",
+        Some(PipelineOrder::Unordered) => "UNORDERED",
+        Some(_) => "ORDERED",
+    };
+    if args.len() == 1 {
+        return Reply::word(name(cx.session.order)).into();
+    }
+    let orders = [None, Some(PipelineOrder::Ordered), Some(PipelineOrder::Unordered)];
+    let order = orders.into_iter().find(|order| args.len() == 2 && args.is(1, name(*order)));
+    cx.session.order = order.ok_or(CommandError::Syntax)?;
     Reply::OK.into()
 }
 

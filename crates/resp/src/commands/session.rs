@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use meridian_front::DoorsOptions;
 use meridian_front::access::Principal;
+use meridian_front::{DoorsOptions, PipelineOrder};
 use meridian_types::{ConsistencyLevel, TableName};
 
 use super::db::caller::CausalSession;
@@ -39,6 +39,8 @@ pub(crate) struct Session {
     pub(crate) principal: Option<Principal>,
     pub(crate) reply_mode: ReplyMode,
     pub(crate) faults: FaultMode,
+    /// Overrides the node's setting.
+    pub(crate) order: Option<PipelineOrder>,
     pub(crate) causal: Option<Arc<CausalSession>>,
     pub(crate) watched: Watches,
     /// The commands since `MULTI`.
@@ -60,6 +62,7 @@ impl Session {
             in_cluster: false,
             name: String::new(),
             faults: FaultMode::Default,
+            order: None,
             table,
             database: None,
             level: options.default_consistency,

@@ -12,7 +12,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use meridian_front::PipelineOrder;
 use meridian_types::RequestId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
@@ -438,8 +437,9 @@ impl<'a> Connection<'a> {
     /// Begins a command, or returns `false` and leaves it waiting for an earlier one.
     fn begin(&mut self, cx: &mut Context<'_>, next: Next) -> bool {
         let envelope = next.envelope;
+        let is_in_order = self.pipeline.adopt(self.session.order.unwrap_or(self.executor.order));
         match next.action {
-            Action::Run(plan) if !self.pipeline.must_wait(&plan) => {
+            Action::Run(plan) if is_in_order && !self.pipeline.must_wait(&plan) => {
                 self.start(cx, envelope, plan, next.raw)
             }
             // A client tells messages from replies by their position.
@@ -461,8 +461,8 @@ impl<'a> Connection<'a> {
 
     /// Lets the next writes to the same slot share this write's round trip, and counts them all.
     fn group_writes(&mut self, envelope: Envelope, plan: &mut Plan, raw: &RawCommand) -> usize {
-        let Executor { front, order, .. } = self.executor;
-        if *order != PipelineOrder::Ordered || !plan.has(Flags::GROUPED) || !self.is_write_next() {
+        let front = &self.executor.front;
+        if !self.pipeline.is_ordered() || !plan.has(Flags::GROUPED) || !self.is_write_next() {
             return 1;
         }
         let Some(mut series) = Series::begin(front, &self.session, plan, raw) else { return 1 };
@@ -507,7 +507,7 @@ impl<'a> Connection<'a> {
         let commands = self.group_writes(envelope, &mut plan, &raw);
         self.keys.clear();
         // An ordered pipeline needs only the number of keys.
-        let is_ordered = self.executor.order == PipelineOrder::Ordered;
+        let is_ordered = self.pipeline.is_ordered();
         plan.each_key(|key| {
             if self.keys.len() <= KEYS_BESIDE_OTHERS {
                 self.keys.push(if is_ordered { 0 } else { xxh3_64(key) });

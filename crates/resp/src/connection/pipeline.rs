@@ -107,6 +107,19 @@ impl<'a> Pipeline<'a> {
         }
     }
 
+    pub(crate) const fn is_ordered(&self) -> bool {
+        self.is_ordered
+    }
+
+    /// Changes the order once no command runs, and returns whether it is in effect.
+    pub(crate) fn adopt(&mut self, order: PipelineOrder) -> bool {
+        let is_ordered = order == PipelineOrder::Ordered;
+        if self.is_idle() {
+            self.is_ordered = is_ordered;
+        }
+        self.is_ordered == is_ordered
+    }
+
     /// The number of unwritten replies.
     pub(crate) fn len(&self) -> usize {
         self.slots.len()

@@ -327,6 +327,26 @@ async fn in_unordered_mode_a_slow_command_holds_back_only_its_key_and_the_replie
 }
 
 #[tokio::test]
+async fn a_connection_chooses_its_order_and_a_change_waits_for_earlier_commands() {
+    let service = slow();
+    let house = open(service.clone(), everywhere()).await;
+    let mut redis = Client::connect(house.at.resp.unwrap()).await;
+    let mut other = Client::connect(house.at.resp.unwrap()).await;
+    assert_eq!(redis.tell("MERIDIAN.PIPELINE unordered").await, ok());
+    assert_eq!(redis.tell("MERIDIAN.PIPELINE").await, bulk("UNORDERED"));
+    assert_eq!(other.tell("MERIDIAN.PIPELINE").await, bulk("DEFAULT"));
+    assert!(matches!(redis.tell("MERIDIAN.PIPELINE fast").await, Frame::Error(_)));
+    let commands = ["GET slow", "SET quick 1", "MERIDIAN.PIPELINE DEFAULT", "GET late"];
+    redis.send(&commands.map(|it| it.split(' ').map(str::as_bytes).collect())).await;
+    while other.tell("GET quick").await == Frame::Null {}
+    assert_eq!(other.tell("SET late 1").await, ok());
+    service.go.notify_one();
+    for reply in [Frame::Null, ok(), ok(), bulk("1")] {
+        assert_eq!(redis.next().await, Some(reply));
+    }
+}
+
+#[tokio::test]
 async fn commands_that_took_long_are_shown() {
     let service = slow();
     let house = open(service.clone(), everywhere()).await;
