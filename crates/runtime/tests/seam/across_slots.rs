@@ -4,8 +4,8 @@ use futures::future::{Either, join_all, select};
 use meridian_coordinator::message::ReplicaRequest;
 use meridian_crdt::typed::Operation;
 use meridian_service::{
-    AtomicBatch, KeyVersion, Program, Results, Shows, Step, TableWrite, Transaction,
-    TransactionOutcome,
+    AtomicBatch, KeyPart, KeyVersion, Program, ReadKey, Results, Shows, Step, TableWrite,
+    Transaction, TransactionOutcome,
 };
 use meridian_types::ConsistencyLevel::LocalQuorum;
 use meridian_types::WriteId;
@@ -219,4 +219,24 @@ fn an_atomic_batch_writes_typed_and_plain_tables_once() {
     assert_eq!(cluster.world.run(cluster.call(1, batch)).unwrap(), first, "a retry");
     assert_eq!(KEYS.map(|key| number(&cluster, 3, key)), [8, 7, 0, 7, 7, 7]);
     assert_eq!(cluster.get(3, "c", LocalQuorum), ["7"]);
+}
+
+#[test]
+fn a_part_can_write_over_a_hundred_thousand_elements() {
+    let (cluster, insert) = (typed(3), |n: u32| Step::new(Operation::Insert(n.to_string().into())));
+    let chunk = |n: u32| {
+        let Request::Change(mut add) = change("large", insert(0), LocalQuorum) else {
+            unreachable!()
+        };
+        add.steps = (n * 10_000..(n + 1) * 10_000).map(insert).collect();
+        Request::Change(add)
+    };
+    let mut parts = increments(&["a"], 1);
+    parts.push(part("large", (0..11).map(chunk).collect()));
+    cluster.world.run(run_all(&cluster, 1, parts)).unwrap();
+    let (key, part, consistency) = ("large".into(), KeyPart::Count, ConsistencyLevel::All);
+    let count = Request::ReadKey(ReadKey { table: sets(), key, field: None, part, consistency });
+    let found = cluster.world.run(cluster.call(2, count));
+    assert!(matches!(&found, Ok(Outcome::Key(key)) if key.count == 110_000), "{found:?}");
+    assert_eq!(number(&cluster, 2, "a"), 1);
 }

@@ -19,8 +19,8 @@ use meridian_types::{KeptAs, KeyspaceId, Millis, NodeId, TableId, Token, VnodeId
 use parking_lot::Mutex;
 
 /// Most dots that are reserved at once on a node. A keeper that is refused asks another replica, or
-/// again later.
-pub(crate) const MAX_RESERVED: usize = 65_536;
+/// again later. The deltas of the largest transaction must fit.
+pub(crate) const MAX_RESERVED: usize = 262_144;
 
 /// Whose write a dot is for. Not by its write id: a keeper may keep a retry as another write, and
 /// two deltas of one dot would be one name for two things.
@@ -50,7 +50,7 @@ struct Book {
     /// Those that may be given out again, to the same write. Not those that a keeper was asked
     /// about: its answer may be about an older call.
     names: BTreeMap<Kept, Place>,
-    /// The dots of this node's Paxos proposals, which have no keeper to ask.
+    /// The dots of this node's proposals and offers, which have no keeper to ask.
     held: BTreeSet<Place>,
 }
 

@@ -8,9 +8,9 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::WireFault;
 
-/// Most rows, keys, values and results in one message. A page has at most 10,000 rows
-/// (`Limits::page_rows`); a pull's page of 4 MiB has fewer than 70,000.
-pub const MAX_PARTS: usize = 100_000;
+/// Most rows, keys, values and results in one message. The largest is a transaction's
+/// 200,000 deltas; a pull's page of 4 MiB has fewer than 70,000 rows.
+pub const MAX_PARTS: usize = 220_000;
 
 /// Messages below this size are not counted: what they can claim is small anyway.
 const SMALL_BYTES: usize = 64 << 10;

@@ -32,9 +32,13 @@ use crate::replica::reply_lost;
 /// The number of parts that are staged or committed at once.
 const PARTS_AT_ONCE: usize = 256;
 
-/// The limits for the deltas of all parts, which are logged in one message.
-const MAX_DELTAS: usize = 50_000;
+/// The limits for the deltas of all parts, which are logged in one message. They exceed those of
+/// one command, so that every key that can be copied can be moved.
+const MAX_DELTAS: usize = 200_000;
 const MAX_DELTA_BYTES: usize = 16 << 20;
+
+/// A node of internode protocol 3 reserves and decodes fewer.
+const MAX_DELTAS_BESIDE_OLDER: usize = 50_000;
 
 /// The pause before a part is staged again after its owners have changed, in milliseconds.
 const OWNERS_PAUSE_MS: u64 = 10;
@@ -161,7 +165,10 @@ impl StagedBatches {
         loop {
             let mut held = Vec::with_capacity(parts.len());
             let ready = self.stage_all(budget, batch, parts, &mut held).await;
-            let ready = ready.and_then(|is_unchanged| check_size(&held).map(|()| is_unchanged));
+            let most =
+                if self.cluster.has_non_voter() { MAX_DELTAS_BESIDE_OLDER } else { MAX_DELTAS };
+            let ready =
+                ready.and_then(|is_unchanged| check_size(&held, most).map(|()| is_unchanged));
             if ready == Ok(true) {
                 let readers = held.iter().filter(|it| it.is_replicated && it.part.group.is_empty());
                 let releases = readers.map(|it| self.finish(budget, batch.level, it, it.release()));
@@ -480,16 +487,16 @@ fn check_replies(total: &AtomicUsize, bytes: usize) -> Result<(), RequestError> 
     Ok(())
 }
 
-fn check_size(held: &[Held]) -> Result<(), RequestError> {
+fn check_size(held: &[Held], most: usize) -> Result<(), RequestError> {
     let deltas = || held.iter().flat_map(|held| &held.part.group);
     let bytes = deltas().map(|(row, delta)| {
         row.key.len() + delta.entry.value.as_ref().map_or(0, bytes::Bytes::len)
     });
-    if deltas().count() <= MAX_DELTAS && bytes.sum::<usize>() <= MAX_DELTA_BYTES {
+    if deltas().count() <= most && bytes.sum::<usize>() <= MAX_DELTA_BYTES {
         return Ok(());
     }
     let why = format!(
-        "a transaction across slots can write at most {MAX_DELTAS} elements and {MAX_DELTA_BYTES} \
+        "a transaction across slots can write at most {most} elements and {MAX_DELTA_BYTES} \
          bytes; nothing was written"
     );
     Err(RequestError::InvalidArgument { what: "transaction", why })
