@@ -82,6 +82,7 @@ const EXPERIMENTS: &[(&str, &str)] = &[
     ("lost-updates", include_str!("../../experiments/lost-updates.toml")),
     ("network", include_str!("../../experiments/network.toml")),
     ("partition", include_str!("../../experiments/partition.toml")),
+    ("puts-failover", include_str!("../../experiments/puts-failover.toml")),
     ("restarts", include_str!("../../experiments/restarts.toml")),
     ("smoke", include_str!("../../experiments/smoke.toml")),
     ("soak", include_str!("../../experiments/soak.toml")),

@@ -10,7 +10,7 @@ use meridian_coordinator::message::{
 };
 use meridian_crdt::typed::Head;
 use meridian_crdt::{Context, Delta, Dot, Entry, VnodeClock};
-use meridian_types::{NodeId, RequestId, WriteId};
+use meridian_types::{NodeId, RequestId, RowKey, WriteId};
 use meridian_wire::replica::{PeerBody, PeerMessage, RingFrame};
 use parking_lot::Mutex;
 
@@ -198,15 +198,25 @@ impl Inner {
         self.await_ack((*reply_to, call), Copied { rows, hinted: *hinted });
     }
 
+    /// Notes a delta that counts as minted only once a replica has stored it.
+    fn saw_proposed(
+        &mut self,
+        row: &RowKey,
+        delta: &Delta,
+        id: Option<WriteId>,
+    ) -> Option<(Key, Dot)> {
+        let key = Key::parse(row.table, &row.key)?;
+        let name = name_of(id, delta.entry.value.as_deref());
+        let name = if key.row == KeyRow::Only { name } else { name.map(WriteName::whole) };
+        self.proposed.insert((key, delta.entry.dot), (name, delta.clone()));
+        Some((key, delta.entry.dot))
+    }
+
     fn saw_proposal(&mut self, at: Micros, call: (NodeId, u64), proposal: &Proposal) {
         let mut rows = Vec::new();
         for group in proposal.vote.pending.iter().flat_map(|groups| groups.iter()) {
             for (row, delta) in &group.writes {
-                let Some(key) = Key::parse(row.table, &row.key) else { continue };
-                let name = name_of(group.write_id, delta.entry.value.as_deref());
-                let name = if key.row == KeyRow::Only { name } else { name.map(WriteName::whole) };
-                self.proposed.insert((key, delta.entry.dot), (name, delta.clone()));
-                rows.push((key, delta.entry.dot));
+                rows.extend(self.saw_proposed(row, delta, group.write_id));
             }
         }
         if proposal.standing == Standing::Committed {
@@ -251,6 +261,11 @@ impl Inner {
             }
             PeerBody::Request(ReplicaRequest::WriteGroup(group)) => {
                 self.saw_write(at, (message.call, message.trace), &group.earlier, &group.last);
+            }
+            PeerBody::Request(ReplicaRequest::Offer(offer)) => {
+                let WriteDelta { row, delta, write_id, .. } = &offer.0;
+                let rows = Vec::from_iter(self.saw_proposed(row, delta, *write_id));
+                self.await_ack((stream.from, message.call), Copied { rows, hinted: false });
             }
             PeerBody::Request(ReplicaRequest::Propose(proposal)) => {
                 self.saw_proposal(at, (stream.from, message.call), &proposal);

@@ -83,7 +83,7 @@ impl Traffic {
 fn purpose(body: &PeerBody) -> &'static str {
     match body {
         PeerBody::Request(ReplicaRequest::Write(write)) if write.hinted => "hint",
-        PeerBody::Request(ReplicaRequest::Write(_)) => "write",
+        PeerBody::Request(ReplicaRequest::Write(_) | ReplicaRequest::Offer(_)) => "write",
         PeerBody::Request(ReplicaRequest::WriteGroup(group)) if group.last.hinted => "hint",
         PeerBody::Request(ReplicaRequest::WriteGroup(_) | ReplicaRequest::Propose(_)) => "write",
         PeerBody::Request(ReplicaRequest::Read { .. }) => "read",

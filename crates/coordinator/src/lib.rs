@@ -73,6 +73,7 @@ mod lead;
 pub mod leadership;
 pub mod majority;
 pub mod message;
+pub mod offer;
 pub mod page;
 pub mod plan;
 pub mod put;

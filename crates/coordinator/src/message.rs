@@ -9,6 +9,7 @@ use meridian_types::{
 };
 
 use crate::leadership::{ForwardedTransaction, GroupWrite, Probe, ProbeReply, Proposal, Term};
+use crate::offer::{Withdrawal, Withdrawn, WriteAttempt};
 use crate::snapshot::{KeySnapshot, SnapshotRequest};
 use crate::stage::{FinishRequest, Inquiry, StageRequest, StagedPart, Ticket};
 
@@ -30,6 +31,13 @@ pub enum ReplicaRequest {
     Finish(Box<FinishRequest>),
     /// Say what became of a transaction across slots.
     Inquire(Inquiry),
+    /// As [`Self::Coordinate`], for a plain write that is offered first. Needs protocol 4, like the
+    /// next two.
+    Attempt(Box<(Request, WriteAttempt)>),
+    /// As [`Self::Write`], unless the attempt has been withdrawn.
+    Offer(Box<(WriteDelta, WriteAttempt)>),
+    /// Refuse an attempt from now on.
+    Withdraw(Box<Withdrawal>),
     /// Read a row, or its digest.
     Read {
         /// The row.
@@ -226,6 +234,8 @@ pub enum ReplicaReply {
     Row(RowVersion),
     /// The replica has voted for a proposal, but has not applied it.
     Voted,
+    /// The attempt is refused from now on.
+    Withdrawn(Withdrawn),
     /// The answer to a probe.
     Probed(ProbeReply),
     /// The result of a forwarded transaction.
@@ -340,8 +350,8 @@ pub enum Refusal {
     /// The replica cannot read the request.
     #[error("malformed request: {0}")]
     Malformed(String),
-    /// Somebody was told that the batch's dots are not needed any more.
-    #[error("the batch was aborted")]
+    /// The write's dots were given up, or its offer was withdrawn.
+    #[error("the write or batch was aborted")]
     GivenUp,
     /// Another replica holds the vnode's lease. Nothing was changed.
     #[error("another replica is leading the vnode")]

@@ -127,7 +127,7 @@ impl<'a> KeyMove<'a> {
             }
             let delete = source.guarded(from, guard, vec![source.target().delete(from.clone())]);
             match source.caller()?.transact_all(vec![delete, write]).await {
-                // The key is too large for the batchlog, or its table or level allows no hold.
+                // A node of internode protocol 3 cannot stage an untyped or very large key.
                 Err(RequestError::InvalidArgument { .. }) => {}
                 parts => return Ok(parts?.iter().all(|it| it.results.is_some()).then_some(true)),
             }

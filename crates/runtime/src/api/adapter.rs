@@ -33,7 +33,7 @@ pub(crate) async fn call(
     path: &RequestPath,
     call: CallContext,
     request: Request,
-    origin: Origin,
+    origin: Origin<'_>,
 ) -> Result<Outcome, RequestError> {
     let mut batch = Batch::new(origin);
     let shape = match request {
@@ -56,7 +56,7 @@ pub(crate) async fn transact(
     path: &RequestPath,
     call: CallContext,
     mut transaction: Transaction,
-    origin: Origin,
+    origin: Origin<'_>,
 ) -> Result<TransactionOutcome, RequestError> {
     let mut batch = Batch::new(origin);
     batch.session = transaction.session.take();
@@ -95,7 +95,7 @@ pub(crate) async fn transact_all(
     Ok(outcomes)
 }
 
-fn add_commands(batch: &mut Batch, request: Request) -> Result<Shape, RequestError> {
+fn add_commands(batch: &mut Batch<'_>, request: Request) -> Result<Shape, RequestError> {
     let write = |table, item, level: ConsistencyLevel| {
         Command::Value(ValueCommand::from_item(table, item, level))
     };

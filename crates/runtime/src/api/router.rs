@@ -42,7 +42,7 @@ impl Router {
         &self,
         call: CallContext,
         request: Request,
-        origin: Origin,
+        origin: Origin<'_>,
     ) -> Result<Outcome, RequestError> {
         match request {
             Request::Replicas(it) => Box::pin(self.repair.replicas(&call, it)).await,

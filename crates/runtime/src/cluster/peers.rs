@@ -260,6 +260,11 @@ impl ClusterView {
         self.peers.iter().filter(|peer| self.topology().node(peer.id).is_some())
     }
 
+    /// Whether a peer has been silent since a request waited for it in vain.
+    pub(crate) fn is_stalled(&self, node: NodeId) -> bool {
+        self.peers.get(node).is_some_and(|peer| peer.silence.is_stalled())
+    }
+
     /// Logs a warning, or a debug line if there was a recent warning about this peer.
     pub(crate) fn log_repair_failure(&self, peer: NodeId, why: &dyn Display) {
         if self.peers.get(peer).is_some_and(|peer| peer.repair_warnings.allows(self.env.now())) {

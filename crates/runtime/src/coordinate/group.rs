@@ -6,8 +6,6 @@ use meridian_coordinator::message::WriteDelta;
 use meridian_crdt::Delta;
 use meridian_types::{RowKey, WriteId};
 
-use super::Candidates;
-
 /// Deltas of one table and vnode that every replica applies atomically.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
@@ -24,8 +22,6 @@ pub(crate) struct Group {
 pub(super) struct Attachment {
     pub(super) earlier: Vec<(Bytes, Delta)>,
     pub(super) basis: Option<Basis>,
-    /// The replicas that got the group as a proposal.
-    pub(super) voters: Candidates,
 }
 
 impl Attachment {

@@ -12,6 +12,7 @@ mod functions;
 mod group;
 mod intents;
 mod leadership;
+mod offers;
 mod pending;
 mod put;
 mod read;
@@ -26,8 +27,9 @@ pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};
 pub(crate) use leadership::{
     Follower, KEYS_HELD, LeaderPermit, LeaderRouter, Leadership, Led, Ordering, Prober, Sequencer,
-    Turn, Work, is_ordered, unreplicated,
+    Turn, Work, refused, unreplicated,
 };
+pub(crate) use offers::Offers;
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::WriteCoordinator;
 pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};

@@ -17,10 +17,11 @@ use meridian_service::{CallContext, RequestError};
 use meridian_store::{Commit, LocalWrite, Minted, Store};
 use meridian_transport::Class;
 use meridian_types::{
-    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, broken,
+    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, VnodeId, broken,
 };
 use meridian_wire::replica::PeerBody;
 
+use super::Candidates;
 use super::group::{Attachment, Group};
 use super::running::{Running, Waiting};
 use crate::cluster::{ClusterView, TableRef};
@@ -45,6 +46,8 @@ pub(crate) type PutAnswer = Result<Written, RequestError>;
 struct RunningPut {
     run: Running<PutMachine, PutAnswer>,
     group: Option<Attachment>,
+    /// The replicas that were sent the write as a proposal or an offer.
+    asked: Candidates,
 }
 
 /// A put that waits for its replicas.
@@ -120,25 +123,45 @@ impl WriteCoordinator {
         write: LocalWrite,
         level: ConsistencyLevel,
     ) -> Result<Waiting<PutAnswer>, RequestError> {
-        let write_id = write.write_id;
-        let replicas = table.keyspace.placement.replicas(row.vnode);
-        let alive = |node| self.cluster.is_alive(node);
-        let plan = WritePlan::new(
-            level,
-            self.env.dc(),
-            self.env.id(),
-            replicas,
-            alive,
-            self.cluster.topology(),
-        )?;
-        self.load.check_time(call, level)?;
+        let (write_id, plan) = (write.write_id, self.plan(call, table, row.vnode, level)?);
         let write = LocalWrite { epoch: Some(plan.epochs.of(self.env.dc())), ..write };
-        self.rpc.check_room()?;
         let Minted { delta, commit, .. } = self.replica.mint(&row, write, level)?;
         self.load.note_stored(table);
-        Ok(self
-            .replicate(call, plan, PutWrite { row, write_id }, Ok((delta, Some(commit))), None)
-            .1)
+        Ok(self.start_row(call, plan, (NamedWrite { row, delta, write_id }, commit), &[]).1)
+    }
+
+    /// Plans a write that this node will mint, unless it cannot succeed.
+    pub(super) fn plan(
+        &self,
+        call: &CallContext,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<WritePlan, RequestError> {
+        let (replicas, topology) =
+            (table.keyspace.placement.replicas(vnode), self.cluster.topology());
+        let alive = |node| self.cluster.is_alive(node);
+        let plan = WritePlan::new(level, self.env.dc(), self.env.id(), replicas, alive, topology)?;
+        self.load.check_time(call, level)?;
+        self.rpc.check_room().map(|()| plan)
+    }
+
+    /// As [`Self::start_group`], for one row.
+    pub(super) fn start_row(
+        self: &Arc<Self>,
+        call: &CallContext,
+        plan: WritePlan,
+        (NamedWrite { row, delta, write_id }, commit): (NamedWrite, Commit),
+        asked: &[NodeId],
+    ) -> (Call, Waiting<PutAnswer>) {
+        self.replicate(
+            call,
+            plan,
+            PutWrite { row, write_id },
+            Ok((delta, Some(commit))),
+            None,
+            asked,
+        )
     }
 
     /// Writes one row whose dot is already reserved. This node need not be a replica.
@@ -174,7 +197,7 @@ impl WriteCoordinator {
             Ok((delta, Some(applied.commit)))
         };
         let stored = store(&row);
-        Ok(self.replicate(call, plan, PutWrite { row, write_id }, stored, None).1)
+        Ok(self.replicate(call, plan, PutWrite { row, write_id }, stored, None, &[]).1)
     }
 
     /// Stores a group whose dots exist, if this node is a replica, and replicates it.
@@ -238,10 +261,9 @@ impl WriteCoordinator {
         let ((row, last), earlier) = group.writes.split_last()?;
         let what = PutWrite { row: row.clone(), write_id: group.write_id };
         let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone())).collect();
-        let attachment =
-            Some(Attachment { earlier, basis: group.basis.clone(), voters: voters.into() });
+        let attachment = Some(Attachment { earlier, basis: group.basis.clone() });
         let stored = Ok((last.clone(), commit));
-        Some(self.replicate(call, plan, what, stored, attachment))
+        Some(self.replicate(call, plan, what, stored, attachment, voters))
     }
 
     /// Waits for a commit on the only replica. It fails as a put machine would.
@@ -269,6 +291,7 @@ impl WriteCoordinator {
         what: PutWrite,
         minted: Result<(Delta, Option<Commit>), Refusal>,
         group: Option<Attachment>,
+        asked: &[NodeId],
     ) -> (Call, Waiting<PutAnswer>) {
         let level = plan.level;
         let mut bytes = what.row.key.len() + group.as_ref().map_or(0, Attachment::bytes);
@@ -279,7 +302,11 @@ impl WriteCoordinator {
         };
         // The first action is always `Mint`, and it is done here.
         let machine = PutMachine::start(plan, what, timing, &mut PutActions::new());
-        let mut put = RunningPut { run: Running::new(machine, call.id, timing.deadline), group };
+        let mut put = RunningPut {
+            run: Running::new(machine, call.id, timing.deadline),
+            group,
+            asked: asked.into(),
+        };
         put.run.counts_hints = level == ConsistencyLevel::Any;
         let (event, unsettled) = match minted {
             Ok((delta, commit)) => {
@@ -382,8 +409,7 @@ impl WriteCoordinator {
             for action in actions {
                 match action {
                     PutAction::Mint | PutAction::Done => {}
-                    PutAction::Send { to, .. }
-                        if put.group.as_ref().is_some_and(|it| it.voters.contains(&to)) => {}
+                    PutAction::Send { to, .. } if put.asked.contains(&to) => {}
                     PutAction::Send { to, write } => {
                         let is_local = put.group.is_some() && self.cluster.is_near(to);
                         // The replicas behind a forwarder reply directly.
@@ -416,11 +442,23 @@ impl WriteCoordinator {
         machine: &PutMachine,
         result: Result<PutDone, Failure>,
     ) -> PutAnswer {
-        let done = result.map_err(|failure| {
-            self.layout_chain.note_owners(&machine.write().row, &failure);
-            failure.into_error(self.cluster.topology())
-        })?;
+        let done = result.map_err(|failure| self.error_of(&machine.write().row, failure))?;
         Ok(Written { done, context: machine.written_context().unwrap_or_default() })
+    }
+
+    /// The client's error. If a replica knows newer owners, this node asks for them.
+    pub(super) fn error_of(&self, row: &RowKey, failure: Failure) -> RequestError {
+        self.layout_chain.note_owners(row, &failure);
+        failure.into_error(self.cluster.topology())
+    }
+}
+
+/// What the reply to a proposal or an offer, or its absence, means to a put.
+pub(super) fn event_of(from: NodeId, reply: Option<ReplicaReply>) -> PutEvent {
+    match reply {
+        Some(ReplicaReply::Written(_)) => PutEvent::ReplicaAcked { from },
+        Some(ReplicaReply::Refused(refusal)) => PutEvent::ReplicaRefused { from, refusal },
+        _ => PutEvent::SendRefused { to: from },
     }
 }
 

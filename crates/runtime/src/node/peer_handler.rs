@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::offer::WriteAttempt;
 use meridian_coordinator::stage::{FinishRequest, StageRequest, Ticket};
 use meridian_node::{LinkEvent, NodeEvent};
 use meridian_service::{CallContext, Request, TransactionOutcome};
@@ -96,6 +97,7 @@ impl Inbound for WeakPeerHandler {
 fn table_of(request: &ReplicaRequest) -> Option<TableId> {
     match request {
         ReplicaRequest::Write(write) => Some(write.row.table),
+        ReplicaRequest::Offer(offer) => Some(offer.0.row.table),
         ReplicaRequest::WriteGroup(group) => Some(group.last.row.table),
         ReplicaRequest::Read { row, .. } | ReplicaRequest::Join { row, .. } => Some(row.table),
         ReplicaRequest::Propose(proposal) => {
@@ -274,7 +276,9 @@ impl PeerHandler {
             self.folder.note_logged_write(&write.row);
         }
         match request {
-            ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write),
+            ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write, None),
+            ReplicaRequest::Offer(it) => self.replica_server.serve_write(caller, it.0, Some(it.1)),
+            ReplicaRequest::Withdraw(asked) => self.replica_server.serve_withdrawal(caller, &asked),
             ReplicaRequest::WriteGroup(group) => self.follower.serve_group(caller, *group),
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
             ReplicaRequest::Propose(proposal) => self.follower.serve_proposal(caller, proposal),
@@ -308,7 +312,8 @@ impl PeerHandler {
             ReplicaRequest::CommitStaged(ticket) => self.commit_staged(caller, ticket),
             ReplicaRequest::AbortStaged(tickets) => self.stager.abort(&tickets),
             ReplicaRequest::ReadClock => self.rpc.answer(caller, self.env.clock().reply()),
-            ReplicaRequest::Coordinate(request) => self.coordinate(caller, request),
+            ReplicaRequest::Coordinate(request) => self.coordinate(caller, request, None),
+            ReplicaRequest::Attempt(it) => self.coordinate(caller, it.0, Some(it.1)),
             request @ (ReplicaRequest::Reserve(_)
             | ReplicaRequest::ReserveLate(..)
             | ReplicaRequest::StillNeeded { .. }
@@ -322,9 +327,15 @@ impl PeerHandler {
     }
 
     /// Coordinates a request that a non-replica has forwarded.
-    fn coordinate(self: &Arc<Self>, caller: Caller, request: Request) {
+    fn coordinate(
+        self: &Arc<Self>,
+        caller: Caller,
+        request: Request,
+        attempt: Option<WriteAttempt>,
+    ) {
         self.serve_forwarded(caller, move |this, context| async move {
-            let serving = pin_with(|| this.router.serve(context, request, Origin::PEER));
+            let origin = Origin { attempt: attempt.as_ref(), ..Origin::PEER };
+            let serving = pin_with(|| this.router.serve(context, request, origin));
             let (result, report) = with_merge_report(serving).await;
             let reply = PeerBody::Reply(ReplicaReply::Coordinated(Box::new(result)));
             this.rpc.send_reporting(caller, reply, report);

@@ -22,7 +22,7 @@ use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter,
-    Leadership, Merger, PendingWrites, Prober, ReadCoordinator, ReplicatedParts, Sequencer,
+    Leadership, Merger, Offers, PendingWrites, Prober, ReadCoordinator, ReplicatedParts, Sequencer,
     SnapshotReads, StagedBatches, Stager, WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
@@ -42,7 +42,7 @@ use crate::repair::{
     ActorRetirement, AntiEntropy, CatchUp, Gaps, PendingFloor, RebuildState, Rebuilder,
     RepairServer, TombstoneGc, Verifier,
 };
-use crate::replica::{Evaluator, Replica, ReplicaServer, Votes};
+use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
 macro_rules! build {
@@ -148,7 +148,8 @@ impl Subsystems {
         let evaluator = build!(Evaluator: env store replica);
         let votes = Votes::open(env.clone(), store.clone(), cluster.clone(), replica.clone())?;
         let votes = Arc::new(votes);
-        let replica_server = build!(ReplicaServer: env store cluster rpc load replica);
+        let witness = build!(Witness: env store replica);
+        let replica_server = build!(ReplicaServer: env store cluster rpc load replica witness);
 
         let pause = build!(HandoffPause: store);
         let hints = build!(Hints: env health cluster rpc pause; hints);
@@ -189,6 +190,7 @@ impl Subsystems {
             write_coordinator);
         let leadership = build!(Leadership: env cluster load rpc replica evaluator write_coordinator
             votes prober sequencer);
+        let offers = build!(Offers: env store cluster rpc load replica write_coordinator);
         let leaders = build!(LeaderRouter: env cluster rpc replica);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
             layout_chain read_coordinator);
@@ -230,11 +232,11 @@ impl Subsystems {
         let planner = build!(Planner: env store cluster resolver);
         let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps);
         let drain = build!(Drain: env);
-        let committer = build!(Committer: env load replica evaluator write_coordinator leadership
-            intents l2 resolver row_reader sibling_caps serial rows drain);
-        let dispatcher = build!(Dispatcher: env cluster rpc leaders l2 resolver reads scans
+        let committer = build!(Committer: env load replica evaluator write_coordinator offers
+            leadership intents l2 resolver row_reader sibling_caps serial rows drain);
+        let dispatcher = build!(Dispatcher: env cluster rpc leaders offers l2 resolver reads scans
             serial committer);
-        let atomic = build!(AtomicBatches: env store cluster batches staged resolver row_reader
+        let atomic = build!(AtomicBatches: env store cluster batches staged l2 resolver row_reader
             sibling_caps planner rows);
         let path = build!(RequestPath: env cluster load resolver planner dispatcher atomic);
         let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads

@@ -15,6 +15,7 @@ mod server;
 mod session;
 mod votes;
 mod wal_flusher;
+mod witness;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,6 +37,7 @@ pub(crate) use evaluate::{
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
 pub(crate) use votes::{Place, Voter, Votes};
+pub(crate) use witness::Witness;
 
 /// One in this many operations is timed. A prime, so that periodic request patterns are sampled
 /// evenly.

@@ -148,11 +148,19 @@ fn the_commands_that_wait_for_a_round_share_the_next() {
 
 #[test]
 fn an_interrupted_move_on_an_untyped_table_leaves_the_value_under_one_key() {
-    let (cluster, level) = (cluster(3), ConsistencyLevel::LocalQuorum);
-    let mut moves = Vec::new();
+    interrupt_moves(ConsistencyLevel::LocalQuorum, 0);
+}
+
+#[test]
+fn the_batchlog_completes_an_interrupted_move_at_one() {
+    interrupt_moves(ConsistencyLevel::One, 25_000);
+}
+
+fn interrupt_moves(level: ConsistencyLevel, replay_ms: u64) {
+    let (cluster, mut moves) = (cluster(3), Vec::new());
     for after_ms in (0..30).step_by(3) {
         let [from, to] = ["from", "to"].map(|name| format!("{name}{after_ms}"));
-        cluster.put(1, &from, "value", level);
+        cluster.put(1, &from, "value", ConsistencyLevel::All);
         let part = |key: &str, keeps_value: bool| {
             let Request::Put(mut write) = put(key, "value", level) else {
                 panic!("a put is built")
@@ -167,10 +175,73 @@ fn an_interrupted_move_on_an_untyped_table_leaves_the_value_under_one_key() {
         };
         let call = run_all(&cluster, 1, vec![part(&from, false), part(&to, true)]);
         drop(cluster.world.run(join(call, cut_off_after(&cluster, 1, after_ms))));
-        let [left, moved] = [from, to].map(|key| cluster.get(2, &key, level).len());
+        cluster.world.pass(replay_ms);
+        let [left, moved] =
+            [from, to].map(|key| cluster.get(2, &key, ConsistencyLevel::LocalQuorum).len());
         assert_eq!(left + moved, 1, "after {after_ms} ms");
         moves.push(moved);
         heal(&cluster);
     }
     assert_eq!((moves.first(), moves.last()), (Some(&0), Some(&1)));
+}
+
+/// Puts a value under each key through node 1, without a context.
+fn put_each(cluster: &Cluster, keys: &[String], value: &str) -> impl Future<Output = ()> + use<> {
+    let call = |key: &String| cluster.call(1, put(key, value, ConsistencyLevel::LocalQuorum));
+    let calls = join_all(Vec::from_iter(keys.iter().map(call)));
+    async { calls.await.into_iter().for_each(|result| drop(result.unwrap())) }
+}
+
+#[test]
+fn a_forwarded_put_is_stored_once_whenever_a_replica_fails() {
+    for replicas in [3, 5] {
+        let dcs = [(DcId(1), "dc", u32::from(replicas) + 2)];
+        let cluster = Cluster::replicated(&dcs, &[("dc", replicas)], SyncPolicy::default());
+        cluster.world.pass(5_000);
+        let mut written = Vec::new();
+        for (after_ms, victim) in (0..6).flat_map(|it| [2, 3, 4].map(|victim| (it, victim))) {
+            let keys = KEYS.map(|key| format!("{key}/{after_ms}/{victim}"));
+            cluster.world.doubles.store(victim == 4, Ordering::Relaxed);
+            let puts = put_each(&cluster, &keys, "value");
+            cluster.world.run(join(puts, cut_off_after(&cluster, victim, after_ms)));
+            heal(&cluster);
+            written.extend(keys);
+        }
+        cluster.world.pass(20_000);
+        for key in written {
+            assert_eq!(cluster.stored(&key), vec![1; replicas.into()], "{key}");
+        }
+        assert!(cluster.nodes.values().all(|node| !node.store().has_reservations()));
+    }
+}
+
+#[test]
+fn a_forwarded_put_that_arrives_after_its_retry_is_void() {
+    let (mut cluster, keys) = (Cluster::of(5), Vec::from_iter((0..40).map(|n| n.to_string())));
+    cluster.world.pass(5_000);
+    cluster.world.island.lock().insert(NodeId(2));
+    cluster.world.run(put_each(&cluster, &keys, "value"));
+    let mut late = std::mem::take(&mut *cluster.world.sent.lock());
+    late.retain(|(_, to, bytes)| {
+        let body = PeerMessage::decode(bytes.clone()).map(|message| message.body);
+        *to == NodeId(2) && matches!(body, Ok(PeerBody::Request(ReplicaRequest::Attempt(_))))
+    });
+    assert!(!late.is_empty());
+    heal(&cluster);
+    cluster.world.pass(10_000);
+    // First the minter forgets the write IDs, and then the witnesses their fences.
+    for restarted in [2..=2, 3..=5] {
+        for node in restarted.map(NodeId) {
+            cluster.stop(node);
+            cluster.world.pass(10);
+            cluster.start(node, 1);
+            cluster.world.pass(1_000);
+        }
+        for (from, to, bytes) in late.clone() {
+            cluster.world.hand(from, to, Class::Foreground, bytes);
+        }
+        cluster.world.pass(3_000);
+        keys.iter().for_each(|key| assert_eq!(cluster.entries(key), [1; 3], "{key}"));
+        assert!(!cluster.nodes[&NodeId(2)].store().has_reservations());
+    }
 }

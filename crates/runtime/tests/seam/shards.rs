@@ -44,7 +44,11 @@ fn leads(cluster: &Cluster, node: u32, key: &str) -> bool {
         let body = PeerMessage::decode(bytes).unwrap().body;
         matches!(
             body,
-            PeerBody::Request(ReplicaRequest::Coordinate(_) | ReplicaRequest::Transact(_))
+            PeerBody::Request(
+                ReplicaRequest::Coordinate(_)
+                    | ReplicaRequest::Attempt(_)
+                    | ReplicaRequest::Transact(_)
+            )
         )
     };
     !sent.into_iter().any(|(_, _, bytes)| is_handed_on(bytes))

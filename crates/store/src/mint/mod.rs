@@ -7,7 +7,9 @@ pub(crate) mod reservations;
 pub(crate) mod write_ids;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use meridian_crdt::{Actor, Delta, Dot, Renewal, VnodeClock};
 use meridian_lsm::{Db, WriteBatch};
 use meridian_types::{
@@ -40,6 +42,7 @@ pub(crate) struct Minter {
     reservations: Reservations,
     write_ids: WriteIds,
     retries: Count,
+    has_unsaved_promise: AtomicBool,
 }
 
 impl Minter {
@@ -53,8 +56,18 @@ impl Minter {
     ) -> Self {
         let hlc = NodeClock::new(mark.max(promised_before), options.max_clock_ahead_ms, now);
         let write_ids = WriteIds::new(options.write_id_table_bytes, options.write_id_ttl_ms);
-        let (reservations, retries) = Default::default();
-        Self { db, engine, actor, hlc, promised_before, reservations, write_ids, retries }
+        let (reservations, retries, has_unsaved_promise) = Default::default();
+        Self {
+            db,
+            engine,
+            actor,
+            hlc,
+            promised_before,
+            reservations,
+            write_ids,
+            retries,
+            has_unsaved_promise,
+        }
     }
 
     pub(crate) const fn hlc(&self) -> &NodeClock {
@@ -63,6 +76,15 @@ impl Minter {
 
     pub(crate) const fn reservations(&self) -> &Reservations {
         &self.reservations
+    }
+
+    pub(crate) fn note_unsaved_promise(&self) {
+        self.has_unsaved_promise.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether peers rely on something that only this incarnation's memory has.
+    pub(crate) fn ends_with_memory(&self) -> bool {
+        !self.reservations.is_empty() || self.has_unsaved_promise.load(Ordering::SeqCst)
     }
 
     pub(crate) const fn write_ids(&self) -> &WriteIds {
@@ -130,15 +152,16 @@ impl Minter {
         self.write_ids.find_any(name, now).inspect(|_| self.retries.add())
     }
 
-    /// As [`Self::earlier_attempt`], for a write of one row.
+    /// As [`Self::earlier_attempt`], for a write of one row. A large one is found only with its `value`.
     pub(crate) fn earlier_delta(
         &self,
         id: Option<WriteId>,
         place: &Place,
+        value: Option<&Bytes>,
         now: Millis,
     ) -> Option<Delta> {
         let known = self.earlier_attempt((id?, place.table.def.id, place.token), now)?;
-        known.first_delta().map(Arc::unwrap_or_clone)
+        known.large_delta(value).or_else(|| known.first_delta().map(Arc::unwrap_or_clone))
     }
 
     /// Remembers a stored delta for [`Self::earlier_delta`].

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use meridian_crdt::{Delta, Entry};
 use meridian_types::{Millis, Mutation, RowKey, TableId, Token, WriteId, broken};
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// Stripes of the table, each with its own lock and its part of the bytes.
 const STRIPES: usize = 16;
@@ -38,6 +39,14 @@ impl KnownWrite {
         if let Self::Group(group) = self { group.reply.as_ref() } else { None }
     }
 
+    /// The delta of a write whose value was too large to keep, if `value` is that value.
+    pub(crate) fn large_delta(&self, value: Option<&Bytes>) -> Option<Delta> {
+        let Self::Group(group) = self else { return None };
+        let (mut delta, digest) = *group.large.clone()?;
+        delta.entry.value = Some(value.filter(|it| xxh3_128(it) == digest)?.clone());
+        Some(delta)
+    }
+
     pub(crate) fn first_delta(self) -> Option<Arc<Delta>> {
         match self {
             Self::Delta(delta) => Some(delta),
@@ -47,13 +56,15 @@ impl KnownWrite {
 }
 
 /// A remembered transaction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct KnownGroup {
     /// The deltas; empty if they were too large to keep.
     pub deltas: Vec<(RowKey, Delta)>,
     /// The reply, if this replica evaluated or voted for the transaction and the reply is small.
     pub reply: Option<SavedReply>,
+    /// A single delta without its oversized value, and the value's digest.
+    large: Option<Box<(Delta, u128)>>,
 }
 
 /// The reply to a transaction. The store does not interpret it.
@@ -117,8 +128,7 @@ impl WriteIds {
         self.stripe(id).lock().forgotten
     }
 
-    /// Remembers a delta. One that is larger than a stripe's part is not kept: a retry of it is a
-    /// second write with equal bytes, which readers see once.
+    /// Remembers a delta. A value that exceeds a stripe's part is replaced by its digest.
     pub(crate) fn note(
         &self,
         id: WriteId,
@@ -128,8 +138,21 @@ impl WriteIds {
         now: Millis,
     ) {
         let cost = cost(delta);
-        if cost > self.stripe_bytes {
-            return;
+        if let Some(value) = delta.entry.value.as_ref().filter(|_| cost > self.stripe_bytes) {
+            let bare = Delta {
+                entry: Entry { value: None, ..delta.entry },
+                context: delta.context.clone(),
+            };
+            let known = KnownGroup {
+                large: Some(Box::new((bare, xxh3_128(value)))),
+                ..KnownGroup::default()
+            };
+            return self.insert(
+                (id, table, token),
+                KnownWrite::Group(Arc::new(known)),
+                cost - value.len(),
+                now,
+            );
         }
         self.insert((id, table, token), KnownWrite::Delta(Arc::new(detached(delta))), cost, now);
     }
@@ -144,7 +167,7 @@ impl WriteIds {
         now: Millis,
     ) {
         let bytes: usize = group.iter().map(|(row, delta)| row.key.len() + cost(delta)).sum();
-        let (mut known, mut total) = (KnownGroup { deltas: Vec::new(), reply: None }, ENTRY_BYTES);
+        let (mut known, mut total) = (KnownGroup::default(), ENTRY_BYTES);
         if bytes <= self.stripe_bytes {
             let copy = |(row, delta): &(RowKey, Delta)| {
                 (RowKey { key: Bytes::copy_from_slice(&row.key), ..*row }, detached(delta))
@@ -188,7 +211,11 @@ impl WriteIds {
                     deltas.filter(|all| all.iter().all(|(row, _)| row.vnode == all[0].0.vnode));
                 let reply = Arc::get_mut(group).and_then(|group| group.reply.take());
                 let reply = reply.filter(|_| deltas.is_some());
-                *group = Arc::new(KnownGroup { deltas: deltas.unwrap_or_default(), reply });
+                *group = Arc::new(KnownGroup {
+                    deltas: deltas.unwrap_or_default(),
+                    reply,
+                    large: group.large.clone(),
+                });
             }
             *stripe.lock() = old;
         }
@@ -282,6 +309,9 @@ mod tests {
         assert!(ids.find(id(20), TABLE, Token(1), Millis(1)).is_some());
         ids.note(id(21), TABLE, Token(1), &delta(21, 5000), Millis(1));
         assert!(ids.find(id(21), TABLE, Token(1), Millis(1)).is_none(), "larger than its part");
+        let known = ids.find_any((id(21), TABLE, Token(1)), Millis(1)).unwrap();
+        let retry = |bytes| known.large_delta(delta(0, bytes).entry.value.as_ref());
+        assert_eq!([5000, 5001].map(retry), [Some(delta(21, 5000)), None]);
         assert!(ids.find(id(20), TABLE, Token(1), Millis(1)).is_some());
     }
 }

@@ -97,10 +97,10 @@ impl ReplicaWrites<'_> {
                 self.apply_locked(&mut vnode, vec![(place.clone(), delta)], now)?;
             } else {
                 store_delta(&mut vnode, &place, delta, None, bounds)?;
-                self.minter.release(vnode.id(), dot);
             }
         }
-        // A known dot may have arrived through a pull, which carries no write ID.
+        // A known dot may have come through a pull, which has no write ID and ends no reservation.
+        self.minter.release(vnode.id(), dot);
         self.minter.remember(write_id, &place, delta, now);
         Ok(Applied { new, commit: vnode.commit() })
     }

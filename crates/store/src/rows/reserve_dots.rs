@@ -94,7 +94,7 @@ impl DotReserver<'_> {
             asked;
         let place = self.tables.locate(row)?;
         let mut vnode = self.writer.lock(&place.table.vnodes, place.vnode)?;
-        if let Some(delta) = self.minter.earlier_delta(Some(write_id), &place, now) {
+        if let Some(delta) = self.minter.earlier_delta(Some(write_id), &place, None, now) {
             return Ok(Reserved::Written { delta, commit: vnode.commit() });
         }
         let over = if over_what_is_here { WriteContext::WhatIsHere } else { WriteContext::None };

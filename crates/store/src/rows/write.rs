@@ -76,16 +76,20 @@ pub(crate) struct LocalWrites<'a> {
 }
 
 impl LocalWrites<'_> {
+    /// Unless the write `is_stored`, its dot is only held.
     pub(crate) fn mint(
         &self,
         row: &RowKey,
         write: LocalWrite,
+        is_stored: bool,
         now: Millis,
     ) -> Result<Minted, StoreError> {
         let place = self.tables.locate(row)?;
         Limits::DEFAULT.check_value(write.value.as_ref().map_or(0, Bytes::len))?;
         let mut vnode = self.writer.lock_in_epoch(&place.table.vnodes, place.vnode, write.epoch)?;
-        if let Some(delta) = self.minter.earlier_delta(write.write_id, &place, now) {
+        if let Some(delta) =
+            self.minter.earlier_delta(write.write_id, &place, write.value.as_ref(), now)
+        {
             return Ok(Minted { delta, retried: true, commit: vnode.commit() });
         }
         self.minter
@@ -96,6 +100,10 @@ impl LocalWrites<'_> {
         let (stamp, bounds) = self.minter.winning_stamp(&place, &vnode, write.must_win, now)?;
         let entry = Entry { dot, stamp, expires: write.expires, value: write.value };
         let delta = Delta { entry, context };
+        if !is_stored {
+            self.minter.hold(&vnode, std::iter::once(dot))?;
+            return Ok(Minted { delta, retried: false, commit: vnode.commit() });
+        }
         let commit = store_delta(&mut vnode, &place, &delta, stored, bounds)?;
         self.minter.remember(write.write_id, &place, &delta, now);
         Ok(Minted { delta, retried: false, commit })

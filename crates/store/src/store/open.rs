@@ -95,7 +95,7 @@ impl Store {
         tables.drain();
         minter.save_last_stamp()?;
         engine.close()?;
-        let reserved = !minter.reservations().is_empty();
+        let reserved = minter.ends_with_memory();
         save_counts(node, tables)?;
         save_list_indexes(node, tables, caches.indexes())?;
         save_contexts(node, recent)?;

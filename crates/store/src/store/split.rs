@@ -53,7 +53,7 @@ impl Store {
         start.finish_split(&tree, &found, &Losses::default())?;
         let vnodes = FoundVnodes::load(clocks, &old.db.snapshot(), start.count)?;
         let incarnation =
-            if old.minter.reservations().is_empty() { life.incarnation } else { start.fresh };
+            if old.minter.ends_with_memory() { start.fresh } else { life.incarnation };
         let lives = (Some(life), Life { incarnation, ..life });
         let engine = (old.db.clone(), clocks.clone());
         let owners =

@@ -97,7 +97,20 @@ impl Store {
     /// # Errors
     /// Nothing was changed, but for an error of the storage engine that says otherwise.
     pub fn mint(&self, row: &RowKey, write: LocalWrite, now: Millis) -> Result<Minted, StoreError> {
-        self.local_writes().mint(row, write, now)
+        self.local_writes().mint(row, write, true, now)
+    }
+
+    /// As [`Self::mint`], but only holds the dot of a new delta, as [`Self::propose`] does.
+    ///
+    /// # Errors
+    /// No dot is held.
+    pub fn offer(
+        &self,
+        row: &RowKey,
+        write: LocalWrite,
+        now: Millis,
+    ) -> Result<Minted, StoreError> {
+        self.local_writes().mint(row, write, false, now)
     }
 
     /// Returns the delta that [`Self::mint`] would store, with a timestamp above `above`, and holds
@@ -153,6 +166,11 @@ impl Store {
     /// [`StoreError::TooManyReserved`]: ask another replica, or later. Nothing was reserved.
     pub fn reserve(&self, asked: Reserving<'_>, now: Millis) -> Result<Reserved, StoreError> {
         self.reserve_as_of(asked, None, now)
+    }
+
+    /// Makes a restart or a split begin a new incarnation, as a reserved dot does.
+    pub fn note_unsaved_promise(&self) {
+        self.owners.minter.note_unsaved_promise();
     }
 
     /// Whether any reserved dot may still lack its delta.

@@ -65,6 +65,9 @@ const TRANSACTED: Shape = Shape(&[(1, Shape(&[(1, CLIENT_OUTCOME)])), (3, ERROR)
 /// Groups with their deltas and replies, and holds with their tokens.
 const VOTE: Shape = Shape(&[(4, Shape(&[(1, LEAF), (4, TRANSACTED)])), (5, Shape(&[(6, LEAF)]))]);
 
+/// Witnesses.
+const ATTEMPT: Shape = Shape(&[(4, LEAF)]);
+
 const MESSAGE: Shape = Shape(&[
     (
         3,
@@ -74,6 +77,9 @@ const MESSAGE: Shape = Shape(&[
             (100, Shape(&[(2, LEAF)])), // group: deltas
             (102, Shape(&[(1, TRANSACTION)])),
             (103, Shape(&[(4, VOTE)])),
+            (104, Shape(&[(1, ATTEMPT), (2, CLIENT_REQUEST)])),
+            (105, Shape(&[(1, ATTEMPT)])),
+            (106, Shape(&[(1, ATTEMPT)])),
             (134, Shape(&[(5, LEAF)])), // a part to commit
             (130, Shape(&[(8, LEAF)])), // snapshot: sources
             (131, Shape(&[(3, LEAF), (4, Shape(&[(1, TRANSACTION)]))])), // a part to stage

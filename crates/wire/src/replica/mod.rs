@@ -14,6 +14,7 @@ mod kept;
 mod leadership;
 mod lives;
 mod moves;
+mod offer;
 mod operation;
 mod parts;
 mod register;

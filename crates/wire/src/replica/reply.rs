@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use meridian_coordinator::message::{PageReply, PageRow, Refusal, ReplicaReply, Written};
+use meridian_coordinator::offer::Withdrawn;
 use meridian_crdt::RowVersion;
 use meridian_types::{Epoch, Hlc, Millis, StampTooFarAhead, TableId};
 
@@ -25,6 +26,9 @@ impl From<&ReplicaReply> for v1::ReplicaReply {
             ReplicaReply::Probed(reply) => Kind::Probed(reply.into()),
             ReplicaReply::Transacted(result) => Kind::Transacted((**result).clone().into()),
             ReplicaReply::Digest(digest) => Kind::Digest((*digest).into()),
+            &ReplicaReply::Withdrawn(Withdrawn { has_write, memory_ms }) => {
+                Kind::Withdrawn(v1::Withdrawn { has_write, memory_ms })
+            }
             ReplicaReply::Voted => Kind::Voted(v1::Nothing {}),
             ReplicaReply::Joined => Kind::Joined(v1::Nothing {}),
             ReplicaReply::Snapshot(read) => Kind::Snapshot((&**read).into()),
@@ -68,6 +72,9 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
             Kind::Probed(reply) => Self::Probed(reply.try_into()?),
             Kind::Transacted(result) => Self::Transacted(Box::new(result.into_result()?)),
             Kind::Digest(digest) => Self::Digest(digest.into()),
+            Kind::Withdrawn(v1::Withdrawn { has_write, memory_ms }) => {
+                Self::Withdrawn(Withdrawn { has_write, memory_ms })
+            }
             Kind::Voted(v1::Nothing {}) => Self::Voted,
             Kind::Joined(v1::Nothing {}) => Self::Joined,
             Kind::Snapshot(read) => Self::Snapshot(Box::new(read.try_into()?)),

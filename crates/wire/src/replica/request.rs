@@ -19,6 +19,15 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
             ReplicaRequest::Probe(probe) => Kind::Probe(probe.into()),
             ReplicaRequest::Propose(proposal) => Kind::Propose((&**proposal).into()),
             ReplicaRequest::Finish(part) => Kind::Finish((&**part).into()),
+            ReplicaRequest::Attempt(it) => Kind::Attempt(v1::AttemptedWrite {
+                attempt: Some((&it.1).into()),
+                request: Some(it.0.clone().into()),
+            }),
+            ReplicaRequest::Offer(it) => Kind::Offer(v1::OfferedDelta {
+                attempt: Some((&it.1).into()),
+                write: Some((&it.0).into()),
+            }),
+            ReplicaRequest::Withdraw(asked) => Kind::Withdraw((&**asked).into()),
             ReplicaRequest::Inquire(inquiry) => Kind::Inquire((*inquiry).into()),
             ReplicaRequest::Transact(forwarded) => Kind::Transact((&**forwarded).into()),
             ReplicaRequest::Read { row, kind, class, epoch, seen } => Kind::Read(v1::ReadRow {
@@ -75,6 +84,16 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
             Kind::Probe(probe) => Self::Probe(probe.try_into()?),
             Kind::Propose(proposal) => Self::Propose(Box::new(proposal.try_into()?)),
             Kind::Finish(part) => Self::Finish(Box::new(part.try_into()?)),
+            Kind::Attempt(it) => {
+                let request =
+                    it.request.ok_or(WireFault::Missing("attempted write"))?.try_into()?;
+                Self::Attempt(Box::new((request, required(it.attempt, "attempt")?)))
+            }
+            Kind::Offer(it) => {
+                let write = it.write.ok_or(WireFault::Missing("offered delta"))?.try_into()?;
+                Self::Offer(Box::new((write, required(it.attempt, "attempt")?)))
+            }
+            Kind::Withdraw(asked) => Self::Withdraw(Box::new(asked.try_into()?)),
             Kind::Inquire(inquiry) => Self::Inquire(inquiry.try_into()?),
             Kind::Transact(forwarded) => Self::Transact(Box::new(forwarded.try_into()?)),
             Kind::Read(read) => Self::Read {

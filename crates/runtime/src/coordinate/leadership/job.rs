@@ -165,12 +165,12 @@ pub(crate) const fn is_ordered(level: ConsistencyLevel) -> bool {
 }
 
 /// The error that sends the coordinator to the next replica.
-pub(super) fn refused(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {
+pub(crate) fn refused(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {
     let why = format!("{why}; the request had no effect");
     RequestError::Failed { level, acks: Vec::new(), why, write: false }
 }
 
-pub(super) fn undecided(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {
+pub(crate) fn undecided(level: ConsistencyLevel, why: impl std::fmt::Display) -> RequestError {
     RequestError::Failed { level, acks: Vec::new(), why: why.to_string(), write: true }
 }
 

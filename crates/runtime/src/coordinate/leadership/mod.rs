@@ -9,7 +9,7 @@ mod router;
 mod sequencer;
 
 pub(crate) use follower::Follower;
-pub(crate) use job::{LeaderPermit, Ordering, Turn, Work, is_ordered, unreplicated};
+pub(crate) use job::{LeaderPermit, Ordering, Turn, Work, refused, undecided, unreplicated};
 pub(crate) use leader::{KEYS_HELD, Leadership, Led};
 pub(crate) use prober::Prober;
 pub(crate) use router::LeaderRouter;

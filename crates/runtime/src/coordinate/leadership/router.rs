@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::{Either, select};
 use meridian_coordinator::leaders;
 use meridian_coordinator::leadership::{Electorate, Retry, Submission};
+use meridian_coordinator::offer::WriteAttempt;
+use meridian_crdt::Actor;
 use meridian_service::{Effect, RequestError};
 use meridian_types::{ConsistencyLevel, DcId, Hlc, Millis, NodeId, ReadClass, VnodeId};
 use parking_lot::Mutex;
@@ -117,6 +119,25 @@ impl LeaderRouter {
         level: ConsistencyLevel,
     ) -> bool {
         is_ordered(level) && self.cluster.all_vote(table.keyspace.placement.replicas(vnode))
+    }
+
+    /// An attempt at a plain write, if the other replicas could do without its minter.
+    pub(crate) fn write_attempt(
+        &self,
+        (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
+        minter: NodeId,
+    ) -> Option<WriteAttempt> {
+        if level == ConsistencyLevel::All || !self.is_voted(table, vnode, level) {
+            return None;
+        }
+        let (coordinator, electorate) = (self.env.id(), self.electorate(table, vnode, minter));
+        let others = electorate.nodes().filter(|node| ![minter, coordinator].contains(node));
+        let witnesses: Vec<Actor> = others
+            .filter(|node| self.cluster.is_alive(*node) && !self.cluster.is_stalled(*node))
+            .filter_map(|node| Some(Actor { node, incarnation: self.rpc.incarnation_of(node)? }))
+            .collect();
+        let suffice = electorate.is_majority(|node| witnesses.iter().any(|it| it.node == node));
+        suffice.then(|| WriteAttempt { coordinator, minter, sent: self.next_sent(), witnesses })
     }
 
     /// A time above that of every earlier submission of this node.

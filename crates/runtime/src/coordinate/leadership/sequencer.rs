@@ -7,22 +7,21 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_coordinator::WritePlan;
 use meridian_coordinator::leadership::{DotRange, Electorate, Proposal, Standing};
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
-use meridian_coordinator::{PutEvent, WritePlan};
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::{Commit, Store};
-use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, NodeId};
-use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 
 use super::draft::Draft;
 use super::job::{Job, Ordered, Work, undecided};
 use crate::cluster::ClusterView;
+use crate::coordinate::put::event_of;
 use crate::coordinate::{Group, WriteCoordinator};
-use crate::env::{Env, Host, Spawner, millis};
-use crate::net::{Awaited, Call, Rpc};
+use crate::env::{Env, Host, Spawner};
+use crate::net::{Call, Rpc};
 use crate::replica::{Attempt, Evaluated, Evaluator, Place, Replica, Voter, Votes};
 
 /// Queues share this many locks.
@@ -280,16 +279,10 @@ impl Sequencer {
     fn ask(&self, round: &Round, node: NodeId, standing: Standing) -> BoxFuture<'static, Answer> {
         let proposal = Box::new(Proposal { standing, ..round.proposal.clone() });
         // Other commands wait for the round, so a short timeout of its first does not end it.
-        let timeout = millis(round.call.timeout.max(self.env.options().request_timeout));
-        let (rpc, mut latency) = (Arc::clone(&self.rpc), Awaited::default());
-        latency.asked(&rpc, node);
-        let body = PeerBody::Request(ReplicaRequest::Propose(proposal));
-        let reply = rpc.ask_now(node, Class::Foreground, Some(round.call.id), body, timeout);
-        Box::pin(async move {
-            let Ok(PeerBody::Reply(reply)) = reply.await else { return (node, standing, None) };
-            latency.replied(&rpc, node);
-            (node, standing, Some(reply))
-        })
+        let timeout = round.call.timeout.max(self.env.options().request_timeout);
+        let call = CallContext { timeout, ..round.call };
+        let reply = self.rpc.ask_replica(&call, node, ReplicaRequest::Propose(proposal));
+        reply.map(move |(node, reply)| (node, standing, reply)).boxed()
     }
 
     /// Replicates each committed group at its own level, and answers the jobs.
@@ -333,14 +326,12 @@ impl Sequencer {
         if let Some(ReplicaReply::Refused(refusal)) = &reply {
             self.is_deposed((round.proposal.keyspace, round.proposal.vnode), refusal);
         }
-        let event = match reply {
-            Some(ReplicaReply::Written(_)) => PutEvent::ReplicaAcked { from },
-            Some(_) if standing != Standing::Committed => {
-                return round.awaited.push(self.ask(round, from, Standing::Committed));
-            }
-            Some(ReplicaReply::Refused(refusal)) => PutEvent::ReplicaRefused { from, refusal },
-            _ => PutEvent::SendRefused { to: from },
-        };
+        if standing != Standing::Committed
+            && !matches!(reply, None | Some(ReplicaReply::Written(_)))
+        {
+            return round.awaited.push(self.ask(round, from, Standing::Committed));
+        }
+        let event = event_of(from, reply);
         puts.iter().for_each(|put| self.writes.step_put(*put, event.clone()));
     }
 }

@@ -18,10 +18,9 @@ impl ReadCoordinator {
     ) -> Result<ReadPlan, RequestError> {
         let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(level));
         let alive = |node| self.cluster.is_alive(node);
-        let is_stalled =
-            |node| self.cluster.peers().get(node).is_some_and(|peer| peer.silence.is_stalled());
-        let doubtful =
-            |node| self.replica.is_doubtful(node, keyspace, vnode, class) || is_stalled(node);
+        let doubtful = |node| {
+            self.replica.is_doubtful(node, keyspace, vnode, class) || self.cluster.is_stalled(node)
+        };
         let replicas = self.cluster.readable(table, vnode);
         ReadPlan::new(
             level,

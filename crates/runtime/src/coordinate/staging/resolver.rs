@@ -163,8 +163,7 @@ impl HoldResolver {
     }
 
     fn responds(&self, node: NodeId) -> bool {
-        self.is_alive(node)
-            && self.cluster.peers().get(node).is_none_or(|it| !it.silence.is_stalled())
+        self.is_alive(node) && !self.cluster.is_stalled(node)
     }
 
     async fn ask(&self, node: NodeId, inquiry: Inquiry) -> Option<ReplicaReply> {

@@ -4,7 +4,8 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_coordinator::message::ReplicaReply;
+use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
+use meridian_service::CallContext;
 use meridian_transport::Class;
 use meridian_types::{Millis, NodeId, RequestId};
 use meridian_wire::replica::PeerBody;
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 use super::in_flight::Call;
 use super::reply::encode_by;
 use super::{Awaited, Rpc};
-use crate::env::Alarm;
+use crate::env::{Alarm, millis};
 
 /// How much longer a background request waits each time its link is found moving a large message.
 const EXTENSION_MS: u64 = 10_000;
@@ -205,6 +206,24 @@ impl Rpc {
         let reply =
             self.start_ask(to, class, timeout_ms, |call| encode_by(call, trace, timeout_ms, body));
         async { reply.await.unwrap_or(Err(RpcError::Down)) }
+    }
+
+    /// Sends a request to a replica at once, and measures its reply.
+    pub(crate) fn ask_replica(
+        self: &Arc<Self>,
+        call: &CallContext,
+        node: NodeId,
+        request: ReplicaRequest,
+    ) -> impl Future<Output = (NodeId, Option<ReplicaReply>)> + use<> {
+        let (rpc, mut latency) = (Arc::clone(self), Awaited::default());
+        latency.asked(self, node);
+        let (body, timeout) = (PeerBody::Request(request), millis(call.timeout));
+        let reply = self.ask_now(node, Class::Foreground, Some(call.id), body, timeout);
+        async move {
+            let Ok(PeerBody::Reply(reply)) = reply.await else { return (node, None) };
+            latency.replied(&rpc, node);
+            (node, Some(reply))
+        }
     }
 
     /// Sends the message that `encode` builds for a new call, and returns the receiver of its reply.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::offer::WriteAttempt;
 use meridian_service::{
     CallContext, Effect, MergeFailure, Outcome, Request, RequestError, TransactionOutcome,
 };
@@ -53,10 +54,22 @@ impl Rpc {
         level: ConsistencyLevel,
         request: Request,
     ) -> Result<Outcome, RequestError> {
-        match self
-            .forward_request(context, node, level, ReplicaRequest::Coordinate(request))
-            .await?
-        {
+        self.forward_attempt(context, node, level, (request, None)).await
+    }
+
+    /// As [`Self::forward`]. With an attempt, the replica offers the write before it stores it.
+    pub(crate) async fn forward_attempt(
+        self: &Arc<Self>,
+        context: &CallContext,
+        node: NodeId,
+        level: ConsistencyLevel,
+        (request, attempt): (Request, Option<&WriteAttempt>),
+    ) -> Result<Outcome, RequestError> {
+        let request = match attempt {
+            Some(attempt) => ReplicaRequest::Attempt(Box::new((request, attempt.clone()))),
+            None => ReplicaRequest::Coordinate(request),
+        };
+        match self.forward_request(context, node, level, request).await? {
             ReplicaReply::Coordinated(result) => {
                 result.inspect_err(|it| self.note_refusal(node, it))
             }

@@ -47,11 +47,14 @@ impl Rpc {
 fn role_of(body: &PeerBody) -> Option<(&'static str, bool)> {
     Some(match body {
         PeerBody::Request(request) => match request {
-            ReplicaRequest::Coordinate(_) | ReplicaRequest::Transact(_) => ("coordinate", true),
+            ReplicaRequest::Coordinate(_)
+            | ReplicaRequest::Attempt(_)
+            | ReplicaRequest::Transact(_) => ("coordinate", true),
             ReplicaRequest::Stage(_) => ("batch.stage", true),
             ReplicaRequest::CommitStaged(_) | ReplicaRequest::Finish(_) => ("batch.commit", true),
             ReplicaRequest::Write(_)
             | ReplicaRequest::WriteGroup(_)
+            | ReplicaRequest::Offer(_)
             | ReplicaRequest::Propose(_) => ("replica.write", false),
             ReplicaRequest::Read { .. } | ReplicaRequest::Snapshot(_) => ("replica.read", false),
             ReplicaRequest::Page(_) => ("replica.scan", false),

@@ -12,7 +12,7 @@ use meridian_coordinator::message::ReplicaReply;
 use meridian_store::{Commit, Store};
 use meridian_types::{Mutation, broken};
 
-use super::Replica;
+use super::{Replica, Witness};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner};
 use crate::load::Load;
@@ -26,6 +26,7 @@ pub(crate) struct ReplicaServer {
     rpc: Arc<Rpc>,
     load: Arc<Load>,
     replica: Arc<Replica>,
+    witness: Arc<Witness>,
 }
 
 impl ReplicaServer {
@@ -36,8 +37,9 @@ impl ReplicaServer {
         rpc: Arc<Rpc>,
         load: Arc<Load>,
         replica: Arc<Replica>,
+        witness: Arc<Witness>,
     ) -> Self {
-        Self { env, store, cluster, rpc, load, replica }
+        Self { env, store, cluster, rpc, load, replica, witness }
     }
 
     /// Runs work that waits for the disk without blocking the link, unless too many such jobs are

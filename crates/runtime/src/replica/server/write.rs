@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta, Written};
+use meridian_coordinator::offer::{Withdrawal, WriteAttempt};
 use meridian_crdt::Delta;
 use meridian_store::{Applied, StoreError};
 use meridian_types::{NodeId, RowKey};
@@ -14,20 +15,34 @@ use crate::net::{Caller, encode};
 impl ReplicaServer {
     /// Applies a replica write, forwards it within this datacenter, and acknowledges it to the
     /// coordinator.
-    pub(crate) fn serve_write(self: &Arc<Self>, caller: Caller, write: WriteDelta) {
+    pub(crate) fn serve_write(
+        self: &Arc<Self>,
+        caller: Caller,
+        write: WriteDelta,
+        offer: Option<WriteAttempt>,
+    ) {
         let (WriteDelta { row, delta, write_id, .. }, now) = (&write, self.env.wall());
         if self.replica.has_left(row.keyspace, row.vnode, write.epoch) {
             return self.write_applied(caller, write, Err(None));
         }
-        match self.replica.timed(row, |store| store.apply_at_once(row, delta, *write_id, now)) {
-            Some(applied) => self.write_applied(caller, write, applied.map_err(Some)),
-            None => self.wait_for_disk(move |this| {
+        let withdrawn = || ReplicaReply::Refused(Refusal::GivenUp);
+        let apply = || self.replica.timed(row, |it| it.apply_at_once(row, delta, *write_id, now));
+        match self.witness.admit(offer.as_ref(), apply) {
+            None => self.rpc.answer(caller, withdrawn()),
+            Some(Some(applied)) => self.write_applied(caller, write, applied.map_err(Some)),
+            Some(None) => self.wait_for_disk(move |this| {
                 let WriteDelta { row, delta, write_id, .. } = &write;
-                let applied =
-                    this.replica.timed(row, |store| store.apply(row, delta, *write_id, now));
-                this.write_applied(caller, write, applied.map_err(Some));
+                let apply = || this.replica.timed(row, |it| it.apply(row, delta, *write_id, now));
+                match this.witness.admit(offer.as_ref(), apply) {
+                    None => this.rpc.answer(caller, withdrawn()),
+                    Some(applied) => this.write_applied(caller, write, applied.map_err(Some)),
+                }
             }),
         }
+    }
+
+    pub(crate) fn serve_withdrawal(&self, caller: Caller, asked: &Withdrawal) {
+        self.rpc.answer(caller, ReplicaReply::Withdrawn(self.witness.withdraw(asked)));
     }
 
     /// `applied` is `Err(None)` if the vnode has left this node.

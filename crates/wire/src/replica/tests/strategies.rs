@@ -8,6 +8,7 @@ use meridian_coordinator::message::{
     LoggedBatch, NamedWrite, PageReply, PageRequest, PageRow, ReadKind, Refusal, Reserve, VnodeDot,
     WriteDelta, Written,
 };
+use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_crdt::{
     Actor, Context, Delta, Dot, Entry, Row, RowVersion, SessionTokenError, VnodeClock,
 };
@@ -163,6 +164,14 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
             ReplicaRequest::Join { row, version, coverage, epoch: Epoch(epoch) }
         }),
         page_request().prop_map(ReplicaRequest::Page),
+        (coordinated(), attempt()).prop_map(|it| ReplicaRequest::Attempt(Box::new(it))),
+        (write(), attempt()).prop_map(|it| ReplicaRequest::Offer(Box::new(it))),
+        (write(), attempt()).prop_map(|(it, attempt)| {
+            let write = it
+                .write_id
+                .map_or(OfferedWrite::Dot(it.delta.entry.dot, it.epoch), OfferedWrite::Id);
+            ReplicaRequest::Withdraw(Box::new(Withdrawal { attempt, row: it.row, write }))
+        }),
         coordinated().prop_map(ReplicaRequest::Coordinate),
         (reserve(), any::<Option<u64>>()).prop_map(|(reserve, accepted)| match accepted {
             Some(accepted) => ReplicaRequest::ReserveLate(reserve, Hlc(accepted)),
@@ -174,6 +183,17 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
         logged_batch().prop_map(ReplicaRequest::KeepBatch),
         vec(batch_id(), 0..4).prop_map(ReplicaRequest::ForgetBatches),
     ]
+}
+
+fn attempt() -> impl Strategy<Value = WriteAttempt> {
+    (any::<(u32, u32, u64)>(), vec(dot().prop_map(|it| it.actor), 0..3)).prop_map(
+        |(it, witnesses)| WriteAttempt {
+            coordinator: NodeId(it.0),
+            minter: NodeId(it.1),
+            sent: Hlc(it.2),
+            witnesses,
+        },
+    )
 }
 
 fn batch_id() -> impl Strategy<Value = BatchId> {

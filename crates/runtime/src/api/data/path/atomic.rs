@@ -29,6 +29,7 @@ use crate::api::data::released::unexpected_reply;
 use crate::api::data::resolve::Resolver;
 use crate::api::data::rows::RowReader;
 use crate::api::data::sibling_caps::SiblingCaps;
+use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{
     BatchCoordinator, BatchRequest, PartPlan, StagedBatches, batch_deadline, read_level,
@@ -51,6 +52,7 @@ struct Sorted<'c> {
 
 /// A transaction on one vnode.
 struct Part {
+    table: Arc<TableRef>,
     vnode: (KeyspaceId, VnodeId),
     transaction: Transaction,
     /// The positions of its commands in the batch.
@@ -64,6 +66,7 @@ pub(crate) struct AtomicBatches {
     cluster: Arc<ClusterView>,
     batches: Arc<BatchCoordinator>,
     staged: Arc<StagedBatches>,
+    l2: Arc<L2>,
     resolver: Arc<Resolver>,
     row_reader: Arc<RowReader>,
     sibling_caps: Arc<SiblingCaps>,
@@ -79,6 +82,7 @@ impl AtomicBatches {
         cluster: Arc<ClusterView>,
         batches: Arc<BatchCoordinator>,
         staged: Arc<StagedBatches>,
+        l2: Arc<L2>,
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
         sibling_caps: Arc<SiblingCaps>,
@@ -91,6 +95,7 @@ impl AtomicBatches {
             cluster,
             batches,
             staged,
+            l2,
             resolver,
             row_reader,
             sibling_caps,
@@ -132,6 +137,10 @@ impl AtomicBatches {
             if let Some(session) = scope.session {
                 session.note_transaction(part.vnode, &staged.group, &staged.clock, level);
             }
+            if let Some((policy, key)) = part.table.l2.as_ref().zip(part.transaction.keys.first()) {
+                let call = scope.budget.left(self.env.now());
+                self.l2.written(&call, (&part.table, policy), key, false).await;
+            }
             for (index, &at) in part.positions.iter().enumerate() {
                 replies[at] = match commands[at] {
                     Command::Program(_) => Reply::Program(std::mem::take(&mut staged.outcome)),
@@ -169,8 +178,12 @@ impl AtomicBatches {
                 Command::Elements(_) | Command::Scan(_) => continue,
             };
             let rank = self.rank(&table, transaction.keys.first().map_or(&[][..], |key| key));
-            let part =
-                Part { vnode: (table.def.keyspace, vnode), transaction, positions: vec![at] };
+            let part = Part {
+                vnode: (table.def.keyspace, vnode),
+                table,
+                transaction,
+                positions: vec![at],
+            };
             if sorted.parts.insert(rank, part).is_some() {
                 return Err(invalid("transaction", "two parts use the same slot of one table"));
             }
@@ -210,8 +223,7 @@ impl AtomicBatches {
         let ((high, low), alive) = (first.0.as_u64_pair(), |node| self.cluster.is_alive(node));
         let (mut candidates, copies) =
             keepers(self.cluster.topology(), self.env.dc(), self.env.id(), high ^ low, alive);
-        let is_stalled =
-            |it: &_| self.cluster.peers().get(*it).is_some_and(|it| it.silence.is_stalled());
+        let is_stalled = |it: &_| self.cluster.is_stalled(*it);
         if let Some(at) =
             candidates.iter().position(is_stalled).filter(|_| candidates.len() > copies)
         {

@@ -21,7 +21,7 @@ use crate::api::data::sibling_caps::SiblingCaps;
 use crate::cache::L2;
 use crate::cluster::TableRef;
 use crate::coordinate::{
-    Group, Intents, Leadership, Led, Turn, Work, WriteCoordinator, read_level, unreplicated,
+    Group, Intents, Leadership, Led, Offers, Turn, Work, WriteCoordinator, read_level, unreplicated,
 };
 use crate::env::Env;
 use crate::load::Load;
@@ -42,6 +42,7 @@ pub(crate) struct Committer {
     replica: Arc<Replica>,
     typed: Arc<Evaluator>,
     quorum: Arc<WriteCoordinator>,
+    offers: Arc<Offers>,
     leadership: Arc<Leadership>,
     intents: Arc<Intents>,
     l2: Arc<L2>,
@@ -61,6 +62,7 @@ impl Committer {
         replica: Arc<Replica>,
         typed: Arc<Evaluator>,
         quorum: Arc<WriteCoordinator>,
+        offers: Arc<Offers>,
         leadership: Arc<Leadership>,
         intents: Arc<Intents>,
         l2: Arc<L2>,
@@ -77,6 +79,7 @@ impl Committer {
             replica,
             typed,
             quorum,
+            offers,
             leadership,
             intents,
             l2,
@@ -128,8 +131,16 @@ impl Committer {
         // Concurrent deletes could all claim to have removed the value.
         reply.existed.take_if(|_| !command.action.reads_expiry());
         let Some(write) = write else { return Ok(reply) };
-        let (call, row) = (scope.budget.left(self.env.now()), row_of(table, vnode, command));
-        let written = self.quorum.put_row(&call, table, row, write, level)?.written(level).await?;
+        let (budget, row) = (&scope.budget, row_of(table, vnode, command));
+        let is_offered =
+            || command.write_id.is_some_and(|id| self.offers.is_open(id, &command.key));
+        let put = if let Some(attempt) = scope.origin.attempt.zip(command.write_id) {
+            pin_with(|| self.offers.put_row(budget, (table, row), (write, level), attempt)).await?
+        } else {
+            self.offers.wait_for_copy(budget, level, is_offered).await?;
+            self.quorum.put_row(&budget.left(self.env.now()), table, row, write, level)?
+        };
+        let written = put.written(level).await?;
         if let Some(session) = scope.session {
             session.note_written(keyspace, vnode, written.done.dot, level);
         }
@@ -175,6 +186,10 @@ impl Committer {
         let evaluate = |epoch, overtakes| match table.is_typed() {
             true => self.typed.evaluate(table, transaction, Some(epoch), overtakes),
             false => {
+                let hold = self.typed.holds().blocker(table.def.id, transaction);
+                if let Some(release) = hold.filter(|_| !transaction.read_only) {
+                    return Ok(Attempt::Held(release));
+                }
                 let command = (command, edit.clone());
                 self.rows
                     .run_as_leader(table, transaction, command, Mint::Stored(epoch))
@@ -261,7 +276,7 @@ impl Committer {
     }
 }
 
-fn row_of(table: &TableRef, vnode: VnodeId, command: &ValueCommand) -> RowKey {
+pub(super) fn row_of(table: &TableRef, vnode: VnodeId, command: &ValueCommand) -> RowKey {
     RowKey { keyspace: table.def.keyspace, table: table.def.id, vnode, key: command.key.clone() }
 }
 

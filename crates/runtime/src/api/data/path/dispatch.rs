@@ -6,6 +6,7 @@ use std::sync::Arc;
 use meridian_base::boxed::pin_with;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::may_coordinate;
+use meridian_coordinator::offer::{Fate, OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_service::{
     Effect, InSession, Outcome, Request, RequestError, Results, SessionOutcome, Transaction,
 };
@@ -13,7 +14,7 @@ use meridian_types::{ConsistencyLevel, Hlc, NodeId, VnodeId, WriteId};
 use smallvec::smallvec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::commit::{Committer, Task};
+use super::commit::{Committer, Task, row_of};
 use super::plan::{Plan, Step, Strategy};
 use super::scope::{Origin, Scope};
 use crate::api::data::command::{Action, Reply, ValueCommand};
@@ -23,7 +24,9 @@ use crate::api::data::scan::Scans;
 use crate::api::data::serial::SerialOps;
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Candidates, Failover, LeaderRouter, OpenSession, RetryAfter, read_level};
+use crate::coordinate::{
+    Candidates, Failover, LeaderRouter, Offers, OpenSession, RetryAfter, read_level, refused,
+};
 use crate::env::Env;
 use crate::load::Budget;
 use crate::net::Rpc;
@@ -36,6 +39,7 @@ pub(crate) struct Dispatcher {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     leaders: Arc<LeaderRouter>,
+    offers: Arc<Offers>,
     l2: Arc<L2>,
     resolver: Arc<Resolver>,
     reads: Arc<Reads>,
@@ -51,6 +55,7 @@ impl Dispatcher {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         leaders: Arc<LeaderRouter>,
+        offers: Arc<Offers>,
         l2: Arc<L2>,
         resolver: Arc<Resolver>,
         reads: Arc<Reads>,
@@ -58,7 +63,7 @@ impl Dispatcher {
         serial: Arc<SerialOps>,
         committer: Arc<Committer>,
     ) -> Self {
-        Self { env, cluster, rpc, leaders, l2, resolver, reads, scans, serial, committer }
+        Self { env, cluster, rpc, leaders, offers, l2, resolver, reads, scans, serial, committer }
     }
 
     pub(super) async fn dispatch(&self, scope: Scope<'_>, plan: &Plan<'_>) -> Replied {
@@ -175,8 +180,60 @@ impl Dispatcher {
         {
             return pin_with(|| self.submit(scope, task, transaction)).await;
         }
-        let attempt = |node, budget| self.execute_on(Scope { budget, ..scope }, task, node);
-        self.failover(scope, task)?.run(&self.env, scope.budget, attempt).await
+        let failover = &self.failover(scope, task)?;
+        let attempt = |node, budget| async move {
+            let scope = Scope { budget, ..scope };
+            if let Strategy::Quorum(command) = strategy
+                && node != self.env.id()
+                && failover.candidates.last() != Some(&node)
+                && let Some(attempt) =
+                    self.leaders.write_attempt((table, vnode, command.level), node)
+            {
+                return pin_with(|| self.attempt(scope, task, command, attempt)).await;
+            }
+            self.execute_on(scope, task, node).await
+        };
+        failover.run(&self.env, scope.budget, attempt).await
+    }
+
+    /// Forwards a plain write. If its minter fails, a witness that has the write completes it;
+    /// otherwise it is void, and the next replica can mint it.
+    async fn attempt(
+        &self,
+        scope: Scope<'_>,
+        task: Task<'_>,
+        command: &ValueCommand,
+        attempt: WriteAttempt,
+    ) -> Replied {
+        let id = command.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid()));
+        let named =
+            Strategy::Quorum(Cow::Owned(ValueCommand { write_id: Some(id), ..command.clone() }));
+        let (task, since, minter) =
+            (Task { strategy: &named, ..task }, self.env.now(), attempt.minter);
+        let origin = Origin { attempt: Some(&attempt), ..scope.origin };
+        let reply = pin_with(|| self.execute_on(Scope { origin, ..scope }, task, minter));
+        let place = (&**task.table, task.vnode, command.level);
+        let error = match self.leaders.unless_silent(place, minter, reply).await {
+            Err(error)
+                if error.effect() == Effect::Unknown
+                    && self.env.now() < scope.budget.deadline() =>
+            {
+                error
+            }
+            result => return result,
+        };
+        let (row, write) = (row_of(task.table, task.vnode, command), OfferedWrite::Id(id));
+        let call = scope.budget.left(self.env.now());
+        match self.offers.withdraw(&call, Withdrawal { attempt, row, write }, since).await {
+            Fate::Stored(witness) => {
+                pin_with(|| self.execute_on(scope, task, witness)).await.or(Err(error))
+            }
+            Fate::Void => {
+                let why = format!("{} did not complete the write", self.cluster.name_of(minter));
+                Err(refused(command.level, why))
+            }
+            Fate::Forgotten | Fate::Open => Err(error),
+        }
     }
 
     /// Executes a transaction exactly once, also if its leader fails.
@@ -301,7 +358,12 @@ impl Dispatcher {
                 if let Some(tokens) = tokens {
                     request = Request::InSession(InSession { tokens, request: Box::new(request) });
                 }
-                match self.rpc.forward(&call, node, level, request).await.map_err(failed)? {
+                match self
+                    .rpc
+                    .forward_attempt(&call, node, level, (request, scope.origin.attempt))
+                    .await
+                    .map_err(failed)?
+                {
                     Outcome::InSession(SessionOutcome { token, outcome }) => {
                         (Reply::Value((*outcome).try_into()?), Some(token))
                     }

@@ -47,17 +47,17 @@ use crate::load::{Budget, Load};
 const OWNERS_PAUSE_MS: u64 = 5;
 
 /// Commands that share an admission, a deadline and a session.
-pub(crate) struct Batch {
+pub(crate) struct Batch<'a> {
     pub(crate) commands: SmallVec<[Command; 1]>,
     /// Whether all commands apply or none. Otherwise they run concurrently and fail separately.
     pub(crate) is_atomic: bool,
     /// The tokens of the client's session.
     pub(crate) session: Option<Vec<Bytes>>,
-    origin: Origin,
+    origin: Origin<'a>,
 }
 
-impl Batch {
-    pub(crate) fn new(origin: Origin) -> Self {
+impl<'a> Batch<'a> {
+    pub(crate) fn new(origin: Origin<'a>) -> Self {
         Self { commands: SmallVec::new(), is_atomic: false, session: None, origin }
     }
 }
@@ -105,7 +105,7 @@ impl RequestPath {
     pub(crate) async fn run(
         &self,
         mut call: CallContext,
-        Batch { commands, is_atomic, session, origin }: &mut Batch,
+        Batch { commands, is_atomic, session, origin }: &mut Batch<'_>,
     ) -> Result<Replies, RequestError> {
         check_count(commands.len(), &self.env.options().limits)?;
         let sizes = commands.iter().map(Command::size);
@@ -132,7 +132,7 @@ impl RequestPath {
         &self,
         call: &CallContext,
         transaction: Transaction,
-        origin: Origin,
+        origin: Origin<'_>,
     ) -> Result<TransactionOutcome, RequestError> {
         let scope = Scope { budget: Budget::new(call, self.env.now()), origin, session: None };
         Box::pin(self.run_command(scope, &mut Command::Program(transaction))).await?.into_program()

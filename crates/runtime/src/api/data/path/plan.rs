@@ -16,7 +16,6 @@ use crate::api::data::command::{Action, Command, ValueCommand};
 use crate::api::data::resolve::Resolver;
 use crate::api::data::serial::scope_of;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::is_ordered;
 use crate::coordinate::read_level;
 use crate::env::Env;
 
@@ -195,8 +194,8 @@ impl Planner {
         Ok((table, vnode))
     }
 
-    /// Whether a part is one write that replaces a plain key whole, as in a rename. Only a
-    /// replicated hold keeps conditional writes off such a key.
+    /// Whether a part is one write that replaces a plain key whole, as in a rename. A node of
+    /// internode protocol 3 cannot stage that.
     fn can_stage_row(&self, table: &TableRef, part: &Transaction) -> bool {
         let is_blind = |it: ValueCommand| {
             it.action.writes()
@@ -205,9 +204,8 @@ impl Planner {
                 && it.context.is_none()
         };
         !table.is_typed()
-            && table.l2.is_none()
             && !part.with_versions
-            && is_ordered(part.consistency)
+            && scope_of(part.consistency).is_none()
             && !self.cluster.has_non_voter()
             && only_command(part).is_ok_and(|command| command.is_some_and(is_blind))
     }

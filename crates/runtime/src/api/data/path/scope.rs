@@ -1,6 +1,7 @@
 //! What the commands of one batch share.
 
 use meridian_coordinator::leadership::Submission;
+use meridian_coordinator::offer::WriteAttempt;
 use meridian_types::ConsistencyLevel;
 
 use crate::coordinate::MaybeSession;
@@ -8,27 +9,28 @@ use crate::load::{Budget, Forwarded};
 
 /// Who sent a batch.
 #[derive(Clone, Copy)]
-pub(crate) struct Origin {
+pub(crate) struct Origin<'a> {
     pub(crate) forwarded: Forwarded,
     /// The level with whose replicas a leader catches up, if the coordinator has chosen one.
     pub(crate) read_at: Option<ConsistencyLevel>,
     /// Set if the coordinator will retry after an unknown outcome.
     pub(crate) submission: Option<Submission>,
+    /// Set if the coordinator may withdraw a plain write.
+    pub(crate) attempt: Option<&'a WriteAttempt>,
 }
 
-impl Origin {
+impl Origin<'_> {
     pub(crate) const CLIENT: Self =
-        Self { forwarded: Forwarded::No, read_at: None, submission: None };
+        Self { forwarded: Forwarded::No, read_at: None, submission: None, attempt: None };
     /// A coordinator that has chosen this replica.
-    pub(crate) const PEER: Self =
-        Self { forwarded: Forwarded::Yes, read_at: None, submission: None };
+    pub(crate) const PEER: Self = Self { forwarded: Forwarded::Yes, ..Self::CLIENT };
 }
 
 /// The deadline, origin and session of a running command.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     pub(super) budget: Budget,
-    pub(super) origin: Origin,
+    pub(super) origin: Origin<'a>,
     pub(super) session: MaybeSession<'a>,
 }
 

@@ -1,0 +1,162 @@
+//! Lets a coordinator retry a plain write that it has forwarded, without a leader.
+//!
+//! The replica that mints the dot *offers* the delta to its *witnesses*, the other replicas of its
+//! datacenter, and stores it only once one of them has. After a failure the attempt is *withdrawn*:
+//! each witness refuses it from then on, and says whether it has the write.
+//!
+//! INVARIANT: if every witness has withdrawn an attempt without having its write, no replica ever
+//! stores that delta.
+
+use std::collections::BTreeMap;
+
+use meridian_crdt::{Actor, Dot};
+use meridian_types::{Epoch, Hlc, NodeId, RowKey, WriteId};
+
+/// One attempt to have a replica mint a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteAttempt {
+    /// The node that the client asked.
+    pub coordinator: NodeId,
+    /// The replica that mints the dot.
+    pub minter: NodeId,
+    /// Rises with each attempt of the coordinator.
+    pub sent: Hlc,
+    /// Only these incarnations may accept the offer, so a fence need not outlive its incarnation.
+    pub witnesses: Vec<Actor>,
+}
+
+/// Asks a witness to refuse an attempt, and whether it has the write already.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Withdrawal {
+    /// The attempt.
+    pub attempt: WriteAttempt,
+    /// The row that it writes.
+    pub row: RowKey,
+    /// What the sender knows the write by.
+    pub write: OfferedWrite,
+}
+
+/// Identifies the write of an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OfferedWrite {
+    /// The coordinator knows only the write ID.
+    Id(WriteId),
+    /// The minter must tell its own delta from that of a retry.
+    Dot(Dot, Epoch),
+}
+
+/// A witness's answer to a [`Withdrawal`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Withdrawn {
+    /// Whether the witness has the write.
+    pub has_write: bool,
+    /// The witness would know of a write that arrived within this time.
+    pub memory_ms: u64,
+}
+
+/// What became of a withdrawn attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// This witness has the write.
+    Stored(NodeId),
+    /// No replica has the write or will get it.
+    Void,
+    /// No witness accepts the offer any more, but one may have forgotten that it did.
+    Forgotten,
+    /// A witness has not answered.
+    Open,
+}
+
+impl WriteAttempt {
+    /// The attempt's fate by the answers so far, `age_ms` after it began.
+    #[must_use]
+    pub fn fate(&self, answers: &BTreeMap<NodeId, Withdrawn>, age_ms: u64) -> Fate {
+        if let Some((node, _)) = answers.iter().find(|(_, it)| it.has_write) {
+            Fate::Stored(*node)
+        } else if self.witnesses.iter().any(|it| !answers.contains_key(&it.node)) {
+            Fate::Open
+        } else if answers.values().all(|it| it.memory_ms > age_ms) {
+            Fate::Void
+        } else {
+            Fate::Forgotten
+        }
+    }
+}
+
+/// The attempts that one incarnation of a witness refuses. It keeps one entry per pair of nodes.
+#[derive(Clone, Debug, Default)]
+pub struct Fences(BTreeMap<(NodeId, NodeId), Hlc>);
+
+impl Fences {
+    /// Refuses an attempt, and with it its coordinator's earlier ones at the same minter.
+    pub fn withdraw(&mut self, attempt: &WriteAttempt) {
+        let fence = self.0.entry((attempt.coordinator, attempt.minter)).or_default();
+        *fence = attempt.sent.max(*fence);
+    }
+
+    /// Whether the witness `me` may store the attempt's delta.
+    #[must_use]
+    pub fn admit(&self, me: Actor, attempt: &WriteAttempt) -> bool {
+        let fence = self.0.get(&(attempt.coordinator, attempt.minter));
+        attempt.witnesses.contains(&me) && fence.is_none_or(|fence| attempt.sent > *fence)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_types::Incarnation;
+
+    use super::*;
+
+    fn actor(node: u32) -> Actor {
+        Actor { node: NodeId(node), incarnation: Incarnation(1) }
+    }
+
+    fn attempt(minter: u32, sent: u64) -> WriteAttempt {
+        let witnesses = vec![actor(0), actor(1)];
+        WriteAttempt { coordinator: NodeId(9), minter: NodeId(minter), sent: Hlc(sent), witnesses }
+    }
+
+    /// Runs six events, given as digits: a witness gets the offer, answers a withdrawal, or
+    /// restarts. Returns the fate and whether any witness has stored the write.
+    fn run(mut events: u32, renews_incarnation: bool) -> (Fate, bool) {
+        let (attempt, mut answers, mut is_stored) = (attempt(2, 5), BTreeMap::new(), false);
+        let memory = Withdrawn { has_write: false, memory_ms: 2 };
+        let mut witnesses = [0, 1].map(|node| (actor(node), Fences::default(), memory));
+        for _ in 0..6 {
+            let (me, fences, memory) = &mut witnesses[events as usize % 2];
+            match events % 6 / 2 {
+                0 => memory.has_write |= fences.admit(*me, &attempt),
+                1 => {
+                    fences.withdraw(&attempt);
+                    answers.entry(me.node).or_insert(*memory);
+                }
+                _ => {
+                    me.incarnation.0 += u64::from(renews_incarnation || fences.0.is_empty());
+                    (*fences, *memory) = Default::default();
+                }
+            }
+            is_stored |= memory.has_write;
+            events /= 6;
+        }
+        (attempt.fate(&answers, 1), is_stored)
+    }
+
+    #[test]
+    fn a_void_attempt_is_stored_in_no_order_of_events() {
+        let ends = |renews| Vec::from_iter((0..6_u32.pow(6)).map(|events| run(events, renews)));
+        let sound = ends(true);
+        assert!(sound.contains(&(Fate::Void, false)) && !sound.contains(&(Fate::Void, true)));
+        assert!(sound.contains(&(Fate::Forgotten, true)));
+        assert!(ends(false).contains(&(Fate::Void, true)), "a fence must end its incarnation");
+    }
+
+    #[test]
+    fn a_fence_spares_later_attempts_and_other_minters() {
+        let mut fences = Fences::default();
+        fences.withdraw(&attempt(2, 5));
+        fences.withdraw(&attempt(2, 3));
+        let admits = |(minter, sent)| fences.admit(actor(0), &attempt(minter, sent));
+        assert_eq!([(2, 4), (2, 5), (2, 6), (3, 4)].map(admits), [false, false, true, true]);
+    }
+}
