@@ -9,19 +9,15 @@ from grpc_tools import protoc
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
-def is_public(contract: Path) -> bool:
-    """Whether a contract belongs to the client API rather than to the internode protocol."""
-    return contract.stem in {"client", "conditional", "functions", "layout", "operations", "watch"}
-
-
 class ProtobufHook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         contracts, source = Path(self.root, "proto"), Path(self.root, "src")
         package = source / "meridian" / "v1"
         shutil.rmtree(package, ignore_errors=True)
-        files = sorted(filter(is_public, contracts.glob("meridian/v1/*.proto")))
-        if not files:
+        listing = contracts / "client-files.txt"
+        if not listing.is_file():
             raise FileNotFoundError(f"{contracts} has no contracts; install from a full checkout")
+        files = [contracts / name for name in listing.read_text().split()]
         flags = [f"-I{contracts}", f"--python_out={source}", f"--pyi_out={source}"]
         if protoc.main(["protoc", *flags, *map(str, files)]) != 0:
             raise RuntimeError("protoc failed")
