@@ -37,6 +37,8 @@ pub(crate) struct Configs {
     pub(crate) internode: Option<Internode>,
     /// Verifies the certificates of clients and of nodes that dial; `None` if neither needs one.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// The chain that this node presents.
+    pub(crate) own_chain: Vec<CertificateDer<'static>>,
     /// The certificate that expires first in each file.
     pub(crate) first_to_expire: Vec<(PathBuf, CertificateInfo)>,
 }
@@ -64,6 +66,7 @@ impl Files {
 impl Configs {
     pub(crate) fn new(files: Files, options: &NodeTlsOptions) -> Result<Self, TlsError> {
         let own = files.certificate.with_key(&files.key)?;
+        let own_chain = own.cert.clone();
         let chain = CertificateInfo::of_file(&files.certificate)?;
         let leaf = chain.first().ok_or_else(|| files.certificate.error("it is empty"))?;
         if leaf.not_after < OffsetDateTime::now_utc().unix_timestamp() {
@@ -100,7 +103,14 @@ impl Configs {
             let first = CertificateInfo::of_file(file)?.into_iter().min_by_key(|it| it.not_after);
             first_to_expire.extend(first.map(|first| (file.path.clone(), first)));
         }
-        Ok(Self { files, clients: Arc::new(clients), internode, verifier, first_to_expire })
+        Ok(Self {
+            files,
+            clients: Arc::new(clients),
+            internode,
+            verifier,
+            own_chain,
+            first_to_expire,
+        })
     }
 
     /// Verifies the chain of an open connection. Every node also dials, so its certificate is

@@ -13,18 +13,38 @@ use crate::configs::Configs;
 use crate::error::describe;
 use crate::{CertificateInfo, Remote};
 
+/// A renewed node starts to replace its links at least this many seconds before they would expire.
+const REOPEN_AHEAD: u64 = 3_600;
+
 /// The open connections on which the other side presented a certificate.
 #[derive(Default)]
 pub(crate) struct Connections(Mutex<Vec<Connection>>);
 
 struct Connection {
-    remote: Remote,
     chain: Vec<CertificateDer<'static>>,
-    opened: UnixTime,
+    /// Set for a link between nodes.
+    own: Option<OwnCertificate>,
     /// The next expiry in the chain, in seconds since the Unix epoch.
     expires: u64,
     verified_with: Arc<Configs>,
     revoke: oneshot::Sender<()>,
+}
+
+/// The certificate that this node presented on a link, which keeps it after a renewal.
+struct OwnCertificate {
+    expires: u64,
+    reopen_from: u64,
+}
+
+impl OwnCertificate {
+    fn of(configs: &Configs) -> Self {
+        let expires = next_expiry(&configs.own_chain, 0);
+        // A cluster's certificates tend to expire together. The last bytes of their signatures
+        // spread the nodes over 18 hours.
+        let tail = configs.own_chain.first().and_then(|leaf| leaf.last_chunk().copied());
+        let ahead = REOPEN_AHEAD + u64::from(tail.map_or(0, u16::from_be_bytes));
+        Self { expires, reopen_from: expires.saturating_sub(ahead) }
+    }
 }
 
 /// Tells a stream that it must end.
@@ -42,18 +62,20 @@ impl Connections {
         chain: Vec<CertificateDer<'static>>,
         verified_with: Arc<Configs>,
     ) -> Revocation {
-        let (opened, (revoke, revoked)) = (UnixTime::now(), oneshot::channel());
+        let (revoke, revoked) = oneshot::channel();
+        let own = (remote == Remote::Node).then(|| OwnCertificate::of(&verified_with));
         let expires = next_expiry(&chain, 0);
         let mut all = self.0.lock();
         // This bounds the list even if nothing calls `verify`.
         if all.len() == all.capacity() {
             all.retain(|it| !it.revoke.is_closed());
         }
-        all.push(Connection { remote, chain, opened, expires, verified_with, revoke });
+        all.push(Connection { chain, own, expires, verified_with, revoke });
         Revocation::Possible(revoked)
     }
 
-    /// Revokes the connections that `configs` no longer accept.
+    /// Revokes the connections that `configs` no longer accept, and one link that the other side
+    /// would soon revoke although this node has a newer certificate.
     pub(crate) fn verify(&self, configs: &Arc<Configs>, now: UnixTime) {
         // Handshakes must not wait for the signature checks.
         let all = std::mem::take(&mut *self.0.lock());
@@ -64,18 +86,21 @@ impl Connections {
                 Err(error) => connection.close(&describe(&error)),
             }
         }
+        let renewed_until = next_expiry(&configs.own_chain, 0);
+        let is_due =
+            |own: &OwnCertificate| now.as_secs() >= own.reopen_from && renewed_until > own.expires;
+        if let Some(at) = kept.iter().position(|it| it.own.as_ref().is_some_and(is_due)) {
+            kept.swap_remove(at).close("it reopens with this node's renewed certificate");
+        }
         self.0.lock().append(&mut kept);
     }
 }
 
 impl Connection {
     fn verify(&mut self, configs: &Arc<Configs>, now: UnixTime) -> Result<(), rustls::Error> {
-        // A link keeps the certificate that it began with, even after a renewal. A cluster's
-        // certificates tend to expire together, which must not cut all of its links at once.
-        let at = if self.remote == Remote::Node { self.opened } else { now };
-        if at.as_secs() > self.expires || !Arc::ptr_eq(configs, &self.verified_with) {
-            configs.verify(&self.chain, at)?;
-            self.expires = next_expiry(&self.chain, at.as_secs());
+        if now.as_secs() > self.expires || !Arc::ptr_eq(configs, &self.verified_with) {
+            configs.verify(&self.chain, now)?;
+            self.expires = next_expiry(&self.chain, now.as_secs());
             self.verified_with = Arc::clone(configs);
         }
         Ok(())
@@ -103,7 +128,7 @@ impl Revocation {
             *self = if sent.is_ok() { Self::Revoked } else { Self::Never };
         }
         if matches!(self, Self::Revoked) {
-            let why = "the other side's certificate is no longer accepted";
+            let why = "a certificate of the connection was replaced or is no longer accepted";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why));
         }
         Ok(())

@@ -138,7 +138,7 @@ impl NodeTls {
     }
 
     /// Reads the files again, logs any change, and returns whether there was one. Then closes the
-    /// connections whose CA is no longer trusted, and those of clients whose certificate has expired.
+    /// connections whose CA is no longer trusted or whose certificate has expired.
     ///
     /// # Errors
     /// As [`Self::load`]. The previous certificates stay in use.

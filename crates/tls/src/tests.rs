@@ -230,7 +230,7 @@ async fn open_connections_survive_a_renewal_and_end_when_their_ca_is_removed() {
 }
 
 #[test]
-fn expiry_ends_the_connections_of_clients_but_not_links() {
+fn expiry_ends_the_connections_of_clients_and_nodes() {
     let ca = Ca::new();
     let options = ca.node("a");
     let load = || Arc::new(Configs::new(Files::read(&options).unwrap(), &options).unwrap());
@@ -242,6 +242,32 @@ fn expiry_ends_the_connections_of_clients_but_not_links() {
     for configs in [configs, load()] {
         open.verify(&configs, UnixTime::since_unix_epoch(later));
         let cx = &mut Context::from_waker(Waker::noop());
-        assert_eq!(both.each_mut().map(|it| it.check(cx).is_ok()), [false, true]);
+        assert_eq!(both.each_mut().map(|it| it.check(cx).is_ok()), [false, false]);
+    }
+}
+
+#[tokio::test]
+async fn a_renewed_node_reopens_its_expiring_links_one_at_a_time() {
+    let ca = Ca::new();
+    let options = ca.node("a");
+    ca.write("a", ca.0.issue_node("a", &[], Duration::from_secs(1_800)));
+    let (a, b) = (load(&options), load(&ca.node("b")));
+    let ((dialed, _b_accepted), (_b_dialed, accepted)) = (link(&a, &b).await, link(&b, &a).await);
+    let mut streams = vec![dialed.unwrap(), accepted.unwrap()];
+    let open_after_reload = async |streams: &mut [Stream<DuplexStream>]| {
+        a.reload().unwrap();
+        let mut open = 0;
+        for stream in streams {
+            open += usize::from(stream.write_u8(1).await.is_ok());
+        }
+        open
+    };
+    assert_eq!(open_after_reload(&mut streams).await, 2);
+    ca.node("a");
+    assert_eq!(open_after_reload(&mut streams).await, 1);
+    let (reopened, _b_accepted) = link(&a, &b).await;
+    streams.push(reopened.unwrap());
+    for _ in 0..2 {
+        assert_eq!(open_after_reload(&mut streams).await, 1);
     }
 }
