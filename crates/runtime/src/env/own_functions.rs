@@ -30,10 +30,14 @@ pub struct OwnFunctions(BTreeMap<String, Own>);
 pub(crate) struct Own {
     pub(crate) strength: Strength,
     pub(crate) function: Arc<dyn MergeFn>,
+    pub(crate) version: Option<String>,
 }
 
 impl OwnFunctions {
     /// Adds a function. Use `meridian_merge::laws::check` to test the strength that it claims.
+    ///
+    /// Any restart may change such a function, so it expires the cursors of the watches that the
+    /// node has served on the function's tables. [`Self::with_versioned`] avoids that.
     #[must_use]
     pub fn with(
         mut self,
@@ -42,7 +46,22 @@ impl OwnFunctions {
         function: impl MergeFn + 'static,
     ) -> Self {
         let function = Arc::new(function);
-        self.0.insert(name.to_owned(), Own { strength, function });
+        self.0.insert(name.to_owned(), Own { strength, function, version: None });
+        self
+    }
+
+    /// As [`Self::with`], but watch cursors stay valid until `version` changes. Change it whenever
+    /// the function's results may change.
+    #[must_use]
+    pub fn with_versioned(
+        mut self,
+        name: &str,
+        version: &str,
+        strength: Strength,
+        function: impl MergeFn + 'static,
+    ) -> Self {
+        let (function, version) = (Arc::new(function), Some(version.to_owned()));
+        self.0.insert(name.to_owned(), Own { strength, function, version });
         self
     }
 

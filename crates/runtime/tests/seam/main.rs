@@ -90,6 +90,7 @@ struct Cluster {
     nodes: BTreeMap<NodeId, Arc<Node>>,
     hosts: BTreeMap<NodeId, Arc<TestHost>>,
     sync: SyncPolicy,
+    functions: OwnFunctions,
     replication: BTreeMap<String, u8>,
     placements: Arc<PlacementCache>,
 }
@@ -136,6 +137,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             hosts: BTreeMap::new(),
             sync,
+            functions: OwnFunctions::default().with("joined", Strength::Resolver, joined),
             replication: replication.iter().map(|(dc, n)| ((*dc).to_owned(), *n)).collect(),
             placements: Arc::default(),
         };
@@ -186,7 +188,7 @@ impl Cluster {
             new_dc: (node >= FIRST_OF_AP).then(ap),
             default_replication: KeyspaceMap::new([(DcId(1), 3)]),
             initial_catalog,
-            merge_functions: OwnFunctions::default().with("joined", Strength::Resolver, joined),
+            merge_functions: self.functions.clone(),
             data_dir: "/node".into(),
             listen: "127.0.0.1:0".parse().unwrap(),
             peers: Vec::new(),

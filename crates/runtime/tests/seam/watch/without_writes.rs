@@ -29,21 +29,94 @@ fn a_delivered_write_must_return_from_its_only_replica() {
     }
 }
 
-#[test]
-fn a_rebuilt_replica_does_not_expire_a_cursor() {
-    let mut watched = Watched::of(3, 3, ConflictPolicy::Lww);
-    let mut mirror = Mirror::of_table(&watched.cluster, 1);
-    watched.set("a", "1");
-    assert_eq!(mirror.keys(&watched.cluster), ["a"]);
+/// Has node 1 deliver a write that no other node has, and ends the stream before a checkpoint.
+fn deliver_unreplicated(watched: &Watched) -> Mirror {
+    let (cluster, mut mirror) = (&watched.cluster, Mirror::of_table(&watched.cluster, 1));
+    *cluster.world.island.lock() = [NodeId(1)].into();
+    watched.write((1, ConsistencyLevel::One), "last", Some("1")).unwrap();
+    mirror.take(cluster, 1, 1_000).unwrap();
+    assert!(mirror.contents.contains_key("last"));
     mirror.stream = None;
+    mirror
+}
+
+#[test]
+fn a_write_delivered_after_the_last_checkpoint_survives_a_power_loss() {
+    for policy in [ConflictPolicy::Lww, ConflictPolicy::Typed] {
+        let mut watched = Watched::of(1, 1, policy);
+        watched.cluster.sync = SyncPolicy::default();
+        watched.restart_all();
+        let mut mirror = deliver_unreplicated(&watched);
+        watched.cluster.cut(NodeId(1), 99);
+        watched.cluster.world.pass(5_000);
+        mirror.connect(&watched.cluster, 1).unwrap();
+        mirror.keys(&watched.cluster);
+        assert_eq!(mirror.contents, watched.read(["last".to_owned()].into_iter()));
+    }
+}
+
+#[test]
+fn a_rebuilt_replica_expires_only_the_cursors_that_followed_it() {
+    let mut watched = Watched::of(3, 3, ConflictPolicy::Lww);
+    let mut other = Mirror::of_table(&watched.cluster, 2);
+    watched.set("a", "1");
+    assert_eq!(other.keys(&watched.cluster), ["a"]);
+    other.stream = None;
+    let mut follower = deliver_unreplicated(&watched);
     watched.cluster.stop(NodeId(1));
     watched.cluster.disks.insert(NodeId(1), Default::default());
     watched.cluster.world.pass(1_000);
     watched.cluster.start(NodeId(1), 99);
+    watched.cluster.world.island.lock().clear();
     watched.cluster.world.pass(COLLECTION_MS);
     watched.set("b", "1");
-    mirror.connect(&watched.cluster, 1).unwrap();
-    assert_eq!(mirror.keys(&watched.cluster), ["a", "b"]);
+    other.connect(&watched.cluster, 1).unwrap();
+    assert_eq!(other.keys(&watched.cluster), ["a", "b"]);
+    assert!(has_expired(&mut follower, &watched.cluster, 3));
+}
+
+#[test]
+fn a_cursor_expires_if_the_node_that_it_followed_is_gone() {
+    let mut watched = Watched::of(4, 3, ConflictPolicy::Lww);
+    let [mut absent, mut live] = [4, 4].map(|node| Mirror::of_table(&watched.cluster, node));
+    absent.stream = None;
+    watched.cluster.leave(1, NodeId(4));
+    assert_eq!(watched.cluster.settle(1).len(), 3);
+    live.keys(&watched.cluster);
+    live.keys(&watched.cluster);
+    live.stream = None;
+    watched.cluster.stop(NodeId(4));
+    watched.cluster.world.pass(20_000);
+    assert!(has_expired(&mut absent, &watched.cluster, 1));
+    assert!(!has_expired(&mut live, &watched.cluster, 1));
+}
+
+/// Resumes on a node for a while.
+fn has_expired(mirror: &mut Mirror, cluster: &Cluster, node: u32) -> bool {
+    let result =
+        mirror.connect(cluster, node).and_then(|()| mirror.take(cluster, usize::MAX, 2_000));
+    mirror.stream = None;
+    result.inspect_err(|error| assert!(error.is_cursor_expired(), "{error}")).is_err()
+}
+
+#[test]
+fn only_an_equal_version_of_an_embedded_function_keeps_cursors_across_a_restart() {
+    let mut watched = Watched::of(3, 3, ConflictPolicy::Siblings);
+    let merge = TableMerge { function: "joined".to_owned(), on_fault: OnMergeFault::Siblings };
+    change_table(&watched.cluster, TableChange::Alter(vec![TableEdit::Merge(Some(merge))]));
+    watched.cluster.world.pass(1_000);
+    let restarts = [None, Some("1"), Some("1"), Some("2"), None].map(|version| {
+        let mut mirror = Mirror::of_table(&watched.cluster, 1);
+        assert!(!has_expired(&mut mirror, &watched.cluster, 2));
+        let none = OwnFunctions::default();
+        watched.cluster.functions = match version {
+            Some(version) => none.with_versioned("joined", version, Strength::Resolver, joined),
+            None => none.with("joined", Strength::Resolver, joined),
+        };
+        watched.restart_all();
+        has_expired(&mut mirror, &watched.cluster, 3)
+    });
+    assert_eq!(restarts, [true, true, false, true, true]);
 }
 
 #[test]

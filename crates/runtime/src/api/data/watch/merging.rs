@@ -5,6 +5,7 @@ use meridian_types::{Millis, ModuleId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::TableRef;
+use crate::env::Env;
 
 /// The module of the table's merge function by the catalog, if that is a registered function.
 pub(super) fn active_module(store: &Store, table: &TableRef, now: Millis) -> Option<ModuleId> {
@@ -12,11 +13,24 @@ pub(super) fn active_module(store: &Store, table: &TableRef, now: Millis) -> Opt
     Some(store.catalog().function(&merge.function)?.active.at(now).id)
 }
 
-/// A digest of the policy, the merge function's module and its fallback. No other setting affects
-/// what readers get of stored rows.
-pub(super) fn merge_digest(store: &Store, table: &TableRef, now: Millis) -> u64 {
+/// Whether the embedding program supplies the table's merge function without a version. Any restart
+/// may then have changed it.
+pub(super) fn is_unversioned(env: &Env, table: &TableRef) -> bool {
+    let merge = table.def.options.merge.as_ref();
+    let own = merge.and_then(|merge| env.options().merge_functions.get(&merge.function));
+    own.is_some_and(|own| own.version.is_none())
+}
+
+/// A digest of the policy, the merge function's module or version, and its fallback. No other
+/// setting affects what readers get of stored rows.
+pub(super) fn merge_digest(env: &Env, store: &Store, table: &TableRef, now: Millis) -> u64 {
+    let merge = table.def.options.merge.as_ref();
     let mut bytes = table.def.options.policy_name().into_bytes();
-    bytes.extend(table.def.options.merge.as_ref().map(|merge| merge.on_fault as u8));
+    bytes.extend(merge.map(|merge| merge.on_fault as u8));
     bytes.extend(active_module(store, table, now).into_iter().flat_map(|id| id.0));
+    if let Some(own) = merge.and_then(|merge| env.options().merge_functions.get(&merge.function)) {
+        bytes.push(own.version.is_some().into());
+        bytes.extend(own.version.iter().flat_map(|version| version.bytes()));
+    }
     xxh3_64(&bytes)
 }

@@ -158,6 +158,7 @@ impl WatchSource {
             position: poll.since,
             started_ms: self.starts.current(),
             rolled_back: self.starts.has_undone(poll.known_start_ms),
+            wiped: self.starts.began_after(poll.known_start_ms),
             ..v1::WatchPolled::default()
         };
         tokio::select! {
@@ -187,7 +188,14 @@ impl WatchSource {
         let read = self.off_thread(move |this| this.read_vnodes(&of, &watch.keys, &fetch)).await;
         drop(permit);
         let read = read.map_err(|_aborted| RequestError::Stopping)?;
-        // A watcher must not see a write that a crash of this process would undo.
+        // No cursor covers these changes yet, so nothing would show that a power loss undid them.
+        if read.iter().any(|(_, changes)| !changes.is_empty()) {
+            let synced = self.off_thread(|this| this.store.sync()).await;
+            synced
+                .map_err(|_aborted| RequestError::Stopping)?
+                .map_err(|it| self.unreadable(&it))?;
+        }
+        // A crash of this process must not expire a cursor.
         self.replica.committed(&self.store.latest()).await.map_err(failed)?;
         let mut vnodes = Vec::with_capacity(read.len());
         for (mut answer, changes) in read {
@@ -217,7 +225,8 @@ impl WatchSource {
         let (now, merge) = (self.env.wall(), table.def.options.merge.as_ref());
         let serving = merge.and_then(|merge| self.merger.serving_module(&merge.function));
         if serving != active_module(&self.store, table, now)
-            || expected.is_some_and(|digest| digest != merge_digest(&self.store, table, now))
+            || expected
+                .is_some_and(|digest| digest != merge_digest(&self.env, &self.store, table, now))
         {
             return Err(failed("the replica has not loaded the watch's merge function"));
         }

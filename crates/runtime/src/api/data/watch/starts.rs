@@ -1,4 +1,4 @@
-//! Tells whether this data directory was replaced by an older copy of itself.
+//! Tells whether this data directory was replaced by an older copy of itself, or by an empty one.
 //!
 //! A copy of a cleanly stopped node continues its incarnation and mints the same dots again, so no
 //! clock shows the loss. But the copy does not list the starts that followed it.
@@ -34,6 +34,11 @@ impl Starts {
     /// The time of this start; 0 if unknown.
     pub(super) fn current(&self) -> u64 {
         self.0.last().copied().unwrap_or(0)
+    }
+
+    /// Whether a start of this node used an earlier directory.
+    pub(super) fn began_after(&self, start: u64) -> bool {
+        start != 0 && self.0.first().is_some_and(|first| start < *first)
     }
 
     /// Whether the directory is older than a start of this node, and yet does not list it.

@@ -16,7 +16,7 @@ use meridian_wire::v1::watch_replica_request::Request;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::cursor::{Annex, Origin, seal};
-use super::merging::merge_digest;
+use super::merging::{is_unversioned, merge_digest};
 use super::parked::{MAX_SHORT_BYTES, Reference};
 use super::progress::{Ask, Fetched, Page, Progress, Refusal, Stall, Wanted};
 use super::{Watches, table_was_emptied};
@@ -58,8 +58,11 @@ pub(super) struct Stream {
     table: TableId,
     progress: Progress,
     annex: Annex,
-    /// The nodes that have not confirmed the start that the resumed cursor knows of them.
+    /// The nodes that have not confirmed the start that the resumed cursor knows of them. The
+    /// client may have changes from them that followed the cursor.
     unconfirmed: BTreeSet<NodeId>,
+    /// Whether the client must get a cursor with a new start before any change from that node.
+    has_new_start: bool,
     surroundings: Surroundings,
     /// Fetched changes that the client has not taken yet.
     changes: VecDeque<KeyChange>,
@@ -98,6 +101,7 @@ impl Stream {
             table: table.def.id,
             progress,
             unconfirmed: annex.starts.keys().copied().collect(),
+            has_new_start: false,
             annex,
             surroundings: Surroundings::default(),
             changes: VecDeque::new(),
@@ -132,7 +136,10 @@ impl Stream {
                 return Ok(WatchEvent::Change(change));
             }
             let (now, has_moved) = (self.watches.env.now(), self.progress.has_moved);
-            if self.progress.was_lowered || has_moved && now >= self.checkpoint_at {
+            if self.progress.was_lowered
+                || self.has_new_start
+                || has_moved && now >= self.checkpoint_at
+            {
                 return Ok(WatchEvent::Checkpoint(self.checkpoint(now)));
             }
             if now >= heartbeat_at {
@@ -180,18 +187,37 @@ impl Stream {
         let (table, now) = (self.current_table()?, self.watches.env.now());
         self.review_at = now.plus(REVIEW_MS);
         let wall = self.watches.env.wall();
-        if merge_digest(&self.watches.store, &table, wall) != self.annex.merge_digest {
+        if merge_digest(&self.watches.env, &self.watches.store, &table, wall)
+            != self.annex.merge_digest
+        {
             let why = format!("the merge function of {} has changed", self.watch.table);
             return Err(RequestError::cursor_expired(&why));
         }
         self.progress.tick(now, wall);
-        for node in self.unconfirmed.iter().filter(|node| self.watches.cluster.is_alive(**node)) {
-            self.progress.probe(*node);
-        }
+        self.review_starts(&table)?;
         let surroundings = (table.keyspace.layout(), self.watches.preferences());
         if self.progress.is_unsettled || surroundings != self.surroundings {
             self.surroundings = surroundings;
             self.progress.assign(&|vnode| replicas(&table, &self.surroundings, vnode), now);
+        }
+        Ok(())
+    }
+
+    /// Polls the nodes whose start matters although they may serve no vnode, and drops former owners.
+    fn review_starts(&mut self, table: &TableRef) -> Result<(), RequestError> {
+        let is_unversioned = is_unversioned(&self.watches.env, table);
+        let idle = self.annex.starts.keys().copied().filter(|node| !self.progress.follows(*node));
+        for node in Vec::from_iter(idle) {
+            let is_needed = is_unversioned || self.unconfirmed.contains(&node);
+            if is_needed && self.watches.cluster.is_alive(node) {
+                self.progress.probe(node);
+            } else if table.keyspace.placement.vnodes_of(node).next().is_none() {
+                if is_needed {
+                    return Err(self.expired_by(node, "served the watch and has been removed"));
+                }
+                self.annex.starts.remove(&node);
+                self.progress.has_moved = true;
+            }
         }
         Ok(())
     }
@@ -242,7 +268,7 @@ impl Stream {
     fn take(&mut self, node: NodeId, reply: Reply) -> Result<(), RequestError> {
         let (table, now) = (self.current_table()?, self.watches.env.now());
         if let Reply::Polled(Ok(answer)) = &reply {
-            self.note_start(node, answer)?;
+            self.note_start(&table, node, answer)?;
         }
         let replicas = |vnode| replicas(&table, &self.surroundings, vnode);
         match reply {
@@ -264,30 +290,51 @@ impl Stream {
         )))
     }
 
-    fn note_start(&mut self, node: NodeId, answer: &v1::WatchPolled) -> Result<(), RequestError> {
+    fn note_start(
+        &mut self,
+        table: &TableRef,
+        node: NodeId,
+        answer: &v1::WatchPolled,
+    ) -> Result<(), RequestError> {
         if answer.rolled_back {
-            let name = self.watches.cluster.name_of(node);
-            let why = format!("node {name} was restored from a copy that is older than the cursor");
-            return Err(RequestError::cursor_expired(&why));
+            return Err(
+                self.expired_by(node, "was restored from a copy that is older than the cursor")
+            );
         }
-        self.unconfirmed.remove(&node);
-        match self.progress.follows(node) {
-            true => self.annex.starts.insert(node, answer.started_ms),
-            false => self.annex.starts.remove(&node),
-        };
+        if self.unconfirmed.remove(&node) && answer.wiped {
+            return Err(self.expired_by(node, "has lost writes that the watcher may have seen"));
+        }
+        let known = self.annex.starts.get(&node).copied();
+        let is_new = known != Some(answer.started_ms);
+        let is_unversioned = is_unversioned(&self.watches.env, table);
+        if is_unversioned && is_new && known.is_some() {
+            return Err(
+                self.expired_by(node, "has restarted, and its merge function has no version")
+            );
+        }
+        if self.progress.follows(node) {
+            self.annex.starts.insert(node, answer.started_ms);
+            self.has_new_start |= is_new;
+        } else if !is_unversioned {
+            self.progress.has_moved |= self.annex.starts.remove(&node).is_some();
+        }
         Ok(())
+    }
+
+    fn expired_by(&self, node: NodeId, what: &str) -> RequestError {
+        RequestError::cursor_expired(&format!("node {} {what}", self.watches.cluster.name_of(node)))
     }
 
     fn checkpoint(&mut self, now: Millis) -> Checkpoint {
         self.annex.issued = self.watches.env.wall();
-        self.annex.starts.retain(|node, _| self.surroundings.1.contains_key(node));
         let annex = Some(self.annex.clone());
         let origin = Origin { table: self.table, vnodes: self.watches.vnode_count(), annex };
         let mut cursor = seal(&origin, self.progress.seen(), &self.watches.scope(&self.watch));
         self.checkpoint_at = now.plus(CHECKPOINT_MS.max(cursor.len() as u64 / CHECKPOINT_RATE));
         self.progress.has_moved = false;
-        if std::mem::take(&mut self.progress.was_lowered) {
-            // The earlier cursors claim more than this one, so they cannot stand in for it.
+        if std::mem::take(&mut self.progress.was_lowered) | std::mem::take(&mut self.has_new_start)
+        {
+            // The earlier cursors claim more or lack a start, so they cannot stand in for this one.
             self.parked = None;
         }
         if self.watch.short_cursors && cursor.len() > MAX_SHORT_BYTES {

@@ -340,7 +340,8 @@ impl Progress {
     ) {
         let Some(source) = self.sources.get_mut(&node) else { return };
         (source.is_polling, source.is_probed) = (false, false);
-        source.position = answer.as_ref().and_then(|answer| answer.position);
+        // The cursor drops the start of a node that is not followed, so following it needs a new poll.
+        source.position = answer.as_ref().and_then(|it| it.position).filter(|_| source.vnodes > 0);
         let is_served =
             |vnode: &VnodeId| self.slots.get(vnode).is_some_and(|it| it.source == Some(node));
         let vnodes: Vec<VnodeId> = match &answer {
