@@ -52,6 +52,15 @@ fn the_reference_and_completions_are_printed() {
     }
 }
 
+#[test]
+fn completions_end_quietly_when_their_reader_has_gone() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_meridian"));
+    let output = command.args(["completions", "bash"]).stdout(writer).output().unwrap();
+    assert_eq!((output.status.code(), errors(&output).as_str()), (Some(0), ""));
+}
+
 /// What two runs in one process share (a seeded hasher, an address) would hide between them.
 #[test]
 fn a_seed_is_the_same_history_in_two_processes() {
