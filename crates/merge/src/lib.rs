@@ -36,6 +36,9 @@ mod rules;
 use bytes::Bytes;
 
 pub use breaker::{Admission, Breaker};
+#[cfg(feature = "documents")]
+#[doc(hidden)]
+pub use builtin::automerge::compact_automerge;
 pub use builtin::{BUILTINS, Builtin, builtin, builtins};
 #[cfg(feature = "crdts")]
 pub use cvrdt::StateMerge;

@@ -24,7 +24,7 @@ pub(super) const BUILTINS: [Builtin; 4] = [
         name: "crdts-gcounter",
         strength: Strength::Lattice,
         about: "a grow-only counter: `crdts::GCounter<String>` as JSON",
-        samples: &[r#"{"inner":{"dots":{"a":2}}}"#, r#"{"inner":{"dots":{"a":1,"b":7}}}"#],
+        samples: &[br#"{"inner":{"dots":{"a":2}}}"#, br#"{"inner":{"dots":{"a":1,"b":7}}}"#],
         function: join::<GCounter<String>>,
     },
     Builtin {
@@ -32,8 +32,8 @@ pub(super) const BUILTINS: [Builtin; 4] = [
         strength: Strength::Lattice,
         about: "a counter that also decreases: `crdts::PNCounter<String>` as JSON",
         samples: &[
-            r#"{"p":{"inner":{"dots":{"a":2}}},"n":{"inner":{"dots":{}}}}"#,
-            r#"{"p":{"inner":{"dots":{"b":5}}},"n":{"inner":{"dots":{"a":1}}}}"#,
+            br#"{"p":{"inner":{"dots":{"a":2}}},"n":{"inner":{"dots":{}}}}"#,
+            br#"{"p":{"inner":{"dots":{"b":5}}},"n":{"inner":{"dots":{"a":1}}}}"#,
         ],
         function: join::<PNCounter<String>>,
     },
@@ -42,9 +42,9 @@ pub(super) const BUILTINS: [Builtin; 4] = [
         strength: Strength::Lattice,
         about: "an add-wins set: `crdts::Orswot<String, String>` as JSON",
         samples: &[
-            r#"{"clock":{"dots":{"a":1}},"entries":{"x":{"dots":{"a":1}}},"deferred":{}}"#,
-            r#"{"clock":{"dots":{"a":1,"b":2}},"entries":{"y":{"dots":{"b":2}}},"deferred":{}}"#,
-            r#"{"clock":{"dots":{"a":2,"b":1}},"entries":{"x":{"dots":{"a":2,"b":1}}},"deferred":{}}"#,
+            br#"{"clock":{"dots":{"a":1}},"entries":{"x":{"dots":{"a":1}}},"deferred":{}}"#,
+            br#"{"clock":{"dots":{"a":1,"b":2}},"entries":{"y":{"dots":{"b":2}}},"deferred":{}}"#,
+            br#"{"clock":{"dots":{"a":2,"b":1}},"entries":{"x":{"dots":{"a":2,"b":1}}},"deferred":{}}"#,
         ],
         function: orswot,
     },
@@ -53,8 +53,8 @@ pub(super) const BUILTINS: [Builtin; 4] = [
         strength: Strength::Lattice,
         about: "a multi-value register: `crdts::MVReg<V, String>` as JSON, for any `V`",
         samples: &[
-            r#"{"vals":[[{"dots":{"a":1}},"x"]]}"#,
-            r#"{"vals":[[{"dots":{"a":1,"b":1}},{"n":1.50}],[{"dots":{"a":2}},"y"]]}"#,
+            br#"{"vals":[[{"dots":{"a":1}},"x"]]}"#,
+            br#"{"vals":[[{"dots":{"a":1,"b":1}},{"n":1.50}],[{"dots":{"a":2}},"y"]]}"#,
         ],
         function: register,
     },

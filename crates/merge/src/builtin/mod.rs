@@ -1,10 +1,16 @@
 //! The functions that every node has, by name.
 
+#[cfg(feature = "documents")]
+pub(crate) mod automerge;
 #[cfg(feature = "crdts")]
 mod crdts;
 pub(crate) mod json;
 mod order;
+#[cfg(feature = "documents")]
+mod reader;
 mod text;
+#[cfg(feature = "documents")]
+mod yjs;
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +28,7 @@ pub struct Builtin {
     pub strength: Strength,
     /// What it does, in a sentence.
     pub about: &'static str,
-    samples: &'static [&'static str],
+    samples: &'static [&'static [u8]],
     function: fn(&[Bytes]) -> Result<Bytes, MergeFault>,
 }
 
@@ -34,28 +40,28 @@ pub const BUILTINS: [Builtin; 6] = [
         strength: Strength::Lattice,
         about: "the largest value: numbers compare numerically and sort before other values, which \
              compare bytewise",
-        samples: &["7", "12", "12.0", "-3.5", "abc", "b", ""],
+        samples: &[b"7", b"12", b"12.0", b"-3.5", b"abc", b"b", b""],
         function: order::max,
     },
     Builtin {
         name: "min",
         strength: Strength::Lattice,
         about: "the smallest value, in the same order as `max`",
-        samples: &["7", "12", "12.0", "-3.5", "abc", "b", ""],
+        samples: &[b"7", b"12", b"12.0", b"-3.5", b"abc", b"b", b""],
         function: order::min,
     },
     Builtin {
         name: "longest",
         strength: Strength::Lattice,
         about: "the longest value; ties go to the bytewise largest",
-        samples: &["a", "ab", "ba", "", "a longer one"],
+        samples: &[b"a", b"ab", b"ba", b"", b"a longer one"],
         function: order::longest,
     },
     Builtin {
         name: "union-json",
         strength: Strength::Lattice,
         about: "the sorted union of JSON arrays, without duplicates",
-        samples: &["[1,2]", "[2,1.0]", r#"["a",{"b":[2,1]}]"#, "[]"],
+        samples: &[b"[1,2]", b"[2,1.0]", br#"["a",{"b":[2,1]}]"#, b"[]"],
         function: json::union,
     },
     Builtin {
@@ -63,10 +69,10 @@ pub const BUILTINS: [Builtin; 6] = [
         strength: Strength::Lattice,
         about: "a recursive JSON merge: objects by field, arrays by union, other values by maximum",
         samples: &[
-            r#"{"a":1,"b":{"c":[2,1]}}"#,
-            r#"{"a":"x","b":{"c":[3],"d":null}}"#,
-            r#"{"b":7}"#,
-            "[1]",
+            br#"{"a":1,"b":{"c":[2,1]}}"#,
+            br#"{"a":"x","b":{"c":[3],"d":null}}"#,
+            br#"{"b":7}"#,
+            b"[1]",
         ],
         function: json::deep_merge,
     },
@@ -75,9 +81,9 @@ pub const BUILTINS: [Builtin; 6] = [
         strength: Strength::Resolver,
         about: r#"a line-by-line three-way merge of values like {"base": "...", "text": "..."}"#,
         samples: &[
-            r#"{"base":"a\nb\nc","text":"a\nB\nc"}"#,
-            r#"{"base":"a\nb\nc","text":"a\nb\nc\nd"}"#,
-            r#"{"text":"a\nx"}"#,
+            br#"{"base":"a\nb\nc","text":"a\nB\nc"}"#,
+            br#"{"base":"a\nb\nc","text":"a\nb\nc\nd"}"#,
+            br#"{"text":"a\nx"}"#,
         ],
         function: text::three_way,
     },
@@ -95,8 +101,19 @@ pub fn builtins() -> impl Iterator<Item = &'static Builtin> {
         &BUILTINS,
         #[cfg(feature = "crdts")]
         &crdts::BUILTINS,
+        #[cfg(feature = "documents")]
+        &[yjs::BUILTIN, automerge::BUILTIN],
     ];
     GROUPS.iter().copied().flatten()
+}
+
+impl Builtin {
+    /// Whether users' functions may not have this name. A name that was free in an earlier release
+    /// stays usable, so that scripts and backups keep working.
+    #[must_use]
+    pub fn is_reserved(&self) -> bool {
+        !matches!(self.name, "yjs" | "automerge")
+    }
 }
 
 impl MergeFn for Builtin {
@@ -105,6 +122,6 @@ impl MergeFn for Builtin {
     }
 
     fn samples(&self) -> Vec<Bytes> {
-        self.samples.iter().map(|sample| Bytes::from_static(sample.as_bytes())).collect()
+        self.samples.iter().map(|sample| Bytes::from_static(sample)).collect()
     }
 }

@@ -25,10 +25,10 @@ pub(in crate::cli) enum Function {
 impl Function {
     /// Opens a built-in function by its name, or a module or rules file by its path.
     pub(in crate::cli) fn open(name: &str) -> Result<Self, Failure> {
-        if let Some(builtin) = builtin(name) {
+        let path = Path::new(name);
+        if let Some(builtin) = builtin(name).filter(|it| it.is_reserved() || !path.is_file()) {
             return Ok(Self::Builtin(builtin));
         }
-        let path = Path::new(name);
         if !path.exists() {
             return Err(Failure::No(format!(
                 "`{name}` is neither a file nor a built-in function (`meridian merge builtins`)"

@@ -123,7 +123,9 @@ fn function_name(folder: &Path) -> Result<&str, Failure> {
         why.to_string()
     } else if !name.starts_with(|first: char| first.is_ascii_lowercase()) {
         format!("the name `{name}` must start with a letter")
-    } else if builtin(name).is_some() || name.replace('_', "-") == RUST.library {
+    } else if builtin(name).is_some_and(|it| it.is_reserved())
+        || name.replace('_', "-") == RUST.library
+    {
         format!("the name `{name}` is reserved; choose another")
     } else {
         return Ok(name);

@@ -103,7 +103,12 @@ impl FunctionAdmin {
         let name = register.name.clone();
         let own = &self.env.options().merge_functions;
         // A function that is older than a built-in of its name keeps that name.
-        let is_builtin = builtin(&name).is_some() && self.store.catalog().function(&name).is_none();
+        let is_builtin = builtin(&name).is_some_and(|builtin| {
+            let catalog = self.store.catalog();
+            let mut merges = catalog.tables().filter_map(|table| table.options.merge.as_ref());
+            let is_taken = builtin.is_reserved() || merges.any(|merge| merge.function == name);
+            is_taken && catalog.function(&name).is_none()
+        });
         if is_builtin || own.names().any(|own| own == name) {
             return Err(refused("name", format!("`{name}` is the name of a built-in function")));
         }

@@ -2,6 +2,7 @@
 //!
 //! Any replica may fold without coordination (`docs/internals/folding.md`).
 
+mod compact;
 mod select;
 
 use std::collections::BTreeSet;
@@ -57,10 +58,12 @@ pub(crate) struct Folder {
     writes: Arc<WriteCoordinator>,
     merger: Arc<Merger>,
     tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
-    /// Held from the read of a row to its fold.
+    /// A writer holds one from the read of a row to its fold.
     locks: [tokio::sync::Mutex<()>; LOCKS],
     /// Background folds run one at a time.
     background: tokio::sync::Mutex<()>,
+    /// So do compactions, which bounds their memory.
+    compaction: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Folder {
@@ -73,9 +76,21 @@ impl Folder {
         writes: Arc<WriteCoordinator>,
         merger: Arc<Merger>,
     ) -> Self {
-        let (tasks, background) = Default::default();
+        let (tasks, background, compaction) = Default::default();
         let locks = std::array::from_fn(|_| tokio::sync::Mutex::default());
-        Self { env, store, cluster, replica, reads, writes, merger, tasks, locks, background }
+        Self {
+            env,
+            store,
+            cluster,
+            replica,
+            reads,
+            writes,
+            merger,
+            tasks,
+            locks,
+            background,
+            compaction,
+        }
     }
 
     /// The table's merge function, if it is a lattice.
@@ -160,18 +175,27 @@ impl Folder {
         if !settled.is_empty() {
             // Another replica may hold a write that removes only some of these values.
             let (key, all) = (name.key.clone(), ConsistencyLevel::All);
-            let read = self.reads.get_row(&self.new_call(), &table, key, all, false, None).ok()?;
-            let row = read.answer().await.ok()?.row;
-            settled.intersect_with(&row.live(self.env.wall()).map(|entry| entry.dot).collect());
+            let read = self.reads.get_row(&self.new_call(), &table, key, all, false, None);
+            match async { read.ok()?.answer().await.ok() }.await {
+                Some(read) => {
+                    let live = read.row.live(self.env.wall());
+                    settled.intersect_with(&live.map(|entry| entry.dot).collect());
+                }
+                None => {
+                    settled = select::backlog(&self.store.read(name).ok()?.row, self.env.wall())?
+                }
+            }
         }
+        // Writers do not wait for this fold. The store discards it if they fold an input first.
         let _one_at_a_time = self.background.lock().await;
-        let _exclusive = self.lock_of(name).lock().await;
         let (mut stored, now) = (self.store.read(name).ok()?, self.env.wall());
         if stored.row.live(now).count() < select::MIN_VALUES {
             return None;
         }
-        self.fold((&table, name), &mut stored, &settled, BACKGROUND_DELAY_MS).await;
-        Some(stored.row.live(now).map(|entry| entry.dot).collect())
+        self.fold((&table, name), &mut stored, &settled, Task::Background).await;
+        // Writers may have added values during the fold.
+        let row = self.store.read(name).ok()?.row;
+        Some(row.live(self.env.wall()).map(|entry| entry.dot).collect())
     }
 
     /// Folds the older values of a full row, except those that the next write replaces. Returns the
@@ -193,7 +217,7 @@ impl Folder {
             if exclusive.is_none() {
                 // Another writer may fold the row meanwhile, so it is read again.
                 exclusive = Some(self.lock_of(name).lock().await);
-            } else if self.fold((&table, name), &mut stored, &chosen, u64::MAX).await {
+            } else if self.fold((&table, name), &mut stored, &chosen, Task::MakeRoom).await {
                 return Some(stored.row);
             } else {
                 attempts += 1;
@@ -207,10 +231,11 @@ impl Folder {
         (table, name): (&TableRef, &RowKey),
         stored: &mut RowVersion,
         chosen: &Context,
-        max_delay_ms: u64,
+        task: Task,
     ) -> bool {
+        let max_delay_ms = if task == Task::Background { BACKGROUND_DELAY_MS } else { u64::MAX };
         for fold in stored.plan_folds(chosen, max_delay_ms, self.env.wall()) {
-            match self.write(table, name, fold).await {
+            match self.write(table, name, fold, task).await {
                 Ok(deltas) if deltas.is_empty() => return false,
                 Ok(deltas) => {
                     for delta in deltas {
@@ -232,6 +257,7 @@ impl Folder {
         table: &TableRef,
         name: &RowKey,
         fold: Fold,
+        task: Task,
     ) -> Result<Vec<Delta>, RequestError> {
         let Some(function) = self.lattice(table) else { return Ok(Vec::new()) };
         let not_merged = |why| RequestError::NotMerged { function: function.to_owned(), why };
@@ -239,8 +265,13 @@ impl Folder {
             Ok([only]) => Ok(only),
             Err(values) => self.merger.merge(function, values).await,
         };
-        let merged = merged.map_err(|fault| not_merged(fault.to_string()))?;
-        self.env.options().limits.check_value(merged.len())?;
+        let mut merged = merged.map_err(|fault| not_merged(fault.to_string()))?;
+        let limits = &self.env.options().limits;
+        // Compaction is slow, so a writer waits for it only if the fold would otherwise fail.
+        if task == Task::Background || limits.check_value(merged.len()).is_err() {
+            merged = self.compact((table, &name.key), function, merged).await;
+        }
+        limits.check_value(merged.len())?;
         let (dc, replicas) = (self.env.dc(), table.keyspace.placement.replicas(name.vnode));
         let alive = |node| self.cluster.is_alive(node);
         let plan =

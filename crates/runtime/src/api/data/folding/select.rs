@@ -28,12 +28,25 @@ fn size(entry: &Entry) -> usize {
     entry.value.as_ref().map_or(0, Bytes::len)
 }
 
+fn large_folds(row: &Row) -> impl Fn(&Entry) -> bool {
+    let folded: Context = row.entries().iter().filter_map(Entry::describes_fold).collect();
+    move |entry| size(entry) >= LARGE_FOLD_BYTES && folded.contains(entry.dot)
+}
+
+/// The values that writers left to the background, if there are many. They are folded even while a
+/// replica is unreachable, because every read and every checked write loads them.
+pub(super) fn backlog(row: &Row, now: Millis) -> Option<Context> {
+    let is_large_fold = large_folds(row);
+    let values = Vec::from_iter(row.live(now).filter(|entry| is_large_fold(entry)));
+    (values.len() >= MIN_VALUES).then(|| values.iter().map(|entry| entry.dot).collect())
+}
+
 /// The values to fold before a write with the context `replaced`; none unless the row is full.
 pub(super) fn overflow(row: &Row, replaced: &Context, now: Millis) -> Context {
     let mut values = Vec::from_iter(row.live(now).filter(|entry| !replaced.contains(entry.dot)));
     if values.iter().copied().map(size).sum::<usize>() < FULL_BYTES {
-        let folded: Context = row.entries().iter().filter_map(Entry::describes_fold).collect();
-        values.retain(|entry| size(entry) < LARGE_FOLD_BYTES || !folded.contains(entry.dot));
+        let is_large_fold = large_folds(row);
+        values.retain(|entry| !is_large_fold(entry));
         if values.len() < FULL_VALUES {
             return Context::default();
         }
