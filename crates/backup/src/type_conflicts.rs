@@ -1,7 +1,8 @@
 //! Finds the records of a restore or import that would replace live data of another type.
 //!
-//! The client checks this because only it sees all records of a key. The first one gives the key's
-//! type; later ones may belong to a concurrent write of another type, which readers do not see.
+//! Nodes refuse to replace such data, but fail the whole request, so the client finds, names and
+//! skips these records before each attempt. A key's first record gives its type; later ones may
+//! belong to a concurrent write of another type, which readers do not see.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -13,14 +14,21 @@ use meridian_service::{KeyOutcome, KeyPart, MultiGet, Outcome, ReadKey, Request}
 use meridian_types::{ConsistencyLevel, TableName};
 use meridian_wire::records::Record;
 
+use crate::CallError;
 use crate::manifest::unix_millis;
-use crate::{BackupError, CallError};
 
 /// Precedes the subkey of a record that holds a timeline.
 const TIMELINE: u8 = 0xff;
 
 /// The number of keys of one batch that are read at once.
 const AT_ONCE: usize = 32;
+
+/// Whether a node stores this record even if a live key of another type hides it. Only a check after
+/// the write finds such a key that is new.
+#[must_use]
+pub fn may_be_hidden(record: &Record) -> bool {
+    record.subkey.first() == Some(&TIMELINE)
+}
 
 /// The types that the key and the map field of a record had when they were saved.
 #[derive(Clone, Debug)]
@@ -77,7 +85,7 @@ impl SavedType {
 }
 
 /// What to do with a record.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Write it.
     Write,
@@ -98,7 +106,7 @@ pub struct LiveTable<'a, F> {
     pub call: F,
 }
 
-impl<E: From<BackupError>, R: Future<Output = Result<Outcome, E>>, F: Fn(Request) -> R>
+impl<E: From<CallError>, R: Future<Output = Result<Outcome, E>>, F: Fn(Request) -> R>
     LiveTable<'_, F>
 {
     /// Returns a verdict for each record.
@@ -193,7 +201,7 @@ impl<E: From<BackupError>, R: Future<Output = Result<Outcome, E>>, F: Fn(Request
             .await?
         {
             Outcome::Key(found) => Ok(found),
-            _ => Err(BackupError::from(CallError::unexpected()).into()),
+            _ => Err(CallError::unexpected().into()),
         }
     }
 }

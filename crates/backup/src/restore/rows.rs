@@ -11,12 +11,12 @@ use meridian_wire::records::{MAX_IMPORTED, Records, to_base64};
 use super::Restore;
 use super::checkpoint::Checkpoint;
 use super::select::Plan;
-use crate::Connection;
 use crate::chunk::Chunk;
 use crate::error::Result;
 use crate::job::{compute, retry};
 use crate::manifest::Part;
-use crate::type_conflicts::{LiveTable, SavedTypes, Verdict};
+use crate::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict, may_be_hidden};
+use crate::{CallError, Connection};
 
 /// A request stays within both limits, unless it is a single record.
 const REQUEST_RECORDS: u64 = MAX_IMPORTED as u64;
@@ -128,24 +128,21 @@ impl<C: Connection> Restore<'_, C> {
         self.job.advance(done.iter().map(Chunk::length).sum(), 0);
         for chunk in left {
             let content = self.repository.read_chunk(chunk).await?;
-            for mut batch in compute(move || batches(&content, max_records)).await? {
+            for batch in compute(move || batches(&content, max_records)).await? {
                 let bytes = batch.encoded.len();
                 self.job.throttle(bytes).await;
-                if is_typed && template.is_repeat {
-                    Box::pin(self.skip_conflicts(def, &mut batch, &mut types, &mut counts)).await?;
-                }
-                let Batch { base64, records, .. } = batch;
+                let typed = Records::new(&batch.encoded).flatten().take_while(|_| is_typed);
+                let saved = Vec::from_iter(typed.map(|(record, _)| types.of(&record)));
                 let mut is_repeat = template.is_repeat;
                 let attempt = || {
-                    let (records, is_repeat) =
-                        (base64.clone(), std::mem::replace(&mut is_repeat, true));
-                    let request = ImportRowsRequest { records, is_repeat, ..template.clone() };
-                    async move { self.cluster.admin(&request).await }
+                    let is_repeat = std::mem::replace(&mut is_repeat, true);
+                    let request = ImportRowsRequest { is_repeat, ..template.clone() };
+                    Box::pin(self.send((request, def), &batch, &saved))
                 };
-                if !base64.is_empty() {
-                    counts.expired += retry(attempt).await?.expired;
-                }
-                counts.sent += records;
+                let (expired, verdicts) = retry(attempt).await?;
+                counts.expired += expired;
+                counts.sent += batch.records;
+                self.report_skipped(def, verdicts, &mut counts);
                 self.job.advance(bytes as u64, bytes as u64);
             }
             // A resumed restore must find and report the conflicts again.
@@ -156,27 +153,57 @@ impl<C: Connection> Restore<'_, C> {
         Ok(counts)
     }
 
-    /// Removes the records that would replace live data of another type, and reports them.
-    async fn skip_conflicts(
+    /// Makes one attempt to write a batch. Returns the number of sent records that had expired, and
+    /// the verdicts if the table may have held keys of other types.
+    async fn send(
+        &self,
+        (mut request, TableDef { name, .. }): (ImportRowsRequest, &TableDef),
+        batch: &Batch,
+        saved: &[SavedType],
+    ) -> std::result::Result<(u64, Vec<Verdict>), CallError> {
+        let call = |request| self.cluster.call(request);
+        let table = LiveTable { name, level: self.options.consistency, call };
+        let (mut verdicts, mut checks_again) = (Vec::new(), false);
+        if request.is_repeat && !saved.is_empty() {
+            verdicts = table.check(saved).await?;
+            let (records, mut left) = (Records::new(&batch.encoded).flatten(), Vec::new());
+            for ((record, encoded), _) in
+                records.zip(&verdicts).filter(|it| *it.1 == Verdict::Write)
+            {
+                checks_again |= may_be_hidden(&record);
+                left.extend_from_slice(encoded);
+            }
+            request.records = to_base64(&left);
+        } else {
+            request.records.clone_from(&batch.base64);
+        }
+        if request.records.is_empty() {
+            return Ok((0, verdicts));
+        }
+        let expired = self.cluster.admin(&request).await?.expired;
+        if checks_again {
+            for (verdict, later) in verdicts.iter_mut().zip(table.check(saved).await?) {
+                if matches!(later, Verdict::Conflict(_)) {
+                    *verdict = later;
+                }
+            }
+        }
+        Ok((expired, verdicts))
+    }
+
+    fn report_skipped(
         &self,
         TableDef { name, .. }: &TableDef,
-        batch: &mut Batch,
-        types: &mut SavedTypes,
+        verdicts: Vec<Verdict>,
         counts: &mut Counts,
-    ) -> Result<()> {
-        let records = Records::new(&batch.encoded).flatten();
-        let (saved, encodings): (Vec<_>, Vec<_>) =
-            records.map(|(record, encoded)| (types.of(&record), encoded)).unzip();
-        let table =
-            LiveTable { name, level: self.options.consistency, call: |request| self.call(request) };
-        let mut left = Vec::new();
-        for (verdict, encoded) in table.check(&saved).await?.into_iter().zip(encodings) {
+    ) {
+        for verdict in verdicts {
             match verdict {
-                Verdict::Write => left.extend_from_slice(encoded),
+                Verdict::Write => {}
                 Verdict::Expired => counts.expired += 1,
                 Verdict::Conflict(why) => {
                     counts.conflicts += 1;
-                    batch.records -= 1;
+                    counts.sent -= 1;
                     let (note, mut listed) =
                         (format!("{name}: {why}"), self.listed_conflicts.lock());
                     if listed.len() < LISTED_CONFLICTS && listed.insert(note.clone()) {
@@ -185,7 +212,5 @@ impl<C: Connection> Restore<'_, C> {
                 }
             }
         }
-        batch.base64 = to_base64(&left);
-        Ok(())
     }
 }

@@ -67,19 +67,6 @@ impl<'c, 'a, S: Snapshot> List<'c, 'a, S> {
         Ok(Self { overlay, key, len, changed: 0 })
     }
 
-    /// Opens a list, after deleting a key of another type.
-    pub(super) fn open_replacing(
-        overlay: &'c mut Overlay<'a, S>,
-        name: &Bytes,
-    ) -> Result<Self, Stop> {
-        let key = overlay.key(name)?;
-        if length(overlay, key, Side::Left)?.is_none() {
-            let kind = overlay.kind(key, None)?;
-            Changing::new(overlay, key, kind).delete()?;
-        }
-        Self::open(overlay, name, Side::Left)
-    }
-
     pub(super) const fn len(&self) -> u64 {
         self.len
     }

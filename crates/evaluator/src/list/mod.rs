@@ -35,7 +35,6 @@ pub(crate) fn run<S: Snapshot>(
     ListCommand { key, operation, expiry, .. }: &ListCommand,
 ) -> Result<ListOutcome, Stop> {
     let mut list = match operation {
-        ListOperation::Restore { .. } => List::open_replacing(overlay, key)?,
         // A queue is popped at the other end.
         ListOperation::Push { side, .. } => List::open(overlay, key, side.opposite())?,
         ListOperation::Pop { side, .. } | ListOperation::Move { from: side, .. } => {

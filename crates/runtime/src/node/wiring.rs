@@ -244,7 +244,7 @@ impl Subsystems {
         let exporter = build!(Exporter: env store cluster rpc replica hints batchlog catalog_sync modes
             read_coordinator);
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
-            path);
+            path evaluator leadership);
         let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
             verifier);
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);

@@ -4,6 +4,7 @@ mod clusters;
 pub(crate) mod data;
 mod live_data;
 mod partitions;
+mod races;
 mod s3;
 mod s3_faults;
 pub(crate) mod timelines;

@@ -63,27 +63,6 @@ async fn nothing_live_gets_a_saved_deadline() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_is_created_during_the_import_gets_no_deadline() -> Result<()> {
-    let cluster = Cluster::start("one-node").await?;
-    let (node, keys) = (cluster.nodes()?.remove(0), (0..600).map(|number| number.to_string()));
-    let saved = |key: String| member((&key, Some(FAR)), ("saved", None));
-    let records = Vec::from_iter(keys.clone().map(saved));
-    let mut redis = redis::Client::open(format!("redis://{}", node.resp))?.get_connection()?;
-    let mut deadlines = redis::pipe();
-    keys.clone().for_each(|key| _ = deadlines.cmd("PEXPIRETIME").arg(key));
-    let writing = tokio::task::spawn_blocking(move || {
-        for key in keys {
-            redis::pipe().sadd(&key, "live").persist(&key).exec(&mut redis)?;
-        }
-        anyhow::Ok(redis)
-    });
-    import(&cluster, &records).await?;
-    let deadlines: Vec<i64> = deadlines.query(&mut writing.await??)?;
-    assert_eq!(deadlines.iter().filter(|at| **at != -1).count(), 0);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_long_member_is_refused_before_anything_is_written() -> Result<()> {
     let cluster = Cluster::start("one-node").await?;
     let timeline = member(("long", None), (&"x".repeat(5_000), None));

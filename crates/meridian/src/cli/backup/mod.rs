@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args, Subcommand};
 use indicatif::HumanBytes;
-use meridian_backup::{BackupError, CreateOptions, Job, Listed, PruneOptions, Repository};
+use meridian_backup::{
+    BackupError, CallError, CreateOptions, Job, Listed, PruneOptions, Repository,
+};
 use meridian_types::Millis;
 use serde_json::json;
 
@@ -150,6 +152,12 @@ impl ThrottleArgs {
 
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
+        Self::Other(error.into())
+    }
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
         Self::Other(error.into())
     }
 }

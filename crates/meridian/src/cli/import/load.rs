@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_backup::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict};
+use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
+use meridian_backup::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict, may_be_hidden};
 use meridian_client::operations::ImportRowsRequest;
-use meridian_service::{Batch, Expiry, Outcome, PutItem, Request, RequestError};
+use meridian_client::{Kind, Operation};
+use meridian_service::{
+    Batch, Change, Expiry, Mistyped, Outcome, PutItem, Request, RequestError, Shows, Step,
+};
 use meridian_transfer::{Item, is_string};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, WriteId};
 use meridian_wire::records::{Record, to_base64};
@@ -15,13 +18,16 @@ use tokio::sync::mpsc;
 use super::batches::Piece;
 use super::shown_key;
 use crate::cli::connect::Session;
-use crate::cli::kv::new_write_id;
+use crate::cli::kv::{new_write_id, now};
 use crate::cli::meter::Meter;
 use crate::cli::output::{Failure, request_error_line};
 use crate::cli::retry::{ATTEMPTS, back_off, is_retryable};
 
 /// The number of failed rows whose reasons are kept.
 const KEPT_FAILURES: usize = 1_000;
+
+/// The number of strings of one piece that are written to a typed table at once.
+const STRINGS_AT_ONCE: usize = 32;
 
 /// What an import did.
 #[derive(Debug, Default)]
@@ -99,7 +105,7 @@ struct Sending {
     line: u64,
     record: Record,
     write_id: WriteId,
-    /// Set if the table may hold the key with another type, which must stay.
+    /// Set on a typed table, which may hold the key with another type.
     saved: Option<SavedType>,
 }
 
@@ -114,9 +120,7 @@ impl Loader<'_> {
         let (mut next, mut has_more) = (None::<Piece>, true);
         // The number of the last piece with records, while it is running.
         let (mut started, mut newest) = (0_u64, None);
-        let checks_types = self.table.options.policy == ConflictPolicy::Typed
-            && matches!(self.method, Method::Puts | Method::Records { is_repeat: true });
-        let mut types = checks_types.then(SavedTypes::default);
+        let mut types = self.is_typed().then(SavedTypes::default);
         while has_more || !running.is_empty() {
             // Siblings keep their order only if the pieces of a key are written one by one.
             let may_start = |piece: &mut Piece| {
@@ -159,6 +163,10 @@ impl Loader<'_> {
             }
         }
         (summary, None)
+    }
+
+    fn is_typed(&self) -> bool {
+        self.table.options.policy == ConflictPolicy::Typed
     }
 
     async fn store(&self, number: u64, piece: Piece, saved: Vec<SavedType>) -> (u64, Stored) {
@@ -215,25 +223,41 @@ impl Loader<'_> {
         continues_key: bool,
         stored: &mut Stored,
     ) -> Result<(), Failure> {
-        for attempt in 1..=ATTEMPTS {
-            if left.is_empty() {
-                break;
-            }
+        let mut attempt = 0;
+        while !left.is_empty() {
+            attempt += 1;
             back_off(attempt).await;
+            let may_conflict = attempt > 1
+                || matches!(self.method, Method::Puts | Method::Records { is_repeat: true });
+            let (count, mut checked) = (left.len(), Ok(()));
+            if may_conflict {
+                checked = Box::pin(self.resolve_conflicts(left, stored)).await;
+            }
+            // An attempt that a new key of another type has failed does not count.
+            if left.len() < count {
+                attempt = attempt.min(2);
+            }
             let is_last = attempt == ATTEMPTS;
-            let checked = Box::pin(self.skip_conflicts(left, stored)).await;
             let result = match self.method {
                 _ if checked.is_err() || left.is_empty() => checked,
                 Method::Puts => self.put(left).await.map(|results| {
                     let outcomes = std::mem::take(left).into_iter().zip(results);
                     *left = keep_retryable(outcomes, is_last, stored);
                 }),
-                Method::Records { is_repeat } => {
-                    let restored = self.restore(left, is_repeat || attempt > 1).await;
+                Method::Records { .. } => {
+                    let mut restored = self.restore(left, may_conflict).await;
+                    if may_conflict
+                        && left.iter().any(|row| may_be_hidden(&row.record))
+                        && restored.is_ok()
+                    {
+                        restored =
+                            Box::pin(self.resolve_conflicts(left, stored)).await.and(restored);
+                    }
                     restored.map(|expired| stored.restored(left, expired))
                 }
                 Method::Keys { may_exist } => {
-                    let replaced = self.replace(left, continues_key, may_exist).await;
+                    let replaced =
+                        self.replace(left, continues_key, may_exist || may_conflict).await;
                     replaced.map(|(keys, expired)| {
                         stored.keys += keys;
                         stored.restored(left, expired);
@@ -248,8 +272,9 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Removes and counts the rows that would replace live data of another type.
-    async fn skip_conflicts(
+    /// Removes and counts the rows that meet live data of another type, which nodes do not replace.
+    /// [`Method::Keys`] deletes those keys instead.
+    async fn resolve_conflicts(
         &self,
         rows: &mut Vec<Sending>,
         stored: &mut Stored,
@@ -268,7 +293,15 @@ impl Loader<'_> {
             level,
             call: |request| Box::pin(self.session.call(request)),
         };
-        for (verdict, row) in table.check(&saved).await?.into_iter().zip(std::mem::take(rows)) {
+        let verdicts = table.check(&saved).await?;
+        if matches!(self.method, Method::Keys { .. }) {
+            // `replace` deletes the key of each collection that begins here.
+            let strings = rows.iter().zip(&verdicts).filter(|(row, verdict)| {
+                is_string(&row.record) && matches!(verdict, Verdict::Conflict(_))
+            });
+            return self.delete(&Vec::from_iter(strings.map(|it| it.0.record.key.clone()))).await;
+        }
+        for (verdict, row) in verdicts.into_iter().zip(std::mem::take(rows)) {
             match verdict {
                 Verdict::Write => rows.push(row),
                 Verdict::Expired => stored.expired += 1,
@@ -279,6 +312,13 @@ impl Loader<'_> {
     }
 
     async fn put(&self, rows: &[Sending]) -> Result<Vec<Result<(), RequestError>>, Failure> {
+        // Paxos takes only puts, and does not order them with commands on collections.
+        let is_serial =
+            matches!(self.level, ConsistencyLevel::Serial | ConsistencyLevel::LocalSerial);
+        if self.is_typed() && !is_serial {
+            let writes = Vec::from_iter(rows.iter().map(|row| self.set_string(row)));
+            return stream::iter(writes).buffered(STRINGS_AT_ONCE).try_collect().await;
+        }
         let item = |row: &Sending| PutItem {
             key: row.record.key.clone(),
             value: Some(row.record.value.clone()),
@@ -287,6 +327,28 @@ impl Loader<'_> {
             write_id: Some(row.write_id),
         };
         self.batch(rows.iter().map(item).collect()).await
+    }
+
+    /// Unlike a put, it fails on a key of another type.
+    async fn set_string(&self, row: &Sending) -> Result<Result<(), RequestError>, Failure> {
+        let expire = Operation::Expire(self.table.options.default_end(now()?));
+        let change = Change {
+            table: self.table.name.clone(),
+            key: row.record.key.clone(),
+            kind: Some(Kind::Value),
+            replaces: false,
+            condition: None,
+            steps: [Operation::Set(row.record.value.clone()), expire].map(Step::new).into(),
+            pop: None,
+            shows: Shows::Nothing,
+            consistency: self.level,
+            write_id: Some(row.write_id),
+        };
+        match Box::pin(self.session.call(Request::Change(change))).await {
+            Ok(_) => Ok(Ok(())),
+            Err(Failure::Request(error)) if concerns_one_row(&error) => Ok(Err(error)),
+            Err(failure) => Err(failure),
+        }
     }
 
     async fn batch(&self, items: Vec<PutItem>) -> Result<Vec<Result<(), RequestError>>, Failure> {
@@ -319,7 +381,7 @@ impl Loader<'_> {
     ) -> Result<(u64, u64), Failure> {
         let keys = rows.chunk_by(|a, b| a.record.key == b.record.key).map(|key| &key[0].record);
         let begun: Vec<_> = keys.skip(usize::from(continues_key)).collect();
-        // A string replaces its key in one step.
+        // A string replaces another in one step.
         let collections = begun.iter().filter(|it| !is_string(it)).map(|it| it.key.clone());
         let collections: Vec<_> = collections.collect();
         if may_exist {
@@ -344,6 +406,10 @@ impl Loader<'_> {
     }
 }
 
+fn concerns_one_row(error: &RequestError) -> bool {
+    error.is_retryable() || matches!(error, RequestError::Key(_) | RequestError::Mistyped(_))
+}
+
 /// The reason, if a request was refused for the size of one key or value.
 fn size_error(failure: &Failure) -> Option<String> {
     match failure {
@@ -363,6 +429,8 @@ fn keep_retryable(
         match result {
             Ok(()) => stored.rows += 1,
             Err(error) if error.is_retryable() && !is_last => left.push(row),
+            // The next attempt names the key.
+            Err(RequestError::Mistyped(Mistyped::OtherKind)) if !is_last => left.push(row),
             Err(error) => stored.failed.push((row.line, request_error_line(&error))),
         }
     }

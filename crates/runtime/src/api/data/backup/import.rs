@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use meridian_service::{CallContext, Effect, RequestError};
+use meridian_service::{CallContext, Effect, Mistyped, RequestError};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, NodeId, VnodeId};
 use meridian_wire::operations::{AdminOperation, ImportRowsRequest, ImportRowsResponse};
@@ -16,12 +16,12 @@ use super::import_typed::{check_name, check_typed, is_version};
 use super::{check_converted, invalid, same_table};
 use crate::api::data::RequestPath;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::WriteCoordinator;
+use crate::coordinate::{Leadership, WriteCoordinator};
 use crate::env::Env;
 use crate::load::{Budget, Forwarded, Load};
 use crate::net::{Rpc, operation_failed};
 use crate::paxos::TableModes;
-use crate::replica::Replica;
+use crate::replica::{Evaluator, Replica};
 
 /// Serves the writes of a restore.
 pub(crate) struct Importer {
@@ -34,15 +34,17 @@ pub(crate) struct Importer {
     modes: Arc<TableModes>,
     pub(super) write_coordinator: Arc<WriteCoordinator>,
     pub(super) path: Arc<RequestPath>,
+    pub(super) evaluator: Arc<Evaluator>,
+    pub(super) leadership: Arc<Leadership>,
 }
 
 /// The writes of one `ImportRows` request.
 pub(super) struct Import<'a> {
-    pub(super) importer: &'a Importer,
+    pub(super) importer: &'a Arc<Importer>,
     pub(super) table: Arc<TableRef>,
     pub(super) level: ConsistencyLevel,
     pub(super) is_repeat: bool,
-    budget: Budget,
+    pub(super) budget: Budget,
 }
 
 impl Importer {
@@ -57,8 +59,22 @@ impl Importer {
         modes: Arc<TableModes>,
         write_coordinator: Arc<WriteCoordinator>,
         path: Arc<RequestPath>,
+        evaluator: Arc<Evaluator>,
+        leadership: Arc<Leadership>,
     ) -> Self {
-        Self { env, store, cluster, rpc, load, replica, modes, write_coordinator, path }
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            load,
+            replica,
+            modes,
+            write_coordinator,
+            path,
+            evaluator,
+            leadership,
+        }
     }
 
     pub(crate) async fn rows(
@@ -90,6 +106,11 @@ impl Importer {
             Effect::Unknown => error,
             // The client needs this error to find the record and skip it.
             _ if matches!(error, RequestError::Key(_)) => error,
+            // The client's next attempt reads the types again, and leaves that key out.
+            _ if error == Mistyped::OtherKind.into() => {
+                let why = "a key or map field has another type in the table and was kept";
+                operation_failed(why.to_owned(), true)
+            }
             _ if error.is_retryable() => operation_failed(error.to_string(), true),
             _ => RequestError::Storage { why: error.to_string(), effect: Effect::Unknown },
         })
@@ -164,12 +185,12 @@ impl Import<'_> {
 
     /// Has a replica of each vnode write its records, because only replicas mint dots.
     async fn write_on_replicas(&self, records: Vec<Record>) -> Result<(), RequestError> {
-        let Importer { env, cluster, rpc, .. } = self.importer;
+        let Importer { env, cluster, rpc, .. } = &**self.importer;
         let mut by_node: BTreeMap<NodeId, Vec<(VnodeId, Vec<Record>)>> = BTreeMap::new();
         for (vnode, records) in self.by_vnode(records) {
             let replicas = self.table.keyspace.placement.replicas(vnode);
             let live = replicas.all().iter().copied().filter(|node| cluster.is_alive(*node));
-            // Timelines go where clients' commands run, whose vnode lock orders them with these.
+            // Timelines go where clients' commands run, so that the vnode keeps its leader.
             let leader = replicas.in_dc(env.dc()).iter().copied().find(|it| cluster.is_alive(*it));
             let nearest = leader
                 .filter(|_| records.iter().any(has_timeline))

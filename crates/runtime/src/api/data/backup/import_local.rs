@@ -4,17 +4,16 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_coordinator::WritePlan;
 use meridian_coordinator::message::Refusal;
-use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey, Timeline};
-use meridian_crdt::{Delta, Dot, Row};
-use meridian_service::{Effect, Program, RequestError, Transaction};
-use meridian_store::{Commit, NewValue, SlotTransaction, SlotWrite, StoreError};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Millis, RowKey, RowName, VnodeId};
+use meridian_crdt::Delta;
+use meridian_crdt::typed::{Subkey, Timeline};
+use meridian_service::{Effect, Mistyped, Program, RequestError, Transaction};
+use meridian_store::{Commit, NewValue, StoreError};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, RowKey, RowName, VnodeId};
 use meridian_wire::records::Record;
 
 use super::export_typed::TIMELINE;
-use super::import::Import;
-use super::import_timelines::joined;
-use super::lifetimes::{Lifetimes, RowError};
+use super::import::{Import, Importer};
+use super::lifetimes::RowError;
 use crate::api::data::Origin;
 use crate::coordinate::Group;
 
@@ -66,19 +65,20 @@ impl Import<'_> {
 
     async fn write_vnode(&self, vnode: VnodeId, records: Vec<Record>) -> Result<(), RequestError> {
         let has_siblings = self.table.def.options.policy == ConflictPolicy::Siblings;
-        // Timelines depend on the deadlines of the live keys.
-        if self.is_repeat && has_siblings || records.iter().any(has_timeline) {
-            // The increments of an interrupted attempt may exist on only one replica.
-            let needs_all = records.iter().filter_map(timeline_of).any(|it| it.1.stages.len() > 1);
-            let level =
-                if self.is_repeat && needs_all { ConsistencyLevel::All } else { self.level };
+        // The increments of an interrupted attempt may exist on only one replica.
+        let needs_all = records.iter().filter_map(timeline_of).any(|it| it.1.stages.len() > 1);
+        if self.is_repeat && (has_siblings || needs_all) {
+            let level = if needs_all { ConsistencyLevel::All } else { self.level };
             Box::pin(self.catch_up(records[0].key.clone(), level)).await?;
         }
         let mut left = &records[..];
         while !left.is_empty() {
             let group;
             (group, left) = left.split_at(group_length(left));
-            self.write_group(vnode, group, self.is_repeat && has_siblings).await?;
+            match has_timeline(&group[0]) {
+                true => Box::pin(self.write_timelines(vnode, group)).await?,
+                false => self.write_group(vnode, group, self.is_repeat && has_siblings).await?,
+            }
         }
         Ok(())
     }
@@ -106,11 +106,8 @@ impl Import<'_> {
         importer.load.check_time(&self.left(), level)?;
         importer.rpc.check_room()?;
         let epoch = Some(plan.epochs.of(env.dc()));
-        let minted = match has_timeline(&records[0]) {
-            true => self.mint_timelines(vnode, records, epoch),
-            false => self.mint_values(records, (epoch, skip_stored)),
-        };
-        let (writes, commit) = minted.map_err(|error| self.request_error(&error))?;
+        let minted = self.mint_values(records, (epoch, skip_stored));
+        let (writes, commit) = minted.map_err(|error| importer.request_error(&error, level))?;
         let (group, left) = (Group { writes, write_id: None, basis: None }, self.left());
         importer.write_coordinator.replicate_group(&left, plan, &group, Some(commit)).await
     }
@@ -129,80 +126,24 @@ impl Import<'_> {
         let values = records.iter().map(value).collect();
         Ok(store.mint_group(values, options, self.importer.env.wall())?)
     }
+}
 
-    fn mint_timelines(
-        &self,
-        vnode: VnodeId,
-        records: &[Record],
-        epoch: Option<Epoch>,
-    ) -> Result<Minted, RowError> {
-        let now = self.importer.env.wall();
-        self.importer.store.with_slot((self.table.def.id, vnode), epoch, now, |slot| {
-            let (mut next, mut writes) = (slot.first_dot()?, Vec::new());
-            for elements in records.chunk_by(|one, other| one.key == other.key) {
-                writes.extend(rebuild_key(slot, (elements, &mut next), now)?);
-            }
-            Ok((slot.commit(writes)?, slot.last_commit(true)))
-        })?
-    }
-
-    fn request_error(&self, error: &RowError) -> RequestError {
-        let (level, why) = (self.level, error.to_string());
+impl Importer {
+    pub(super) fn request_error(&self, error: &RowError, level: ConsistencyLevel) -> RequestError {
+        if matches!(error, RowError::OtherType) {
+            return Mistyped::OtherKind.into();
+        }
+        let why = error.to_string();
         let RowError::Store(error) = error else {
             return RequestError::Storage { why, effect: Effect::NotApplied };
         };
         if let StoreError::Key(refused) = error {
             return RequestError::Key(*refused);
         }
-        match self.importer.replica.refusal(error) {
+        match self.replica.refusal(error) {
             Refusal::StaleEpoch { .. } => RequestError::OwnersChanged { level, write: false },
             Refusal::Storage(why) => RequestError::Storage { why, effect: Effect::Unknown },
             _ => RequestError::Failed { level, acks: Vec::new(), why, write: false },
         }
     }
-}
-
-/// The writes for some timeline records of one key. They take the dots from `next` on.
-fn rebuild_key(
-    slot: &mut SlotTransaction<'_>,
-    (records, next): (&[Record], &mut Dot),
-    now: Millis,
-) -> Result<Vec<SlotWrite>, RowError> {
-    let name = &records[0].key;
-    let (key, mut elements) = (slot.locate(name)?, Vec::new());
-    let (head, clock) = (slot.row(&key, b"")?, slot.clock().clone());
-    let lifetimes = Lifetimes::new(&head, now)?;
-    let live = lifetimes.first(slot, &key, 1)?.into_iter().flatten().next();
-    for (subkey, mut timeline) in records.iter().filter_map(timeline_of) {
-        let field_head = match &subkey.field {
-            Some(field) => slot.row(&key, &Subkey::head(Some(field.clone())).to_bytes())?,
-            None => Row::default(),
-        };
-        let row = slot.row(&key, &subkey.to_bytes())?;
-        // A string's deadline belongs to its value.
-        if let Some(live) = live.as_ref().filter(|_| subkey.kind() != Some(Kind::Value)) {
-            let mut replaced = lifetimes.of((&subkey, &row), &field_head)?;
-            // The other versions of a register stay beside the saved one.
-            if matches!(subkey.part, Part::Row(Kind::MvRegister, _)) {
-                replaced.retain(|it| it.stages[0].value == timeline.stages[0].value);
-            }
-            timeline = joined(timeline, live.key_deadline, &replaced, now);
-        }
-        elements.push((row, field_head, subkey, timeline));
-    }
-    // A rule lists its elements by dot, and consecutive dots are stored as one range.
-    elements.sort_by_key(|(.., timeline)| timeline.end());
-    let mut mint = || {
-        let following = Dot::new(next.actor, next.counter.saturating_add(1));
-        (std::mem::replace(next, following), slot.next_stamp())
-    };
-    let mut rebuild = Rebuild::new(head, &clock, now, &mut mint)?;
-    for (row, field_head, subkey, timeline) in &elements {
-        rebuild.add((subkey, row), field_head, timeline)?;
-    }
-    let write = |(subkey, delta): (Subkey, Delta)| {
-        let name = RowName::join(name, &subkey.to_bytes());
-        SlotWrite { key: key.clone(), name, delta, stored: None }
-    };
-    Ok(rebuild.finish().into_iter().map(write).collect())
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::stream::{self, StreamExt};
 use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey};
 use meridian_service::{
-    Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request,
-    RequestError, Results, Shows, Step, Transaction,
+    Change, Condition, Expiry, ListCommand, ListOperation, Mistyped, Only, Outcome, Program,
+    Request, RequestError, Results, Shows, Step, Transaction,
 };
 use meridian_types::{ConsistencyLevel, KeyError, Limits, VnodeId};
 use meridian_wire::records::Record;
@@ -59,6 +59,13 @@ fn write_of(Record { subkey, value, .. }: &Record) -> Option<Write> {
         Kind::Map => return None,
     };
     Some(Write::Step(Step { field, operation, only: Only::Always }))
+}
+
+/// `Set` replaces a map field of any type. Deleting the field's value if it has none changes nothing,
+/// but fails on another type.
+fn field_check(step: &Step) -> Option<Step> {
+    let field = step.field.clone().filter(|_| matches!(step.operation, Operation::Set(_)))?;
+    Some(Step { only: Only::Absent, ..Step::of_field(field, Operation::Delete) })
 }
 
 fn parse_total(text: &[u8]) -> Option<u64> {
@@ -127,6 +134,21 @@ impl<'a> ListPiece<'a> {
     }
 }
 
+/// Runs writes until one fails. A key of another type does not stop the others, so that a repeated
+/// request has fewer missing keys that clients could create meanwhile.
+async fn run_all<T>(
+    writes: Vec<impl Future<Output = Result<T, RequestError>>>,
+) -> Result<Result<Vec<T>, Mistyped>, RequestError> {
+    let (mut running, mut all) = (stream::iter(writes).buffer_unordered(AT_ONCE), Vec::new());
+    while let Some(result) = running.next().await {
+        all.push(match result {
+            Err(RequestError::Mistyped(mistyped)) => Err(mistyped),
+            result => Ok(result?),
+        });
+    }
+    Ok(all.into_iter().collect())
+}
+
 impl Import<'_> {
     /// Returns the register values that must still be added as siblings. Timelines are left out.
     pub(super) async fn write_typed(
@@ -155,11 +177,11 @@ impl Import<'_> {
             }
         }
         let groups: Vec<_> = groups.into_values().flatten().map(|it| self.commit(it)).collect();
-        sent_together(stream::iter(groups).buffer_unordered(AT_ONCE).try_collect::<()>()).await?;
+        let groups = sent_together(run_all(groups)).await?;
         let lists: Vec<_> = lists.into_iter().map(|it| self.restore_list(it)).collect();
-        sent_together(stream::iter(lists).buffer_unordered(AT_ONCE).try_collect::<()>()).await?;
-        stream::iter(totals).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
-        stream::iter(versions).buffer_unordered(AT_ONCE).try_concat().await
+        let lists = sent_together(run_all(lists)).await?;
+        let (totals, versions) = (run_all(totals).await?, run_all(versions).await?);
+        Ok(groups.and(lists).and(totals).and(versions)?.concat())
     }
 
     /// Leaves room for the step that sets the deadline.
@@ -168,11 +190,21 @@ impl Import<'_> {
     }
 
     async fn commit(&self, group: Group<'_>) -> Result<(), RequestError> {
-        let keys = group.keys.iter().map(|(record, _)| record.key.clone()).collect();
-        let changes = group.keys.into_iter();
-        let changes =
-            changes.flat_map(|(record, steps)| self.changes(record, steps, Shows::Nothing));
-        self.transact(keys, changes.collect(), self.level).await.map(drop)
+        let result = self.commit_keys(&group.keys).await;
+        if group.keys.len() == 1 || !matches!(result, Err(RequestError::Mistyped(_))) {
+            return result;
+        }
+        let singly: Vec<_> = group.keys.chunks(1).map(|key| self.commit_keys(key)).collect();
+        Ok(run_all(singly).await?.map(drop)?)
+    }
+
+    async fn commit_keys(&self, keys: &[(&Record, Vec<Step>)]) -> Result<(), RequestError> {
+        let (mut names, mut changes) = (Vec::new(), Vec::new());
+        for (record, steps) in keys {
+            names.push(record.key.clone());
+            changes.extend(self.changes(record, steps.clone(), Shows::Nothing));
+        }
+        self.transact(names, changes, self.level).await.map(drop)
     }
 
     async fn restore_list(&self, piece: ListPiece<'_>) -> Result<(), RequestError> {
@@ -252,7 +284,7 @@ impl Import<'_> {
     /// restore leaves no key without it. The last change that applies runs `steps`.
     ///
     /// A string replaces the key and its deadline. Other types join the key's elements, which must
-    /// not expire any earlier for that.
+    /// not expire any earlier for that. A key or field of another type fails the transaction.
     fn changes(&self, record: &Record, mut steps: Vec<Step>, shows: Shows) -> Vec<Request> {
         let kind = steps.first().and_then(|it| it.operation.subkey(it.field.clone()).kind());
         let change = |condition, steps| {
@@ -260,7 +292,7 @@ impl Import<'_> {
                 table: self.table.def.name.clone(),
                 key: record.key.clone(),
                 kind,
-                replaces: true,
+                replaces: false,
                 condition,
                 steps,
                 pop: None,
@@ -270,15 +302,18 @@ impl Import<'_> {
             })
         };
         let expire = |only| Step { only, ..Step::new(Operation::Expire(record.expires)) };
+        let checks = Vec::from_iter(steps.iter().filter_map(field_check));
+        let mut changes = Vec::from_iter((!checks.is_empty()).then(|| change(None, checks)));
         if kind == Some(Kind::Value) || record.expires.is_none() {
             steps.push(expire(Only::Always));
-            return vec![change(None, steps)];
+            changes.push(change(None, steps));
+            return changes;
         }
-        // This also deletes a key of another type, which then counts as absent.
         let extend = change(None, vec![expire(Only::Higher)]);
         let join = change(Some(Condition::Present), steps.clone());
         steps.push(expire(Only::Always));
-        vec![extend, join, change(Some(Condition::Absent), steps)]
+        changes.extend([extend, join, change(Some(Condition::Absent), steps)]);
+        changes
     }
 
     async fn transact(

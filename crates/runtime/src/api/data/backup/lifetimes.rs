@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
 use meridian_crdt::typed::{Expiry, Forecast, Head, Hiding, Mask, Part, Refused, Subkey, Timeline};
 use meridian_crdt::{DecodeError, Row};
 use meridian_store::{SlotKey, SlotTransaction, StoreError};
@@ -16,6 +17,8 @@ pub(crate) enum RowError {
     Refused(#[from] Refused),
     #[error(transparent)]
     Decode(#[from] DecodeError),
+    #[error("the key or map field has another type")]
+    OtherType,
 }
 
 /// A key's head row, evaluated at one time.
@@ -43,8 +46,32 @@ impl Lifetimes {
         key: &SlotKey,
         limit: usize,
     ) -> Result<Vec<Vec<Timeline>>, RowError> {
+        Ok(self.live_rows(slot, key, None, limit)?.into_iter().map(|(_, all)| all).collect())
+    }
+
+    /// The first live row of the key or of one field, which decides its type.
+    pub(crate) fn first_row(
+        &self,
+        slot: &SlotTransaction<'_>,
+        key: &SlotKey,
+        field: Option<&Bytes>,
+    ) -> Result<Option<(Subkey, Timeline)>, RowError> {
+        let first = self.live_rows(slot, key, field, 1)?.pop();
+        Ok(first.and_then(|(subkey, all)| Some((subkey, all.into_iter().next()?))))
+    }
+
+    fn live_rows(
+        &self,
+        slot: &SlotTransaction<'_>,
+        key: &SlotKey,
+        field: Option<&Bytes>,
+        limit: usize,
+    ) -> Result<Vec<(Subkey, Vec<Timeline>)>, RowError> {
+        let head = field.map(|field| Subkey::head(Some(field.clone())).to_bytes());
+        let end = head.as_ref().map(|head| [head, &[u8::MAX][..]].concat());
+        let range = (head.as_deref().map_or(Bound::Unbounded, Bound::Included), end.as_deref());
         let (mut hiding, mut found) = (Hiding::by(self.cleared.clone()), Vec::new());
-        let mut rows = slot.scan(key, (b"", self.cleared.clone()), (Bound::Unbounded, None));
+        let mut rows = slot.scan(key, (b"", self.cleared.clone()), range);
         while found.len() < limit
             && let Some((subkey, row)) = rows.next().transpose()?
         {
@@ -52,7 +79,7 @@ impl Lifetimes {
             hiding.go_to(&subkey, &row)?;
             if subkey.part != Part::Head {
                 let timelines = self.forecast.timelines(hiding.mask(), (&subkey, &row), None)?;
-                found.extend(Some(timelines).filter(|it| !it.is_empty()));
+                found.extend((!timelines.is_empty()).then_some((subkey, timelines)));
             }
         }
         Ok(found)

@@ -5,6 +5,7 @@ mod export;
 mod export_typed;
 mod import;
 mod import_local;
+mod import_ordered;
 mod import_timelines;
 mod import_typed;
 mod lifetimes;

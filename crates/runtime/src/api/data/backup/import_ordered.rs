@@ -1,0 +1,161 @@
+//! Writes timeline records as a command of the vnode's leader, because they depend on the types and
+//! deadlines of the live keys.
+
+use std::sync::Arc;
+
+use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey};
+use meridian_crdt::{Delta, Dot, Row};
+use meridian_service::{Program, RequestError, Transaction, TransactionOutcome};
+use meridian_store::{SlotTransaction, SlotWrite};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, RowKey, RowName, VnodeId};
+use meridian_wire::records::Record;
+
+use super::import::{Import, Importer};
+use super::import_local::timeline_of;
+use super::import_timelines::joined;
+use super::lifetimes::{Lifetimes, RowError};
+use crate::cluster::TableRef;
+use crate::coordinate::{Group, Led, Turn, Work};
+use crate::replica::{Attempt, Evaluated};
+
+/// Timeline records of one vnode, in a form that can wait for a vote.
+struct Command {
+    importer: Arc<Importer>,
+    table: Arc<TableRef>,
+    vnode: VnodeId,
+    level: ConsistencyLevel,
+    records: Vec<Record>,
+}
+
+impl Import<'_> {
+    pub(super) async fn write_timelines(
+        &self,
+        vnode: VnodeId,
+        records: &[Record],
+    ) -> Result<(), RequestError> {
+        let (Self { importer, table, budget, .. }, level) = (self, self.level);
+        let keys = records.chunk_by(|a, b| a.key == b.key).map(|it| it[0].key.clone()).collect();
+        // It only names the keys, which transactions across slots may hold.
+        let transaction =
+            Transaction::new(table.def.name.clone(), keys, Program::Requests(Vec::new()), level);
+        let command = Arc::new(Command {
+            importer: Arc::clone(importer),
+            table: Arc::clone(table),
+            vnode,
+            level,
+            records: records.to_vec(),
+        });
+        let work = || {
+            let command = Arc::clone(&command);
+            let propose = Box::new(move |_: &Transaction, epoch| command.evaluate(epoch, true));
+            Work::Command { transaction: transaction.clone(), row: Some(propose), versions: None }
+        };
+        let store = |epoch, _| match importer.evaluator.holds().blocker(table.def.id, &transaction)
+        {
+            Some(release) => Ok(Attempt::Held(release)),
+            None => command.evaluate(epoch, false).map(Attempt::Done),
+        };
+        let turn = Turn { transaction: Some(&transaction), ..Turn::new(table, vnode, level) };
+        let Led { permit, evaluated, replication } =
+            importer.leadership.lead(budget, &turn, work, store).await?;
+        let Evaluated { group: writes, commit, clock, .. } = evaluated;
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let group = Group { writes, write_id: None, basis: permit.basis(&clock) };
+        importer.leadership.replicate(budget, permit, &group, (commit, replication)).await
+    }
+}
+
+impl Command {
+    /// Mints the deltas. Unless they need a vote, it also stores them.
+    fn evaluate(&self, epoch: Epoch, needs_vote: bool) -> Result<Evaluated, RequestError> {
+        let (keyspace, table, vnode) = (self.table.def.keyspace, self.table.def.id, self.vnode);
+        let now = self.importer.env.wall();
+        let done = self.importer.store.with_slot((table, vnode), Some(epoch), now, |slot| {
+            let (mut next, mut writes) = (slot.first_dot()?, Vec::new());
+            for elements in self.records.chunk_by(|one, other| one.key == other.key) {
+                writes.extend(rebuild_key(slot, (elements, &mut next), now)?);
+            }
+            let row = |(key, delta)| (RowKey { keyspace, table, vnode, key }, delta);
+            let group = match needs_vote {
+                true => slot.propose(writes)?.into_iter().map(row).collect(),
+                false => slot.commit(writes)?,
+            };
+            let (commit, clock) = (slot.last_commit(!needs_vote), Arc::clone(slot.clock()));
+            let outcome = Ok(TransactionOutcome::default());
+            Ok(Evaluated { outcome, group, commit, clock, retried: false })
+        });
+        let done = done.unwrap_or_else(|error| Err(RowError::Store(error)));
+        done.map_err(|error| self.importer.request_error(&error, self.level))
+    }
+}
+
+/// Readers see the type with the lowest rank that a key has.
+fn key_rank(subkey: &Subkey) -> (Option<Kind>, bool) {
+    (subkey.kind(), subkey.list_position().is_some())
+}
+
+/// Refuses a record that would hide live data. One that the live data hides must pass: a backup
+/// holds concurrent writes of other types after the visible one.
+fn check_stays_shown<T: Ord>(live: T, saved: T) -> Result<(), RowError> {
+    if saved < live { Err(RowError::OtherType) } else { Ok(()) }
+}
+
+/// The writes for some timeline records of one key. They take the dots from `next` on.
+fn rebuild_key(
+    slot: &mut SlotTransaction<'_>,
+    (records, next): (&[Record], &mut Dot),
+    now: Millis,
+) -> Result<Vec<SlotWrite>, RowError> {
+    let name = &records[0].key;
+    let (key, mut elements) = (slot.locate(name)?, Vec::new());
+    let (head, clock) = (slot.row(&key, b"")?, slot.clock().clone());
+    let lifetimes = Lifetimes::new(&head, now)?;
+    let live = lifetimes.first_row(slot, &key, None)?;
+    let mut checked = None;
+    for (subkey, mut timeline) in records.iter().filter_map(timeline_of) {
+        if let Some((shown, _)) = &live {
+            check_stays_shown(key_rank(shown), key_rank(&subkey))?;
+        }
+        // A field's first record has its lowest type.
+        if live.as_ref().is_some_and(|(shown, _)| shown.field.is_some())
+            && subkey.field.is_some()
+            && std::mem::replace(&mut checked, subkey.field.clone()) != subkey.field
+            && let Some((shown, _)) = lifetimes.first_row(slot, &key, subkey.field.as_ref())?
+            && let (Part::Row(shown, _), Part::Row(saved, _)) = (&shown.part, &subkey.part)
+        {
+            check_stays_shown(shown, saved)?;
+        }
+        let field_head = match &subkey.field {
+            Some(field) => slot.row(&key, &Subkey::head(Some(field.clone())).to_bytes())?,
+            None => Row::default(),
+        };
+        let row = slot.row(&key, &subkey.to_bytes())?;
+        // A string's deadline belongs to its value.
+        if let Some((_, live)) = live.as_ref().filter(|_| subkey.kind() != Some(Kind::Value)) {
+            let mut replaced = lifetimes.of((&subkey, &row), &field_head)?;
+            // The other versions of a register stay beside the saved one.
+            if matches!(subkey.part, Part::Row(Kind::MvRegister, _)) {
+                replaced.retain(|it| it.stages[0].value == timeline.stages[0].value);
+            }
+            timeline = joined(timeline, live.key_deadline, &replaced, now);
+        }
+        elements.push((row, field_head, subkey, timeline));
+    }
+    // A rule lists its elements by dot, and consecutive dots are stored as one range.
+    elements.sort_by_key(|(.., timeline)| timeline.end());
+    let mut mint = || {
+        let following = Dot::new(next.actor, next.counter.saturating_add(1));
+        (std::mem::replace(next, following), slot.next_stamp())
+    };
+    let mut rebuild = Rebuild::new(head, &clock, now, &mut mint)?;
+    for (row, field_head, subkey, timeline) in &elements {
+        rebuild.add((subkey, row), field_head, timeline)?;
+    }
+    let write = |(subkey, delta): (Subkey, Delta)| {
+        let name = RowName::join(name, &subkey.to_bytes());
+        SlotWrite { key: key.clone(), name, delta, stored: None }
+    };
+    Ok(rebuild.finish().into_iter().map(write).collect())
+}
