@@ -316,8 +316,7 @@ impl Loader<'_> {
         let is_serial =
             matches!(self.level, ConsistencyLevel::Serial | ConsistencyLevel::LocalSerial);
         if self.is_typed() && !is_serial {
-            let writes = Vec::from_iter(rows.iter().map(|row| self.set_string(row)));
-            return stream::iter(writes).buffered(STRINGS_AT_ONCE).try_collect().await;
+            return Box::pin(self.set_strings(rows)).await;
         }
         let item = |row: &Sending| PutItem {
             key: row.record.key.clone(),
@@ -329,9 +328,27 @@ impl Loader<'_> {
         self.batch(rows.iter().map(item).collect()).await
     }
 
-    /// Unlike a put, it fails on a key of another type.
+    /// Writes strings to a typed table. Unlike a put, a row fails on a key of another type.
+    async fn set_strings(
+        &self,
+        rows: &[Sending],
+    ) -> Result<Vec<Result<(), RequestError>>, Failure> {
+        let (mut rows, expires) = (rows.to_vec(), self.table.options.default_end(now()?));
+        let subkey = Bytes::from(Operation::Set(Bytes::new()).subkey(None).to_bytes());
+        for Sending { record, .. } in &mut rows {
+            (record.subkey, record.expires) = (subkey.clone(), expires);
+        }
+        // One request is much faster, but fails as a whole, and needs an admin and a quorum level.
+        match self.restore(&rows, true).await {
+            Err(Failure::Request(_)) => {}
+            result => return result.map(|_| vec![Ok(()); rows.len()]),
+        }
+        let writes = Vec::from_iter(rows.iter().map(|row| self.set_string(row)));
+        stream::iter(writes).buffered(STRINGS_AT_ONCE).try_collect().await
+    }
+
     async fn set_string(&self, row: &Sending) -> Result<Result<(), RequestError>, Failure> {
-        let expire = Operation::Expire(self.table.options.default_end(now()?));
+        let expire = Operation::Expire(row.record.expires);
         let change = Change {
             table: self.table.name.clone(),
             key: row.record.key.clone(),
