@@ -97,7 +97,7 @@ pub enum ListOperation {
         /// The last index.
         stop: i64,
     },
-    /// Writes exported elements at their positions, and replaces a key of another type. Repeating it
+    /// Writes exported elements at their positions, and fails on a key of another type. Repeating it
     /// has no effect.
     Restore {
         /// Positions and values.
