@@ -31,6 +31,7 @@ mod lost_rows;
 mod membership;
 mod merge_functions;
 mod merge_limits;
+mod merge_upgrade;
 mod operations;
 mod process_kills;
 mod redis;

@@ -1,0 +1,94 @@
+//! Folding and new built-in functions during an upgrade from the previous release.
+
+use std::ops::Range;
+
+use anyhow::{Context, Result, ensure};
+use meridian_tests::release::{Servers, rest, values};
+use meridian_tests::{Node, binary, eventually, older_binary};
+use serde_json::json;
+
+const KEY: &str = "/v1/kv/app/tags/key";
+
+/// Writes each number without a context, through the nodes in turn.
+fn add(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
+    numbers.zip(nodes.iter().cycle()).try_for_each(|(number, node)| {
+        rest(node, &format!("PUT {KEY}?consistency=ALL"), &format!("[{number}]")).map(drop)
+    })
+}
+
+/// Every node reads exactly these numbers, and stores fewer values than were written.
+fn expect(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
+    let wanted = json!(Vec::from_iter(numbers)).to_string();
+    for node in nodes {
+        for level in ["ONE", "ALL"] {
+            let read = values(node, &format!("GET {KEY}?consistency={level}"))?;
+            ensure!(read == wanted, "{} at {level}: {read}", node.name);
+        }
+    }
+    let stored = rest(&nodes[0], "GET /v1/replicas/app/tags/key", "")?;
+    for replica in stored["replicas"].as_array().context("no replicas")? {
+        ensure!(replica["values"].as_array().is_some_and(|it| it.len() < 300), "{replica}");
+    }
+    Ok(())
+}
+
+fn replace(reader: &Node, writer: &Node, number: u32) -> Result<()> {
+    let read = rest(reader, &format!("GET {KEY}?consistency=ALL"), "")?;
+    let context = read["context"].as_str().context("no context")?;
+    let request = format!("PUT {KEY}?consistency=ALL\r\nMeridian-Context: {context}");
+    rest(writer, &request, &format!("[{number}]")).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_versions_read_and_replace_each_others_folds() -> Result<()> {
+    let (older, newer) = (older_binary()?, binary()?);
+    let mut servers = Servers::configure("", None)?;
+    let nodes = servers.nodes.clone();
+    servers.start(&older).await?;
+    servers.run(&older, "table create app.tags --policy merge:union-json")?;
+    servers.stop(0).await?;
+    servers.start(&newer).await?;
+
+    add(&nodes[..1], 0..300)?;
+    expect(&nodes, 0..300)?;
+    replace(&nodes[1], &nodes[2], 300)?;
+    add(&nodes[1..], 301..600)?;
+    expect(&nodes, 300..600)?;
+    replace(&nodes[1], &nodes[0], 600)?;
+    add(&nodes, 601..900)?;
+    expect(&nodes, 600..900)?;
+
+    let create = "table create app.notes --policy merge:yjs";
+    if !servers.run(&older, "merge builtins")?.to_string().contains("yjs") {
+        let error = servers.run(&newer, create).unwrap_err().to_string();
+        assert!(error.contains("upgrade every node first"), "{error}");
+    }
+    for index in 1..nodes.len() {
+        servers.stop(index).await?;
+        servers.start(&newer).await?;
+    }
+    add(&nodes, 900..1200)?;
+    expect(&nodes, 600..1200)?;
+    eventually("the new function is accepted", async || servers.run(&newer, create).is_ok()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_function_with_the_name_of_a_new_builtin_keeps_working() -> Result<()> {
+    let (older, newer) = (older_binary()?, binary()?);
+    let mut servers = Servers::configure("", None)?;
+    std::fs::write(servers.folder().join("rules.json"), r#"{"*": "max"}"#)?;
+    servers.start(&older).await?;
+    servers.run(&older, "merge register automerge rules.json")?;
+    servers.stop(0).await?;
+    servers.start(&newer).await?;
+    servers.run(&newer, "merge register yjs rules.json")?;
+    for name in ["automerge", "yjs"] {
+        servers.run(&newer, &format!("table create app.{name} --policy merge:{name}"))?;
+        let key = format!("/v1/kv/app/{name}/key?consistency=QUORUM");
+        for value in [r#"{"a":1}"#, r#"{"b":2}"#] {
+            rest(&servers.nodes[0], &format!("PUT {key}"), value)?;
+        }
+        assert_eq!(values(&servers.nodes[0], &format!("GET {key}"))?, r#"{"a":1,"b":2}"#);
+    }
+    Ok(())
+}
