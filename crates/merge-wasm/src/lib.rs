@@ -25,14 +25,16 @@
 //!
 //! `docs/merge-functions.md` describes the interface for those who write modules ([`ABI_VERSION`]).
 //!
+//! With the feature `compiled-merges`, modules are compiled to machine code instead of interpreted.
+//!
 //! Knows: how to load and run a module, what it may use, how it fails.
 //! Must not know: tables, rows, who asks, where modules are kept.
 #![deny(missing_docs)]
 
 mod abi;
 mod budget;
+mod engine;
 mod guarded;
-mod limiter;
 mod limits;
 mod module;
 mod package;

@@ -6,6 +6,7 @@ use meridian_types::ModuleId;
 
 use crate::abi::{self, ABI_VERSION};
 use crate::budget::Budget;
+use crate::engine::Engine;
 use crate::limits::Limits;
 use crate::wasm::Wasm;
 
@@ -65,11 +66,21 @@ enum Code {
 }
 
 impl MergeModule {
-    /// Loads a binary WebAssembly module or a file of [`Rules`].
+    /// Loads a binary WebAssembly module or a file of [`Rules`]. Compiling can take seconds.
     ///
     /// # Errors
     /// Why these bytes are no merge function.
     pub fn new(source: &[u8], limits: Limits) -> Result<Self, ModuleError> {
+        Self::load(source, limits, Engine::FASTEST)
+    }
+
+    /// Loads a module for the interpreter, so that tests and benchmarks can compare the engines.
+    #[doc(hidden)]
+    pub fn interpreted(source: &[u8], limits: Limits) -> Result<Self, ModuleError> {
+        Self::load(source, limits, Engine::Interpreter)
+    }
+
+    fn load(source: &[u8], limits: Limits, engine: Engine) -> Result<Self, ModuleError> {
         if source.len() > limits.module_bytes {
             return Err(ModuleError::TooLarge { bytes: source.len(), most: limits.module_bytes });
         }
@@ -77,7 +88,7 @@ impl MergeModule {
         let code = if Rules::detect(source) {
             Code::Rules(Rules::parse(source).map_err(|why| ModuleError::Invalid(why.to_string()))?)
         } else {
-            Code::Wasm(Wasm::new(source, budget.limits(limits, 0))?)
+            Code::Wasm(Wasm::new(source, budget.limits(limits, 0), engine)?)
         };
         Ok(Self { id: module_id(source), limits, budget, code })
     }

@@ -1,4 +1,6 @@
 //! Real modules in the sandbox.
 
+#[cfg(feature = "compiled-merges")]
+mod engines;
 mod examples;
 mod modules;

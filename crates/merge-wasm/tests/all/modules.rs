@@ -8,9 +8,10 @@ use meridian_merge_wasm::{
     Budget, Limits, MergeModule, ModuleError, Package, PackageError, module_id,
 };
 
-const MEMORY: &str = r#"(memory (export "memory") 1)"#;
-const ABI: &str = r#"(func (export "meridian_abi") (result i32) (i32.const 1))"#;
-const ALLOC: &str = r#"(func (export "alloc") (param i32) (result i32) (i32.const 1024))"#;
+pub(crate) const MEMORY: &str = r#"(memory (export "memory") 1)"#;
+pub(crate) const ABI: &str = r#"(func (export "meridian_abi") (result i32) (i32.const 1))"#;
+pub(crate) const ALLOC: &str =
+    r#"(func (export "alloc") (param i32) (result i32) (i32.const 1024))"#;
 
 /// Small, so that a test of a module that never ends does.
 const LIMITS: Limits = Limits {
@@ -221,6 +222,42 @@ fn fuel_and_memory_grow_with_the_input_as_the_module_says() {
 }
 
 #[test]
+fn a_tight_loop_costs_sixteen_units_per_iteration() {
+    for repeat in [
+        "(br_if $again)",
+        "(br_table $done $again)",
+        "(if (then (br $again)))",
+        "(i32.eqz) (if (then (br $done)) (else (loop (br $again))))",
+    ] {
+        let fuel = |iterations: u32| {
+            let module = merging(&format!(
+                "(local.set $at (i32.const {iterations}))
+                (block $done
+                    (loop $again (local.tee $at (i32.sub (local.get $at) (i32.const 1))) {repeat}))
+                (i64.const 0)"
+            ));
+            module.merge_measured(&siblings()).unwrap().1
+        };
+        assert_eq!(fuel(1_001) - fuel(1), 16_000, "{repeat}");
+    }
+}
+
+#[test]
+fn calls_nest_a_thousand_deep() {
+    let nested = |depth: u32| {
+        let module = merging(&format!(
+            "(global.set $calls (i32.add (global.get $calls) (i32.const 1)))
+            (if (i32.lt_u (global.get $calls) (i32.const {depth}))
+                (then (drop (call $merge (i32.const 0) (i32.const 0)))))
+            (i64.const 0)"
+        ));
+        module.merge(&siblings())
+    };
+    assert_eq!(nested(1_000), Ok(Bytes::new()));
+    assert_eq!(nested(1_001), Err(MergeFault::Crashed("call stack exhausted".into())));
+}
+
+#[test]
 fn a_long_merge_can_be_cancelled() {
     let mut budget = Budget::default();
     budget.min_fuel_millions = Some(500);
@@ -234,7 +271,7 @@ fn a_long_merge_can_be_cancelled() {
     assert!(used <= 50_000_000, "{used}");
 }
 
-/// The first check for cancellation, after 50 million units, falls into the operation.
+/// The check for cancellation, after 50 million units, falls into the operation.
 #[test]
 fn a_pause_inside_a_bulk_operation_does_not_change_the_result() {
     let mut budget = Budget::default();
@@ -322,6 +359,8 @@ fn a_module_explains_a_rejection_or_a_trap_in_one_short_line() {
     let (reject, message) = ("(i64.const -1)", "(i64.const 7)");
     assert_eq!(fault(reject, message), MergeFault::NotUnderstood("no cart".into()));
     assert_eq!(fault("(unreachable)", message), MergeFault::Crashed("no cart".into()));
+    let overflow = fault("(call 2 (i32.const 0) (i32.const 0))", message);
+    assert_eq!(overflow, MergeFault::Crashed("no cart".into()));
     assert!(fault(reject, "(i64.const 1000)").to_string().len() < 300);
     let endless = fault(reject, "(loop $again (br $again)) (unreachable)");
     assert_eq!(endless, MergeFault::NotUnderstood("the module returned an error".into()));
