@@ -7,7 +7,8 @@ WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --locked --profile dist && install --strip target/dist/meridian /meridian
+    cargo build --locked --profile dist --features compiled-merges \
+    && install --strip target/dist/meridian /meridian
 
 FROM debian:trixie-slim
 # The rollout job of the Helm chart needs curl and jq.

@@ -33,7 +33,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// assertions.
 const QUICK_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
     Some(
-        "this build is not fully optimised; for production and benchmarks use `cargo build --release`",
+        "this build is not fully optimised; for production and benchmarks use `cargo build --release --features compiled-merges`",
     )
 } else {
     None
