@@ -79,7 +79,7 @@ pub(super) fn faults(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     Reply::OK.into()
 }
 
-/// `MERIDIAN.PIPELINE [DEFAULT | ORDERED | UNORDERED]`.
+/// `MERIDIAN.ORDER [DEFAULT | ORDERED | UNORDERED]`.
 pub(super) fn pipeline(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let name = |order| match order {
         None => "DEFAULT",

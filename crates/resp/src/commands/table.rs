@@ -175,7 +175,7 @@ pub(crate) static COMMANDS: &[Command] = &[
     // Whether and where it writes depends on its arguments, so only its requests need more.
     row("meridian.field", -4, WRITE, THIRD, "hash", "Runs a command on a hash field.", extensions::field).needs(Table(Read)),
     row("meridian.get", 2, READ, ONE, "string", "Returns all values and their context.", extensions::get),
-    row("meridian.pipeline", -1, OPEN, NONE, "connection", "Gets or sets the order of pipelined commands.", extensions::pipeline),
+    row("meridian.order", -1, OPEN, NONE, "connection", "Gets or sets the order of pipelined commands.", extensions::pipeline),
     row("meridian.set", -3, WRITE, ONE, "string", "Replaces the values that were read.", extensions::set),
     row("mget", -2, READ, ALL, "string", "Returns many values.", strings::mget),
     row("move", 3, WRITE, ONE, "generic", "Moves a key to another database.", copy::move_to),

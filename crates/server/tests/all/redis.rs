@@ -332,11 +332,11 @@ async fn a_connection_chooses_its_order_and_a_change_waits_for_earlier_commands(
     let house = open(service.clone(), everywhere()).await;
     let mut redis = Client::connect(house.at.resp.unwrap()).await;
     let mut other = Client::connect(house.at.resp.unwrap()).await;
-    assert_eq!(redis.tell("MERIDIAN.PIPELINE unordered").await, ok());
-    assert_eq!(redis.tell("MERIDIAN.PIPELINE").await, bulk("UNORDERED"));
-    assert_eq!(other.tell("MERIDIAN.PIPELINE").await, bulk("DEFAULT"));
-    assert!(matches!(redis.tell("MERIDIAN.PIPELINE fast").await, Frame::Error(_)));
-    let commands = ["GET slow", "SET quick 1", "MERIDIAN.PIPELINE DEFAULT", "GET late"];
+    assert_eq!(redis.tell("MERIDIAN.ORDER unordered").await, ok());
+    assert_eq!(redis.tell("MERIDIAN.ORDER").await, bulk("UNORDERED"));
+    assert_eq!(other.tell("MERIDIAN.ORDER").await, bulk("DEFAULT"));
+    assert!(matches!(redis.tell("MERIDIAN.ORDER fast").await, Frame::Error(_)));
+    let commands = ["GET slow", "SET quick 1", "MERIDIAN.ORDER DEFAULT", "GET late"];
     redis.send(&commands.map(|it| it.split(' ').map(str::as_bytes).collect())).await;
     while other.tell("GET quick").await == Frame::Null {}
     assert_eq!(other.tell("SET late 1").await, ok());
