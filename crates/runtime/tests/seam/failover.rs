@@ -159,7 +159,8 @@ fn the_batchlog_completes_an_interrupted_move_at_one() {
 fn interrupt_moves(level: ConsistencyLevel, replay_ms: u64) {
     let (cluster, mut moves) = (cluster(3), Vec::new());
     for after_ms in (0..30).step_by(3) {
-        let [from, to] = ["from", "to"].map(|name| format!("{name}{after_ms}"));
+        let tag = if after_ms % 2 == 1 { "{one slot}" } else { "" };
+        let [from, to] = ["from", "to"].map(|name| format!("{tag}{name}{after_ms}"));
         cluster.put(1, &from, "value", ConsistencyLevel::All);
         let part = |key: &str, keeps_value: bool| {
             let Request::Put(mut write) = put(key, "value", level) else {

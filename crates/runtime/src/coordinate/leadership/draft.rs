@@ -134,14 +134,17 @@ impl Draft<'_, '_> {
 
     fn covers(&self, hold: &SlotHold, job: &Job, transaction: &Transaction) -> bool {
         let mut tokens = keys_of(transaction).map(|key| self.partitioner.token(key));
-        tokens.any(|token| hold.covers(self.partitioner, job.table.def.id, token))
+        tokens.any(|token| {
+            hold.covers(self.partitioner, job.table.def.id, token)
+                && (job.table.is_typed() || hold.tokens.contains(&token))
+        })
     }
 
     fn blocker(&mut self, job: &Job, transaction: &Transaction) -> Option<Attempt<Vec<Evaluated>>> {
         if self.ledger.holds.iter().any(|hold| self.covers(hold, job, transaction)) {
             return Some(Attempt::Held(self.voter.release()));
         }
-        self.evaluator.holds().blocker(job.table.def.id, transaction).map(Attempt::Held)
+        self.evaluator.holds().blocker(&job.table, transaction).map(Attempt::Held)
     }
 
     fn stage(&mut self, job: &Job, transaction: &Transaction, hold: &SlotHold) -> Drafted {

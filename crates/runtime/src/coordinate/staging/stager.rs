@@ -199,7 +199,7 @@ impl Stager {
     async fn hold(&self, table: &TableRef, request: &StageRequest) -> Option<Hold> {
         let until = self.env.now().plus(WAIT_MS);
         loop {
-            let other = match self.evaluator.holds().hold(table.def.id, &request.transaction) {
+            let other = match self.evaluator.holds().hold(table, &request.transaction) {
                 Ok(hold) => return Some(hold),
                 Err(other) if request.may_wait => other,
                 Err(_) => return None,

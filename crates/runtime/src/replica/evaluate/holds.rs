@@ -10,9 +10,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use meridian_coordinator::leadership::SlotHold;
 use meridian_service::Transaction;
-use meridian_types::{Partitioner, TableId};
+use meridian_types::{Partitioner, TableId, Token};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+
+use crate::cluster::TableRef;
 
 /// A table and a hash slot, or a key's token if the partitioner has no slots.
 type HeldSlot = (TableId, u128);
@@ -50,11 +52,17 @@ impl Release {
 #[derive(Debug)]
 pub(crate) struct Hold {
     holds: Arc<KeyHolds>,
-    table: TableId,
+    slots: Vec<HeldSlot>,
     keys: Vec<Bytes>,
     release: Release,
     /// Whether the part's deltas may still be applied after the hold has ended.
     pub(crate) is_in_doubt: bool,
+}
+
+/// What a hold on a key covers. A typed program can use any key of its slot, whereas a part on
+/// another table has one key, so that two parts of a transaction may share a slot.
+pub(crate) fn held_unit(table: &TableRef, partitioner: Partitioner, token: Token) -> u128 {
+    if table.is_typed() { SlotHold::slot_of(partitioner, token) } else { token.0 }
 }
 
 /// The keys that a transaction declares or watches.
@@ -69,12 +77,12 @@ impl KeyHolds {
         Self { partitioner, slots, count, abandoned }
     }
 
-    fn slot_of(&self, table: TableId, key: &[u8]) -> HeldSlot {
-        (table, SlotHold::slot_of(self.partitioner, self.partitioner.token(key)))
+    fn slot_of(&self, table: &TableRef, key: &[u8]) -> HeldSlot {
+        (table.def.id, held_unit(table, self.partitioner, self.partitioner.token(key)))
     }
 
     /// The hold for which a transaction must wait, if any.
-    pub(crate) fn blocker(&self, table: TableId, transaction: &Transaction) -> Option<Release> {
+    pub(crate) fn blocker(&self, table: &TableRef, transaction: &Transaction) -> Option<Release> {
         if self.count.load(Ordering::Acquire) == 0 {
             return None;
         }
@@ -85,7 +93,7 @@ impl KeyHolds {
     /// Holds all keys of a transaction, or returns the hold that is in the way.
     pub(crate) fn hold(
         self: &Arc<Self>,
-        table: TableId,
+        table: &TableRef,
         transaction: &Transaction,
     ) -> Result<Hold, Release> {
         let (keys, mut held): (Vec<Bytes>, _) =
@@ -94,9 +102,10 @@ impl KeyHolds {
             return Err(other.clone());
         }
         let release = Release::new();
-        held.extend(keys.iter().map(|key| (self.slot_of(table, key), release.clone())));
+        let slots = Vec::from_iter(keys.iter().map(|key| self.slot_of(table, key)));
+        held.extend(slots.iter().map(|slot| (*slot, release.clone())));
         self.count.fetch_add(1, Ordering::Release);
-        Ok(Hold { holds: Arc::clone(self), table, keys, release, is_in_doubt: false })
+        Ok(Hold { holds: Arc::clone(self), slots, keys, release, is_in_doubt: false })
     }
 
     /// The counter lane of staged increments; other increments use lane 0 or 1.
@@ -118,7 +127,7 @@ impl Drop for Hold {
     fn drop(&mut self) {
         self.holds.abandoned.fetch_add(self.is_in_doubt.into(), Ordering::Release);
         let mut held = self.holds.slots.lock();
-        self.keys.iter().for_each(|key| drop(held.remove(&self.holds.slot_of(self.table, key))));
+        self.slots.iter().for_each(|slot| drop(held.remove(slot)));
         self.holds.count.fetch_sub(1, Ordering::Release);
         drop(held);
         self.release.end();

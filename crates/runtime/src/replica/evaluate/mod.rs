@@ -25,7 +25,7 @@ use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableNa
 use parking_lot::RwLock;
 
 use self::holds::KeyHolds;
-pub(crate) use self::holds::{Hold, Release, keys_of};
+pub(crate) use self::holds::{Hold, Release, held_unit, keys_of};
 use self::observed::Observed;
 pub(crate) use self::retry::{reply_lost, saved_reply};
 use self::snapshot::SlotSnapshot;
@@ -137,7 +137,7 @@ impl Evaluator {
         let (level, now) = (transaction.consistency, self.env.wall());
         self.with_snapshot(table, (first, level), epoch, now, |snapshot| {
             if !transaction.read_only
-                && let Some(release) = self.holds.blocker(table.def.id, transaction)
+                && let Some(release) = self.holds.blocker(table, transaction)
             {
                 return Ok(Attempt::Held(release));
             }

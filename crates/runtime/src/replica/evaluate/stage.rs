@@ -9,7 +9,7 @@ use meridian_service::{
     TransactionOutcome,
 };
 use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
-use meridian_types::{Epoch, KeptAs, WriteId};
+use meridian_types::{ConflictPolicy, Epoch, KeptAs, WriteId};
 
 use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
 use crate::cluster::TableRef;
@@ -72,8 +72,13 @@ impl Evaluator {
             Reserved::Dot { dot, context, not_below } => {
                 let (item, default) = (put_of(transaction), table.def.options.default_end(now));
                 let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
-                let (stamp, value) =
-                    (self.store.tick(now)?.max(not_below), item.and_then(|it| it.value.clone()));
+                let value = item.and_then(|it| it.value.clone());
+                // A move removes only the version that it has read, not a put that is on its way.
+                let is_guarded = value.is_none() && !transaction.watched.is_empty();
+                let stamp = match table.def.options.policy {
+                    ConflictPolicy::Lww if is_guarded => not_below,
+                    _ => self.store.tick(now)?.max(not_below),
+                };
                 (Delta { entry: Entry { dot, stamp, expires, value }, context }, false)
             }
         };

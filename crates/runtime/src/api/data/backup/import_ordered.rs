@@ -50,8 +50,7 @@ impl Import<'_> {
             let propose = Box::new(move |_: &Transaction, epoch| command.evaluate(epoch, true));
             Work::Command { transaction: transaction.clone(), row: Some(propose), versions: None }
         };
-        let store = |epoch, _| match importer.evaluator.holds().blocker(table.def.id, &transaction)
-        {
+        let store = |epoch, _| match importer.evaluator.holds().blocker(table, &transaction) {
             Some(release) => Ok(Attempt::Held(release)),
             None => command.evaluate(epoch, false).map(Attempt::Done),
         };

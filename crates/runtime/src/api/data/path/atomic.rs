@@ -16,8 +16,7 @@ use meridian_service::{
 };
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{
-    BatchId, ConflictPolicy, ConsistencyLevel, Hlc, KeyspaceId, Partitioner, TableId, VnodeId,
-    WriteId,
+    BatchId, ConflictPolicy, ConsistencyLevel, Hlc, KeyspaceId, TableId, VnodeId, WriteId,
 };
 
 use super::evaluate::RowEvaluator;
@@ -35,11 +34,12 @@ use crate::coordinate::{
     BatchCoordinator, BatchRequest, PartPlan, StagedBatches, batch_deadline, read_level,
 };
 use crate::env::Env;
+use crate::replica::held_unit;
 
 /// The longest that a batch with staged parts may take, and so hold its keys.
 const MAX_DURATION: Duration = Duration::from_secs(10);
 
-/// A table and a slot. Every coordinator stages parts in this order.
+/// A table and a slot or key. Every coordinator stages parts in this order.
 type Rank = (TableId, u128);
 
 /// The commands of a batch, sorted by the way in which they are committed.
@@ -193,8 +193,7 @@ impl AtomicBatches {
 
     fn rank(&self, table: &TableRef, key: &[u8]) -> Rank {
         let partitioner = self.cluster.topology().partitioner();
-        let (token, has_slots) = (partitioner.token(key), partitioner == Partitioner::SlotMurmur3);
-        (table.def.id, if has_slots { token.slot().into() } else { token.0 })
+        (table.def.id, held_unit(table, partitioner, partitioner.token(key)))
     }
 
     /// The batchlog record with the writes to rows. `first` is the batch's first write ID.

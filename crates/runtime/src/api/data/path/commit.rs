@@ -186,7 +186,7 @@ impl Committer {
         let evaluate = |epoch, overtakes| match table.is_typed() {
             true => self.typed.evaluate(table, transaction, Some(epoch), overtakes),
             false => {
-                let hold = self.typed.holds().blocker(table.def.id, transaction);
+                let hold = self.typed.holds().blocker(table, transaction);
                 if let Some(release) = hold.filter(|_| !transaction.read_only) {
                     return Ok(Attempt::Held(release));
                 }
