@@ -5,13 +5,14 @@
 //! lack. These messages can be lost; the client then gets `NOSCRIPT` and loads the script again.
 
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_front::Front;
 use meridian_script::{Digest, Source};
 use meridian_service::Publication;
 use meridian_telemetry::ScriptMetrics;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use tokio::sync::Notify;
@@ -37,6 +38,9 @@ const EXPECTED_SCRIPTS: usize = 128;
 /// How long a call waits for another node's copy of its script.
 const WAIT: Duration = Duration::from_millis(100);
 
+/// For this long after a flush no script is fetched: the flush may not have reached every node.
+const FLUSH_SPREADS: Duration = Duration::from_secs(2);
+
 /// Only this many calls wait for one script, so that a pipeline of unknown digests fails quickly.
 const MAX_WAITS: u8 = 8;
 
@@ -57,6 +61,7 @@ pub(crate) struct ScriptCache {
     /// How many calls have waited for each missing script.
     wanted: Cache<Digest, u8>,
     added: Notify,
+    flushed_at: Mutex<Option<Instant>>,
     metrics: ScriptMetrics,
 }
 
@@ -72,7 +77,13 @@ fn announce(front: &Front, kind: u8, body: &[u8]) {
 impl ScriptCache {
     pub(crate) fn new(metrics: ScriptMetrics) -> Self {
         let texts = Cache::with_weighter(EXPECTED_SCRIPTS, MAX_BYTES, BySize);
-        Self { texts, wanted: Cache::new(MAX_WANTED), added: Notify::new(), metrics }
+        Self {
+            texts,
+            wanted: Cache::new(MAX_WANTED),
+            added: Notify::new(),
+            flushed_at: Mutex::default(),
+            metrics,
+        }
     }
 
     /// Adds a script to this node's cache. The error is the line for a script that does not compile.
@@ -107,6 +118,9 @@ impl ScriptCache {
             return Some(text);
         }
         self.metrics.cache_misses.inc();
+        if self.flushed_at.lock().is_some_and(|at| at.elapsed() < FLUSH_SPREADS) {
+            return None;
+        }
         let waits = self.wanted.get(&digest).unwrap_or(0);
         self.wanted.insert(digest, waits.saturating_add(1));
         announce(front, WANTED, digest.to_string().as_bytes());
@@ -134,6 +148,7 @@ impl ScriptCache {
     }
 
     fn clear(&self) {
+        *self.flushed_at.lock() = Some(Instant::now());
         self.wanted.clear();
         self.texts.clear();
         self.metrics.cache_bytes.set(0);
