@@ -3,7 +3,7 @@
 //! An overloaded replica still sends messages; a paused one sends none. Hedging around the second
 //! kind adds no load, so it needs no [budget](crate::HedgeBudget).
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_types::Millis;
 
@@ -12,14 +12,15 @@ use meridian_types::Millis;
 pub struct PeerSilence {
     heard_at: AtomicU64,
     linked_at: AtomicU64,
-    stalled: AtomicBool,
+    /// Since when a reply has been awaited in silence; 0 if the peer is not stalled.
+    stalled_since: AtomicU64,
 }
 
 impl PeerSilence {
     /// Records any message from the peer.
     pub fn heard(&self, now: Millis) {
         self.heard_at.store(now.0, Ordering::Relaxed);
-        self.stalled.store(false, Ordering::Relaxed);
+        self.stalled_since.store(0, Ordering::Relaxed);
     }
 
     /// Records that a read has waited `waited_ms` for the peer. Returns whether the peer is stalled.
@@ -30,7 +31,9 @@ impl PeerSilence {
         let heard_at = Millis(self.heard_at.load(Ordering::Relaxed));
         let is_silent = now.since(heard_at) >= waited_ms / 2;
         if is_silent {
-            self.stalled.store(true, Ordering::Relaxed);
+            let since = now.0.saturating_sub(waited_ms).max(heard_at.0).max(1);
+            let earliest = |known| (known == 0 || since < known).then_some(since);
+            _ = self.stalled_since.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earliest);
         }
         is_silent
     }
@@ -55,7 +58,13 @@ impl PeerSilence {
     /// Whether reads should ask other replicas first.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
-        self.stalled.load(Ordering::Relaxed)
+        self.stalled_since().is_some()
+    }
+
+    /// Since when a reply of a stalled peer has been awaited without any message from it.
+    #[must_use]
+    pub fn stalled_since(&self) -> Option<Millis> {
+        Some(self.stalled_since.load(Ordering::Relaxed)).filter(|it| *it != 0).map(Millis)
     }
 }
 
@@ -69,6 +78,8 @@ mod tests {
         peer.heard(Millis(1_150));
         assert!(!peer.overdue(Millis(1_200), 200) && !peer.is_stalled(), "it is only slow");
         assert!(peer.overdue(Millis(1_250), 200) && peer.is_stalled());
+        peer.overdue(Millis(2_000), 200);
+        assert_eq!(peer.stalled_since(), Some(Millis(1_150)));
         peer.heard(Millis(5_000));
         assert!(!peer.is_stalled());
     }

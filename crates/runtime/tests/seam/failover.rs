@@ -246,3 +246,23 @@ fn a_forwarded_put_that_arrives_after_its_retry_is_void() {
         assert!(!cluster.nodes[&NodeId(2)].store().has_reservations());
     }
 }
+
+#[test]
+fn a_hedged_read_changes_no_leader() {
+    let cluster = cluster(3);
+    let versions = || {
+        let mut reads = increments(&KEYS, 0);
+        for read in &mut reads {
+            (read.program, read.read_only, read.with_versions) =
+                (Program::Requests(Vec::new()), true, true);
+        }
+        let outcomes = cluster.world.run(run_each(&cluster, 1, reads)).unwrap();
+        Vec::from_iter(outcomes.into_iter().map(|it| it.versions))
+    };
+    let before = versions();
+    cluster.world.island.lock().insert(NodeId(2));
+    let reads = KEYS.map(|key| cluster.call(1, get(key, ConsistencyLevel::LocalQuorum)));
+    assert!(cluster.world.run(join_all(reads)).iter().all(Result::is_ok));
+    cluster.world.island.lock().clear();
+    assert_eq!(versions(), before);
+}

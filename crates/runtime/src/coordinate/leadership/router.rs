@@ -86,9 +86,10 @@ impl LeaderRouter {
         alive: impl Fn(NodeId) -> bool,
     ) -> Result<Candidates, RequestError> {
         let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read_level(level)));
+        // One hedged read is not enough: a change of leader aborts every watched transaction.
         let is_unresponsive = |node| {
-            let peer = self.cluster.peers().get(node);
-            peer.is_some_and(|peer| peer.silence.is_stalled() || peer.is_stopping())
+            self.rpc.is_silent(node)
+                || self.cluster.peers().get(node).is_some_and(|peer| peer.is_stopping())
         };
         // Coordinators learn of a rebuild at different times, and would choose different leaders.
         // Where the leader probes, it refuses by itself while it is rebuilding.

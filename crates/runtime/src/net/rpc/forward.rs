@@ -108,10 +108,18 @@ impl Rpc {
                 PeerBody::Request(ReplicaRequest::ReadClock),
             );
             let pong = self.ask_now(node, Class::Foreground, None, ping, wait);
-            if pong.await.is_err() && peer.silence.overdue(self.env.now(), 2 * wait) {
+            if pong.await.is_err()
+                && peer.silence.overdue(self.env.now(), 2 * (MIN_SILENCE_MS + wait))
+            {
                 return;
             }
         }
+    }
+
+    /// Whether a peer has been stalled for as long as [`Self::fallen_silent`] waits.
+    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
+        let since = self.cluster.peers().get(node).and_then(|peer| peer.silence.stalled_since());
+        since.is_some_and(|since| self.env.now().since(since) >= MIN_SILENCE_MS + PING_MS)
     }
 
     /// Later commands try a stopping node last.
