@@ -23,6 +23,8 @@ const MAX_BUFFER_BYTES: usize = 32 << 20;
 /// Reading the processor time is a system call, so it happens at most this often.
 const CLOCK_INTERVAL: Duration = Duration::from_millis(2);
 
+const LONG_RUN_MS: u128 = 50;
+
 /// Why a script was stopped. A script cannot catch this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
@@ -50,6 +52,7 @@ pub struct Budget {
     time: Duration,
     /// By how much each script may grow its state, within [`MAX_MEMORY_BYTES`].
     pub(crate) memory: usize,
+    on_long_run: fn(),
 }
 
 impl Default for Budget {
@@ -63,7 +66,13 @@ impl Budget {
     pub const BRIEF: Self = Self { memory: 4 << 20, ..Self::with_time(Duration::from_millis(25)) };
 
     pub(crate) const fn with_time(time: Duration) -> Self {
-        Self { instructions: MAX_INSTRUCTIONS, time, memory: MAX_MEMORY_BYTES }
+        Self { instructions: MAX_INSTRUCTIONS, time, memory: MAX_MEMORY_BYTES, on_long_run: || {} }
+    }
+
+    /// Has scripts call `on_long_run` after every 50 ms of processor time.
+    #[must_use]
+    pub const fn calling(self, on_long_run: fn()) -> Self {
+        Self { on_long_run, ..self }
     }
 }
 
@@ -83,6 +92,7 @@ pub(crate) struct Meter {
     /// When time was last charged, and the thread's processor time then, if it was read.
     charged: Cell<(Instant, Option<Duration>)>,
     stop: Cell<Option<Stop>>,
+    on_long_run: Cell<fn()>,
 }
 
 impl Meter {
@@ -92,12 +102,14 @@ impl Meter {
             time: Cell::new(MAX_TIME),
             charged: Cell::new((now(), None)),
             stop: Cell::new(None),
+            on_long_run: Cell::new(|| {}),
         }
     }
 
     pub(crate) fn start(&self, budget: Budget) {
         self.instructions.set(budget.instructions);
         self.time.set(budget.time);
+        self.on_long_run.set(budget.on_long_run);
         self.charged.set((now(), None));
     }
 
@@ -125,8 +137,12 @@ impl Meter {
         if now - then >= CLOCK_INTERVAL {
             let used = processor_time();
             let spent = before.map_or(CLOCK_INTERVAL, |before| used.saturating_sub(before));
-            self.time.set(self.time.get().saturating_sub(spent));
+            let had = self.time.replace(self.time.get().saturating_sub(spent));
             self.charged.set((now, Some(used)));
+            let periods = |left: Duration| left.as_millis().div_ceil(LONG_RUN_MS);
+            if periods(had) != periods(self.time.get()) {
+                self.on_long_run.get()();
+            }
         }
         if self.time.get().is_zero() { Err(self.stop(Stop::Time)) } else { Ok(()) }
     }

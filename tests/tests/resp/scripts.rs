@@ -136,3 +136,19 @@ async fn three_nodes_run_scripts() -> Result<()> {
     messages_are_sent_once_after_the_commit(&mut nodes, &mut Client::of_each(&cluster)[1]);
     nodes_share_their_scripts(&mut nodes).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_serves_other_clients_beside_a_long_script() -> Result<()> {
+    let settings = ["node.worker_threads=1", "replication.request_timeout_ms=60000"];
+    let cluster = Cluster::start_with("one-node", &settings).await?;
+    let address = cluster.nodes()?.remove(0).resp;
+    let [mut runner, mut other] = [(); 2].map(|()| Client::connect(&address));
+    let script = "while true do redis.call('GET', KEYS[1]) end";
+    let answered = scope(|scope| {
+        let running = scope.spawn(|| assert_error(&eval(&mut runner, script, "1 k"), "exceeded"));
+        let pings = std::iter::repeat_with(|| other.tell("PING"));
+        pings.take(100).take_while(|_| !running.is_finished()).count()
+    });
+    assert_eq!(answered, 100);
+    Ok(())
+}

@@ -2,10 +2,12 @@
 //! same table and evaluates the same plans as a connection does.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use meridian_script::Budget;
 use meridian_service::{Interpreter, Slot};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::db::slot::SlotCalls;
 use super::prelude::*;
@@ -49,7 +51,8 @@ pub(crate) fn run_commands(
 ) -> Result<Vec<Bytes>, RequestError> {
     let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
     // The leader waits for a trial.
-    let mut budget = if slot.is_trial() { Budget::BRIEF } else { Budget::default() };
+    let mut budget =
+        if slot.is_trial() { Budget::BRIEF } else { Budget::default().calling(leave_worker) };
     for (n, words) in (0..).zip(commands) {
         let seed = seed.wrapping_add(n);
         let reply = match ScriptCall::decode(words) {
@@ -74,6 +77,15 @@ pub(crate) fn run_commands(
         replies.push(out.split().freeze());
     }
     Ok(replies)
+}
+
+/// Lets another thread take over this worker's tasks for the rest of the script. Otherwise the node
+/// would miss its pings, and the coordinator would run the script again at the next leader.
+fn leave_worker() {
+    if Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        // Tokio takes the tasks back if the call ends before the other thread has started.
+        tokio::task::block_in_place(|| std::thread::park_timeout(Duration::from_millis(2)));
+    }
 }
 
 fn parse(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {

@@ -4,6 +4,7 @@ mod voter;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_coordinator::leadership::{
@@ -13,14 +14,14 @@ use meridian_crdt::{DotSet, VnodeClock};
 use meridian_store::{Store, StoreError};
 use meridian_types::{KeyspaceId, VnodeId};
 use meridian_wire::replica::{decode_vote_record, encode_vote_record};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use self::voter::State;
 pub(crate) use self::voter::Voter;
 use super::Replica;
 use crate::cluster::ClusterView;
-use crate::env::Env;
+use crate::env::{Env, block_in_place};
 
 /// Vnodes share this many locks.
 const STRIPES: usize = 1_024;
@@ -65,7 +66,7 @@ impl Votes {
 
     /// Runs `work` under the vnode's lock. The vnode must exist.
     pub(crate) fn with<T>(&self, place: Place, work: impl FnOnce(&mut Voter<'_>) -> T) -> T {
-        let mut stripe = self.stripe(place).lock();
+        let mut stripe = self.lock(place);
         let state =
             stripe.entry(place).or_insert_with(|| State::new(self.floor, self.env.started()));
         work(&mut Voter::new(self, place, state))
@@ -73,11 +74,17 @@ impl Votes {
 
     /// Looks at a vnode that has been voted on.
     fn peek<T>(&self, place: Place, look: impl FnOnce(&Voter<'_>) -> T) -> Option<T> {
-        self.stripe(place).lock().get_mut(&place).map(|state| look(&Voter::new(self, place, state)))
+        self.lock(place).get_mut(&place).map(|state| look(&Voter::new(self, place, state)))
     }
 
-    fn stripe(&self, (_, vnode): Place) -> &Mutex<BTreeMap<Place, State>> {
-        &self.stripes[vnode.0 as usize % STRIPES]
+    /// A script may hold the lock for a second, which must not stop this thread's other tasks.
+    fn lock(&self, (_, vnode): Place) -> MutexGuard<'_, BTreeMap<Place, State>> {
+        let stripe = &self.stripes[vnode.0 as usize % STRIPES];
+        let mut locked = stripe.try_lock_for(Duration::from_millis(5));
+        if locked.is_none() {
+            block_in_place(&mut || locked = Some(stripe.lock()));
+        }
+        locked.unwrap_or_else(|| stripe.lock())
     }
 
     /// Whether no proposal or hold may still apply dots that this replica lacks.
