@@ -97,12 +97,28 @@ async fn a_cursor_expires_when_its_data_goes_back_in_time() -> Result<()> {
 
     while_stopped(&mut cluster, "rm -r data").await?;
     run(&cluster, create)?;
-    assert_expired(early.resume(&cluster).await, "has lost writes");
+    assert_expired(early.resume(&cluster).await, "lost writes");
     for drop in ["table drop app.kv", "keyspace drop app"] {
         let mut mirror = Mirror::of(&cluster, "app.kv").await?;
         run(&cluster, &format!("{drop} --yes; {create}"))?;
         assert_expired(mirror.resume(&cluster).await, "recreated");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cursor_expires_when_its_node_goes_back_to_a_later_snapshot() -> Result<()> {
+    let mut cluster = Cluster::start_with("one-node", &["storage.sync=always"]).await?;
+    run(&cluster, "table create app.kv --policy lww; put app.kv k first")?;
+    let mut mirror = Mirror::of(&cluster, "app.kv").await?;
+    let folder = cluster.folder().join(&cluster.nodes()?[0].name);
+    ensure!(
+        Command::new("cp").args(["-a", "data", "saved"]).current_dir(folder).status()?.success()
+    );
+    // A client may apply this change, and lose its connection before the next checkpoint.
+    run(&cluster, "put app.kv k undone")?;
+    while_stopped(&mut cluster, "rm -r data && mv saved data").await?;
+    assert_expired(mirror.resume(&cluster).await, "lost writes");
     Ok(())
 }
 

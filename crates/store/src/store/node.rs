@@ -90,7 +90,8 @@ impl Store {
         self.owners.node.save(STARTS_KEY, starts)
     }
 
-    /// What [`Self::record_starts`] recorded last; empty if it was never called.
+    /// What [`Self::record_starts`] recorded last. A start empties it unless it can prove that
+    /// the previous one lost no write.
     ///
     /// # Errors
     /// The metadata store cannot be read.
@@ -139,7 +140,7 @@ const NEW_MEMBER_KEY: &[u8] = b"cluster/new-member";
 
 const HANDOFF_PAUSE_KEY: &[u8] = b"hints/paused-until";
 
-const STARTS_KEY: &[u8] = b"node/starts";
+pub(super) const STARTS_KEY: &[u8] = b"node/starts";
 
 const USERS_KEY: &[u8] = b"cluster/users";
 

@@ -159,6 +159,10 @@ impl Start<'_> {
         let was_split = self.finish_split(&tree, &found, &losses)?;
         let mut opened = opened(&life, last, &found, recovery, &losses);
         opened.tail_lost &= !has_all_acked || broken(Mutation::KillDropsCache);
+        // Even a synced WAL is incomplete in a snapshot of a running node.
+        if !(opened.clean || has_all_acked) || opened.data_lost {
+            self.metadata.remove(super::node::STARTS_KEY)?;
+        }
         let vnodes;
         (vnodes, found.mark, found.ahead) = self.vnodes(&room, &losses, &mut found, &mut opened)?;
         let ack_mark = previous_mark.renew(life.life);

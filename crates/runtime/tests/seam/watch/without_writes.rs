@@ -41,7 +41,7 @@ fn deliver_unreplicated(watched: &Watched) -> Mirror {
 }
 
 #[test]
-fn a_write_delivered_after_the_last_checkpoint_survives_a_power_loss() {
+fn a_cursor_expires_if_a_power_loss_may_have_undone_a_later_change() {
     for policy in [ConflictPolicy::Lww, ConflictPolicy::Typed] {
         let mut watched = Watched::of(1, 1, policy);
         watched.cluster.sync = SyncPolicy::default();
@@ -49,9 +49,7 @@ fn a_write_delivered_after_the_last_checkpoint_survives_a_power_loss() {
         let mut mirror = deliver_unreplicated(&watched);
         watched.cluster.cut(NodeId(1), 99);
         watched.cluster.world.pass(5_000);
-        mirror.connect(&watched.cluster, 1).unwrap();
-        mirror.keys(&watched.cluster);
-        assert_eq!(mirror.contents, watched.read(["last".to_owned()].into_iter()));
+        assert!(has_expired(&mut mirror, &watched.cluster, 1));
     }
 }
 

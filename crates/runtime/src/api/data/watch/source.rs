@@ -188,13 +188,6 @@ impl WatchSource {
         let read = self.off_thread(move |this| this.read_vnodes(&of, &watch.keys, &fetch)).await;
         drop(permit);
         let read = read.map_err(|_aborted| RequestError::Stopping)?;
-        // No cursor covers these changes yet, so nothing would show that a power loss undid them.
-        if read.iter().any(|(_, changes)| !changes.is_empty()) {
-            let synced = self.off_thread(|this| this.store.sync()).await;
-            synced
-                .map_err(|_aborted| RequestError::Stopping)?
-                .map_err(|it| self.unreadable(&it))?;
-        }
         // A crash of this process must not expire a cursor.
         self.replica.committed(&self.store.latest()).await.map_err(failed)?;
         let mut vnodes = Vec::with_capacity(read.len());

@@ -2,6 +2,7 @@
 //!
 //! A copy of a cleanly stopped node continues its incarnation and mints the same dots again, so no
 //! clock shows the loss. But the copy does not list the starts that followed it.
+//! After a power loss, or in a copy of a running node, the store begins a new list.
 
 use meridian_store::Store;
 use meridian_types::Millis;
@@ -36,7 +37,7 @@ impl Starts {
         self.0.last().copied().unwrap_or(0)
     }
 
-    /// Whether a start of this node used an earlier directory.
+    /// Whether a start of this node used an earlier directory, or may have lost writes.
     pub(super) fn began_after(&self, start: u64) -> bool {
         start != 0 && self.0.first().is_some_and(|first| start < *first)
     }

@@ -302,7 +302,7 @@ impl Stream {
             );
         }
         if self.unconfirmed.remove(&node) && answer.wiped {
-            return Err(self.expired_by(node, "has lost writes that the watcher may have seen"));
+            return Err(self.expired_by(node, "may have lost writes that the watcher has seen"));
         }
         let known = self.annex.starts.get(&node).copied();
         let is_new = known != Some(answer.started_ms);
