@@ -8,7 +8,7 @@ use meridian_backup::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict,
 use meridian_client::operations::ImportRowsRequest;
 use meridian_client::{Kind, Operation};
 use meridian_service::{
-    Batch, Change, Expiry, Mistyped, Outcome, PutItem, Request, RequestError, Shows, Step,
+    Batch, Change, Expiry, Get, Mistyped, Outcome, Put, PutItem, Request, RequestError, Shows, Step,
 };
 use meridian_transfer::{Item, is_string};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, WriteId};
@@ -107,6 +107,18 @@ struct Sending {
     write_id: WriteId,
     /// Set on a typed table, which may hold the key with another type.
     saved: Option<SavedType>,
+}
+
+impl Sending {
+    fn item(&self) -> PutItem {
+        PutItem {
+            key: self.record.key.clone(),
+            value: Some(self.record.value.clone()),
+            expiry: Expiry::TableDefault,
+            context: None,
+            write_id: Some(self.write_id),
+        }
+    }
 }
 
 impl Loader<'_> {
@@ -312,20 +324,10 @@ impl Loader<'_> {
     }
 
     async fn put(&self, rows: &[Sending]) -> Result<Vec<Result<(), RequestError>>, Failure> {
-        // Paxos takes only puts, and does not order them with commands on collections.
-        let is_serial =
-            matches!(self.level, ConsistencyLevel::Serial | ConsistencyLevel::LocalSerial);
-        if self.is_typed() && !is_serial {
+        if self.is_typed() {
             return Box::pin(self.set_strings(rows)).await;
         }
-        let item = |row: &Sending| PutItem {
-            key: row.record.key.clone(),
-            value: Some(row.record.value.clone()),
-            expiry: Expiry::TableDefault,
-            context: None,
-            write_id: Some(row.write_id),
-        };
-        self.batch(rows.iter().map(item).collect()).await
+        self.batch(rows.iter().map(Sending::item).collect()).await
     }
 
     /// Writes strings to a typed table. Unlike a put, a row fails on a key of another type.
@@ -348,8 +350,57 @@ impl Loader<'_> {
     }
 
     async fn set_string(&self, row: &Sending) -> Result<Result<(), RequestError>, Failure> {
+        let written = match self.level {
+            ConsistencyLevel::Serial | ConsistencyLevel::LocalSerial => {
+                Box::pin(self.swap_string(row)).await
+            }
+            _ => Box::pin(self.session.call(self.string_change(row))).await.map(drop),
+        };
+        match written {
+            Err(Failure::Request(error)) if concerns_one_row(&error) => Ok(Err(error)),
+            written => written.map(Ok),
+        }
+    }
+
+    /// Paxos takes only puts. The read fails on a collection, and its context guards the put.
+    async fn swap_string(&self, row: &Sending) -> Result<(), Failure> {
+        let (table, consistency) = (&self.table.name, self.level);
+        for _ in 0..ATTEMPTS {
+            let get = Get {
+                table: table.clone(),
+                key: row.record.key.clone(),
+                consistency,
+                with_context: true,
+            };
+            let context = self.session.ask(Request::Get(get), |outcome| match outcome {
+                Outcome::Got(got) => got.context,
+                _ => None,
+            });
+            let item = PutItem { context: Some(context.await?), ..row.item() };
+            let put = Put {
+                table: table.clone(),
+                item,
+                condition: None,
+                consistency,
+                with_context: false,
+            };
+            if matches!(self.session.call(Request::Put(put)).await?, Outcome::Put(put) if put.applied)
+            {
+                return Ok(());
+            }
+        }
+        let why = "other clients keep changing the key".to_owned();
+        Err(Failure::Request(RequestError::Failed {
+            level: consistency,
+            acks: Vec::new(),
+            why,
+            write: false,
+        }))
+    }
+
+    fn string_change(&self, row: &Sending) -> Request {
         let expire = Operation::Expire(row.record.expires);
-        let change = Change {
+        Request::Change(Change {
             table: self.table.name.clone(),
             key: row.record.key.clone(),
             kind: Some(Kind::Value),
@@ -360,12 +411,7 @@ impl Loader<'_> {
             shows: Shows::Nothing,
             consistency: self.level,
             write_id: Some(row.write_id),
-        };
-        match Box::pin(self.session.call(Request::Change(change))).await {
-            Ok(_) => Ok(Ok(())),
-            Err(Failure::Request(error)) if concerns_one_row(&error) => Ok(Err(error)),
-            Err(failure) => Err(failure),
-        }
+        })
     }
 
     async fn batch(&self, items: Vec<PutItem>) -> Result<Vec<Result<(), RequestError>>, Failure> {
