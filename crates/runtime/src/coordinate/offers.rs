@@ -44,14 +44,31 @@ struct OpenOffers {
     bytes: usize,
 }
 
+impl OpenOffers {
+    /// Returns whether the name was free.
+    fn insert(&mut self, name: &(WriteId, Bytes), bytes: usize) -> Result<bool, RequestError> {
+        if self.names.contains(name) {
+            return Ok(false);
+        }
+        if self.bytes + bytes > MAX_OPEN_BYTES {
+            return Err(RequestError::Overloaded {
+                queue: "bytes in flight",
+                limit: MAX_OPEN_BYTES,
+            });
+        }
+        self.bytes += bytes;
+        Ok(self.names.insert(name.clone()))
+    }
+}
+
 /// An entry of [`OpenOffers`], which ends when this is dropped.
-struct Claim {
+pub(crate) struct WriteClaim {
     offers: Arc<Offers>,
     name: (WriteId, Bytes),
     bytes: usize,
 }
 
-impl Drop for Claim {
+impl Drop for WriteClaim {
     fn drop(&mut self) {
         let mut open = self.offers.open.lock();
         open.names.remove(&self.name);
@@ -65,7 +82,7 @@ struct Offer {
     attempt: WriteAttempt,
     epoch: Epoch,
     call: CallContext,
-    _claim: Claim,
+    _claim: WriteClaim,
 }
 
 /// Offers writes to their witnesses, and withdraws them.
@@ -120,25 +137,21 @@ impl Offers {
         }
     }
 
-    /// Whether an offer of this write is unsettled. The store does not know its write ID yet.
-    pub(crate) fn is_open(&self, id: WriteId, key: &Bytes) -> bool {
-        self.store.has_reservations() && self.open.lock().names.contains(&(id, key.clone()))
-    }
-
-    /// Waits while `is_busy` finds an unsettled copy of a write.
-    pub(crate) async fn wait_for_copy(
-        &self,
-        budget: &Budget,
-        level: ConsistencyLevel,
-        is_busy: impl Fn() -> bool,
-    ) -> Result<(), RequestError> {
-        while is_busy() {
+    /// Waits until no other attempt of a write is unsettled here, and excludes further ones. The
+    /// store knows a write ID only once it has stored the write.
+    pub(crate) async fn claim(
+        self: &Arc<Self>,
+        (budget, level): (&Budget, ConsistencyLevel),
+        name: (WriteId, Bytes),
+        bytes: usize,
+    ) -> Result<WriteClaim, RequestError> {
+        while !self.open.lock().insert(&name, bytes)? {
             if self.env.now() >= budget.deadline() {
                 return Err(undecided(level, "an earlier attempt of the write is undecided"));
             }
             self.env.pause(COPY_PAUSE_MS).await;
         }
-        Ok(())
+        Ok(WriteClaim { offers: Arc::clone(self), name, bytes })
     }
 
     /// As [`WriteCoordinator::put_row`], but stores the write here only once a witness has it.
@@ -147,18 +160,8 @@ impl Offers {
         budget: &Budget,
         (table, row): (&TableRef, RowKey),
         (write, level): (LocalWrite, ConsistencyLevel),
-        (attempt, id): (&WriteAttempt, WriteId),
+        (attempt, claim): (&WriteAttempt, WriteClaim),
     ) -> Result<Waiting<PutAnswer>, RequestError> {
-        let (name, bytes) = ((id, row.key.clone()), write.value.as_ref().map_or(0, Bytes::len));
-        self.wait_for_copy(budget, level, || !self.open.lock().names.insert(name.clone())).await?;
-        self.open.lock().bytes += bytes;
-        let claim = Claim { offers: Arc::clone(self), name, bytes };
-        if self.open.lock().bytes > MAX_OPEN_BYTES {
-            return Err(RequestError::Overloaded {
-                queue: "bytes in flight",
-                limit: MAX_OPEN_BYTES,
-            });
-        }
         self.replica.check_writable()?;
         let call = budget.left(self.env.now());
         let plan = self.writes.plan(&call, table, row.vnode, level)?;
@@ -167,7 +170,7 @@ impl Offers {
             self.store.offer(&row, LocalWrite { epoch: Some(epoch), ..write }, self.env.wall());
         let minted = minted.map_err(|error| self.replica.request_error(&error, level))?;
         self.load.note_stored(table);
-        let write = NamedWrite { row, delta: minted.delta, write_id: Some(id) };
+        let write = NamedWrite { row, delta: minted.delta, write_id: Some(claim.name.0) };
         if minted.retried {
             return Ok(self.writes.start_row(&call, plan, (write, minted.commit), &[]).1);
         }

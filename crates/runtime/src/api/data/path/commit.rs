@@ -132,14 +132,19 @@ impl Committer {
         reply.existed.take_if(|_| !command.action.reads_expiry());
         let Some(write) = write else { return Ok(reply) };
         let (budget, row) = (&scope.budget, row_of(table, vnode, command));
-        let is_offered =
-            || command.write_id.is_some_and(|id| self.offers.is_open(id, &command.key));
-        let put = if let Some(attempt) = scope.origin.attempt.zip(command.write_id) {
+        let mut claim = None;
+        if let Some(id) = command.write_id {
+            let name = (id, command.key.clone());
+            claim = Some(self.offers.claim((budget, level), name, command.bytes()).await?);
+        }
+        let put = if let Some(attempt) =
+            scope.origin.attempt.and_then(|it| Some((it, claim.take()?)))
+        {
             pin_with(|| self.offers.put_row(budget, (table, row), (write, level), attempt)).await?
         } else {
-            self.offers.wait_for_copy(budget, level, is_offered).await?;
             self.quorum.put_row(&budget.left(self.env.now()), table, row, write, level)?
         };
+        drop(claim);
         let written = put.written(level).await?;
         if let Some(session) = scope.session {
             session.note_written(keyspace, vnode, written.done.dot, level);
