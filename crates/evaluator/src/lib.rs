@@ -34,6 +34,6 @@ pub use check::{check_change, check_count, check_read};
 pub use expiry::new_deadline;
 pub use overlay::Write;
 pub use program::{Evaluation, Settings};
-pub use retry::{may_run_twice, replay, saved_results};
+pub use retry::{may_run_twice, replay, results_bytes, saved_results};
 pub use snapshot::{Rows, Snapshot};
 pub use stop::{Preparation, Stop};

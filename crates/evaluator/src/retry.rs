@@ -127,11 +127,21 @@ pub fn may_run_twice(program: &Program) -> bool {
 /// A copy of a reply that shares no buffer with the storage engine, and its size in memory.
 #[must_use]
 pub fn saved_results(results: &Results) -> (Results, usize) {
+    map_values(results, |value| *value = Bytes::copy_from_slice(value))
+}
+
+/// The approximate size of results in memory.
+#[must_use]
+pub fn results_bytes(results: &Results) -> usize {
+    map_values(results, |_| {}).1
+}
+
+fn map_values(results: &Results, change: fn(&mut Bytes)) -> (Results, usize) {
     let (mut results, mut bytes) = (results.clone(), 0);
     let mut count = 0;
     let mut copy = |value: &mut Bytes| {
         bytes += value.len();
-        *value = Bytes::copy_from_slice(value);
+        change(value);
     };
     match &mut results {
         Results::Replies(replies) => copy(replies),

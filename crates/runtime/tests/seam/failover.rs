@@ -2,12 +2,12 @@
 
 use futures::future::{join, join_all};
 use meridian_coordinator::message::ReplicaRequest;
-use meridian_service::{Program, Transaction, TransactionOutcome};
+use meridian_service::{Program, Results, Transaction, TransactionOutcome};
 use meridian_transport::Class;
 use meridian_wire::replica::PeerMessage;
 
 use super::across_slots::{context, increments, number, replies, run_all};
-use super::counts::create;
+use super::counts::{create, sets};
 use super::*;
 
 /// Enough keys that every node leads some.
@@ -265,4 +265,35 @@ fn a_hedged_read_changes_no_leader() {
     assert!(cluster.world.run(join_all(reads)).iter().all(Result::is_ok));
     cluster.world.island.lock().clear();
     assert_eq!(versions(), before);
+}
+
+#[test]
+fn a_retry_returns_a_large_value_that_its_first_attempt_has_replaced() {
+    let cluster = cluster(3);
+    let swap = |round: u8| {
+        let value = Some(vec![round; 1_100 << 10].into());
+        let item = PutItem {
+            key: "k".into(),
+            value,
+            expiry: Expiry::Never,
+            context: None,
+            write_id: None,
+        };
+        let (consistency, with_context) = (ConsistencyLevel::LocalQuorum, false);
+        let get = Get { table: sets(), key: "k".into(), consistency, with_context };
+        let put = Put { table: sets(), item, condition: None, consistency, with_context };
+        let program = Program::Requests(vec![Request::Get(get), Request::Put(put)]);
+        vec![Transaction::new(sets(), vec!["k".into()], program, consistency)]
+    };
+    let cases = (3..7).flat_map(|after_ms| [1, 2, 3].map(|victim| (after_ms, victim)));
+    for (round, (after_ms, victim)) in (0..).zip(cases) {
+        let call = run_each(&cluster, victim % 3 + 1, swap(round));
+        let (done, ()) = cluster.world.run(join(call, cut_off_after(&cluster, victim, after_ms)));
+        let Some(Results::Outcomes(outcomes)) = done.unwrap().remove(0).results else {
+            panic!("no results")
+        };
+        let Outcome::Got(got) = &outcomes[0] else { panic!("not a get") };
+        assert_eq!(got.values.first().map(|it| it.value[0]), round.checked_sub(1));
+        heal(&cluster);
+    }
 }

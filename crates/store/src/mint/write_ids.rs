@@ -61,7 +61,7 @@ impl KnownWrite {
 pub struct KnownGroup {
     /// The deltas; empty if they were too large to keep.
     pub deltas: Vec<(RowKey, Delta)>,
-    /// The reply, if this replica evaluated or voted for the transaction and the reply is small.
+    /// The reply, if this replica evaluated or voted for the transaction.
     pub reply: Option<SavedReply>,
     /// A single delta without its oversized value, and the value's digest.
     large: Option<Box<(Delta, u128)>>,
@@ -89,6 +89,7 @@ struct Stripe {
 /// The table, bounded in bytes and age.
 #[derive(Debug)]
 pub(crate) struct WriteIds {
+    /// The last one has the replies that are too large for the others, and as many bytes as they all.
     stripes: Vec<Mutex<Stripe>>,
     stripe_bytes: usize,
     ttl_ms: u64,
@@ -96,7 +97,7 @@ pub(crate) struct WriteIds {
 
 impl WriteIds {
     pub(crate) fn new(bytes: usize, ttl_ms: u64) -> Self {
-        let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
+        let stripes = (0..=STRIPES).map(|_| Mutex::default()).collect();
         Self { stripes, stripe_bytes: bytes / STRIPES, ttl_ms }
     }
 
@@ -118,10 +119,14 @@ impl WriteIds {
 
     /// The delta or group of an earlier attempt.
     pub(crate) fn find_any(&self, name: Name, now: Millis) -> Option<KnownWrite> {
-        let mut stripe = self.stripe(name.0).lock();
-        stripe.forget_before(now, self.ttl_ms);
-        let known = stripe.deltas.get(&name).map(|(known, _)| known.clone());
-        known.filter(|_| !broken(Mutation::ForgetWriteIds))
+        let find = |stripe: &Mutex<Stripe>| {
+            let mut stripe = stripe.lock();
+            stripe.forget_before(now, self.ttl_ms);
+            stripe.deltas.get(&name).map(|(known, _)| known.clone())
+        };
+        let known = find(self.stripe(name.0)).filter(|_| !broken(Mutation::ForgetWriteIds))?;
+        let lacks_reply = matches!(&known, KnownWrite::Group(group) if group.reply.is_none());
+        lacks_reply.then(|| find(&self.stripes[STRIPES])).flatten().or(Some(known))
     }
 
     pub(crate) fn forgotten_until(&self, id: WriteId) -> Millis {
@@ -157,13 +162,12 @@ impl WriteIds {
         self.insert((id, table, token), KnownWrite::Delta(Arc::new(detached(delta))), cost, now);
     }
 
-    /// Remembers a group. Of an oversized one only the name is kept, which still prevents a second
-    /// evaluation.
+    /// Remembers a group. Of an oversized one only the name and the reply are kept.
     pub(crate) fn note_group(
         &self,
         name: Name,
         group: &[(RowKey, Delta)],
-        reply: Option<SavedReply>,
+        mut reply: Option<SavedReply>,
         now: Millis,
     ) {
         let bytes: usize = group.iter().map(|(row, delta)| row.key.len() + cost(delta)).sum();
@@ -173,8 +177,20 @@ impl WriteIds {
                 (RowKey { key: Bytes::copy_from_slice(&row.key), ..*row }, detached(delta))
             };
             known.deltas = group.iter().map(copy).collect();
-            known.reply = reply.filter(|reply| total.max(bytes) + reply.bytes <= self.stripe_bytes);
-            total = total.max(bytes) + known.reply.as_ref().map_or(0, |reply| reply.bytes);
+            total = total.max(bytes);
+        }
+        let room = self.stripe_bytes.saturating_sub(total).min(self.stripe_bytes / 4);
+        known.reply = reply.take_if(|reply| reply.bytes <= room);
+        total += known.reply.as_ref().map_or(0, |reply| reply.bytes);
+        let capacity = STRIPES * self.stripe_bytes;
+        if let Some(cost) = reply.as_ref().map(|reply| reply.bytes).filter(|it| *it <= capacity) {
+            let large = KnownWrite::Group(Arc::new(KnownGroup { reply, ..KnownGroup::default() }));
+            self.stripes[STRIPES].lock().insert(
+                name,
+                (large, cost.max(ENTRY_BYTES)),
+                capacity,
+                now,
+            );
         }
         self.insert(name, KnownWrite::Group(Arc::new(known)), total, now);
     }
@@ -182,20 +198,7 @@ impl WriteIds {
     fn insert(&self, name: Name, known: KnownWrite, cost: usize, now: Millis) {
         let mut stripe = self.stripe(name.0).lock();
         stripe.forget_before(now, self.ttl_ms);
-        // A hint can bring a group before the proposal that has its reply.
-        if stripe
-            .deltas
-            .get(&name)
-            .is_some_and(|it| it.0.reply().is_some() || known.reply().is_none())
-        {
-            return;
-        }
-        stripe.bytes += cost;
-        match stripe.deltas.insert(name, (known, cost)) {
-            Some((_, replaced)) => stripe.bytes -= replaced,
-            None => stripe.oldest_first.push_back((now, name)),
-        }
-        while stripe.bytes > self.stripe_bytes && stripe.forget_oldest() {}
+        stripe.insert(name, (known, cost), self.stripe_bytes, now);
     }
 
     /// Takes over the entries of the store that a split has replaced. `locate` gives a row its new
@@ -242,6 +245,29 @@ fn cost(delta: &Delta) -> usize {
 }
 
 impl Stripe {
+    fn insert(
+        &mut self,
+        name: Name,
+        (known, cost): (KnownWrite, usize),
+        capacity: usize,
+        now: Millis,
+    ) {
+        // A hint can bring a group before the proposal that has its reply.
+        if self
+            .deltas
+            .get(&name)
+            .is_some_and(|it| it.0.reply().is_some() || known.reply().is_none())
+        {
+            return;
+        }
+        self.bytes += cost;
+        match self.deltas.insert(name, (known, cost)) {
+            Some((_, replaced)) => self.bytes -= replaced,
+            None => self.oldest_first.push_back((now, name)),
+        }
+        while self.bytes > capacity && self.forget_oldest() {}
+    }
+
     fn forget_before(&mut self, now: Millis, ttl_ms: u64) {
         while self.oldest_first.front().is_some_and(|(noted, _)| now.since(*noted) > ttl_ms) {
             self.forget_oldest();

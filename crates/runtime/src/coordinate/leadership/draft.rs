@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use meridian_coordinator::leadership::{DotRange, Earlier, Ledger, PendingGroup, SlotHold};
 use meridian_coordinator::stage::FinishRequest;
 use meridian_crdt::Delta;
-use meridian_evaluator::saved_results;
+use meridian_evaluator::results_bytes;
 use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
 use meridian_store::{StagedFor, Store};
 use meridian_types::{ConflictPolicy, Partitioner, RowKey, RowName};
@@ -17,7 +17,7 @@ use crate::replica::{Attempt, Evaluated, Evaluator, Voter, keys_of, reply_lost};
 const MAX_BATCH: usize = 64;
 
 /// The size of the largest reply that travels with its group.
-const MAX_REPLY_BYTES: usize = 256 << 10;
+const MAX_REPLY_BYTES: usize = 16 << 20;
 
 /// The most holds in one vnode. Further parts wait.
 const MAX_HOLDS: usize = 1_024;
@@ -77,7 +77,7 @@ impl Draft<'_, '_> {
     fn include(&mut self, done: &Evaluated, transaction: &Transaction) {
         let Some(dots) = DotRange::of(&done.group).filter(|_| !done.retried) else { return };
         self.voter.proposes(dots);
-        let is_small = |results| saved_results(results).1 <= MAX_REPLY_BYTES;
+        let is_small = |results| results_bytes(results) <= MAX_REPLY_BYTES;
         let reply =
             done.outcome.as_ref().ok().filter(|it| it.results.as_ref().is_some_and(is_small));
         self.groups.push(PendingGroup {

@@ -1,6 +1,6 @@
 //! Evaluates transactions whose deltas a majority must accept before they are stored.
 
-use meridian_evaluator::{Evaluation, Settings, Stop};
+use meridian_evaluator::{Evaluation, Settings, Stop, results_bytes};
 use meridian_service::{RequestError, Results, Transaction};
 use meridian_store::SlotWrite;
 use meridian_types::{Epoch, RowKey};
@@ -9,7 +9,7 @@ use super::snapshot::SlotSnapshot;
 use super::{Attempt, Evaluated, Evaluator, is_unchanged, retry, unstored, writes_of};
 use crate::cluster::TableRef;
 
-/// No further transaction joins a proposal whose deltas have this size.
+/// No further transaction joins a proposal whose deltas and replies have this size.
 const BATCH_BYTES: usize = 64 << 10;
 
 /// Each program's results and number of deltas, and the deltas of all.
@@ -63,6 +63,7 @@ impl Evaluator {
         'again: loop {
             let (mut evaluation, mut done, mut before) =
                 (Evaluation::new(snapshot, settings), Vec::new(), 0);
+            let mut replied = 0;
             for transaction in [first].iter().chain(others) {
                 let results =
                     match evaluation.run_program(&transaction.program, interpreter.as_deref()) {
@@ -75,8 +76,9 @@ impl Evaluator {
                         }
                     };
                 let (deltas, bytes) = evaluation.end_program();
+                replied += results_bytes(&results);
                 done.push((Some(results), deltas - std::mem::replace(&mut before, deltas)));
-                if bytes > BATCH_BYTES {
+                if bytes + replied > BATCH_BYTES {
                     break;
                 }
             }
