@@ -9,7 +9,7 @@ use meridian_service::{
     TransactionOutcome,
 };
 use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
-use meridian_types::{ConflictPolicy, Epoch, KeptAs, WriteId};
+use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs, WriteId};
 
 use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
 use crate::cluster::TableRef;
@@ -67,17 +67,21 @@ impl Evaluator {
             over_what_is_here: true,
             must_win: true,
         };
-        let (delta, retried) = match self.store.reserve(asked, now)? {
+        // A move removes only the version that it has read, not a put that is on its way. Its
+        // tombstone therefore follows that version, even below a closed timestamp.
+        let follows_version = table.def.options.policy == ConflictPolicy::Lww
+            && put_of(transaction).is_none()
+            && !transaction.watched.is_empty();
+        let accepted = follows_version.then_some(Hlc::ZERO);
+        let (delta, retried) = match self.store.reserve_as_of(asked, accepted, now)? {
             Reserved::Written { delta, .. } => (delta, true),
             Reserved::Dot { dot, context, not_below } => {
                 let (item, default) = (put_of(transaction), table.def.options.default_end(now));
                 let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
                 let value = item.and_then(|it| it.value.clone());
-                // A move removes only the version that it has read, not a put that is on its way.
-                let is_guarded = value.is_none() && !transaction.watched.is_empty();
-                let stamp = match table.def.options.policy {
-                    ConflictPolicy::Lww if is_guarded => not_below,
-                    _ => self.store.tick(now)?.max(not_below),
+                let stamp = match follows_version {
+                    true => not_below,
+                    false => self.store.tick(now)?.max(not_below),
                 };
                 (Delta { entry: Entry { dot, stamp, expires, value }, context }, false)
             }
