@@ -116,18 +116,19 @@ impl<'a> KeyMove<'a> {
         attempts: u64,
     ) -> Result<Option<bool>> {
         let Self { source, from, target, to, only_new } = self;
-        if matches!(guard, Guard::Version(_))
+        if *guard != Guard::None
             && let Some(mut write) = target.replacing(to, &contents)
         {
-            if only_new {
-                write.watched = target.guard(to).await?.watching(to);
-                if target.kind(to).await?.is_some() {
+            if only_new || target.support() == Support::Serial {
+                write = target.guard(to).await?.protect(to, write);
+                if only_new && target.kind(to).await?.is_some() {
                     return Ok(Some(false));
                 }
             }
             let delete = source.guarded(from, guard, vec![source.target().delete(from.clone())]);
             match source.caller()?.transact_all(vec![delete, write]).await {
-                // A node of internode protocol 3 cannot stage an untyped or very large key.
+                // A node of internode protocol 3 cannot stage an untyped, serial or very large
+                // key, and no node can stage a separate serial value.
                 Err(RequestError::InvalidArgument { .. }) => {}
                 parts => return Ok(parts?.iter().all(|it| it.results.is_some()).then_some(true)),
             }

@@ -27,11 +27,13 @@ pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};
 pub(crate) use leadership::{
     Follower, KEYS_HELD, LeaderPermit, LeaderRouter, Leadership, Led, Ordering, Prober, Sequencer,
-    Turn, Work, refused, unreplicated,
+    Turn, Work, refused, undecided, unreplicated,
 };
 pub(crate) use offers::Offers;
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::WriteCoordinator;
 pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
 pub(crate) use session::{MaybeSession, Need, OpenSession, raised_read_error, read_level};
-pub(crate) use staging::{HoldResolver, PartPlan, ReplicatedParts, StagedBatches, Stager};
+pub(crate) use staging::{
+    HoldResolver, PartPlan, Precondition, ReplicatedParts, StagedBatches, Stager,
+};

@@ -13,9 +13,9 @@ use crate::api::admin::{
     ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, UserAdmin, UserReplica, VnodeAdmin,
 };
 use crate::api::data::{
-    AtomicBatches, Committer, Dispatcher, Drain, Exporter, Folder, Importer, Planner, Reads,
-    RequestPath, Resolver, RowEvaluator, RowReader, Scans, SerialOps, SerialUpkeep, SiblingCaps,
-    TypedReads, WaitLineHost, WaitLines, WatchSource, Watches,
+    AtomicBatches, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer, Planner,
+    Reads, RequestPath, Resolver, RowEvaluator, RowReader, Scans, SerialBatches, SerialOps,
+    SerialUpkeep, SiblingCaps, TypedReads, WaitLineHost, WaitLines, WatchSource, Watches,
 };
 use crate::api::{ListMoves, Router};
 use crate::cache::L2;
@@ -222,8 +222,9 @@ impl Subsystems {
         let folder = build!(Folder: env store cluster replica read_coordinator write_coordinator
             merger);
         let row_reader = build!(RowReader: env store read_coordinator merger resolver folder);
+        let claims = build!(Claims: env proposer hold_resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
-            read_coordinator write_coordinator leadership resolver row_reader);
+            read_coordinator write_coordinator leadership resolver row_reader claims);
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator folder);
         let typed_reads = build!(TypedReads: env store cluster read_coordinator snapshots
             row_reader);
@@ -236,8 +237,9 @@ impl Subsystems {
             leadership intents l2 resolver row_reader sibling_caps serial rows drain);
         let dispatcher = build!(Dispatcher: env cluster rpc leaders offers l2 resolver reads scans
             serial committer);
+        let serial_batches = build!(SerialBatches: env claims serial planner dispatcher);
         let atomic = build!(AtomicBatches: env store cluster batches staged l2 resolver row_reader
-            sibling_caps planner rows);
+            sibling_caps planner rows serial_batches);
         let path = build!(RequestPath: env cluster load resolver planner dispatcher atomic);
         let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads
             dispatcher);

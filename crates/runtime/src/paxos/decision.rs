@@ -6,8 +6,13 @@ use meridian_register::KeyState;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use meridian_types::{Hlc, WriteId};
 
+use super::Claim;
+
 /// Version 1 is a [`Cell`](super::Cell).
 const VERSION: u8 = 2;
+
+/// Version 2 with a [`Claim`] at its end.
+const CLAIMED_VERSION: u8 = 3;
 
 const WHAT: &str = "decided write";
 
@@ -21,12 +26,14 @@ pub(crate) struct DecidedWrite {
     pub(crate) recent: Vec<(WriteId, Hlc)>,
     /// The deltas, each with the name of its row.
     pub(crate) deltas: Vec<(Bytes, Delta)>,
+    /// A transaction that follows these deltas in the key's order.
+    pub(crate) claim: Option<Claim>,
 }
 
 impl DecidedWrite {
     /// Whether a register's value has this format.
     pub(crate) fn is_format_of(value: Option<&Bytes>) -> bool {
-        value.is_some_and(|bytes| bytes.first() == Some(&VERSION))
+        value.is_some_and(|bytes| matches!(bytes.first(), Some(&(VERSION | CLAIMED_VERSION))))
     }
 
     /// The write that a register holds, which is empty for an unused register. `None` means that
@@ -49,7 +56,7 @@ impl DecidedWrite {
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut out = vec![VERSION];
+        let mut out = vec![if self.claim.is_some() { CLAIMED_VERSION } else { VERSION }];
         put_u64(&mut out, self.recent.len() as u64);
         for (id, stamp) in &self.recent {
             out.extend_from_slice(&id.to_bytes());
@@ -60,12 +67,13 @@ impl DecidedWrite {
             put_bytes(&mut out, name);
             put_bytes(&mut out, &delta.to_bytes());
         }
+        self.claim.iter().for_each(|claim| claim.encode(&mut out));
         out.into()
     }
 
     fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
         let (mut reader, mut write) = (Reader::new(bytes), Self::default());
-        reader.u8(WHAT)?;
+        let is_claimed = reader.u8(WHAT)? == CLAIMED_VERSION;
         for _ in 0..reader.count(RECENT_BYTES, WHAT)? {
             let id = reader.take(16, WHAT)?.try_into().map_err(|_short| reader.invalid(WHAT))?;
             write.recent.push((WriteId::from_bytes(id), Hlc(reader.fixed_u64(WHAT)?)));
@@ -74,6 +82,7 @@ impl DecidedWrite {
             let name = bytes.slice_ref(reader.bytes(WHAT)?);
             write.deltas.push((name, Delta::from_bytes(&bytes.slice_ref(reader.bytes(WHAT)?))?));
         }
+        write.claim = is_claimed.then(|| Claim::decode(&mut reader)).transpose()?;
         reader.finish()?;
         Ok(write)
     }
@@ -86,8 +95,9 @@ pub(crate) fn is_separate(state: &KeyState) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use meridian_coordinator::leadership::DotRange;
     use meridian_crdt::{Actor, Context, Entry};
-    use meridian_types::{Incarnation, NodeId};
+    use meridian_types::{BatchId, Incarnation, NodeId};
 
     use super::*;
 
@@ -98,10 +108,29 @@ mod tests {
         let delta = Delta { entry, context: Context::default() };
         let row = delta.to_bytes();
         let recent = vec![(WriteId::from_bytes([7; 16]), Hlc(5))];
-        let write = DecidedWrite { recent, deltas: vec![("k".into(), delta)] };
+        let write = DecidedWrite { recent, deltas: vec![("k".into(), delta)], claim: None };
         let names = [1, 1, b'k', u8::try_from(row.len()).unwrap()];
         let bytes = write.to_bytes();
         assert_eq!(bytes, [&[2, 1][..], &[7; 16], &[0; 7], &[5], &names, &row].concat());
+        assert_eq!(DecidedWrite::of(Some(&bytes), 1), Ok(Some(write)));
+        for length in 1..bytes.len() {
+            DecidedWrite::of(Some(&bytes.slice(..length)), 1).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn golden_bytes_of_a_claim() {
+        let first = Dot::new(Actor { node: NodeId(4), incarnation: Incarnation(5) }, 6);
+        let claim = Some(Claim {
+            batch: BatchId::from_bytes([9; 16]),
+            coordinator: NodeId(1),
+            holders: vec![NodeId(2), NodeId(3)],
+            dots: DotRange { first, count: 7 },
+            has_ended: true,
+        });
+        let write = DecidedWrite { claim, ..DecidedWrite::default() };
+        let bytes = write.to_bytes();
+        assert_eq!(bytes, [&[3, 0, 0][..], &[9; 16], &[1, 2, 2, 3, 4, 5, 6, 7, 1]].concat());
         assert_eq!(DecidedWrite::of(Some(&bytes), 1), Ok(Some(write)));
         for length in 1..bytes.len() {
             DecidedWrite::of(Some(&bytes.slice(..length)), 1).unwrap_err();

@@ -10,6 +10,7 @@
 mod acceptor;
 mod catalog_sync;
 mod cell;
+mod claim;
 mod decision;
 mod key;
 mod layouts;
@@ -24,6 +25,7 @@ mod split;
 pub(crate) use acceptor::Acceptor;
 pub(crate) use catalog_sync::CatalogSync;
 pub(crate) use cell::Cell;
+pub(crate) use claim::Claim;
 pub(crate) use decision::{DecidedWrite, is_separate};
 pub(crate) use key::{RegisterGroup, SerialKey};
 pub(crate) use layouts::LayoutChain;

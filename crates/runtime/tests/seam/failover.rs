@@ -35,7 +35,11 @@ fn run_each(
     }
 }
 
-fn cut_off_after(cluster: &Cluster, node: u32, millis: u64) -> impl Future<Output = ()> + use<> {
+pub(super) fn cut_off_after(
+    cluster: &Cluster,
+    node: u32,
+    millis: u64,
+) -> impl Future<Output = ()> + use<> {
     let world = Arc::clone(&cluster.world);
     async move {
         world.sleep(millis).await;
@@ -43,7 +47,7 @@ fn cut_off_after(cluster: &Cluster, node: u32, millis: u64) -> impl Future<Outpu
     }
 }
 
-fn heal(cluster: &Cluster) {
+pub(super) fn heal(cluster: &Cluster) {
     cluster.world.island.lock().clear();
     cluster.world.pass(2_000);
 }

@@ -20,6 +20,7 @@ mod long_sessions;
 mod lost_rows;
 mod many;
 mod merging;
+mod moves;
 mod operations;
 mod owners;
 mod paused_replica;

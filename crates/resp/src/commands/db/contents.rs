@@ -195,11 +195,11 @@ impl Db<'_> {
     pub(crate) fn replacing(self, key: &Bytes, contents: &KeyOutcome) -> Option<Transaction> {
         match self.support() {
             Support::Programs => Some(self.restoring(key, contents.clone(), false)),
-            Support::Versions => {
+            Support::Versions | Support::Serial => {
                 let put = self.target().put(item_of(key, contents.clone()).ok()?, None);
                 Some(self.guarded(key, &Guard::None, vec![Request::Put(put)]))
             }
-            Support::Requests | Support::Serial => None,
+            Support::Requests => None,
         }
     }
 

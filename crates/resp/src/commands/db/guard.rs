@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use meridian_service::{
-    Expiry, Get, KeyVersion, Outcome, PutItem, PutOutcome, Request, RequestError, Results,
-    Transaction,
+    Delete, Expiry, Get, KeyVersion, Outcome, Program, Put, PutItem, PutOutcome, Request,
+    RequestError, Results, Transaction,
 };
 use meridian_types::ConflictPolicy;
 
@@ -31,6 +31,21 @@ impl Guard {
             Self::Version(version) => vec![(key.clone(), *version)],
             Self::None | Self::Context { .. } => Vec::new(),
         }
+    }
+
+    /// Makes a transaction on one key depend on the guard.
+    pub(crate) fn protect(&self, key: &Bytes, mut transaction: Transaction) -> Transaction {
+        transaction.watched = self.watching(key);
+        if let (Self::Context { context: seen, .. }, Program::Requests(requests)) =
+            (self, &mut transaction.program)
+            && let [
+                Request::Put(Put { item: PutItem { context, .. }, .. })
+                | Request::Delete(Delete { context, .. }),
+            ] = &mut requests[..]
+        {
+            context.clone_from(seen);
+        }
+        transaction
     }
 }
 
@@ -67,9 +82,7 @@ impl Db<'_> {
 
     /// A transaction on one key that runs only if the key still has the guard's version.
     pub(crate) fn guarded(self, key: &Bytes, guard: &Guard, writes: Vec<Request>) -> Transaction {
-        let mut transaction = self.target().requests(vec![key.clone()], writes);
-        transaction.watched = guard.watching(key);
-        transaction
+        guard.protect(key, self.target().requests(vec![key.clone()], writes))
     }
 
     /// On a siblings table, gives a write the context of the key's values, so that it replaces them.

@@ -26,13 +26,13 @@ pub(crate) use command::{Action, Command, Reply, ValueCommand, ValueReply};
 pub(crate) use folding::Folder;
 pub(crate) use path::{
     AtomicBatches, Batch, Committer, Dispatcher, Drain, Origin, Planner, Replies, RequestPath,
-    RowEvaluator,
+    RowEvaluator, SerialBatches,
 };
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;
 pub(crate) use rows::RowReader;
 pub(crate) use scan::Scans;
-pub(crate) use serial::{SerialOps, SerialUpkeep, scope_of};
+pub(crate) use serial::{Claims, SerialOps, SerialUpkeep, scope_of};
 pub(crate) use sibling_caps::SiblingCaps;
 pub(crate) use typed::TypedReads;
 pub(crate) use wait_line::{WaitLineHost, WaitLines};

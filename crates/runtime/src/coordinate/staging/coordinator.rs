@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use meridian_coordinator::BatchDone;
 use meridian_coordinator::leadership::DotRange;
@@ -51,6 +52,11 @@ pub(crate) struct PartPlan {
     /// What the client's session has seen of the vnode.
     pub(crate) seen: Option<Context>,
 }
+
+/// Gets the dots of each staged part, and says whether the transaction may commit. Its errors must
+/// have no effect.
+pub(crate) type Precondition =
+    Box<dyn FnOnce(Vec<Option<DotRange>>) -> BoxFuture<'static, Result<bool, RequestError>> + Send>;
 
 /// The committed parts and the plain writes; `None` if a watched key had changed.
 type Committed = Option<(Vec<StagedPart>, BatchDone)>;
@@ -114,9 +120,12 @@ impl StagedBatches {
         self: &Arc<Self>,
         parts: Vec<PartPlan>,
         batch: BatchRequest,
+        precondition: Option<Precondition>,
     ) -> Result<Committed, RequestError> {
         let (level, (reply, answer)) = (batch.level, oneshot::channel());
-        self.spawn(move |this| async move { drop(reply.send(this.drive(parts, batch).await)) });
+        self.spawn(move |this| async move {
+            drop(reply.send(this.drive(parts, batch, precondition).await))
+        });
         answer.await.unwrap_or_else(|_ended| Err(unknown(level, "the node stopped")))
     }
 
@@ -124,6 +133,7 @@ impl StagedBatches {
         &self,
         parts: Vec<PartPlan>,
         mut batch: BatchRequest,
+        precondition: Option<Precondition>,
     ) -> Result<Committed, RequestError> {
         let (budget, level) = (Budget::new(&batch.call, self.env.now()), batch.level);
         let _running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
@@ -131,8 +141,16 @@ impl StagedBatches {
         let (writers, readers): (Vec<&Held>, Vec<&Held>) =
             held.iter().partition(|held| !held.part.group.is_empty());
         let mut done = BatchDone { writes: Vec::new() };
-        // One group is atomic without a log.
-        let is_logged = writers.len() > 1 || !batch.plan.writes.is_empty();
+        // One group is atomic without a log, but a precondition may have others ask the log about it.
+        let is_logged =
+            writers.len() > 1 || !batch.plan.writes.is_empty() || precondition.is_some();
+        if let Some(check) = precondition {
+            let holds = check(held.iter().map(|it| DotRange::of(&it.part.group)).collect()).await;
+            if holds != Ok(true) {
+                self.abort(&budget, level, held.iter().collect()).await;
+                return holds.map(|_| None);
+            }
+        }
         if is_logged {
             batch.call = budget.left(self.env.now());
             batch.staged = parts.iter().zip(&held).flat_map(named_writes).collect();

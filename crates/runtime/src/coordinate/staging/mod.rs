@@ -10,7 +10,7 @@ mod replicated;
 mod resolver;
 mod stager;
 
-pub(crate) use coordinator::{PartPlan, StagedBatches};
+pub(crate) use coordinator::{PartPlan, Precondition, StagedBatches};
 pub(crate) use replicated::ReplicatedParts;
 pub(crate) use resolver::HoldResolver;
 pub(crate) use stager::Stager;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::leadership::{Ballot, SlotHold};
+use meridian_coordinator::leadership::{Ballot, DotRange, SlotHold};
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::stage::{FinishRequest, Inquiry, Ticket};
 use meridian_service::CallContext;
 use meridian_transport::Class;
-use meridian_types::{Millis, NodeId};
+use meridian_types::{BatchId, Millis, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -113,7 +113,9 @@ impl HoldResolver {
     async fn settle(&self, place: Place, hold: Option<SlotHold>) {
         let mut request = FinishRequest::release(place, Ticket(0));
         if let Some(hold) = hold {
-            let Some(logged) = self.outcome(place, &hold).await else { return };
+            let outcome =
+                self.outcome(place, (hold.batch, hold.coordinator, &hold.holders), hold.dots);
+            let Some(logged) = outcome.await else { return };
             (request.ticket, request.is_logged) = (hold.ticket, true);
             request.write_id = logged.first().and_then(|write| write.write_id);
             request.writes = logged.into_iter().map(|write| (write.row, write.delta)).collect();
@@ -129,25 +131,28 @@ impl HoldResolver {
         }
     }
 
-    /// The deltas with which a hold ends, or `None` while its transaction may still go either way.
-    async fn outcome(&self, (keyspace, vnode): Place, hold: &SlotHold) -> Option<Vec<NamedWrite>> {
-        let inquiry = Inquiry { batch: hold.batch, part: None };
-        if !matches!(
-            self.ask(hold.coordinator, inquiry).await,
-            None | Some(ReplicaReply::Needed(false))
-        ) {
+    /// The deltas with which a staged part ends, or `None` while its transaction may still go either way.
+    pub(crate) async fn outcome(
+        &self,
+        (keyspace, vnode): Place,
+        (batch, coordinator, holders): (BatchId, NodeId, &[NodeId]),
+        dots: Option<DotRange>,
+    ) -> Option<Vec<NamedWrite>> {
+        let inquiry = Inquiry { batch, part: None };
+        if !matches!(self.ask(coordinator, inquiry).await, None | Some(ReplicaReply::Needed(false)))
+        {
             return None;
         }
         // A coordinator commits only after it has found the holds of reading parts standing.
-        let Some(dots) = hold.dots else { return Some(Vec::new()) };
+        let Some(dots) = dots else { return Some(Vec::new()) };
         let inquiry = Inquiry { part: Some((keyspace, vnode, dots)), ..inquiry };
         // The coordinator logs a batch only after another node has, if there is one.
         let matters = |node: &&NodeId| {
             self.cluster.topology().node(**node).is_some()
-                && (**node != hold.coordinator || hold.holders.len() == 1 || self.responds(**node))
+                && (**node != coordinator || holders.len() == 1 || self.responds(**node))
         };
         let mut answers: FuturesUnordered<_> =
-            hold.holders.iter().filter(matters).map(|node| self.ask(*node, inquiry)).collect();
+            holders.iter().filter(matters).map(|node| self.ask(*node, inquiry)).collect();
         let mut is_aborted = true;
         while let Some(answer) = answers.next().await {
             match answer {

@@ -22,18 +22,21 @@ use meridian_types::{
 use super::evaluate::RowEvaluator;
 use super::plan::{Planner, invalid};
 use super::scope::Scope;
+use super::serial_batch::{SerialBatches, SerialGuard};
 use crate::api::data::command::{Command, Reply, ValueCommand, ValueReply};
 use crate::api::data::many::{KEYS_AT_ONCE, MAX_ATOMIC_BYTES};
 use crate::api::data::released::unexpected_reply;
 use crate::api::data::resolve::Resolver;
 use crate::api::data::rows::RowReader;
+use crate::api::data::serial::scope_of;
 use crate::api::data::sibling_caps::SiblingCaps;
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{
-    BatchCoordinator, BatchRequest, PartPlan, StagedBatches, batch_deadline, read_level,
+    BatchCoordinator, BatchRequest, PartPlan, StagedBatches, batch_deadline, read_level, undecided,
 };
 use crate::env::Env;
+use crate::load::Budget;
 use crate::replica::held_unit;
 
 /// The longest that a batch with staged parts may take, and so hold its keys.
@@ -72,6 +75,7 @@ pub(crate) struct AtomicBatches {
     sibling_caps: Arc<SiblingCaps>,
     planner: Arc<Planner>,
     rows: Arc<RowEvaluator>,
+    serial: Arc<SerialBatches>,
 }
 
 impl AtomicBatches {
@@ -88,6 +92,7 @@ impl AtomicBatches {
         sibling_caps: Arc<SiblingCaps>,
         planner: Arc<Planner>,
         rows: Arc<RowEvaluator>,
+        serial: Arc<SerialBatches>,
     ) -> Self {
         Self {
             env,
@@ -101,6 +106,7 @@ impl AtomicBatches {
             sibling_caps,
             planner,
             rows,
+            serial,
         }
     }
 
@@ -111,6 +117,26 @@ impl AtomicBatches {
         commands: &[Command],
     ) -> Result<Vec<Reply>, RequestError> {
         let (level, first) = check_batch(commands)?;
+        if scope_of(level).is_none() || !matches!(commands[0], Command::Program(_)) {
+            return self.commit_guarded(scope, (commands, &[]), (level, first)).await;
+        }
+        let split = commands.iter().map(|command| self.serial.split(command));
+        let (writes, guards): (Vec<_>, Vec<_>) = split.collect::<Result<_, _>>()?;
+        match self.commit_guarded(scope, (&writes, &guards), check_batch(&writes)?).await {
+            Ok(replies) => Ok(replies.into_iter().map(as_program).collect()),
+            // The request path must not repeat it: the guards would fail on its own writes.
+            Err(error) if error.effect() == Effect::Unknown => Err(undecided(level, error)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// There is a guard for each command, or for none.
+    async fn commit_guarded(
+        &self,
+        scope: Scope<'_>,
+        (commands, guards): (&[Command], &[SerialGuard]),
+        (level, first): (ConsistencyLevel, WriteId),
+    ) -> Result<Vec<Reply>, RequestError> {
         let sorted = self.sort(commands)?;
         let batch = self.log_record(scope, &sorted, (level, first)).await?;
         let plans = sorted.parts.values().map(|Part { vnode, transaction, .. }| {
@@ -118,11 +144,22 @@ impl AtomicBatches {
             let (read_at, seen) = need.map_or((read_level(level), None), |it| (it.level, it.dots));
             PartPlan { transaction: transaction.clone(), read_at, seen }
         });
-        let plans = Vec::from_iter(plans);
+        let (plans, id) = (Vec::from_iter(plans), batch.plan.id);
+        let precondition = (!guards.is_empty()).then(|| {
+            let guards = sorted.parts.values().enumerate().flat_map(|(index, part)| {
+                part.positions.iter().map(move |at| (index, guards[*at].clone()))
+            });
+            self.serial.precondition(
+                Budget::new(&batch.call, self.env.now()),
+                &batch.plan,
+                guards.collect(),
+            )
+        });
         let committed = match plans.is_empty() {
             true => Some((Vec::new(), self.batches.run_batch(batch).await?)),
-            false => self.staged.run(plans, batch).await?,
+            false => self.staged.run(plans, batch, precondition).await?,
         };
+        self.serial.end(&scope.budget, id, guards).await;
         let mut replies = Vec::new();
         replies.resize_with(commands.len(), || Reply::Program(TransactionOutcome::default()));
         let Some((staged, done)) = committed else { return Ok(replies) };
@@ -315,6 +352,12 @@ fn check_batch(commands: &[Command]) -> Result<(ConsistencyLevel, WriteId), Requ
         return Err(invalid("writes", why));
     }
     Ok((level, first))
+}
+
+fn as_program(reply: Reply) -> Reply {
+    let Reply::Value(reply) = reply else { return reply };
+    let (stamp, results) = (reply.stamp, Some(Results::Outcomes(vec![Outcome::Put(reply.into())])));
+    Reply::Program(TransactionOutcome { results, stamp, ..TransactionOutcome::default() })
 }
 
 /// The timestamp of a part's put.

@@ -15,6 +15,7 @@ mod drain;
 mod evaluate;
 mod plan;
 mod scope;
+mod serial_batch;
 
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ pub(crate) use evaluate::RowEvaluator;
 pub(crate) use plan::Planner;
 pub(crate) use scope::Origin;
 use scope::Scope;
+pub(crate) use serial_batch::SerialBatches;
 
 use super::command::{Command, Reply};
 use super::many::{MAX_ANSWER_BYTES, read_in_order, sent_together};

@@ -194,18 +194,31 @@ impl Planner {
         Ok((table, vnode))
     }
 
+    /// Checks a part of a transaction at a serial level, which must be one compare-and-set.
+    pub(super) fn plan_serial_part(
+        &self,
+        command: &Command,
+    ) -> Result<(Arc<TableRef>, ValueCommand), RequestError> {
+        let table = self.cluster.table(command.table())?;
+        if let Command::Program(part) = command
+            && part.watched.is_empty()
+            && !part.with_versions
+            && !self.cluster.has_non_voter()
+            && let Some(write) = only_command(part)?.filter(replaces_value)
+        {
+            check_support(Feature::Write { is_blind: false }, &table, write.level)?;
+            return self.check_value(&table, &write).map(|()| (table, write));
+        }
+        let why = "at a serial level each part must be one put or delete, and every node must be upgraded";
+        Err(invalid("transaction", why))
+    }
+
     /// Whether a part is one write that replaces a plain key whole, as in a rename. A node of
     /// internode protocol 3 cannot stage that.
     fn can_stage_row(&self, table: &TableRef, part: &Transaction) -> bool {
-        let is_blind = |it: ValueCommand| {
-            it.action.writes()
-                && !it.action.reads_expiry()
-                && it.condition.is_none()
-                && it.context.is_none()
-        };
+        let is_blind = |it: ValueCommand| replaces_value(&it) && it.context.is_none();
         !table.is_typed()
             && !part.with_versions
-            && scope_of(part.consistency).is_none()
             && !self.cluster.has_non_voter()
             && only_command(part).is_ok_and(|command| command.is_some_and(is_blind))
     }
@@ -340,6 +353,10 @@ impl Planner {
         }
         check_support(Feature::ManyKeys, table, scan.consistency).map(|()| Step::Scan(scan))
     }
+}
+
+const fn replaces_value(command: &ValueCommand) -> bool {
+    command.action.writes() && !command.action.reads_expiry() && command.condition.is_none()
 }
 
 /// The command of a transaction on an LWW or siblings table, unless it only checks a version.

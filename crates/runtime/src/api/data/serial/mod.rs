@@ -3,6 +3,7 @@
 //! A key's value lives in its rows, and its register only orders the writes (`round`). The first
 //! release kept the value in the register instead, and its tables still do (`separate`).
 
+mod claims;
 mod convert;
 mod plan;
 mod queue;
@@ -28,6 +29,8 @@ use crate::net::Rpc;
 use crate::paxos::{Proposer, TableModes};
 use crate::replica::{Evaluator, Replica};
 
+pub(crate) use claims::Claims;
+pub(super) use target::Target;
 pub(crate) use target::scope_of;
 pub(crate) use upkeep::SerialUpkeep;
 
@@ -46,6 +49,7 @@ pub(crate) struct SerialOps {
     leadership: Arc<Leadership>,
     resolver: Arc<Resolver>,
     row_reader: Arc<RowReader>,
+    claims: Arc<Claims>,
     queues: queue::Queues,
 }
 
@@ -65,6 +69,7 @@ impl SerialOps {
         leadership: Arc<Leadership>,
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
+        claims: Arc<Claims>,
     ) -> Self {
         Self {
             queues: queue::Queues::new(),
@@ -81,6 +86,7 @@ impl SerialOps {
             leadership,
             resolver,
             row_reader,
+            claims,
         }
     }
 }

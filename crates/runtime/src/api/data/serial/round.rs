@@ -11,7 +11,7 @@ use futures::FutureExt;
 use meridian_crdt::Context;
 use meridian_register::{Change, KeyError, Next, Operation, Outcome};
 use meridian_service::{CallContext, Effect, RequestError};
-use meridian_types::{Hlc, Millis, RequestId, WriteId};
+use meridian_types::{BatchId, Hlc, Millis, RequestId, WriteId};
 
 use super::SerialOps;
 use super::plan::{Changed, Plan, Step};
@@ -25,6 +25,9 @@ use crate::paxos::{DecidedWrite, Needs, SerialError};
 /// The number of write IDs that a register remembers, unless its last round had more.
 const RECENT_WRITES: usize = 32;
 
+/// The pause between two rounds while a transaction that has claimed the key is undecided.
+const CLAIM_PAUSE_MS: u64 = 20;
+
 /// The requests of the next round, and what earlier rounds left.
 #[derive(Default)]
 pub(super) struct Batch {
@@ -34,6 +37,8 @@ pub(super) struct Batch {
     /// The dots of the last decision that this task committed. The context of a read may lack them
     /// if a later write has replaced them.
     committed: Context,
+    /// The last claim that this task has seen end.
+    ended_claim: Option<BatchId>,
     /// The key's state after the previous round, if that round answered its requests.
     latest: Option<State>,
 }
@@ -98,6 +103,7 @@ impl SerialOps {
         let early = decide.as_mut().now_or_never();
         let mut snapshot = self.snapshot(&context, target).await?;
         snapshot.covered.union_with(&batch.committed);
+        snapshot.after_claim = batch.ended_claim;
         let proposal = self.evaluate(target, &batch.jobs, snapshot)?;
         let proposal = cell.get_or_init(|| proposal);
         let outcome = match early {
@@ -176,6 +182,15 @@ impl SerialOps {
         if !snapshot.covers(&last) {
             self.commit(budget, target, &last.deltas).await?;
             batch.committed = last.dots().collect();
+            if let Some(claim) = last.claim.as_ref().filter(|claim| !claim.has_ended) {
+                let Some(deltas) = Box::pin(self.claims.outcome(target, claim)).await else {
+                    self.env.pause(CLAIM_PAUSE_MS).await;
+                    return Ok(());
+                };
+                self.commit(budget, target, &deltas).await?;
+                Box::pin(self.claims.end(budget, target, claim.batch)).await;
+            }
+            batch.ended_claim = last.claim.map(|claim| claim.batch);
             return Ok(());
         }
         self.settle(target, batch, snapshot);

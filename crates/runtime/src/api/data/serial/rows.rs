@@ -7,7 +7,7 @@ use futures::future::join;
 use meridian_crdt::{Context, Delta, Row};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Changes, ChangesSince, LocalWrite, StoreError, WriteContext};
-use meridian_types::{Epoch, Millis, RowKey};
+use meridian_types::{BatchId, Epoch, Millis, RowKey};
 
 use super::SerialOps;
 use super::state::State;
@@ -32,11 +32,14 @@ pub(super) struct Snapshot {
     pub(super) context: Context,
     /// Dots whose effect the snapshot includes.
     pub(super) covered: Context,
+    /// A claim that had ended before the rows were read.
+    pub(super) after_claim: Option<BatchId>,
 }
 
 impl Snapshot {
     pub(super) fn covers(&self, write: &DecidedWrite) -> bool {
         write.dots().all(|dot| self.covered.contains(dot))
+            && write.claim.as_ref().is_none_or(|claim| self.after_claim == Some(claim.batch))
     }
 }
 
@@ -60,7 +63,14 @@ impl SerialOps {
             stamp: row.entries().iter().map(|entry| entry.stamp).max().unwrap_or_default(),
             dots: row.entries().iter().map(|entry| entry.dot).collect(),
         };
-        Ok(Snapshot { state, now: self.env.wall(), row, covered: context.clone(), context })
+        Ok(Snapshot {
+            state,
+            now: self.env.wall(),
+            row,
+            covered: context.clone(),
+            context,
+            after_claim: None,
+        })
     }
 
     /// Whether this replica knows of a write to the key that a reader had not seen. It finds them as

@@ -102,7 +102,7 @@ impl SerialOps {
     ) -> Result<Option<(Snapshot, Option<DecidedWrite>)>, RequestError> {
         let register = async { Ok(self.proposer.read_at_rest(context, &target.key).await) };
         let both = try_join(register, self.snapshot(context, target)).await;
-        let (register, snapshot) = match both {
+        let (register, mut snapshot) = match both {
             Ok(both) => both,
             Err(error @ RequestError::Timeout { .. }) => return Err(target.relabel(error, false)),
             Err(error) if another_may_accept(&error, false) => return Ok(None),
@@ -110,6 +110,12 @@ impl SerialOps {
         };
         let Some((value, revision)) = register else { return Ok(None) };
         let last = DecidedWrite::of(value.as_ref(), revision).map_err(super::round::corrupt)?;
+        if let Some(claim) =
+            last.as_ref().and_then(|it| it.claim.as_ref()).filter(|it| it.has_ended)
+            && let Ok(again) = Box::pin(self.snapshot(context, target)).await
+        {
+            snapshot = Snapshot { after_claim: Some(claim.batch), ..again };
+        }
         Ok(last.as_ref().is_none_or(|last| snapshot.covers(last)).then_some((snapshot, last)))
     }
 

@@ -42,7 +42,7 @@ impl SerialOps {
             Err(error) => return Err(error),
         };
         let (row, context) = (Row::default(), clock.to_context());
-        Ok(Snapshot { state, now, row, covered: context.clone(), context })
+        Ok(Snapshot { state, now, row, covered: context.clone(), context, after_claim: None })
     }
 
     pub(super) fn stage_typed(

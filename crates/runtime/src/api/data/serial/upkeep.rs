@@ -124,7 +124,9 @@ impl SerialUpkeep {
         let state = votes.vote.as_ref().map(|vote| vote.value.clone()).unwrap_or_default();
         let last = DecidedWrite::of(state.value.as_ref(), state.lineage.length()).ok()??;
         let clock = store.clock(of.keyspace, of.vnode);
-        let is_done = votes.is_at_rest() && last.dots().all(|dot| clock.contains(dot));
+        let is_done = votes.is_at_rest()
+            && last.dots().all(|dot| clock.contains(dot))
+            && last.claim.is_none_or(|claim| claim.has_ended);
         let timeout = env.options().request_timeout;
         if let Some(vote) = votes.vote.filter(|_| is_done) {
             let deadline = env.now().plus(millis(timeout));
