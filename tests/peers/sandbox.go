@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -26,6 +27,10 @@ type sandbox struct {
 	cancel  context.CancelFunc
 	dir     string
 	running sync.WaitGroup
+	// wrapper is the command under which servers run, if any.
+	wrapper []string
+	// lastPid is the process of the server that was started last.
+	lastPid int
 }
 
 func newSandbox(parent context.Context) (*sandbox, error) {
@@ -55,12 +60,14 @@ func (s *sandbox) start(isReady func() bool, program string, args ...string) err
 		return err
 	}
 	defer output.Close()
-	cmd := exec.CommandContext(s.ctx, program, args...)
+	words := slices.Concat(s.wrapper, []string{program}, args)
+	cmd := exec.CommandContext(s.ctx, words[0], words[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = output, output, stopTimeout
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+	s.lastPid = cmd.Process.Pid
 	exited := make(chan error, 1)
 	s.running.Add(1)
 	go func() {

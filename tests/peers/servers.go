@@ -21,7 +21,7 @@ type meridian struct {
 	} `json:"nodes"`
 }
 
-func (b *bench) startMeridian(s *sandbox, topology string) (*meridian, error) {
+func (b *bench) startMeridian(s *sandbox, topology string, options ...string) (*meridian, error) {
 	dir, err := s.folder("meridian")
 	if err != nil {
 		return nil, err
@@ -31,7 +31,8 @@ func (b *bench) startMeridian(s *sandbox, topology string) (*meridian, error) {
 		status, err := s.output(b.binary, "dev", "status", "--data", dir, "--json")
 		return err == nil && json.Unmarshal(status, m) == nil && m.Ready
 	}
-	return m, s.start(isReady, b.binary, "dev", "--topology", topology, "--ports", "auto", "--data", dir)
+	args := []string{"dev", "--topology", topology, "--ports", "auto", "--data", dir}
+	return m, s.start(isReady, b.binary, append(args, options...)...)
 }
 
 func (m *meridian) addresses() []string {
