@@ -10,9 +10,12 @@ use wasmparser::{Operator, Result};
 
 use super::rewrite::{self, Function};
 
-/// The minimum cost of a loop iteration. A tighter loop would take many times longer to spend a
-/// merge's fuel than useful code does.
-const MIN_ITERATION_FUEL: usize = 16;
+/// The cost of an iteration that does too little to count to an end. Such a loop would otherwise
+/// take many times longer to spend a merge's fuel than useful code does.
+const IDLE_ITERATION_FUEL: usize = 16;
+
+/// The cost of the cheapest counting loop. From here on, a loop costs what it did in every release.
+const COUNTING_FUEL: usize = 6;
 
 const LOCALS_PER_FUEL: usize = 8;
 
@@ -82,12 +85,14 @@ fn regions(function: &Function<'_>) -> Vec<Region> {
     }
     // The region that repeats a loop pays what the regions on the way to it have not.
     for (source, header) in back_edges {
-        let (mut region, mut unpaid) = (source, MIN_ITERATION_FUEL);
-        while region != header && unpaid > 0 {
+        let (mut region, mut paid) = (source, 0);
+        while region != header && paid < COUNTING_FUEL {
             region = regions[region].parent;
-            unpaid = unpaid.saturating_sub(regions[region].base);
+            paid += regions[region].base;
         }
-        regions[source].minimum = regions[source].minimum.max(unpaid);
+        if paid + regions[source].base < COUNTING_FUEL {
+            regions[source].minimum = regions[source].minimum.max(IDLE_ITERATION_FUEL - paid);
+        }
     }
     regions
 }

@@ -222,12 +222,20 @@ fn fuel_and_memory_grow_with_the_input_as_the_module_says() {
 }
 
 #[test]
-fn a_tight_loop_costs_sixteen_units_per_iteration() {
-    for repeat in [
-        "(br_if $again)",
-        "(br_table $done $again)",
-        "(if (then (br $again)))",
-        "(i32.eqz) (if (then (br $done)) (else (loop (br $again))))",
+fn a_loop_that_counts_nothing_costs_sixteen_units_per_iteration() {
+    let fuel = |body: &str| {
+        merging(&format!("{body} (i64.const 0)")).merge_measured(&siblings()).unwrap().1
+    };
+    assert_eq!(fuel("(loop $again (br_if $again (i32.eqz (local.get 1))))") - fuel(""), 16);
+}
+
+#[test]
+fn a_counting_loop_costs_one_unit_per_instruction() {
+    for (repeat, cost) in [
+        ("(br_if $again)", 6),
+        ("(br_table $done $again)", 6),
+        ("(if (then (br $again)))", 8),
+        ("(i32.eqz) (if (then (br $done)) (else (loop (br $again))))", 10),
     ] {
         let fuel = |iterations: u32| {
             let module = merging(&format!(
@@ -238,7 +246,7 @@ fn a_tight_loop_costs_sixteen_units_per_iteration() {
             ));
             module.merge_measured(&siblings()).unwrap().1
         };
-        assert_eq!(fuel(1_001) - fuel(1), 16_000, "{repeat}");
+        assert_eq!(fuel(1_001) - fuel(1), 1_000 * cost, "{repeat}");
     }
 }
 
