@@ -97,10 +97,11 @@ impl Rpc {
     /// Completes when a peer has sent nothing for a while, not even the reply to a ping. A peer that
     /// is only busy with a slow request still answers that.
     pub(crate) async fn fallen_silent(&self, node: NodeId) {
+        let patience = self.patience_ms();
         loop {
-            self.env.pause(MIN_SILENCE_MS).await;
+            self.env.pause(patience).await;
             let Some(peer) = self.cluster.peers().get(node) else { continue };
-            if peer.silence.lasted_ms(self.env.now()) < MIN_SILENCE_MS {
+            if peer.silence.lasted_ms(self.env.now()) < patience {
                 continue;
             }
             let (wait, ping) = (
@@ -108,9 +109,7 @@ impl Rpc {
                 PeerBody::Request(ReplicaRequest::ReadClock),
             );
             let pong = self.ask_now(node, Class::Foreground, None, ping, wait);
-            if pong.await.is_err()
-                && peer.silence.overdue(self.env.now(), 2 * (MIN_SILENCE_MS + wait))
-            {
+            if pong.await.is_err() && peer.silence.overdue(self.env.now(), 2 * (patience + wait)) {
                 return;
             }
         }
@@ -119,7 +118,12 @@ impl Rpc {
     /// Whether a peer has been stalled for as long as [`Self::fallen_silent`] waits.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         let since = self.cluster.peers().get(node).and_then(|peer| peer.silence.stalled_since());
-        since.is_some_and(|since| self.env.now().since(since) >= MIN_SILENCE_MS + PING_MS)
+        since.is_some_and(|since| self.env.now().since(since) >= self.patience_ms() + PING_MS)
+    }
+
+    /// An operator who allows links a longer silence allows it to leaders too.
+    fn patience_ms(&self) -> u64 {
+        (millis(self.env.options().down_after) / 15).max(MIN_SILENCE_MS)
     }
 
     /// Later commands try a stopping node last.
