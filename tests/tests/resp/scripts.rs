@@ -139,8 +139,8 @@ async fn three_nodes_run_scripts() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_other_clients_beside_a_long_script() -> Result<()> {
-    let settings = ["node.worker_threads=1", "replication.request_timeout_ms=60000"];
-    let cluster = Cluster::start_with("one-node", &settings).await?;
+    let settings = &["node.worker_threads=1", "replication.request_timeout_ms=60000"];
+    let cluster = Cluster::start_with("one-node", settings).await?;
     let address = cluster.nodes()?.remove(0).resp;
     let [mut runner, mut other] = [(); 2].map(|()| Client::connect(&address));
     let script = "while true do redis.call('GET', KEYS[1]) end";

@@ -116,6 +116,20 @@ async fn a_new_key_of_another_type_is_never_replaced() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_serial_import_replaces_only_strings() -> Result<()> {
+    let (cluster, folder) = (Cluster::start("one-node").await?, tempfile::tempdir()?);
+    let (node, rows) =
+        (&cluster.nodes()?[0], Location::directory(&folder.path().join("rows.jsonl")));
+    std::fs::write(&rows.name, String::from_iter((1..=3).map(|id| format!("{{\"id\":{id}}}\n"))))?;
+    run(node, "SET 1 old, HSET 2 f live")?;
+    let words =
+        format!("import --key id --consistency serial --table redis.db0 --address {}", node.grpc);
+    assert!(!rows.command(&words)?.output()?.status.success());
+    assert_eq!(run(node, "STRLEN 1, HLEN 2, STRLEN 3")?, [":8", ":1", ":8"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_is_created_during_the_import_gets_no_deadline() -> Result<()> {
     let patient = &["replication.request_timeout_ms=30000"];
     for topology in ["one-node", "three-node"] {

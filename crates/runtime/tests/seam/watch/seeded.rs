@@ -16,6 +16,8 @@ struct Run {
     /// The node that serves the mirror.
     at: u32,
     random: SplitMix64,
+    /// The nodes that have lost power, and so cannot vouch for what they delivered before.
+    cut: Vec<u32>,
     expiries: usize,
 }
 
@@ -33,7 +35,8 @@ impl Run {
         }
         match result.and_then(|()| self.mirror.take(&self.watched.cluster, most, millis)) {
             Err(error) if error.is_cursor_expired() => {
-                self.expiries += 1;
+                let is_due = |node| error.to_string().contains(&format!("{node} may have lost"));
+                self.expiries += usize::from(!self.cut.iter().any(is_due));
                 self.mirror = Mirror::new(WatchedKeys::ALL, true);
             }
             Err(error) => assert!(error.is_retryable(), "{error}"),
@@ -63,6 +66,7 @@ impl Run {
                     self.mirror.stream = None;
                 }
                 self.watched.life += 1;
+                self.cut.extend((fault == 17).then_some(node));
                 match fault {
                     17 => self.watched.cluster.cut(NodeId(node), self.watched.life),
                     _ => self.watched.restart(NodeId(node)),
@@ -79,7 +83,8 @@ fn run(seed: u64, policy: ConflictPolicy) -> bool {
     let dcs = [(DcId(1), "dc", NODES - 1), (DcId(2), "far", 1)];
     let watched = Watched::new(&dcs, &[("dc", 3), ("far", 1)], policy);
     let mirror = Mirror::of_table(&watched.cluster, 1);
-    let mut run = Run { watched, mirror, at: 1, random: SplitMix64::new(seed), expiries: 0 };
+    let mut run =
+        Run { watched, mirror, at: 1, random: SplitMix64::new(seed), cut: Vec::new(), expiries: 0 };
     if seed.is_multiple_of(2) {
         run.watched.cluster.leave(1, NodeId(4));
     }
