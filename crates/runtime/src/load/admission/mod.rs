@@ -37,6 +37,9 @@ pub(super) const WEIGHT: u64 = 1 << 10;
 /// fraction of a second.
 const FREE_BYTES: u64 = 1 << 20;
 
+/// This many requests are no queue, whatever their size: they may only wait for a slow replica.
+const FREE_REQUESTS: u64 = 64;
+
 /// The interval at which timer lag and throughput are sampled.
 const TICK_MS: u64 = 50;
 
@@ -67,6 +70,7 @@ pub(crate) enum Overloaded {
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
     waiting: AtomicU64,
+    requests: AtomicU64,
     /// Bytes of requests that were answered since the start.
     answered: AtomicU64,
     /// The bytes answered per second while the node is busy; 0 if unknown.
@@ -101,7 +105,10 @@ impl Admission {
                 self.waiting.fetch_sub(bytes, Ordering::Relaxed);
                 Err(why)
             }
-            None => Ok(()),
+            None => {
+                self.requests.fetch_add(1, Ordering::Relaxed);
+                Ok(())
+            }
         }
     }
 
@@ -132,6 +139,7 @@ impl Admission {
     /// Records that an admitted request was answered or abandoned.
     pub(crate) fn ended(&self, bytes: u64) {
         self.waiting.fetch_sub(bytes, Ordering::Relaxed);
+        self.requests.fetch_sub(1, Ordering::Relaxed);
         self.answered.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -155,7 +163,8 @@ impl Admission {
     /// Takes a sample. Returns whether the node was idle since the last tick, with no timer lag.
     fn measure(&self, lag_ms: u64, now: Millis) -> bool {
         let answered = self.answered();
-        let busy = self.waiting() > FREE_BYTES;
+        let busy =
+            self.waiting() > FREE_BYTES && self.requests.load(Ordering::Relaxed) > FREE_REQUESTS;
         let mut last = self.last.lock();
         let before = std::mem::replace(&mut *last, Tick { at: now, answered, busy, lag_ms });
         drop(last);
