@@ -10,7 +10,8 @@ use meridian_service::{
 use meridian_types::ConsistencyLevel;
 
 use super::data::{
-    Action, Batch, Command, Origin, Replies, Reply, RequestPath, ValueCommand, ValueReply, scope_of,
+    Action, Batch, Command, Origin, Replies, Reply, RequestPath, ValueCommand, ValueReply,
+    only_command, scope_of,
 };
 
 /// How the replies to a request's commands become its outcome.
@@ -60,9 +61,14 @@ pub(crate) async fn transact(
 ) -> Result<TransactionOutcome, RequestError> {
     let mut batch = Batch::new(origin);
     batch.session = transaction.session.take();
-    batch.commands.push(Command::Program(transaction));
+    // A coordinator submits a serial write as a transaction.
+    let is_serial = origin.submission.is_some() && scope_of(transaction.consistency).is_some();
+    let write = if is_serial { only_command(&transaction)? } else { None };
+    let outcome = write.as_ref().map(|write| write.action.outcome());
+    batch.commands.push(write.map_or(Command::Program(transaction), Command::Value));
     let mut replies = path.run(call, &mut batch).await?;
-    let outcome = replies.take_only()?.into_program()?;
+    let outcome =
+        outcome.into_iter().fold(replies.take_only()?, Reply::of_program).into_program()?;
     Ok(TransactionOutcome { session: replies.session, ..outcome })
 }
 

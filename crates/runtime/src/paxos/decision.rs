@@ -1,18 +1,20 @@
 //! The value of a key's register: the key's last decided write; see `docs/formats/register.md`.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use meridian_crdt::{Delta, Dot};
 use meridian_register::KeyState;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
-use meridian_types::{Hlc, WriteId};
+use meridian_types::{Hlc, NodeId, WriteId};
 
 use super::Claim;
 
 /// Version 1 is a [`Cell`](super::Cell).
 const VERSION: u8 = 2;
 
-/// Version 2 with a [`Claim`] at its end.
-const CLAIMED_VERSION: u8 = 3;
+/// Version 2 followed by fences and a claim. A value without either keeps version 2.
+const EXTENDED_VERSION: u8 = 3;
 
 const WHAT: &str = "decided write";
 
@@ -28,12 +30,14 @@ pub(crate) struct DecidedWrite {
     pub(crate) deltas: Vec<(Bytes, Delta)>,
     /// A transaction that follows these deltas in the key's order.
     pub(crate) claim: Option<Claim>,
+    /// Each coordinator's submissions up to this time are refused, because it has retried one.
+    pub(crate) fences: BTreeMap<NodeId, Hlc>,
 }
 
 impl DecidedWrite {
     /// Whether a register's value has this format.
     pub(crate) fn is_format_of(value: Option<&Bytes>) -> bool {
-        value.is_some_and(|bytes| matches!(bytes.first(), Some(&(VERSION | CLAIMED_VERSION))))
+        value.is_some_and(|bytes| matches!(bytes.first(), Some(&(VERSION | EXTENDED_VERSION))))
     }
 
     /// The write that a register holds, which is empty for an unused register. `None` means that
@@ -56,7 +60,8 @@ impl DecidedWrite {
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut out = vec![if self.claim.is_some() { CLAIMED_VERSION } else { VERSION }];
+        let is_extended = self.claim.is_some() || !self.fences.is_empty();
+        let mut out = vec![if is_extended { EXTENDED_VERSION } else { VERSION }];
         put_u64(&mut out, self.recent.len() as u64);
         for (id, stamp) in &self.recent {
             out.extend_from_slice(&id.to_bytes());
@@ -67,13 +72,21 @@ impl DecidedWrite {
             put_bytes(&mut out, name);
             put_bytes(&mut out, &delta.to_bytes());
         }
-        self.claim.iter().for_each(|claim| claim.encode(&mut out));
+        if is_extended {
+            put_u64(&mut out, self.fences.len() as u64);
+            for (node, sent) in &self.fences {
+                put_u64(&mut out, node.0.into());
+                out.extend_from_slice(&sent.0.to_be_bytes());
+            }
+            out.push(self.claim.is_some().into());
+            self.claim.iter().for_each(|claim| claim.encode(&mut out));
+        }
         out.into()
     }
 
     fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
         let (mut reader, mut write) = (Reader::new(bytes), Self::default());
-        let is_claimed = reader.u8(WHAT)? == CLAIMED_VERSION;
+        let is_extended = reader.u8(WHAT)? == EXTENDED_VERSION;
         for _ in 0..reader.count(RECENT_BYTES, WHAT)? {
             let id = reader.take(16, WHAT)?.try_into().map_err(|_short| reader.invalid(WHAT))?;
             write.recent.push((WriteId::from_bytes(id), Hlc(reader.fixed_u64(WHAT)?)));
@@ -82,7 +95,13 @@ impl DecidedWrite {
             let name = bytes.slice_ref(reader.bytes(WHAT)?);
             write.deltas.push((name, Delta::from_bytes(&bytes.slice_ref(reader.bytes(WHAT)?))?));
         }
-        write.claim = is_claimed.then(|| Claim::decode(&mut reader)).transpose()?;
+        if is_extended {
+            for _ in 0..reader.count(9, WHAT)? {
+                write.fences.insert(NodeId(reader.u32(WHAT)?), Hlc(reader.fixed_u64(WHAT)?));
+            }
+            let is_claimed = reader.u8(WHAT)? != 0;
+            write.claim = is_claimed.then(|| Claim::decode(&mut reader)).transpose()?;
+        }
         reader.finish()?;
         Ok(write)
     }
@@ -97,7 +116,7 @@ pub(crate) fn is_separate(state: &KeyState) -> bool {
 mod tests {
     use meridian_coordinator::leadership::DotRange;
     use meridian_crdt::{Actor, Context, Entry};
-    use meridian_types::{BatchId, Incarnation, NodeId};
+    use meridian_types::{BatchId, Incarnation};
 
     use super::*;
 
@@ -108,7 +127,8 @@ mod tests {
         let delta = Delta { entry, context: Context::default() };
         let row = delta.to_bytes();
         let recent = vec![(WriteId::from_bytes([7; 16]), Hlc(5))];
-        let write = DecidedWrite { recent, deltas: vec![("k".into(), delta)], claim: None };
+        let write =
+            DecidedWrite { recent, deltas: vec![("k".into(), delta)], ..DecidedWrite::default() };
         let names = [1, 1, b'k', u8::try_from(row.len()).unwrap()];
         let bytes = write.to_bytes();
         assert_eq!(bytes, [&[2, 1][..], &[7; 16], &[0; 7], &[5], &names, &row].concat());
@@ -119,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_claim() {
+    fn golden_bytes_of_a_fence_and_a_claim() {
         let first = Dot::new(Actor { node: NodeId(4), incarnation: Incarnation(5) }, 6);
         let claim = Some(Claim {
             batch: BatchId::from_bytes([9; 16]),
@@ -128,9 +148,14 @@ mod tests {
             dots: DotRange { first, count: 7 },
             has_ended: true,
         });
-        let write = DecidedWrite { claim, ..DecidedWrite::default() };
+        let write =
+            DecidedWrite { claim, fences: [(NodeId(8), Hlc(2))].into(), ..DecidedWrite::default() };
         let bytes = write.to_bytes();
-        assert_eq!(bytes, [&[3, 0, 0][..], &[9; 16], &[1, 2, 2, 3, 4, 5, 6, 7, 1]].concat());
+        assert_eq!(
+            bytes,
+            [&[3, 0, 0, 1, 8][..], &[0; 7], &[2, 1], &[9; 16], &[1, 2, 2, 3, 4, 5, 6, 7, 1]]
+                .concat()
+        );
         assert_eq!(DecidedWrite::of(Some(&bytes), 1), Ok(Some(write)));
         for length in 1..bytes.len() {
             DecidedWrite::of(Some(&bytes.slice(..length)), 1).unwrap_err();

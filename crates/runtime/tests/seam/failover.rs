@@ -2,7 +2,7 @@
 
 use futures::future::{join, join_all};
 use meridian_coordinator::message::ReplicaRequest;
-use meridian_service::{Program, Results, Transaction, TransactionOutcome};
+use meridian_service::{Condition, Program, Results, Transaction, TransactionOutcome};
 use meridian_transport::Class;
 use meridian_wire::replica::PeerMessage;
 
@@ -300,4 +300,58 @@ fn a_retry_returns_a_large_value_that_its_first_attempt_has_replaced() {
         assert_eq!(got.values.first().map(|it| it.value[0]), round.checked_sub(1));
         heal(&cluster);
     }
+}
+
+/// Creates each key at SERIAL through node 1, and returns which were absent.
+fn create_each(cluster: &Cluster, keys: &[String]) -> impl Future<Output = Vec<bool>> + use<> {
+    let calls = join_all(Vec::from_iter(keys.iter().map(|key| {
+        let Request::Put(put) = put(key, "created", ConsistencyLevel::Serial) else {
+            panic!("a put is built")
+        };
+        cluster.call(1, Request::Put(Put { condition: Some(Condition::Absent), ..put }))
+    })));
+    let is_applied = |done| matches!(done, Outcome::Put(put) if put.applied);
+    async move { calls.await.into_iter().map(Result::unwrap).map(is_applied).collect() }
+}
+
+#[test]
+fn a_serial_write_gets_its_result_whenever_its_proposer_fails() {
+    let cluster = cluster(3);
+    for after_ms in 0..10 {
+        let keys = KEYS.map(|key| format!("{key}/{after_ms}"));
+        for (victim, is_absent) in [(2, true), (3, false)] {
+            let cut = cut_off_after(&cluster, victim, after_ms);
+            let (created, ()) = cluster.world.run(join(create_each(&cluster, &keys), cut));
+            assert_eq!(created, [is_absent; KEYS.len()], "after {after_ms} ms");
+            heal(&cluster);
+        }
+    }
+}
+
+#[test]
+fn a_serial_write_that_arrives_after_its_retry_has_failed_is_refused() {
+    let (cluster, keys) = (cluster(3), KEYS.map(String::from));
+    cluster.world.run(create_each(&cluster, &keys));
+    cluster.world.sent.lock().clear();
+    cluster.world.island.lock().insert(NodeId(2));
+    assert_eq!(cluster.world.run(create_each(&cluster, &keys)), [false; KEYS.len()]);
+    let mut late = std::mem::take(&mut *cluster.world.sent.lock());
+    late.retain(|(_, to, bytes)| {
+        let body = PeerMessage::decode(bytes.clone()).map(|message| message.body);
+        *to == NodeId(2) && matches!(body, Ok(PeerBody::Request(ReplicaRequest::Transact(_))))
+    });
+    assert!(!late.is_empty());
+    heal(&cluster);
+    for key in KEYS {
+        let Request::Put(mut delete) = put(key, "", ConsistencyLevel::Serial) else {
+            panic!("a put is built")
+        };
+        delete.item.value = None;
+        cluster.world.run(cluster.call(3, Request::Put(delete))).unwrap();
+    }
+    for (from, to, bytes) in late {
+        cluster.world.hand(from, to, Class::Foreground, bytes);
+    }
+    cluster.world.pass(1_000);
+    assert!(KEYS.iter().all(|key| cluster.get(3, key, ConsistencyLevel::Serial).is_empty()));
 }

@@ -92,12 +92,9 @@ fn a_serial_move_or_its_rival_takes_effect_whole() {
             let state = || keys.map(|key| read(&cluster, rival, key, level).0);
             let seen = state();
             let (is_moved, is_swapped) = (seen == ["", "old"], seen == ["new", ""]);
+            assert!(is_moved || is_swapped, "{keys:?}: {seen:?}");
             assert!(
-                is_moved || is_swapped || seen == ["old", ""] && swapped.is_err(),
-                "{keys:?}: {seen:?}"
-            );
-            assert!(
-                victim == 1 || moved.is_ok() && swapped.is_ok(),
+                swapped.is_ok() && (victim == 1 || moved.is_ok()),
                 "{keys:?}: {moved:?} {swapped:?}"
             );
             assert!(moved.iter().flatten().all(|it| it.results.is_some() == is_moved), "{keys:?}");

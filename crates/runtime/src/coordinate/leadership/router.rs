@@ -71,11 +71,42 @@ impl LeaderRouter {
         level: ConsistencyLevel,
     ) -> Result<Candidates, RequestError> {
         let is_alive = |node| self.cluster.is_alive(node);
+        if let Some(mut nodes) = self.acceptors(table, vnode, level) {
+            // In one order, concurrent requests meet in one round instead of outbidding each other.
+            nodes.sort_unstable();
+            let start = vnode.0 as usize % nodes.len().max(1);
+            nodes.rotate_left(start);
+            nodes.retain(|node| is_alive(*node));
+            nodes.sort_by_key(|node| self.is_unresponsive(*node));
+            return Ok(nodes);
+        }
         let can_lead =
             |node| is_alive(node) && self.electorate(table, vnode, node).is_majority(is_alive);
         let able =
             (level == ConsistencyLevel::Quorum).then(|| self.rank(table, vnode, level, can_lead));
         able.filter(Result::is_ok).unwrap_or_else(|| self.candidates(table, vnode, level))
+    }
+
+    /// The replicas that decide a key at a serial level.
+    fn acceptors(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Option<Candidates> {
+        let replicas = table.keyspace.placement.replicas(vnode);
+        match level {
+            ConsistencyLevel::Serial => Some(replicas.all().into()),
+            ConsistencyLevel::LocalSerial => Some(replicas.in_dc(self.env.dc()).into()),
+            _ => None,
+        }
+    }
+
+    /// One hedged read is not enough: a change of leader aborts every watched transaction.
+    fn is_unresponsive(&self, node: NodeId) -> bool {
+        self.rpc.is_silent(node)
+            || self.cluster.is_suspect(node)
+            || self.cluster.peers().get(node).is_some_and(|peer| peer.is_stopping())
     }
 
     fn rank(
@@ -86,17 +117,11 @@ impl LeaderRouter {
         alive: impl Fn(NodeId) -> bool,
     ) -> Result<Candidates, RequestError> {
         let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read_level(level)));
-        // One hedged read is not enough: a change of leader aborts every watched transaction.
-        let is_unresponsive = |node| {
-            self.rpc.is_silent(node)
-                || self.cluster.peers().get(node).is_some_and(|peer| peer.is_stopping())
-        };
         // Coordinators learn of a rebuild at different times, and would choose different leaders.
         // Where the leader probes, it refuses by itself while it is rebuilding.
         let probes = class != ReadClass::One;
         let doubtful = |node| {
-            is_unresponsive(node)
-                || self.cluster.is_suspect(node)
+            self.is_unresponsive(node)
                 || !probes && self.replica.is_doubtful(node, keyspace, vnode, class)
         };
         let topology = self.cluster.topology();
@@ -155,10 +180,11 @@ impl LeaderRouter {
         reply: impl Future<Output = Result<T, RequestError>>,
     ) -> Result<T, RequestError> {
         let remains = |it| it != node && self.cluster.is_alive(it);
-        if node == self.env.id()
-            || level == ConsistencyLevel::All
-            || !self.electorate(table, vnode, node).is_majority(remains)
-        {
+        let others_suffice = || match self.acceptors(table, vnode, level) {
+            Some(all) => 2 * all.iter().filter(|it| remains(**it)).count() > all.len(),
+            None => self.electorate(table, vnode, node).is_majority(remains),
+        };
+        if node == self.env.id() || level == ConsistencyLevel::All || !others_suffice() {
             return reply.await;
         }
         match select(pin!(reply), pin!(self.rpc.fallen_silent(node))).await {

@@ -123,7 +123,10 @@ impl AtomicBatches {
         let split = commands.iter().map(|command| self.serial.split(command));
         let (writes, guards): (Vec<_>, Vec<_>) = split.collect::<Result<_, _>>()?;
         match self.commit_guarded(scope, (&writes, &guards), check_batch(&writes)?).await {
-            Ok(replies) => Ok(replies.into_iter().map(as_program).collect()),
+            Ok(replies) => Ok(replies
+                .into_iter()
+                .map(|it| it.of_program(|put| Outcome::Put(put.into())))
+                .collect()),
             // The request path must not repeat it: the guards would fail on its own writes.
             Err(error) if error.effect() == Effect::Unknown => Err(undecided(level, error)),
             Err(error) => Err(error),
@@ -352,12 +355,6 @@ fn check_batch(commands: &[Command]) -> Result<(ConsistencyLevel, WriteId), Requ
         return Err(invalid("writes", why));
     }
     Ok((level, first))
-}
-
-fn as_program(reply: Reply) -> Reply {
-    let Reply::Value(reply) = reply else { return reply };
-    let (stamp, results) = (reply.stamp, Some(Results::Outcomes(vec![Outcome::Put(reply.into())])));
-    Reply::Program(TransactionOutcome { results, stamp, ..TransactionOutcome::default() })
 }
 
 /// The timestamp of a part's put.

@@ -107,7 +107,13 @@ impl Committer {
                 Reply::Program(pin_with(|| self.as_leader(scope, task, transaction)).await?)
             }
             Strategy::Paxos(command) => Reply::Value(
-                Box::pin(self.paxos.propose(&scope.budget, task.table, command)).await?,
+                Box::pin(self.paxos.propose(
+                    &scope.budget,
+                    task.table,
+                    command,
+                    scope.origin.submission,
+                ))
+                .await?,
             ),
         })
     }

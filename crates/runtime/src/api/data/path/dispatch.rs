@@ -172,13 +172,18 @@ impl Dispatcher {
     /// Executes a task on the first candidate that accepts it.
     async fn execute(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
         let Task { table, vnode, strategy } = task;
-        if let Strategy::Leader { transaction, .. } = strategy
-            && !transaction.read_only
-            && !scope.is_forwarded()
-            && table.keyspace.placement.replicas(vnode).in_dc(self.env.dc()).len() != 1
-            && self.leaders.is_voted(table, vnode, strategy.level())
-        {
-            return pin_with(|| self.submit(scope, task, transaction)).await;
+        let replicas = table.keyspace.placement.replicas(vnode);
+        let is_retried = match strategy {
+            _ if scope.is_forwarded() || !strategy.writes() => false,
+            Strategy::Leader { .. } => {
+                replicas.in_dc(self.env.dc()).len() != 1
+                    && self.leaders.is_voted(table, vnode, strategy.level())
+            }
+            Strategy::Paxos(_) => !self.cluster.has_non_voter() && self.cluster.all_vote(replicas),
+            Strategy::Quorum(_) | Strategy::Log(_) => false,
+        };
+        if is_retried {
+            return pin_with(|| self.submit(scope, task)).await;
         }
         let failover = &self.failover(scope, task)?;
         let attempt = |node, budget| async move {
@@ -206,8 +211,7 @@ impl Dispatcher {
         attempt: WriteAttempt,
     ) -> Replied {
         let id = command.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid()));
-        let named =
-            Strategy::Quorum(Cow::Owned(ValueCommand { write_id: Some(id), ..command.clone() }));
+        let named = task.strategy.with_write_id(|| id);
         let (task, since, minter) =
             (Task { strategy: &named, ..task }, self.env.now(), attempt.minter);
         let origin = Origin { attempt: Some(&attempt), ..scope.origin };
@@ -236,14 +240,9 @@ impl Dispatcher {
         }
     }
 
-    /// Executes a transaction exactly once, also if its leader fails.
-    async fn submit(&self, scope: Scope<'_>, task: Task<'_>, transaction: &Transaction) -> Replied {
-        let mut transaction = Cow::Borrowed(transaction);
-        if transaction.write_id.is_none() {
-            transaction.to_mut().write_id = Some(WriteId(self.env.fresh_uuid()));
-        }
-        let strategy =
-            &Strategy::Leader { transaction, command: task.strategy.command().map(Cow::Borrowed) };
+    /// Executes a task exactly once, also if its leader or proposer fails.
+    async fn submit(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
+        let strategy = &task.strategy.with_write_id(|| WriteId(self.env.fresh_uuid()));
         let send = |table, node, submission| async move {
             let origin = Origin { submission: Some(submission), ..scope.origin };
             let task = Task { table: &table, vnode: task.vnode, strategy };
@@ -255,7 +254,8 @@ impl Dispatcher {
     async fn execute_on(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
         let reply = match node == self.env.id() {
             true => self.committer.execute(scope, task).await,
-            false => pin_with(|| self.forward(scope, task, node)).await,
+            false if task.strategy.writes() => pin_with(|| self.forward(scope, task, node)).await,
+            false => pin_with(|| self.forward_read(scope, task, node)).await,
         };
         if task.table.l2.is_some() && reply.as_ref().is_ok_and(has_written) {
             Box::pin(self.update_cache(scope.budget, task, node)).await;
@@ -299,7 +299,7 @@ impl Dispatcher {
                 }
             }
             Strategy::Paxos(command) => {
-                failover.candidates = self.serial.proposers(table, command)?;
+                failover.candidates = self.leaders.leaders(table, vnode, command.level)?;
                 // A forwarded touch has no write ID by which the next proposer could recognise it.
                 if !matches!(command.action, Action::Touch(_)) {
                     failover.retry = RetryAfter::Unknown { is_applied: has_written };
@@ -316,6 +316,15 @@ impl Dispatcher {
         live.max_by_key(|node| xxh3_64_with_seed(key, node.0.into())).unwrap_or(self.env.id())
     }
 
+    async fn forward_read(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
+        let (level, reply) = (task.strategy.level(), pin_with(|| self.forward(scope, task, node)));
+        let reply = self.leaders.unless_silent((task.table, task.vnode, level), node, reply).await;
+        reply.map_err(|error| match error.effect() {
+            Effect::Unknown => without_effect(level, error),
+            _ => error,
+        })
+    }
+
     /// Has another node execute a task, and adds what it has seen to the session.
     async fn forward(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
         let (call, key) = (scope.budget.left(self.env.now()), self.resolver.token_key());
@@ -323,10 +332,6 @@ impl Dispatcher {
         let tokens = scope.session.map(|session| vec![session.seal(key)]);
         // The link may deliver the request twice.
         let fresh_id = || writes.then(|| WriteId(self.env.fresh_uuid()));
-        let failed = |error: RequestError| match error.effect() {
-            Effect::Unknown if !writes => without_effect(level, error),
-            _ => error,
-        };
         let (reply, token) = match task.strategy {
             Strategy::Leader { transaction, .. } => {
                 let mut transaction = Transaction::clone(transaction);
@@ -338,18 +343,20 @@ impl Dispatcher {
                     read_at,
                     submission: scope.origin.submission,
                 };
-                let reply = std::pin::pin!(self.rpc.forward_transaction(&call, node, request));
-                let outcome = match writes {
-                    true => reply.await,
-                    false => {
-                        self.leaders
-                            .unless_silent((task.table, task.vnode, level), node, reply)
-                            .await
-                    }
-                };
-                let mut outcome = outcome.map_err(failed)?;
+                let mut outcome = self.rpc.forward_transaction(&call, node, request).await?;
                 let token = outcome.session.take();
                 (Reply::Program(outcome), token)
+            }
+            // Only a transaction carries a submission.
+            Strategy::Paxos(command) if scope.origin.submission.is_some() => {
+                let transaction = ValueCommand::clone(command).into_transaction();
+                let request = ForwardedTransaction {
+                    transaction,
+                    read_at: level,
+                    submission: scope.origin.submission,
+                };
+                let outcome = self.rpc.forward_transaction(&call, node, request).await?;
+                (Reply::Value(Reply::Program(outcome).into_value()?), None)
             }
             Strategy::Quorum(command) | Strategy::Log(command) | Strategy::Paxos(command) => {
                 let write_id = command.write_id.or_else(fresh_id);
@@ -361,8 +368,7 @@ impl Dispatcher {
                 match self
                     .rpc
                     .forward_attempt(&call, node, level, (request, scope.origin.attempt))
-                    .await
-                    .map_err(failed)?
+                    .await?
                 {
                     Outcome::InSession(SessionOutcome { token, outcome }) => {
                         (Reply::Value((*outcome).try_into()?), Some(token))

@@ -30,7 +30,7 @@ pub(crate) use commit::Committer;
 pub(crate) use dispatch::Dispatcher;
 pub(crate) use drain::Drain;
 pub(crate) use evaluate::RowEvaluator;
-pub(crate) use plan::Planner;
+pub(crate) use plan::{Planner, only_command};
 pub(crate) use scope::Origin;
 use scope::Scope;
 pub(crate) use serial_batch::SerialBatches;

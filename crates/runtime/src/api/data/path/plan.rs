@@ -10,7 +10,7 @@ use meridian_service::{
     Condition, KeyPart, Program, ReadKey, Request, RequestError, Scan, Transaction,
 };
 use meridian_store::Store;
-use meridian_types::{ConsistencyLevel, Limits, VnodeId};
+use meridian_types::{ConsistencyLevel, Limits, VnodeId, WriteId};
 
 use crate::api::data::command::{Action, Command, ValueCommand};
 use crate::api::data::resolve::Resolver;
@@ -37,6 +37,7 @@ pub(super) enum Step<'c> {
 
 /// How a command is ordered and committed.
 #[expect(clippy::large_enum_variant, reason = "a box would cost each write an allocation")]
+#[derive(Clone)]
 pub(super) enum Strategy<'c> {
     /// Any replica writes and replicates. The table's policy resolves concurrent writes.
     Quorum(Cow<'c, ValueCommand>),
@@ -64,6 +65,17 @@ impl Strategy<'_> {
             Self::Quorum(command) | Self::Log(command) | Self::Paxos(command) => Some(command),
             Self::Leader { command, .. } => command.as_deref(),
         }
+    }
+
+    /// The same strategy, with a write ID if it had none.
+    pub(super) fn with_write_id(&self, id: impl FnOnce() -> WriteId) -> Self {
+        let mut named = self.clone();
+        let write_id = match &mut named {
+            Self::Quorum(it) | Self::Log(it) | Self::Paxos(it) => &mut it.to_mut().write_id,
+            Self::Leader { transaction, .. } => &mut transaction.to_mut().write_id,
+        };
+        write_id.get_or_insert_with(id);
+        named
     }
 
     pub(super) fn writes(&self) -> bool {
@@ -360,7 +372,9 @@ const fn replaces_value(command: &ValueCommand) -> bool {
 }
 
 /// The command of a transaction on an LWW or siblings table, unless it only checks a version.
-fn only_command(transaction: &Transaction) -> Result<Option<ValueCommand>, RequestError> {
+pub(crate) fn only_command(
+    transaction: &Transaction,
+) -> Result<Option<ValueCommand>, RequestError> {
     let Transaction { table, keys, program, watched, read_only, .. } = transaction;
     if let ([key], Program::Requests(requests)) = (&keys[..], program)
         && watched.iter().all(|(watched, _)| watched == key)

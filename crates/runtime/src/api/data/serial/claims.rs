@@ -1,4 +1,4 @@
-//! Places [`Claim`]s in the registers of keys, and ends them.
+//! The decisions of a key's register that write no row: [`Claim`]s, and the fences of retries.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use meridian_register::{Change, Next, Operation, Outcome};
 use meridian_service::RequestError;
 use meridian_types::{BatchId, WriteId};
 
+use super::retries::Submitted;
 use super::rows::Deltas;
 use super::target::Target;
 use crate::coordinate::{HoldResolver, refused};
@@ -22,6 +23,7 @@ enum Edit<'a> {
     /// Applies only to this state of the register.
     Place(&'a Register, &'a Claim),
     End(BatchId),
+    Fence(&'a [Submitted]),
 }
 
 impl Change for Edit<'_> {
@@ -34,13 +36,14 @@ impl Change for Edit<'_> {
             (Self::End(batch), Some(claim)) if claim.batch == batch && !claim.has_ended => {
                 claim.has_ended = true;
             }
+            (Self::Fence(retries), _) => retries.iter().for_each(|it| it.fence(&mut write)),
             _ => return Next::Refuse,
         }
         Next::Write(Some(write.to_bytes()))
     }
 }
 
-/// A claim changes no value, so no error here has an effect.
+/// These decisions change no value, so no error here has an effect.
 pub(crate) struct Claims {
     env: Arc<Env>,
     proposer: Arc<Proposer>,
@@ -77,6 +80,16 @@ impl Claims {
         if let Err(error) = self.decide(budget, target, Some(Edit::End(batch))).await {
             tracing::debug!(%error, "cannot end the claim on a serial key");
         }
+    }
+
+    /// Afterwards no earlier attempt of these retries can be decided.
+    pub(super) async fn fence(
+        &self,
+        budget: &Budget,
+        target: &Target,
+        retries: &[Submitted],
+    ) -> Result<(), RequestError> {
+        self.decide(budget, target, Some(Edit::Fence(retries))).await.map(drop)
     }
 
     /// The deltas to commit before a claim can end, or `None` while its transaction is undecided.

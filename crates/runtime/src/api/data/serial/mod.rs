@@ -7,6 +7,7 @@ mod claims;
 mod convert;
 mod plan;
 mod queue;
+mod retries;
 mod round;
 mod rows;
 mod separate;

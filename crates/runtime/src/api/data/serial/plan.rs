@@ -3,6 +3,7 @@
 use meridian_service::{Condition, Mistyped, ReadValue, RequestError};
 use meridian_types::{Hlc, Millis, WriteId};
 
+use super::retries::Submitted;
 use super::state::{Expected, State};
 use crate::replica::{Edit, Update};
 
@@ -13,6 +14,8 @@ pub(super) struct Write {
     pub(super) condition: Option<Condition>,
     pub(super) expected: Option<Expected>,
     pub(super) edit: Edit,
+    /// Set if the coordinator retries after an unknown outcome.
+    pub(super) submitted: Option<Submitted>,
 }
 
 /// The result of one write.
@@ -99,7 +102,13 @@ mod tests {
 
     fn put(value: &'static str, expires: Option<Option<Millis>>) -> Write {
         let edit = Edit::Put { value: value.into(), expires };
-        Write { id: WriteId::from_bytes([0; 16]), condition: None, expected: None, edit }
+        Write {
+            id: WriteId::from_bytes([0; 16]),
+            condition: None,
+            expected: None,
+            edit,
+            submitted: None,
+        }
     }
 
     fn saw(version: u64) -> Expected {

@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 
 use super::SerialOps;
 use super::plan::{Step, Write};
+use super::retries::Submitted;
 use super::round::Batch;
 use super::rows::Snapshot;
 use super::target::Target;
@@ -52,10 +53,16 @@ pub(super) struct Job {
     pub(super) write: Option<Write>,
     /// Whether a round with an unknown outcome proposed the write.
     pub(super) is_proposed: bool,
+    /// Set for a retry until its earlier attempts are fenced.
+    pub(super) unfenced: Option<Submitted>,
     reply: oneshot::Sender<Result<Answer, RequestError>>,
 }
 
 impl Job {
+    pub(super) fn submitted(&self) -> Option<Submitted> {
+        self.write.as_ref()?.submitted
+    }
+
     pub(super) fn answer(self, answer: Result<Answer, RequestError>) {
         // The client may have gone.
         drop(self.reply.send(answer));
@@ -140,7 +147,9 @@ impl SerialOps {
         let (number, writes) =
             (self.queues.numbers.fetch_add(1, Ordering::Relaxed), write.is_some());
         let (reply, answer) = oneshot::channel();
-        let job = Job { number, trace: context.id, deadline, write, is_proposed: false, reply };
+        let unfenced = write.as_ref().and_then(|it| it.submitted).filter(|it| it.0.retry.is_some());
+        let job =
+            Job { number, unfenced, trace: context.id, deadline, write, is_proposed: false, reply };
         if self.queues.push(name.clone(), job) {
             let (name, target) = (name.clone(), target.clone());
             self.spawn(|this| this.run_until_closed(name, target));

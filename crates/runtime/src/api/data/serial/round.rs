@@ -16,14 +16,14 @@ use meridian_types::{BatchId, Hlc, Millis, RequestId, WriteId};
 use super::SerialOps;
 use super::plan::{Changed, Plan, Step};
 use super::queue::{Answer, Job};
+use super::retries::{Barred, Submitted, remember};
 use super::rows::{Deltas, Snapshot};
 use super::state::{Expected, State};
 use super::target::Target;
+use crate::coordinate::refused;
 use crate::load::Budget;
 use crate::paxos::{DecidedWrite, Needs, SerialError};
-
-/// The number of write IDs that a register remembers, unless its last round had more.
-const RECENT_WRITES: usize = 32;
+use crate::replica::reply_lost;
 
 /// The pause between two rounds while a transaction that has claimed the key is undecided.
 const CLAIM_PAUSE_MS: u64 = 20;
@@ -50,6 +50,7 @@ struct Proposal {
     steps: Vec<Result<Step, RequestError>>,
     /// The IDs of all writes.
     ids: Vec<WriteId>,
+    submitted: Vec<Submitted>,
     /// The applied writes and their deltas.
     write: DecidedWrite,
 }
@@ -68,9 +69,12 @@ impl Change for Propose<'_> {
         if has_retry || proposal.write.deltas.is_empty() || !proposal.snapshot.covers(&last) {
             return Next::Refuse;
         }
-        let mut next = proposal.write.clone();
-        let kept = RECENT_WRITES.saturating_sub(next.recent.len());
-        next.recent.splice(..0, last.recent.iter().rev().take(kept).rev().copied());
+        let now = proposal.snapshot.now;
+        if proposal.submitted.iter().any(|it| it.check(&last, now).is_some()) {
+            return Next::Refuse;
+        }
+        let recent = remember(&last.recent, &proposal.write.recent, now);
+        let next = DecidedWrite { recent, fences: last.fences, ..proposal.write.clone() };
         Next::Write(Some(next.to_bytes()))
     }
 }
@@ -90,10 +94,17 @@ impl SerialOps {
         }
         let timeout = std::time::Duration::from_millis(deadline.since(now));
         let context = CallContext { id, timeout };
+        let budget = Budget::new(&context, now);
+        let retries = Vec::from_iter(batch.jobs.iter().filter_map(|job| job.unfenced));
+        if !retries.is_empty() {
+            Box::pin(self.claims.fence(&budget, target, &retries)).await?;
+            batch.jobs.iter_mut().for_each(|job| job.unfenced = None);
+            // The next round gets the time that is left.
+            return Ok(());
+        }
         if batch.expects_no_change(self.env.wall()) {
             return self.answer_at_rest(&context, target, batch).await;
         }
-        let budget = Budget::new(&context, now);
         let cell = OnceLock::new();
         let (id, change) = (WriteId(self.env.fresh_uuid()), Propose(&cell));
         let operation = Operation::Write { id, tried: None, change };
@@ -154,9 +165,18 @@ impl SerialOps {
         };
         let mut writes = batch.jobs.iter().filter_map(|job| job.write.as_ref());
         let has_retry = writes.any(|write| last.stamp_of(write.id).is_some());
-        if !has_retry && let Some(steps) = batch.refusals(snapshot.state.clone(), snapshot.now) {
+        if !has_retry
+            && !batch.refuse_barred(target, &last, snapshot.now)
+            && let Some(steps) = batch.refusals(snapshot.state.clone(), snapshot.now)
+        {
             let (snapshot, write) = (Arc::new(snapshot), DecidedWrite::default());
-            batch.answer(&Proposal { snapshot, steps, ids: Vec::new(), write });
+            batch.answer(&Proposal {
+                snapshot,
+                steps,
+                ids: Vec::new(),
+                submitted: Vec::new(),
+                write,
+            });
         }
         Ok(())
     }
@@ -204,7 +224,9 @@ impl SerialOps {
                 let stamp = stamp_of(&job).unwrap_or_default();
                 job.answer(Ok(Answer::Repeated(stamp, Arc::clone(snapshot))));
             }
-        } else if proposal.write.deltas.is_empty() {
+        } else if !batch.refuse_barred(target, &last, snapshot.now)
+            && proposal.write.deltas.is_empty()
+        {
             batch.answer(proposal);
         }
         Ok(())
@@ -245,7 +267,8 @@ impl SerialOps {
             step.as_ref().ok().filter(|step| step.applied).map(|step| (*id, step.after.stamp))
         });
         write.recent = applied.collect();
-        Ok(Proposal { snapshot: Arc::new(snapshot), steps, ids, write })
+        let submitted = jobs.iter().filter_map(Job::submitted).collect();
+        Ok(Proposal { snapshot: Arc::new(snapshot), steps, ids, submitted, write })
     }
 
     /// Frees the dots of earlier rounds. `snapshot` must cover a decision with a higher ballot.
@@ -260,6 +283,23 @@ impl SerialOps {
 }
 
 impl Batch {
+    /// Answers the writes that must not run, and returns whether there were any.
+    fn refuse_barred(&mut self, target: &Target, last: &DecidedWrite, now: Millis) -> bool {
+        let (check, before) = (|job: &Job| job.submitted()?.check(last, now), self.jobs.len());
+        for job in self.jobs.extract_if(.., |job| check(job).is_some()) {
+            let error = if job.is_proposed || check(&job) == Some(Barred::Forgotten) {
+                reply_lost(target.level())
+            } else {
+                refused(
+                    target.level(),
+                    "a retry has overtaken the write, or the nodes' clocks differ",
+                )
+            };
+            job.answer(Err(error));
+        }
+        self.jobs.len() < before
+    }
+
     /// Whether the previous round's result suggests that no request changes the key. It suggests
     /// that once, so a ballot follows a wrong guess.
     fn expects_no_change(&mut self, now: Millis) -> bool {

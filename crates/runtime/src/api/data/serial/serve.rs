@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join;
+use meridian_coordinator::leadership::Submission;
 use meridian_crdt::{Context, ContextToken, TokenScope};
 use meridian_service::{CallContext, Condition, Mistyped, RequestError};
 use meridian_types::{Hlc, WriteId};
@@ -11,12 +12,13 @@ use meridian_types::{Hlc, WriteId};
 use super::SerialOps;
 use super::plan::{Step, Write};
 use super::queue::Answer;
+use super::retries::Submitted;
 use super::rows::Snapshot;
 use super::state::{Expected, State};
 use super::target::Target;
 use crate::api::data::command::{Action, ValueCommand, ValueReply};
 use crate::cluster::TableRef;
-use crate::coordinate::{Candidates, another_may_accept};
+use crate::coordinate::another_may_accept;
 use crate::load::{Budget, Forwarded};
 use crate::paxos::DecidedWrite;
 
@@ -48,29 +50,13 @@ impl SerialOps {
         self.reply(budget, target, command, answer).await
     }
 
-    /// The replicas that may propose, in an order that all nodes share, so that concurrent commands
-    /// meet in one round instead of outbidding each other. Safety does not depend on it.
-    pub(in crate::api::data) fn proposers(
-        &self,
-        table: &Arc<TableRef>,
-        command: &ValueCommand,
-    ) -> Result<Candidates, RequestError> {
-        let key = self.target_of(table, command)?.key;
-        let mut nodes = key.acceptors;
-        nodes.sort_unstable();
-        let start = key.row.vnode.0 as usize % nodes.len().max(1);
-        nodes.rotate_left(start);
-        nodes.retain(|node| self.cluster.is_alive(*node));
-        nodes.sort_by_key(|node| self.cluster.is_suspect(*node));
-        Ok(nodes.into())
-    }
-
     /// Runs a command in a round of this node.
     pub(in crate::api::data) async fn propose(
         self: &Arc<Self>,
         budget: &Budget,
         table: &Arc<TableRef>,
         command: &ValueCommand,
+        submission: Option<Submission>,
     ) -> Result<ValueReply, RequestError> {
         let target = &self.target_of(table, command)?;
         self.replica.check_writable()?;
@@ -80,6 +66,7 @@ impl SerialOps {
             condition: command.condition,
             expected,
             edit,
+            submitted: submission.map(|it| Submitted(it, self.env.wall())),
         });
         loop {
             let answer = self.enqueue(&budget.left(self.env.now()), target, write.clone()).await?;

@@ -1,0 +1,113 @@
+//! The rules by which a serial write applies once, although its coordinator has retried it.
+//!
+//! A retry first decides a fence, after which no earlier attempt can be decided. It then looks for
+//! its write ID in the register.
+
+use meridian_coordinator::leadership::Submission;
+use meridian_types::{Hlc, Millis, WriteId};
+
+use crate::paxos::DecidedWrite;
+
+/// A register remembers this many write IDs, and up to [`MAX_RECENT`] of the last [`RECENT_MS`].
+const MIN_RECENT: usize = 32;
+const MAX_RECENT: usize = 1_024;
+const RECENT_MS: u64 = 5_000;
+
+/// The allowance for the clocks of other proposers when the age of an ID matters.
+const SKEW_MS: u64 = 1_000;
+
+/// How long a fence is kept, and so how old a submission may be. An idle register stays longer.
+const FENCE_MS: u64 = 300_000;
+
+/// Why a write whose ID the register does not list must not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Barred {
+    /// Its coordinator may have retried it.
+    Fenced,
+    /// It is a retry, and the register may have forgotten its first attempt.
+    Forgotten,
+}
+
+/// A submission and the time of its arrival.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Submitted(pub(super) Submission, pub(super) Millis);
+
+impl Submitted {
+    /// Refuses the earlier attempts from now on.
+    pub(super) fn fence(self, last: &mut DecidedWrite) {
+        let Self(Submission { coordinator, retry: Some(retry), .. }, now) = self else { return };
+        last.fences.retain(|_, fence| is_current(*fence, now, 2 * FENCE_MS));
+        let fence = last.fences.entry(coordinator).or_default();
+        *fence = retry.last.max(*fence);
+    }
+
+    pub(super) fn check(self, last: &DecidedWrite, now: Millis) -> Option<Barred> {
+        let Self(Submission { coordinator, sent, retry }, arrived) = self;
+        let fence = last.fences.get(&coordinator).filter(|it| is_current(**it, now, 2 * FENCE_MS));
+        if !is_current(sent, now, FENCE_MS) || fence.is_some_and(|fence| sent <= *fence) {
+            return Some(Barred::Fenced);
+        }
+        let age_ms = retry?.age_ms + now.since(arrived) + SKEW_MS;
+        let kept = if age_ms < RECENT_MS { MAX_RECENT } else { MIN_RECENT };
+        let reaches_back = now.since(last.recent.first()?.1.millis()) > age_ms;
+        (last.recent.len() >= kept && !reaches_back).then_some(Barred::Forgotten)
+    }
+}
+
+/// A time far in the future comes from a wrong clock.
+fn is_current(time: Hlc, now: Millis, within_ms: u64) -> bool {
+    time.millis().0.abs_diff(now.0) <= within_ms
+}
+
+/// The write IDs that a register keeps after a round has added `new`.
+pub(super) fn remember(
+    old: &[(WriteId, Hlc)],
+    new: &[(WriteId, Hlc)],
+    now: Millis,
+) -> Vec<(WriteId, Hlc)> {
+    let aged = old.iter().take_while(|(_, stamp)| now.since(stamp.millis()) > RECENT_MS).count();
+    let beyond = |limit| (old.len() + new.len()).saturating_sub(limit).min(old.len());
+    [&old[aged.clamp(beyond(MAX_RECENT), beyond(MIN_RECENT))..], new].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_coordinator::leadership::Retry;
+    use meridian_types::{DcId, NodeId};
+
+    use super::*;
+
+    fn submitted(at: u64, first: Option<u64>) -> Submitted {
+        let time = |at| Hlc::new(Millis(at), 0);
+        let retry = first.map(|it| Retry { last: time(it), age_ms: at - it, dc: DcId(1) });
+        Submitted(Submission { coordinator: NodeId(1), sent: time(at), retry }, Millis(at))
+    }
+
+    #[test]
+    fn a_retry_bars_its_first_attempt_also_after_the_register_is_collected() {
+        let (mut last, attempts) =
+            (DecidedWrite::default(), [submitted(10, None), submitted(20, Some(10))]);
+        attempts[1].fence(&mut last);
+        assert_eq!(attempts.map(|it| it.check(&last, Millis(30))), [Some(Barred::Fenced), None]);
+        assert_eq!(
+            attempts[0].check(&DecidedWrite::default(), Millis(600_000)),
+            Some(Barred::Fenced)
+        );
+    }
+
+    #[test]
+    fn a_retry_never_runs_once_its_id_is_forgotten() {
+        let [own, other] = [1, 2].map(|byte| WriteId::from_bytes([byte; 16]));
+        for every_ms in [1, 10, 1_000] {
+            let mut last =
+                DecidedWrite { recent: vec![(own, Hlc::ZERO)], ..DecidedWrite::default() };
+            for now in (1..1_100).map(|step| Millis(step * every_ms)) {
+                last.recent = remember(&last.recent, &[(other, Hlc::new(now, 0))], now);
+                let barred = submitted(now.0, Some(0)).check(&last, now);
+                assert!(last.stamp_of(own).is_some() || barred == Some(Barred::Forgotten));
+                assert!(now.0 > 1_000 || barred.is_none());
+            }
+            assert!(last.stamp_of(own).is_none() && last.recent.len() <= MAX_RECENT);
+        }
+    }
+}
