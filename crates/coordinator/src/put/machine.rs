@@ -11,6 +11,9 @@ use crate::message::{Refusal, WriteDelta};
 use crate::plan::WritePlan;
 use crate::tally::{Tally, Verdict};
 
+/// How long a write that needs other datacenters relies on their forwarders, which may be paused.
+const FORWARDER_WAIT_MS: u64 = 400;
+
 /// Runs one write. See the crate's documentation for the states.
 ///
 /// INVARIANT: one reply; one hint at most for a replica; at the end every replica has acked or has
@@ -38,6 +41,7 @@ enum State {
     /// Copies are out, or hints are kept.
     Replicating {
         hint_at: Millis,
+        bypass_at: Millis,
     },
     Done,
 }
@@ -123,6 +127,9 @@ impl PutMachine {
             (PutEvent::HintStored { .. }, _) => self.tally.hint_stored(),
             (PutEvent::Minted(_) | PutEvent::MintFailed(_) | PutEvent::TimePassed, _) => {}
         }
+        if self.bypass_due().is_some_and(|due| now >= due) {
+            (0..self.copies.len()).for_each(|at| self.replace_forwarder(at, out));
+        }
         self.hint_the_silent(now, out);
         self.answer(now, out);
         self.finish(now, out);
@@ -134,12 +141,21 @@ impl PutMachine {
         let answer = (!self.answered).then_some(self.timing.deadline);
         let rest = match self.state {
             State::Minting => Some(self.give_up_minting_at()),
-            State::Replicating { hint_at } => {
+            State::Replicating { hint_at, .. } => {
                 self.copies.iter().any(Copy::is_silent).then_some(hint_at)
             }
             State::Done => return None,
         };
-        answer.into_iter().chain(rest).min()
+        answer.into_iter().chain(rest).chain(self.bypass_due()).min()
+    }
+
+    /// When the replicas behind the forwarders get their copies directly.
+    fn bypass_due(&self) -> Option<Millis> {
+        let State::Replicating { bypass_at, .. } = self.state else { return None };
+        let waits = !self.answered
+            && matches!(self.level, ConsistencyLevel::Quorum | ConsistencyLevel::EachQuorum);
+        (waits && self.copies.iter().any(|copy| copy.sent == Sent::ToForwarder))
+            .then_some(bypass_at)
     }
 
     /// Whether the machine is at its end.
@@ -166,7 +182,10 @@ impl PutMachine {
 
     fn minted(&mut self, delta: Delta, now: Millis, out: &mut PutActions) {
         self.delta = Some(delta);
-        self.state = State::Replicating { hint_at: now.plus(self.timing.hint_after_ms) };
+        self.state = State::Replicating {
+            hint_at: now.plus(self.timing.hint_after_ms),
+            bypass_at: now.plus(FORWARDER_WAIT_MS),
+        };
         self.acked(self.leader);
         self.send_copies(out);
         for at in 0..self.copies.len() {
@@ -262,7 +281,7 @@ impl PutMachine {
     }
 
     fn hint_the_silent(&mut self, now: Millis, out: &mut PutActions) {
-        let State::Replicating { hint_at } = self.state else { return };
+        let State::Replicating { hint_at, .. } = self.state else { return };
         if now < hint_at {
             return;
         }

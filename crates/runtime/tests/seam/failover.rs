@@ -355,3 +355,16 @@ fn a_serial_write_that_arrives_after_its_retry_has_failed_is_refused() {
     cluster.world.pass(1_000);
     assert!(KEYS.iter().all(|key| cluster.get(3, key, ConsistencyLevel::Serial).is_empty()));
 }
+
+#[test]
+fn a_write_reaches_another_datacenter_past_a_silent_forwarder() {
+    let dcs = [(DcId(1), "dc", 1), (DcId(2), "far", 3)];
+    let cluster = Cluster::replicated(&dcs, &[("dc", 1), ("far", 3)], SyncPolicy::default());
+    cluster.world.pass(5_000);
+    for victim in 2..=4 {
+        cluster.world.island.lock().insert(NodeId(victim));
+        cluster.put(1, "k", "value", ConsistencyLevel::Quorum);
+        cluster.put(1, "k", "value", ConsistencyLevel::EachQuorum);
+        heal(&cluster);
+    }
+}

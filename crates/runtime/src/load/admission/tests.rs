@@ -178,3 +178,11 @@ fn overlapped_writes_cause_no_refusals_after_a_stall() {
     node.answer(1);
     assert_eq!(node.offer(1), 1);
 }
+
+#[test]
+fn a_large_request_that_waits_for_a_replica_refuses_no_other() {
+    let mut node = Driven::new();
+    assert_eq!(node.admission.admit(8 << 20, LEFT_MS, node.now), Ok(()));
+    (0..5).for_each(|_| node.tick_late(0));
+    assert_eq!(node.offer(10), 10);
+}
