@@ -12,7 +12,7 @@ pub(crate) fn keep_program() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     let refused = mapped_code(&maps).filter_map(|pages| keep(&pages).err()).last();
     if let Some(error) = refused {
-        tracing::info!(%error, "cannot lock the executable in memory; raise the limit to 64 MB (`ulimit -l`, LimitMEMLOCK)");
+        tracing::info!(%error, "cannot lock the executable in memory; raise the limit to 128 MB (`ulimit -l`, LimitMEMLOCK)");
     }
 }
 
