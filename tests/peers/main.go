@@ -33,6 +33,7 @@ type suite func(*bench, *sandbox) ([]table, error)
 var suites = map[string]suite{
 	"node":         compareNode,
 	"instructions": countInstructions,
+	"merges":       measureMergedReads,
 	"lists":        measureLists,
 	"cluster":      compareCluster,
 	"growth":       measureGrowth,
@@ -42,7 +43,7 @@ var suites = map[string]suite{
 func main() {
 	log.SetFlags(log.Ltime)
 	var b bench
-	names := flag.String("suites", "node,instructions,lists,growth,overload,cluster", "the suites to run, separated by commas")
+	names := flag.String("suites", "node,instructions,lists,merges,growth,overload,cluster", "the suites to run, separated by commas")
 	asJSON := flag.Bool("json", false, "print JSON instead of tables")
 	flag.IntVar(&b.rounds, "rounds", 3, "rounds per figure, of which the median is reported")
 	flag.DurationVar(&b.duration, "duration", 10*time.Second, "length of a timed round")
@@ -70,7 +71,7 @@ func (b *bench) run(names []string, asJSON bool) error {
 	}
 	for _, name := range names {
 		if suites[name] == nil {
-			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, growth, overload and cluster", name)
+			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, merges, growth, overload and cluster", name)
 		}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
