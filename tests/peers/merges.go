@@ -14,8 +14,11 @@ func measureMergedReads(b *bench, s *sandbox) ([]table, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.output(b.binary, "table", "create", "redis.db1", "--policy", "merge:union-json", "--data", node.dir); err != nil {
-		return nil, err
+	// redis-benchmark can select only a numbered database.
+	for _, words := range []string{"table drop redis.db1 --yes", "table create redis.db1 --policy merge:union-json"} {
+		if _, err := s.output(b.binary, append(strings.Fields(words), "--data", node.dir)...); err != nil {
+			return nil, err
+		}
 	}
 	address := node.Nodes[0].Resp
 	host, port, _ := net.SplitHostPort(address)
