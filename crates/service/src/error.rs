@@ -288,6 +288,10 @@ const FORBIDDEN: &str = "permission denied";
 const CURSOR_EXPIRED: &str = "cursor expired";
 
 impl RequestError {
+    /// The `what` of a transaction that is refused only because of nodes or data of an older release.
+    #[doc(hidden)]
+    pub const BEFORE_UPGRADE: &str = "transaction before the upgrade";
+
     /// The refusal of a request that the client may not make. Its code is [`ErrorCode::FORBIDDEN`].
     #[must_use]
     pub fn forbidden(why: String) -> Self {

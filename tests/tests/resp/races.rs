@@ -280,6 +280,16 @@ fn watch_loses_no_update_on_an_lww_table_at_one(clients: &mut [Client]) {
     assert_eq!(end.items().iter().map(Value::number).collect::<Vec<_>>(), [60; 4]);
 }
 
+fn one_of_two_serial_moves_to_another_keyspace_wins(clients: &mut [Client]) {
+    for round in 0..10 {
+        let (select, key) = ("SELECT other.plain;CONSISTENCY SERIAL", format!("moved:{round}"));
+        assert!(clients[2].tell(&format!("{select};SET {key} v")).is_ok());
+        let moved = both(clients, |client, n| client.tell(&format!("{select};MOVE {key} {n}")));
+        assert!(moved.contains(&Integer(0)) && moved.contains(&Integer(1)), "{moved:?}");
+        assert_eq!([0, 1].map(|n| clients[2].tell(&format!("SELECT {n};EXISTS {key}"))), moved);
+    }
+}
+
 fn a_refused_command_changes_nothing(clients: &mut [Client]) {
     let member = "m".repeat(100_000);
     let replies = clients[0].pipeline(&format!("SADD refused a {member} b;EXISTS refused"));
@@ -312,7 +322,9 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
     }
     let cluster = Cluster::start("three-node").await?;
     cluster.meridian(&["table", "create", "redis.plain", "--policy", "lww"])?;
+    cluster.meridian(&["table", "create", "other.plain", "--policy", "lww"])?;
     let cases = named![
+        one_of_two_serial_moves_to_another_keyspace_wins,
         readers_see_whole_commands,
         readers_see_whole_commands_across_pages,
         readers_see_whole_transactions,

@@ -127,9 +127,9 @@ impl<'a> KeyMove<'a> {
             }
             let delete = source.guarded(from, guard, vec![source.target().delete(from.clone())]);
             match source.caller()?.transact_all(vec![delete, write]).await {
-                // A node of internode protocol 3 cannot stage an untyped, serial or very large
-                // key, and no node can stage a separate serial value.
-                Err(RequestError::InvalidArgument { .. }) => {}
+                Err(RequestError::InvalidArgument {
+                    what: RequestError::BEFORE_UPGRADE, ..
+                }) => {}
                 parts => return Ok(parts?.iter().all(|it| it.results.is_some()).then_some(true)),
             }
         }

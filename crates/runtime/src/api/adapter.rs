@@ -4,7 +4,7 @@ use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::{
     BatchOutcome, CallContext, InSession, KeyElement, KeyOutcome, KeyPart, MultiGet, Outcome,
-    Program, PutOutcome, ReadValue, Request, RequestError, SessionOutcome, Transaction,
+    Program, PutOutcome, ReadValue, Request, RequestError, Results, SessionOutcome, Transaction,
     TransactionOutcome,
 };
 use meridian_types::ConsistencyLevel;
@@ -67,8 +67,14 @@ pub(crate) async fn transact(
     let outcome = write.as_ref().map(|write| write.action.outcome());
     batch.commands.push(write.map_or(Command::Program(transaction), Command::Value));
     let mut replies = path.run(call, &mut batch).await?;
-    let outcome =
-        outcome.into_iter().fold(replies.take_only()?, Reply::of_program).into_program()?;
+    let outcome = match (replies.take_only()?, outcome) {
+        (Reply::Value(reply), Some(outcome)) => TransactionOutcome {
+            stamp: reply.stamp,
+            results: Some(Results::Outcomes(vec![outcome(reply)])),
+            ..TransactionOutcome::default()
+        },
+        (reply, _) => reply.into_program()?,
+    };
     Ok(TransactionOutcome { session: replies.session, ..outcome })
 }
 

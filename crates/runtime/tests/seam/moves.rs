@@ -76,7 +76,7 @@ fn a_serial_move_or_its_rival_takes_effect_whole() {
     {
         let (cluster, mut winners) = (cluster(policy), Vec::new());
         for (after_ms, victim) in (0..70).step_by(3).flat_map(|it| [(it, 1), (it, 99)]) {
-            let tag = if after_ms % 2 == 1 { "{one slot}" } else { "" };
+            let tag = if after_ms % 2 == 1 && policy != Typed { "{one slot}" } else { "" };
             let keys =
                 ["from", "to"].map(|name| format!("{tag}{name}/{policy:?}/{after_ms}/{victim}"));
             let keys = keys.each_ref().map(String::as_str);

@@ -112,13 +112,6 @@ impl Reply {
         }
     }
 
-    /// The reply to a program that may have run as a value command.
-    pub(crate) fn of_program(self, outcome: fn(ValueReply) -> Outcome) -> Self {
-        let Self::Value(reply) = self else { return self };
-        let (stamp, results) = (reply.stamp, Some(Results::Outcomes(vec![outcome(reply)])));
-        Self::Program(TransactionOutcome { results, stamp, ..TransactionOutcome::default() })
-    }
-
     pub(crate) fn into_program(self) -> Result<TransactionOutcome, RequestError> {
         if let Self::Program(outcome) = self { Ok(outcome) } else { Err(unexpected_reply()) }
     }

@@ -517,5 +517,6 @@ fn check_size(held: &[Held], most: usize) -> Result<(), RequestError> {
         "a transaction across slots can write at most {most} elements and {MAX_DELTA_BYTES} \
          bytes; nothing was written"
     );
-    Err(RequestError::InvalidArgument { what: "transaction", why })
+    let what = if most < MAX_DELTAS { RequestError::BEFORE_UPGRADE } else { "transaction" };
+    Err(RequestError::InvalidArgument { what, why })
 }

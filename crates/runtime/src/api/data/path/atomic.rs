@@ -123,13 +123,9 @@ impl AtomicBatches {
         let split = commands.iter().map(|command| self.serial.split(command));
         let (writes, guards): (Vec<_>, Vec<_>) = split.collect::<Result<_, _>>()?;
         match self.commit_guarded(scope, (&writes, &guards), check_batch(&writes)?).await {
-            Ok(replies) => Ok(replies
-                .into_iter()
-                .map(|it| it.of_program(|put| Outcome::Put(put.into())))
-                .collect()),
             // The request path must not repeat it: the guards would fail on its own writes.
             Err(error) if error.effect() == Effect::Unknown => Err(undecided(level, error)),
-            Err(error) => Err(error),
+            result => result,
         }
     }
 

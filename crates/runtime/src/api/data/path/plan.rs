@@ -188,7 +188,8 @@ impl Planner {
                 self.check_value(&table, command)?;
                 self.store.vnode_of(&command.key)
             }
-            Command::Program(part) if self.can_stage_row(&table, part) => {
+            Command::Program(part) if Self::can_stage_row(&table, part) => {
+                self.check_upgraded()?;
                 only_command(part)?.iter().try_for_each(|it| self.check_value(&table, it))?;
                 self.locate(part)?
             }
@@ -215,23 +216,30 @@ impl Planner {
         if let Command::Program(part) = command
             && part.watched.is_empty()
             && !part.with_versions
-            && !self.cluster.has_non_voter()
             && let Some(write) = only_command(part)?.filter(replaces_value)
+            && write.context.is_some()
         {
+            self.check_upgraded()?;
             check_support(Feature::Write { is_blind: false }, &table, write.level)?;
             return self.check_value(&table, &write).map(|()| (table, write));
         }
-        let why = "at a serial level each part must be one put or delete, and every node must be upgraded";
+        let why = "at a serial level each part must be one put or delete with a context";
         Err(invalid("transaction", why))
     }
 
-    /// Whether a part is one write that replaces a plain key whole, as in a rename. A node of
-    /// internode protocol 3 cannot stage that.
-    fn can_stage_row(&self, table: &TableRef, part: &Transaction) -> bool {
+    /// A node of internode protocol 3 stages no plain key, and knows no claims.
+    fn check_upgraded(&self) -> Result<(), RequestError> {
+        match self.cluster.has_non_voter() {
+            true => Err(invalid(RequestError::BEFORE_UPGRADE, "every node must be upgraded first")),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether a part is one write that replaces a plain key whole, as in a rename.
+    fn can_stage_row(table: &TableRef, part: &Transaction) -> bool {
         let is_blind = |it: ValueCommand| replaces_value(&it) && it.context.is_none();
         !table.is_typed()
             && !part.with_versions
-            && !self.cluster.has_non_voter()
             && only_command(part).is_ok_and(|command| command.is_some_and(is_blind))
     }
 

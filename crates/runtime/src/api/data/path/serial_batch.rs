@@ -53,8 +53,9 @@ impl SerialBatches {
     /// Splits a compare-and-set into its write at the quorum level and its guard.
     pub(super) fn split(&self, command: &Command) -> Result<(Command, SerialGuard), RequestError> {
         let (table, mut write) = self.planner.plan_serial_part(command)?;
-        let version = version_of(write.context.take())
-            .ok_or_else(|| invalid("context", "each key needs the version of a serial read"))?;
+        let version = version_of(write.context.take()).ok_or_else(|| {
+            invalid(RequestError::BEFORE_UPGRADE, "a context has no version; convert the table")
+        })?;
         let target = self.serial.target_of(&table, &write)?;
         let read = ValueCommand {
             action: Action::Get,
@@ -63,12 +64,7 @@ impl SerialBatches {
             ..write.clone()
         };
         write.level = target.quorum();
-        // Typed keys of one slot must share a part, and a plain key is staged only as a program.
-        let write = match table.is_typed() {
-            true => Command::Value(write),
-            false => Command::Program(write.into_transaction()),
-        };
-        Ok((write, SerialGuard { target, read, version }))
+        Ok((Command::Program(write.into_transaction()), SerialGuard { target, read, version }))
     }
 
     /// Each guard comes with the index of its part.
