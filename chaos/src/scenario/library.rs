@@ -84,6 +84,7 @@ const EXPERIMENTS: &[(&str, &str)] = &[
     ("partition", include_str!("../../experiments/partition.toml")),
     ("puts-failover", include_str!("../../experiments/puts-failover.toml")),
     ("restarts", include_str!("../../experiments/restarts.toml")),
+    ("serial-failover", include_str!("../../experiments/serial-failover.toml")),
     ("smoke", include_str!("../../experiments/smoke.toml")),
     ("soak", include_str!("../../experiments/soak.toml")),
     ("splits", include_str!("../../experiments/splits.toml")),

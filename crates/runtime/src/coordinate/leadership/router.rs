@@ -189,9 +189,10 @@ impl LeaderRouter {
         }
         match select(pin!(reply), pin!(self.rpc.fallen_silent(node))).await {
             Either::Left((reply, _)) => reply,
-            Either::Right(_) => {
-                Err(undecided(level, format!("{} does not answer", self.cluster.name_of(node))))
-            }
+            Either::Right(_) => Err(undecided(
+                level,
+                format!("forwarded to {}: it does not answer", self.cluster.name_of(node)),
+            )),
         }
     }
 
@@ -236,6 +237,8 @@ impl LeaderRouter {
                     | RequestError::Overloaded { .. }
             );
             let repeats = error.effect() == Effect::Unknown || unknown.is_some() && is_transient;
+            // Only the last proposer can still decide a serial write, so its error matters.
+            unknown.take_if(|_| !is_ordered(level) && error.effect() == Effect::Unknown);
             let (error, pause) = (unknown.take().unwrap_or(error), 1 << retries);
             if !repeats
                 || retries == MAX_RETRIES
