@@ -4,7 +4,7 @@ import { Json } from "../meridian";
 // `string` instead of `Json`.
 export function merge(siblings: Json[]): Json {
   const badges = new Set<string>();
-  let bestScore: i64 = 0;
+  let bestScore: i64 = i64.MIN_VALUE;
   for (let i = 0; i < siblings.length; i++) {
     // Without `only`, a merge would drop the fields that it does not know.
     const player = siblings[i].only(["badges", "best_score"]);
