@@ -31,7 +31,9 @@ pub(super) async fn run(run: Arc<Run>, dc: DcId, mut draw: Draw) {
     while run.wait_until(next).await {
         let began = run.now();
         let Some(kind) = weighed(&mix, &mut client.draw) else { return };
-        client.call(kind).await;
+        if workload.has_begun(kind, began) {
+            client.call(kind).await;
+        }
         if client.draw.below(100) < u64::from(workload.hop_percent) {
             client.node = client.draw.pick(&run.members(None)).copied().unwrap_or(client.node);
         }

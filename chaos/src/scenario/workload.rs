@@ -45,6 +45,9 @@ pub struct Workload {
     pub batch: u32,
     /// Which operations, by weight.
     pub mix: BTreeMap<OpKind, u32>,
+    /// The operations that begin later, and when.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub after: BTreeMap<OpKind, Micros>,
     /// Levels of reads, by weight.
     #[serde(default = "default_levels")]
     pub reads: BTreeMap<ConsistencyLevel, u32>,
@@ -260,6 +263,10 @@ impl OpKind {
 pub(super) type Wrong<'a> = (&'a str, String, &'a str);
 
 impl Workload {
+    pub(crate) fn has_begun(&self, kind: OpKind, now: Micros) -> bool {
+        self.after.get(&kind).is_none_or(|start| now >= *start)
+    }
+
     pub(super) fn check(&self) -> Result<(), Wrong<'_>> {
         let within = |key, value: u32, most: u32, allowed| {
             if value <= most { Ok(()) } else { Err((key, value.to_string(), allowed)) }

@@ -200,6 +200,9 @@ impl Client {
 
     async fn operate(&mut self) {
         let Some(kind) = weighed(&self.workload.mix, &mut self.draw) else { return };
+        if !self.workload.has_begun(kind, self.now()) {
+            return;
+        }
         if kind.is_command() {
             let me = (Owner::Client(self.number), self.node, self.dc);
             let (what, session) = ((kind, &*self.workload), &mut self.command_session);
