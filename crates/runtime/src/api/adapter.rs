@@ -11,8 +11,9 @@ use meridian_types::ConsistencyLevel;
 
 use super::data::{
     Action, Batch, Command, Origin, Replies, Reply, RequestPath, ValueCommand, ValueReply,
-    only_command, scope_of,
+    is_serial_assignment, only_command, scope_of,
 };
+use crate::coordinate::refused;
 
 /// How the replies to a request's commands become its outcome.
 #[derive(Clone, Copy)]
@@ -21,7 +22,8 @@ enum Shape {
     Delete {
         reports_existed: bool,
     },
-    /// A change, a scan or the read of a key. That of a plain key may omit its value.
+    Change(ConsistencyLevel),
+    /// A scan or the read of a key. That of a plain key may omit its value.
     Other {
         with_value: bool,
     },
@@ -132,10 +134,11 @@ fn add_commands(batch: &mut Batch<'_>, request: Request) -> Result<Shape, Reques
         Request::Change(mut change) => {
             let (table, keys) = (change.table.clone(), vec![change.key.clone()]);
             let (level, write_id) = (change.consistency, change.write_id.take());
+            batch.is_atomic = is_serial_assignment(&change);
             let program = Program::Requests(vec![Request::Change(change)]);
             let mut transaction = Transaction::new(table, keys, program, level);
             transaction.write_id = write_id;
-            (Command::Program(transaction), Shape::Other { with_value: true })
+            (Command::Program(transaction), Shape::Change(level))
         }
         Request::ReadKey(read) => {
             let with_value = read.part != KeyPart::Kind;
@@ -172,6 +175,12 @@ fn outcome_of(shape: Shape, replies: &mut Replies) -> Result<Outcome, RequestErr
             let existed = done.existed.filter(|_| reports_existed);
             Outcome::Put(PutOutcome { applied, existed, ..done })
         }
+        Shape::Change(level) => match replies.take_only()? {
+            Reply::Program(TransactionOutcome { results: None, .. }) => {
+                return Err(refused(level, "another client wrote the key meanwhile"));
+            }
+            reply => reply.into_only_outcome()?,
+        },
         Shape::Other { with_value } => match replies.take_only()? {
             Reply::Value(reply) => Outcome::Key(as_string(reply.values, with_value)?),
             Reply::Elements(key) => Outcome::Key(key),

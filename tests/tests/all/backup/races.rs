@@ -98,9 +98,12 @@ async fn a_new_key_of_another_type_is_never_replaced() -> Result<()> {
         }
         Ok(())
     };
-    for (location, words) in
-        [(rows, "import --key id"), (backups, "restore --allow-non-empty"), (export, "import")]
-    {
+    for (location, words) in [
+        (&rows, "import --key id"),
+        (&rows, "import --key id --consistency serial"),
+        (&backups, "restore --allow-non-empty"),
+        (&export, "import"),
+    ] {
         run(node, &format!("DEL {}", Vec::from_iter((0..KEYS).map(key)).join(" ")))?;
         let mut command =
             location.command(&format!("{words} --table redis.db0 --address {}", node.grpc))?;

@@ -8,7 +8,7 @@ use meridian_backup::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict,
 use meridian_client::operations::ImportRowsRequest;
 use meridian_client::{Kind, Operation};
 use meridian_service::{
-    Batch, Change, Expiry, Get, Mistyped, Outcome, Put, PutItem, Request, RequestError, Shows, Step,
+    Batch, Change, Expiry, Mistyped, Outcome, PutItem, Request, RequestError, Shows, Step,
 };
 use meridian_transfer::{Item, is_string};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, WriteId};
@@ -350,52 +350,15 @@ impl Loader<'_> {
     }
 
     async fn set_string(&self, row: &Sending) -> Result<Result<(), RequestError>, Failure> {
-        let written = match self.level {
-            ConsistencyLevel::Serial | ConsistencyLevel::LocalSerial => {
-                Box::pin(self.swap_string(row)).await
-            }
-            _ => Box::pin(self.session.call(self.string_change(row))).await.map(drop),
-        };
-        match written {
+        match Box::pin(self.session.call(self.string_change(row))).await {
+            // Before an upgrade ends, the serial levels take only puts.
+            Err(Failure::Request(
+                RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, .. }
+                | RequestError::Level { .. },
+            )) => Ok(Box::pin(self.batch(vec![row.item()])).await?.into_iter().collect()),
             Err(Failure::Request(error)) if concerns_one_row(&error) => Ok(Err(error)),
-            written => written.map(Ok),
+            written => written.map(|_| Ok(())),
         }
-    }
-
-    /// Paxos takes only puts. The read fails on a collection, and its context guards the put.
-    async fn swap_string(&self, row: &Sending) -> Result<(), Failure> {
-        let (table, consistency) = (&self.table.name, self.level);
-        for _ in 0..ATTEMPTS {
-            let get = Get {
-                table: table.clone(),
-                key: row.record.key.clone(),
-                consistency,
-                with_context: true,
-            };
-            let context = self.session.ask(Request::Get(get), |outcome| match outcome {
-                Outcome::Got(got) => got.context,
-                _ => None,
-            });
-            let item = PutItem { context: Some(context.await?), ..row.item() };
-            let put = Put {
-                table: table.clone(),
-                item,
-                condition: None,
-                consistency,
-                with_context: false,
-            };
-            if matches!(self.session.call(Request::Put(put)).await?, Outcome::Put(put) if put.applied)
-            {
-                return Ok(());
-            }
-        }
-        let why = "other clients keep changing the key".to_owned();
-        Err(Failure::Request(RequestError::Failed {
-            level: consistency,
-            acks: Vec::new(),
-            why,
-            write: false,
-        }))
     }
 
     fn string_change(&self, row: &Sending) -> Request {

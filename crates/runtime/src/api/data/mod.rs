@@ -26,7 +26,7 @@ pub(crate) use command::{Action, Command, Reply, ValueCommand, ValueReply};
 pub(crate) use folding::Folder;
 pub(crate) use path::{
     AtomicBatches, Batch, Committer, Dispatcher, Drain, Origin, Planner, Replies, RequestPath,
-    RowEvaluator, SerialBatches, only_command,
+    RowEvaluator, SerialBatches, is_serial_assignment, only_command,
 };
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;

@@ -120,8 +120,12 @@ impl AtomicBatches {
         if scope_of(level).is_none() || !matches!(commands[0], Command::Program(_)) {
             return self.commit_guarded(scope, (commands, &[]), (level, first)).await;
         }
-        let split = commands.iter().map(|command| self.serial.split(command));
-        let (writes, guards): (Vec<_>, Vec<_>) = split.collect::<Result<_, _>>()?;
+        let (mut writes, mut guards) = (Vec::new(), Vec::new());
+        for command in commands {
+            let (write, guard) = self.serial.split(scope.budget, command).await?;
+            writes.push(write);
+            guards.push(guard);
+        }
         match self.commit_guarded(scope, (&writes, &guards), check_batch(&writes)?).await {
             // The request path must not repeat it: the guards would fail on its own writes.
             Err(error) if error.effect() == Effect::Unknown => Err(undecided(level, error)),

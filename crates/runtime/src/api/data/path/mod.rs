@@ -30,7 +30,7 @@ pub(crate) use commit::Committer;
 pub(crate) use dispatch::Dispatcher;
 pub(crate) use drain::Drain;
 pub(crate) use evaluate::RowEvaluator;
-pub(crate) use plan::{Planner, only_command};
+pub(crate) use plan::{Planner, is_serial_assignment, only_command};
 pub(crate) use scope::Origin;
 use scope::Scope;
 pub(crate) use serial_batch::SerialBatches;
@@ -45,8 +45,8 @@ use crate::coordinate::OpenSession;
 use crate::env::{Env, millis};
 use crate::load::{Budget, Load};
 
-/// The first pause after a command has met unknown owners, in milliseconds. It doubles.
-const OWNERS_PAUSE_MS: u64 = 5;
+/// The first pause before a command is repeated, in milliseconds. It doubles.
+const RETRY_PAUSE_MS: u64 = 5;
 
 /// Commands that share an admission, a deadline and a session.
 pub(crate) struct Batch<'a> {
@@ -157,7 +157,7 @@ impl RequestPath {
         scope: Scope<'_>,
         command: &mut Command,
     ) -> Result<Reply, RequestError> {
-        let mut retry = OwnersRetry::new(scope, self.assign_write_id(command, false));
+        let mut retry = Retry::new(scope, self.assign_write_id(command, false));
         loop {
             let result = match self.planner.plan(command, scope.session.is_some()) {
                 Ok(plan) => self.dispatcher.dispatch(scope, &plan).await,
@@ -165,7 +165,10 @@ impl RequestPath {
             };
             match result {
                 Ok(reply) => return Ok(reply),
-                Err(error) => self.env.pause(retry.pause_after(error, &self.env)?).await,
+                Err(error) => {
+                    let are_alive = || self.planner.are_replicas_alive(command);
+                    self.env.pause(retry.pause_after(error, &self.env, are_alive)?).await;
+                }
             }
         }
     }
@@ -175,14 +178,18 @@ impl RequestPath {
         scope: Scope<'_>,
         commands: &mut [Command],
     ) -> Result<Results, RequestError> {
-        let mut retry = OwnersRetry::new(scope, true);
+        let mut retry = Retry::new(scope, true);
         for command in commands.iter_mut() {
             retry.is_repeatable &= self.assign_write_id(command, true);
         }
         loop {
             match self.atomic.commit(scope, commands).await {
                 Ok(replies) => return Ok(replies.into_iter().map(Ok).collect()),
-                Err(error) => self.env.pause(retry.pause_after(error, &self.env)?).await,
+                Err(error) => {
+                    let are_alive =
+                        || commands.iter().all(|it| self.planner.are_replicas_alive(it));
+                    self.env.pause(retry.pause_after(error, &self.env, are_alive)?).await;
+                }
             }
         }
     }
@@ -206,8 +213,8 @@ impl RequestPath {
     }
 }
 
-/// Repeats a command that met unknown owners. By then this node has learned them.
-struct OwnersRetry<'a> {
+/// Repeats a command that met unknown owners, or replicas that lag behind its session.
+struct Retry<'a> {
     scope: Scope<'a>,
     /// Whether another attempt would find what an earlier one wrote.
     is_repeatable: bool,
@@ -216,21 +223,34 @@ struct OwnersRetry<'a> {
     unknown: Option<RequestError>,
 }
 
-impl<'a> OwnersRetry<'a> {
+impl<'a> Retry<'a> {
     const fn new(scope: Scope<'a>, is_repeatable: bool) -> Self {
-        Self { scope, is_repeatable, pause_ms: OWNERS_PAUSE_MS, unknown: None }
+        Self { scope, is_repeatable, pause_ms: RETRY_PAUSE_MS, unknown: None }
     }
 
     /// The pause before the next attempt, or the command's final error.
-    fn pause_after(&mut self, error: RequestError, env: &Env) -> Result<u64, RequestError> {
+    fn pause_after(
+        &mut self,
+        error: RequestError,
+        env: &Env,
+        are_replicas_alive: impl FnOnce() -> bool,
+    ) -> Result<u64, RequestError> {
+        let (budget, now) = (self.scope.budget, env.now());
+        let left = millis(budget.left(now).timeout);
         let repeats = match error {
+            // The missing writes are on their way. The last attempt keeps half of the time.
+            RequestError::SessionBehind { .. } => {
+                !self.scope.is_forwarded()
+                    && budget.spent_ms(now) + 2 * self.pause_ms < left
+                    && are_replicas_alive()
+            }
             RequestError::OwnersChanged { write: true, .. } => self.is_repeatable,
             // While nothing is written, the coordinator may have to choose another replica.
             RequestError::OwnersChanged { .. } => !self.scope.is_forwarded(),
             _ => false,
         };
         let (pause, is_unknown) = (self.pause_ms, error.effect() == Effect::Unknown);
-        if !repeats || millis(self.scope.budget.left(env.now()).timeout) <= pause {
+        if !repeats || left <= pause {
             return Err(self.unknown.take().filter(|_| !is_unknown).unwrap_or(error));
         }
         if is_unknown {

@@ -4,10 +4,11 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::typed::Kind;
+use meridian_crdt::typed::{Kind, Operation};
 use meridian_evaluator::{check_change, check_count, check_read};
 use meridian_service::{
-    Condition, KeyPart, Program, ReadKey, Request, RequestError, Scan, Transaction,
+    Change, Condition, KeyPart, Only, Program, ReadKey, Request, RequestError, Scan, Shows,
+    Transaction,
 };
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Limits, VnodeId, WriteId};
@@ -207,12 +208,22 @@ impl Planner {
         Ok((table, vnode))
     }
 
-    /// Checks a part of a transaction at a serial level, which must be one compare-and-set.
+    /// Checks a part of a transaction at a serial level, which must be one compare-and-set or
+    /// assignment. Returns the former, or the read that must precede the latter.
     pub(super) fn plan_serial_part(
         &self,
         command: &Command,
     ) -> Result<(Arc<TableRef>, ValueCommand), RequestError> {
         let table = self.cluster.table(command.table())?;
+        if let Command::Program(part) = command
+            && let Program::Requests(requests) = &part.program
+            && let [Request::Change(change)] = &requests[..]
+            && is_serial_assignment(change)
+        {
+            self.check_upgraded()?;
+            let (name, key) = (part.table.clone(), change.key.clone());
+            return Ok((table, ValueCommand::new(name, key, part.consistency, Action::Get)));
+        }
         if let Command::Program(part) = command
             && part.watched.is_empty()
             && !part.with_versions
@@ -305,6 +316,21 @@ impl Planner {
             || !is_queued && replicas.all().iter().any(|node| self.cluster.is_alive(*node))
     }
 
+    /// Whether all replicas of a command's keys are alive.
+    pub(super) fn are_replicas_alive(&self, command: &Command) -> bool {
+        let key = match command {
+            Command::Value(command) => Some(&command.key),
+            Command::Program(transaction) => transaction.keys.first(),
+            Command::Elements(read) => Some(&read.key),
+            Command::Scan(_) => None,
+        };
+        let (Some(key), Ok(table)) = (key, self.cluster.table(command.table())) else {
+            return self.cluster.down().is_empty();
+        };
+        let replicas = table.keyspace.placement.replicas(self.store.vnode_of(key));
+        replicas.all().iter().all(|node| self.cluster.is_alive(*node))
+    }
+
     fn plan_program<'c>(
         &self,
         table: &TableRef,
@@ -373,6 +399,22 @@ impl Planner {
         }
         check_support(Feature::ManyKeys, table, scan.consistency).map(|()| Step::Scan(scan))
     }
+}
+
+/// Whether a change at a serial level writes a string unless its key has another type. The leader
+/// orders the commands on collections, so Paxos alone cannot check that; an atomic batch can.
+pub(crate) fn is_serial_assignment(change: &Change) -> bool {
+    let assigns = |step: &meridian_service::Step| {
+        matches!(step.operation, Operation::Set(_) | Operation::Expire(_))
+            && step.field.is_none()
+            && step.only == Only::Always
+    };
+    scope_of(change.consistency).is_some()
+        && (change.kind, change.condition, change.shows)
+            == (Some(Kind::Value), None, Shows::Nothing)
+        && !change.replaces
+        && change.steps.first().is_some_and(|step| matches!(step.operation, Operation::Set(_)))
+        && change.steps.iter().all(assigns)
 }
 
 const fn replaces_value(command: &ValueCommand) -> bool {

@@ -50,13 +50,14 @@ impl SerialBatches {
         Self { env, claims, serial, planner, dispatcher }
     }
 
-    /// Splits a compare-and-set into its write at the quorum level and its guard.
-    pub(super) fn split(&self, command: &Command) -> Result<(Command, SerialGuard), RequestError> {
+    /// Splits a part into its write at the quorum level and its guard.
+    pub(super) async fn split(
+        &self,
+        budget: Budget,
+        command: &Command,
+    ) -> Result<(Command, SerialGuard), RequestError> {
         let (table, mut write) = self.planner.plan_serial_part(command)?;
-        let version = version_of(write.context.take()).ok_or_else(|| {
-            invalid(RequestError::BEFORE_UPGRADE, "a context has no version; convert the table")
-        })?;
-        let target = self.serial.target_of(&table, &write)?;
+        let (context, target) = (write.context.take(), self.serial.target_of(&table, &write)?);
         let read = ValueCommand {
             action: Action::Get,
             with_context: true,
@@ -64,7 +65,17 @@ impl SerialBatches {
             ..write.clone()
         };
         write.level = target.quorum();
-        Ok((Command::Program(write.into_transaction()), SerialGuard { target, read, version }))
+        let (mut part, version) = match command {
+            Command::Program(part) if !write.action.writes() => {
+                (part.clone(), Box::pin(self.version(budget, &read)).await?)
+            }
+            _ => (write.into_transaction(), version_of(context)),
+        };
+        let version = version.ok_or_else(|| {
+            invalid(RequestError::BEFORE_UPGRADE, "a context has no version; convert the table")
+        })?;
+        part.consistency = target.quorum();
+        Ok((Command::Program(part), SerialGuard { target, read, version }))
     }
 
     /// Each guard comes with the index of its part.
@@ -84,7 +95,9 @@ impl SerialBatches {
                     let Some(dots) = parts[*part] else { return Ok(false) };
                     let (coordinator, holders) = (this.env.id(), holders.clone());
                     let claim = Claim { batch, coordinator, holders, dots, has_ended: false };
-                    let check = Box::pin(this.is_unchanged(budget, guard));
+                    let check = Box::pin(async {
+                        Ok(this.version(budget, &guard.read).await? == Some(guard.version))
+                    });
                     if !this.claims.place(&budget, (&guard.target, &claim), check).await? {
                         return Ok(false);
                     }
@@ -94,17 +107,15 @@ impl SerialBatches {
         })
     }
 
-    async fn is_unchanged(
+    async fn version(
         &self,
         budget: Budget,
-        guard: &SerialGuard,
-    ) -> Result<bool, RequestError> {
-        let (read, scope) = (
-            Command::Value(guard.read.clone()),
-            Scope { budget, origin: Origin::CLIENT, session: None },
-        );
+        read: &ValueCommand,
+    ) -> Result<Option<u64>, RequestError> {
+        let read = Command::Value(read.clone());
+        let scope = Scope { budget, origin: Origin::CLIENT, session: None };
         let reply = self.dispatcher.dispatch(scope, &self.planner.plan(&read, false)?).await?;
-        Ok(version_of(reply.into_value()?.context) == Some(guard.version))
+        Ok(version_of(reply.into_value()?.context))
     }
 
     /// Frees the keys of a batch that has been committed or aborted.
