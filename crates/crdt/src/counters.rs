@@ -1,30 +1,40 @@
 //! A set of one actor's counters, as ranges.
 
 use meridian_types::varint::{DecodeError, Reader, put_u64};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// A set of counters (from 1), kept as sorted ranges that neither overlap nor touch.
 ///
 /// The range that starts at 1 is the *base*: everything up to it is there. In the steady state
 /// that is the only range, and the set is two numbers on the stack.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct CounterSet {
     // INVARIANT: 1 <= lo <= hi, and each lo is at least the hi before it plus 2.
     ranges: SmallVec<[(u64, u64); 1]>,
+}
+
+impl Clone for CounterSet {
+    #[inline]
+    fn clone(&self) -> Self {
+        match self.ranges[..] {
+            [only] => Self { ranges: SmallVec::from_buf([only]) },
+            _ => Self { ranges: SmallVec::from_slice(&self.ranges) },
+        }
+    }
 }
 
 impl CounterSet {
     /// Everything from 1 to `base`; nothing for 0.
     #[must_use]
     pub fn up_to(base: u64) -> Self {
-        Self { ranges: if base == 0 { smallvec![] } else { smallvec![(1, base)] } }
+        Self { ranges: SmallVec::from_buf_and_len([(1, base)], usize::from(base > 0)) }
     }
 
     /// A single counter, from 1.
     #[must_use]
     pub fn single(counter: u64) -> Self {
         debug_assert!(counter > 0, "counters begin at 1");
-        Self { ranges: smallvec![(counter, counter)] }
+        Self { ranges: SmallVec::from_buf([(counter, counter)]) }
     }
 
     /// Every counter from the lowest to the highest of this set.
@@ -102,6 +112,12 @@ impl CounterSet {
 
     /// Adds everything of `other`.
     pub fn union_with(&mut self, other: &Self) {
+        if let ([mine], [theirs]) = (&mut self.ranges[..], &other.ranges[..])
+            && mine.0.max(theirs.0) - 1 <= mine.1.min(theirs.1)
+        {
+            *mine = (mine.0.min(theirs.0), mine.1.max(theirs.1));
+            return;
+        }
         if other.is_subset(self) {
             return;
         }

@@ -207,39 +207,52 @@ impl DotSet {
     /// not, the whole life and all before it.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        self.outside(other, |actor, counters| match other.counters(actor) {
-            Some(theirs) => counters.difference(theirs),
-            None => counters.clone(),
+        self.outside(other, |counters, theirs| {
+            theirs.map_or_else(|| counters.clone(), |it| counters.difference(it))
         })
     }
 
     /// What is above the contiguous base that `other` has for each actor.
     #[must_use]
     pub fn above_base_of(&self, other: &Self) -> Self {
-        self.outside(other, |actor, counters| {
+        self.outside(other, |counters, theirs| {
             let base = match broken(Mutation::StripToHighest) {
                 true => CounterSet::highest,
                 false => CounterSet::base,
             };
-            counters.above(other.counters(actor).map_or(0, base))
+            let base = theirs.map_or(0, base);
+            if counters.highest() <= base { CounterSet::default() } else { counters.above(base) }
         })
     }
 
     /// The contiguous bases alone: everything from 1 on that has no gap.
     #[must_use]
     pub fn base(&self) -> Self {
-        self.outside(&Self::default(), |_, counters| CounterSet::up_to(counters.base()))
+        self.outside(&Self::default(), |counters, _| CounterSet::up_to(counters.base()))
     }
 
     /// What `keep` keeps of the lives that are not closed in `other`, and the closings that the
     /// other one does not have.
-    fn outside(&self, other: &Self, keep: impl Fn(Actor, &CounterSet) -> CounterSet) -> Self {
-        let open = self.actors.iter().filter(|(actor, _)| !other.is_closed(*actor));
-        let actors = open.filter_map(|(actor, counters)| {
-            let kept = keep(*actor, counters);
-            (counters.is_empty() || !kept.is_empty()).then_some((*actor, kept))
-        });
-        Self { actors: actors.collect() }
+    fn outside(
+        &self,
+        other: &Self,
+        keep: impl Fn(&CounterSet, Option<&CounterSet>) -> CounterSet,
+    ) -> Self {
+        let mut actors = Vec::new();
+        for (actor, counters) in &self.actors {
+            let found @ (Ok(at) | Err(at)) = other.find(*actor);
+            if other.is_closing(at, actor.node) {
+                continue;
+            }
+            let kept = keep(counters, found.ok().map(|at| &other.actors[at].1));
+            if counters.is_empty() || !kept.is_empty() {
+                if actors.is_empty() {
+                    actors = Vec::with_capacity(self.actors.len().min(4));
+                }
+                actors.push((*actor, kept));
+            }
+        }
+        Self { actors }
     }
 
     fn find(&self, actor: Actor) -> Result<usize, usize> {

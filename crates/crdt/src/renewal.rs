@@ -167,7 +167,16 @@ pub(crate) struct Renewals<'r> {
 }
 
 impl<'r> Renewals<'r> {
+    #[inline]
     pub(crate) fn of(row: &'r Row) -> Self {
+        // Renewals and the records of folds share this deadline, and few rows have either.
+        match row.entries().iter().any(|it| it.expires == Some(Renewal::EXPIRES)) {
+            true => Self::decode(row),
+            false => Self { row, all: Vec::new(), folds: Records::NONE },
+        }
+    }
+
+    fn decode(row: &'r Row) -> Self {
         let all = row.entries().iter().filter_map(|it| Some((it.dot, it.renewal()?))).collect();
         Self { row, all, folds: Records::of(row) }
     }
@@ -184,7 +193,16 @@ impl<'r> Renewals<'r> {
     }
 
     /// Of concurrent renewals the longest wins. One for a part of a folded value can only extend it.
+    #[inline]
     pub(crate) fn expiry_of(&self, entry: &Entry) -> Option<Millis> {
+        if self.all.is_empty() && self.folds.is_empty() {
+            entry.expires
+        } else {
+            self.renewed_expiry(entry)
+        }
+    }
+
+    fn renewed_expiry(&self, entry: &Entry) -> Option<Millis> {
         let fold = self.folds.get(entry.dot);
         if fold.is_some_and(|fold| self.folds.superseding(self.row, fold).next().is_some()) {
             return Some(Record::EXPIRES);

@@ -8,7 +8,7 @@ use std::convert::identity;
 
 use bytes::Bytes;
 use meridian_types::{ConflictPolicy, Hlc, Millis, Mutation, NodeId, broken};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::fold::Records;
@@ -138,7 +138,11 @@ impl Row {
 
     /// A row that has one entry, which is the steady state.
     pub(crate) fn of_one(entry: Entry, context: Context) -> Self {
-        Self { entries: smallvec![entry], context, write_contexts: WriteContexts::default() }
+        Self {
+            entries: SmallVec::from_buf([entry]),
+            context,
+            write_contexts: WriteContexts::default(),
+        }
     }
 
     /// The entries and the context.
@@ -386,6 +390,16 @@ impl Row {
     /// Applies a delta whose dot the replica's clock does not have (rule 4). The caller adds the
     /// dot to the clock, strips the row, and stores both in one WAL record.
     pub fn apply(&mut self, policy: ConflictPolicy, delta: Delta) {
+        // The usual write replaces the only value, and inherits nothing from it.
+        if let [only] = &mut self.entries[..]
+            && policy != ConflictPolicy::Lww
+            && self.context.is_empty()
+            && only.dot != delta.entry.dot
+            && delta.context.contains(only.dot)
+        {
+            (*only, self.context) = (delta.entry, delta.context);
+            return self.write_contexts.join(&WriteContexts::default(), &self.entries);
+        }
         self.absorb(policy, delta.into_row());
     }
 

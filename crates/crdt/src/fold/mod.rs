@@ -19,6 +19,8 @@ pub(crate) use record::Record;
 pub(crate) struct Records(Vec<(Dot, Record)>);
 
 impl Records {
+    pub(crate) const NONE: Self = Self(Vec::new());
+
     pub(crate) fn of(row: &Row) -> Self {
         Self(row.entries().iter().filter_map(|it| Some((it.dot, Record::of(it)?))).collect())
     }

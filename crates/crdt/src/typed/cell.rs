@@ -74,9 +74,13 @@ impl Cell {
     ) -> Result<Option<Bytes>, DecodeError> {
         let mut entries = entries.into_iter().peekable();
         let Some(first) = entries.next() else { return Ok(None) };
-        match &first.value {
-            Some(cell) if cell.first() == Some(&(VERSION | TEXT)) && entries.peek().is_none() => {
-                Ok(Some(cell.slice(1..)))
+        match first.value.as_ref().filter(|_| entries.peek().is_none()) {
+            Some(cell) if cell.first() == Some(&(VERSION | TEXT)) => Ok(Some(cell.slice(1..))),
+            Some(cell) if first.expires != Some(TOMBSTONE_EXPIRY) => {
+                Self::from_bytes(cell, (first.stamp, first.dot))
+                    .as_ref()
+                    .map(Self::value)
+                    .map_err(|it| *it)
             }
             _ => Ok(Self::of(std::iter::once(first).chain(entries))?.value()),
         }
@@ -211,7 +215,7 @@ impl Cell {
     #[must_use]
     pub fn value(&self) -> Option<Bytes> {
         match self.counts().then(|| self.decimal()).flatten() {
-            Some(number) => Some(number.to_string().into()),
+            Some(number) => Some(number.to_text().into()),
             None => self.text().cloned(),
         }
     }
@@ -395,6 +399,23 @@ const SLOTS: u8 = 0x80;
 const WHAT: &str = "cell";
 /// Room for one actor's run of small increments.
 const USUAL_COUNTS_BYTES: usize = 95;
+
+/// The cell of a text that replaces only earlier texts, of which no increment can carry a copy.
+pub(super) fn plain_assignment(text: &[u8], replaced: &[Entry], stamp: Hlc) -> Option<Bytes> {
+    let leaves_no_trace = |entry: &Entry| match entry.value.as_deref() {
+        None => true,
+        Some([header, old @ ..]) => {
+            *header == VERSION | TEXT && entry.stamp < stamp && Decimal::parse(old).is_none()
+        }
+        Some([]) => false,
+    };
+    replaced.iter().all(leaves_no_trace).then(|| {
+        let mut cell = Vec::with_capacity(1 + text.len());
+        cell.push(VERSION | TEXT);
+        cell.extend_from_slice(text);
+        cell.into()
+    })
+}
 
 /// Whether an entry of a cell's row has the current format.
 pub(super) fn is_current(entry: &Entry) -> bool {

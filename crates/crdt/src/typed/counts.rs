@@ -45,7 +45,7 @@ impl Run {
     }
 
     fn sum(&self) -> Decimal {
-        self.steps.iter().fold(Decimal::default(), |sum, step| sum.plus(&step.amount))
+        Decimal::sum(self.steps.iter().map(|step| &step.amount))
     }
 
     /// The actor, if the run may be folded with that actor's others.
@@ -326,7 +326,9 @@ impl Counts {
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut counts = Self::default();
-        for _ in 0..reader.count(Actor::MIN_BYTES, WHAT)? {
+        let runs = reader.count(Actor::MIN_BYTES, WHAT)?;
+        counts.runs = Vec::with_capacity(runs);
+        for _ in 0..runs {
             counts.runs.push(Run::decode(reader)?);
         }
         for _ in 0..reader.count(Actor::MIN_BYTES, WHAT)? {

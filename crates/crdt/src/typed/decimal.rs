@@ -29,6 +29,9 @@ pub(super) struct Decimal {
 
 impl From<i128> for Decimal {
     fn from(mut rest: i128) -> Self {
+        if let Some(small) = i64::try_from(rest).ok().and_then(Self::of_small) {
+            return small;
+        }
         let mut limbs = SmallVec::new();
         while rest.unsigned_abs() >= BASE.unsigned_abs().into() {
             limbs.push(i64::try_from(rest % i128::from(BASE)).unwrap_or_default());
@@ -40,6 +43,38 @@ impl From<i128> for Decimal {
 }
 
 impl Decimal {
+    /// A whole number of one limb, which nearly every increment and sum is.
+    #[inline]
+    fn of_small(n: i64) -> Option<Self> {
+        let limbs = || SmallVec::from_buf_and_len([n, 0], usize::from(n != 0));
+        (1 - BASE..BASE).contains(&n).then(|| Self { low: 0, limbs: limbs() })
+    }
+
+    #[inline]
+    fn to_small(&self) -> Option<i64> {
+        match (self.low, &self.limbs[..]) {
+            (_, []) => Some(0),
+            (0, [only]) => Some(*only),
+            _ => None,
+        }
+    }
+
+    pub(super) fn sum<'a>(parts: impl Iterator<Item = &'a Self>) -> Self {
+        let (mut small, mut rest) = (0, Self::default());
+        for part in parts {
+            match part.to_small() {
+                Some(n) => small += i128::from(n),
+                None => rest = rest.plus(part),
+            }
+        }
+        rest.plus(&small.into())
+    }
+
+    /// The same text as [`fmt::Display`] gives.
+    pub(super) fn to_text(&self) -> String {
+        self.to_small().map_or_else(|| self.to_string(), |n| n.to_string())
+    }
+
     /// The shortest decimal that rounds to `float`; `None` unless it is finite.
     pub(super) fn of_float(float: f64) -> Option<Self> {
         Self::parse(format!("{float:e}").as_bytes())
@@ -93,7 +128,8 @@ impl Decimal {
     }
 
     pub(super) fn plus(&self, other: &Self) -> Self {
-        self.plus_times(other, 1)
+        let small = self.to_small().zip(other.to_small()).and_then(|(a, b)| Self::of_small(a + b));
+        small.unwrap_or_else(|| self.plus_times(other, 1))
     }
 
     pub(super) fn minus(&self, other: &Self) -> Self {
@@ -140,8 +176,19 @@ impl Decimal {
         self.limbs.iter().for_each(|limb| put_u64(out, zigzag(*limb)));
     }
 
+    #[inline]
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let header = reader.u64(WHAT)?;
+        match reader.u64(WHAT)? {
+            0 => Ok(Self::default()),
+            1 => {
+                let only = unzigzag(reader.u64(WHAT)?);
+                Self::of_small(only).filter(|_| only != 0).ok_or_else(|| reader.invalid(WHAT))
+            }
+            header => Self::decode_limbs(reader, header),
+        }
+    }
+
+    fn decode_limbs(reader: &mut Reader<'_>, header: u64) -> Result<Self, DecodeError> {
         let mut read = Self { low: unzigzag(header / MAX_LIMBS), limbs: SmallVec::new() };
         for _ in 0..header % MAX_LIMBS {
             read.limbs.push(unzigzag(reader.u64(WHAT)?));

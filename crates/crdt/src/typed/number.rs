@@ -125,6 +125,13 @@ impl<'a> CellWrite<'a> {
     }
 
     pub(super) fn assign(&self, bytes: Bytes) -> Written {
+        if self.is_current
+            && !self.is_score
+            && let Some(plain) =
+                cell::plain_assignment(&bytes, self.seen.row.entries(), self.seen.stamp)
+        {
+            return Ok(Some(Some(plain)));
+        }
         let mut cell = self.cell()?;
         match self.is_current {
             true => cell.replace(Some(bytes), self.own(), self.is_score),

@@ -265,6 +265,9 @@ impl Expiry {
         subkey: &Subkey,
         row: &Row,
     ) -> Result<Cow<'m, Mask>, DecodeError> {
+        if !self.may_hide(row) {
+            return Ok(Cow::Borrowed(mask));
+        }
         self.expired.extend(mask, subkey, row, |entry| self.has_expired(subkey, entry))
     }
 
