@@ -8,6 +8,7 @@
     reason = "the binary is where clocks, threads and the environment come from"
 )]
 
+mod allocator;
 mod bench;
 mod cli;
 #[cfg(test)]
@@ -27,7 +28,7 @@ use std::process::ExitCode;
 
 /// A server of many threads that allocate and free small buffers across each other.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 /// What `server` and `bench` say in a build that is not fully optimised. All such profiles have debug
 /// assertions.

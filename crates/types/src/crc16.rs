@@ -6,6 +6,17 @@ pub const SLOTS: u16 = 16_384;
 
 const TABLE: [u16; 256] = table();
 
+/// Table `n` has the checksums of a byte that `n` zero bytes follow, for eight bytes per step.
+static SLICES: [[u16; 256]; 8] = {
+    let (mut slices, mut at) = ([TABLE; 8], 256);
+    while at < 8 * 256 {
+        let crc = slices[at / 256 - 1][at % 256];
+        slices[at / 256][at % 256] = crc << 8 ^ TABLE[(crc >> 8) as usize];
+        at += 1;
+    }
+    slices
+};
+
 #[expect(clippy::cast_possible_truncation, reason = "n is below 256")]
 const fn table() -> [u16; 256] {
     let mut table = [0u16; 256];
@@ -26,7 +37,13 @@ const fn table() -> [u16; 256] {
 /// CRC16 with polynomial 0x1021, initial value 0, no reflection.
 #[must_use]
 pub fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, &b| crc << 8 ^ TABLE[usize::from((crc >> 8) as u8 ^ b)])
+    let (words, rest) = bytes.as_chunks::<8>();
+    let crc = words.iter().fold(0, |crc: u16, word| {
+        let ([high, low], mut word) = (crc.to_be_bytes(), *word);
+        (word[0], word[1]) = (word[0] ^ high, word[1] ^ low);
+        (0..8).fold(0, |sum, at| sum ^ SLICES[7 - at][usize::from(word[at])])
+    });
+    rest.iter().fold(crc, |crc, &b| crc << 8 ^ TABLE[usize::from((crc >> 8) as u8 ^ b)])
 }
 
 /// The slot of a key: of what stands between its first `{` and the next `}`, if that is not empty,
@@ -37,7 +54,7 @@ pub fn slot(key: &[u8]) -> u16 {
 }
 
 fn tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&b| b == b'{') else { return key };
+    let Some(open) = memchr::memchr(b'{', key) else { return key };
     let inner = &key[open + 1..];
     match inner.iter().position(|&b| b == b'}') {
         None | Some(0) => key,

@@ -27,7 +27,7 @@ impl RowName {
     /// What a name begins with, in parts, for whoever has a buffer already.
     pub fn put_key(key: &[u8], mut put: impl FnMut(&[u8])) {
         let mut rest = key;
-        while let Some(zero) = rest.iter().position(|byte| *byte == ESCAPE) {
+        while let Some(zero) = memchr::memchr(ESCAPE, rest) {
             put(&rest[..=zero]);
             put(&[ESCAPED_ZERO]);
             rest = &rest[zero + 1..];

@@ -85,7 +85,18 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// The end of the buffer, a number beyond 64 bits, or one that is not in its shortest spelling.
+    #[inline]
     pub fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+        match self.buf.get(self.at) {
+            Some(&byte) if byte < 0x80 => {
+                self.at += 1;
+                Ok(byte.into())
+            }
+            _ => self.long_u64(what),
+        }
+    }
+
+    fn long_u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let start = self.at;
         match decode(&self.buf[start..]) {
             Ok((n, len)) => {
@@ -108,11 +119,13 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// As [`Self::u64`], and a number beyond 32 bits.
+    #[inline]
     pub fn u32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
         let at = self.at;
         u32::try_from(self.u64(what)?).ok().ok_or(DecodeError::Invalid { at, what })
     }
 
+    #[inline]
     fn size(&mut self, what: &'static str) -> Result<usize, DecodeError> {
         let at = self.at;
         usize::try_from(self.u64(what)?).ok().ok_or(DecodeError::Invalid { at, what })
@@ -122,6 +135,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`DecodeError::Truncated`] when fewer are left.
+    #[inline]
     pub fn take(&mut self, n: usize, what: &'static str) -> Result<&'a [u8], DecodeError> {
         if self.remaining() < n {
             return Err(DecodeError::Truncated { at: self.at, what });
@@ -135,6 +149,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`DecodeError::Truncated`] when fewer are left.
+    #[inline]
     pub fn fixed_u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let mut n = [0; 8];
         n.copy_from_slice(self.take(8, what)?);
@@ -169,6 +184,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// As [`Self::u64`], and a count that the rest of the buffer cannot hold.
+    #[inline]
     pub fn count(&mut self, min_bytes: usize, what: &'static str) -> Result<usize, DecodeError> {
         let at = self.at;
         let n = self.size(what)?;

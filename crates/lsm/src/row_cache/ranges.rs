@@ -128,6 +128,14 @@ impl Iterator for CachedScan<'_> {
 }
 
 impl Tree {
+    /// Whether the row cache knows that no key continues `head`, or none with a byte below `below`.
+    /// It learns that from [`Self::scan_cached`].
+    #[must_use]
+    pub fn is_known_empty(&self, head: &[u8], below: Option<u8>) -> bool {
+        let classes = Classes(!below.and_then(Classes::starting_at).unwrap_or(0));
+        self.row_cache().is_some_and(|cache| cache.is_empty(head, classes, Seqno::MAX))
+    }
+
     /// As [`Tree::scan`], but the row cache remembers an empty result while the head of the range is
     /// cached (see [`crate::HeadLen`]). For that, the range must start just after a head or at the
     /// head plus one byte below 32, and end before such a key or at the end of the head's group.

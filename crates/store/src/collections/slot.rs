@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::typed::Mask;
+use meridian_crdt::typed::{Kind, Mask};
 use meridian_crdt::{Delta, Dot, DotSet, LiveEntry, Row, VnodeClock};
 use meridian_lsm::{Commit, Snapshot};
 use meridian_types::{
@@ -30,10 +30,10 @@ use crate::node::LocalNode;
 use crate::tables::Tables;
 use crate::tables::hot_keys::HotKeys;
 use crate::tables::skip_cleared::Walk;
-use crate::tables::table::{Place, Table, proven};
+use crate::tables::table::{Place, Table, has_orphans, proven};
 use crate::vnode::recent_dots::RecentDots;
 use crate::write::Writer;
-use crate::write::group::StagedGroup;
+use crate::write::group::{StagedGroup, store_delta};
 use crate::write::guard::VnodeGuard;
 
 /// A key in the vnode of a [`SlotTransaction`].
@@ -52,9 +52,7 @@ impl Clone for SlotKey {
 
 impl SlotKey {
     pub(super) fn stored(&self, subkey: &[u8]) -> StoredKey {
-        let mut stored = key::copy(&self.head);
-        stored.extend_from_slice(subkey);
-        stored
+        key::concat([&self.head, subkey])
     }
 }
 
@@ -149,7 +147,20 @@ impl SlotTransaction<'_> {
     /// # Errors
     /// The row cannot be read.
     pub fn row(&self, key: &SlotKey, subkey: &[u8]) -> Result<Row, StoreError> {
-        Ok(proven(self.table.row_now(&key.stored(subkey))?, self.vnode.clock()))
+        let row = match subkey {
+            [] => self.table.row_now(&key.head),
+            _ => self.table.row_now(&key.stored(subkey)),
+        };
+        match row {
+            Ok(row) if has_orphans(&row, self.clock()) => Ok(proven(row, self.clock())),
+            row => row,
+        }
+    }
+
+    /// Whether a key is known without a scan to have no elements, or none of a kind before `below`.
+    #[must_use]
+    pub fn is_known_empty(&self, key: &SlotKey, below: Option<Kind>) -> bool {
+        self.table.tree.is_known_empty(&key.head, below.map(|kind| kind as u8))
     }
 
     /// Iterates over the rows below a head row, with their subkeys. Rows that are masked entirely
@@ -261,16 +272,20 @@ impl SlotTransaction<'_> {
         }
         let ((keyspace, vnode), table) = (self.vnode.id(), self.table.def.id);
         self.mint(&writes)?;
-        let mut staged = StagedGroup::default();
+        let mut staged = (writes.len() > 1).then(StagedGroup::default);
+        let bounds = std::mem::take(&mut self.bounds);
         let mut group = Vec::with_capacity(writes.len());
         for SlotWrite { key, name, delta, stored } in writes {
             let place = self.place(&key, key::encode_name(key.token.high(), &name));
             // `row` omits orphaned entries, which must stay in the stored row.
             let stored = stored.filter(|_| !self.vnode.may_have_orphans());
-            staged.add(&self.vnode, place, delta.clone(), stored)?;
+            match &mut staged {
+                Some(staged) => staged.add(&self.vnode, place, delta.clone(), stored)?,
+                None => _ = store_delta(&mut self.vnode, &place, &delta, stored, bounds)?,
+            }
             group.push((RowKey { keyspace, table, vnode, key: name }, delta));
         }
-        staged.store(&mut self.vnode, std::mem::take(&mut self.bounds))?;
+        staged.map(|staged| staged.store(&mut self.vnode, bounds)).transpose()?;
         self.snapshot.take();
         Ok(group)
     }

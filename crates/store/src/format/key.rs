@@ -17,6 +17,21 @@ use smallvec::SmallVec;
 pub(crate) type StoredKey = SmallVec<[u8; 64]>;
 
 const TOKEN_BYTES: usize = 8;
+/// See [`RowName`].
+const END_OF_KEY: [u8; 2] = [0, 1];
+
+#[inline]
+pub(crate) fn concat<const N: usize>(parts: [&[u8]; N]) -> StoredKey {
+    let (mut inline, mut len) = ([0; 64], 0);
+    for part in parts {
+        let Some(room) = inline.get_mut(len..len + part.len()) else {
+            return parts.concat().into();
+        };
+        room.copy_from_slice(part);
+        len += part.len();
+    }
+    StoredKey::from_buf_and_len(inline, len)
+}
 
 /// Copies a stored key. `clone` copies it byte by byte, which takes five times as long.
 pub(crate) fn copy(stored: &[u8]) -> StoredKey {
@@ -25,6 +40,9 @@ pub(crate) fn copy(stored: &[u8]) -> StoredKey {
 
 /// The stored form of a place on the ring.
 pub(crate) fn encode(token: u64, key: &[u8]) -> StoredKey {
+    if memchr::memchr(0, key).is_none() {
+        return concat([&token.to_be_bytes(), key, &END_OF_KEY]);
+    }
     let mut out = StoredKey::with_capacity(TOKEN_BYTES + key.len() + 2);
     out.extend_from_slice(&token.to_be_bytes());
     RowName::put_key(key, |part| out.extend_from_slice(part));
@@ -33,10 +51,7 @@ pub(crate) fn encode(token: u64, key: &[u8]) -> StoredKey {
 
 /// The stored form of a row of a typed table.
 pub(crate) fn encode_name(token: u64, name: &[u8]) -> StoredKey {
-    let mut out = StoredKey::with_capacity(TOKEN_BYTES + name.len());
-    out.extend_from_slice(&token.to_be_bytes());
-    out.extend_from_slice(name);
-    out
+    concat([&token.to_be_bytes(), name])
 }
 
 /// The place that a stored key stands for. Without a 0x00 in it, the key is a view into `stored`.
@@ -60,7 +75,8 @@ pub(crate) fn key_of(stored: &Bytes) -> Result<Bytes, DecodeError> {
 /// The length of the stored key of a row's head row, which all rows of its key start with.
 pub(crate) fn head_len(stored: &[u8]) -> Option<usize> {
     // Within a name, a zero byte is followed by 1 only at the end of the key.
-    let end = stored.get(TOKEN_BYTES..)?.windows(2).position(|pair| pair == [0, 1])?;
+    let name = stored.get(TOKEN_BYTES..)?;
+    let end = memchr::memchr_iter(0, name).find(|at| name[*at..].starts_with(&END_OF_KEY))?;
     Some(TOKEN_BYTES + end + 2)
 }
 

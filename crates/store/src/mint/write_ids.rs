@@ -184,10 +184,11 @@ impl WriteIds {
         total += known.reply.as_ref().map_or(0, |reply| reply.bytes);
         let capacity = STRIPES * self.stripe_bytes;
         if let Some(cost) = reply.as_ref().map(|reply| reply.bytes).filter(|it| *it <= capacity) {
-            let large = KnownWrite::Group(Arc::new(KnownGroup { reply, ..KnownGroup::default() }));
+            let deltas = known.deltas.clone();
+            let large = KnownWrite::Group(Arc::new(KnownGroup { deltas, reply, large: None }));
             self.stripes[STRIPES].lock().insert(
                 name,
-                (large, cost.max(ENTRY_BYTES)),
+                (large, (cost + total).min(capacity)),
                 capacity,
                 now,
             );

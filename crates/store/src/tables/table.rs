@@ -7,6 +7,7 @@ use bytes::Bytes;
 use meridian_crdt::typed::{Expired, Expiry, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
 use meridian_crdt::{ConflictPolicy, DecodeError, Dot, Entry, Row, VnodeClock};
 use meridian_lsm::{Snapshot, Tree, WriteBatch};
+use meridian_types::varint::Reader;
 use meridian_types::{Millis, RingPosition, TableDef, TableSettings, Token, VnodeId};
 
 use super::masks::Cleared;
@@ -131,7 +132,13 @@ impl Table {
     pub(crate) fn may_clear(&self, stored: &[u8]) -> Result<bool, StoreError> {
         let subkey = key::head_len(stored).filter(|_| self.is_typed()).map(|len| &stored[len..]);
         match subkey {
-            Some([kind]) if *kind == Kind::Value as u8 => Ok(false),
+            Some([kind, ..]) if *kind != Kind::Map as u8 => Ok(false),
+            // A field's head row ends with the field's name.
+            Some([_, field @ ..]) => {
+                let mut reader = Reader::new(field);
+                reader.bytes("subkey").map_err(self.undecodable(stored))?;
+                Ok(reader.remaining() == 0)
+            }
             _ => Ok(self.subkey(stored)?.is_some_and(|subkey| subkey.part == Part::Head)),
         }
     }

@@ -127,6 +127,9 @@ impl RecentDots {
     /// A row was stored, with a context or without one.
     pub(crate) fn stored(&self, place: Place, table: TableId, key: &[u8], has_context: bool) {
         let mut stripe = self.stripe(place).lock();
+        if !has_context && stripe.context_bytes == 0 {
+            return;
+        }
         let row = (table, Bytes::copy_from_slice(key));
         if has_context {
             stripe.list(place, [row]);

@@ -13,7 +13,7 @@ use meridian_types::varint::Reader;
 use meridian_types::{Incarnation, KeyspaceId, NodeId, RowName, VnodeId};
 
 use crate::error::StoreError;
-use crate::format::key::end_behind;
+use crate::format::key::{end_behind, head_len};
 use crate::format::records;
 use crate::tables::Tables;
 use crate::tables::table::{Place, Table};
@@ -72,7 +72,9 @@ impl CounterHistory {
         (place, row): (&Place, &Row),
         new: &DotSet,
     ) -> Result<(), StoreError> {
-        if !self.covers(&place.table) {
+        let is_string =
+            || head_len(&place.key).is_some_and(|len| place.key[len..] == [Kind::Value as u8]);
+        if !self.covers(&place.table) || is_string() {
             return Ok(());
         }
         let entries = row.entries().iter().filter(|entry| new.contains(entry.dot));

@@ -134,12 +134,21 @@ pub(crate) fn store_delta(
             true => row.apply_keeping_lineage(table.policy(), delta.clone()),
         }
     }
-    let mut has_context = None;
+    let (mut has_context, dots) = (None, &DotSet::from_iter([dot]));
     if let Some(row) = after.as_mut().filter(|_| !is_blind) {
         writer.derived.counters.applied.add();
-        let whole = vnode.clock_with(dot);
-        row.strip(&whole);
-        (clock, has_context) = (NewClock::Whole(whole), Some(!row.context().is_empty()));
+        writer.derived.counter_history.record_checkpoints(
+            (&mut batch, vnode),
+            (place, row),
+            dots,
+        )?;
+        row.strip(vnode.clock());
+        if !row.context().is_empty() {
+            let whole = vnode.clock_with(dot);
+            row.strip(&whole);
+            clock = NewClock::Whole(whole);
+        }
+        has_context = Some(!row.context().is_empty());
         vnode.put_row(&mut batch, place, row)?;
     } else {
         writer.derived.counters.blind.add();
@@ -149,7 +158,7 @@ pub(crate) fn store_delta(
             vnode.gc.set_garbage(true);
         }
     }
-    let (dots, versions) = (&DotSet::from_iter([dot]), before.as_ref().zip(after.as_ref()));
+    let versions = before.as_ref().zip(after.as_ref());
     let row = ChangedRow { place, dots, has_context, value_bytes, versions };
     let group = Group { batch, dots, clock, top: delta.entry.stamp, bounds };
     vnode.write_group(group, std::iter::once(row), ChangeSource::Write)
