@@ -7,7 +7,7 @@ use meridian_service::{
 };
 
 use crate::budget::MAX_REPLY_BYTES;
-use crate::overlay::{KeyId, Overlay, encode, single_row};
+use crate::overlay::{KeyId, Overlay, single_row};
 use crate::{Snapshot, Stop};
 
 /// The parts of a checked [`meridian_service::Change`] that the evaluator needs.
@@ -66,8 +66,8 @@ impl<S: Snapshot> Overlay<'_, S> {
         let steps = match pop {
             Some((kind, selection)) => changing.pop(kind, &selection)?,
             None => {
-                let mut bytes = 0;
-                let steps = plan.steps.iter().enumerate().map(|(at, step)| {
+                let (mut steps, mut bytes) = (Vec::with_capacity(plan.steps.len()), 0);
+                for (at, step) in plan.steps.iter().enumerate() {
                     changing.next = plan.steps.get(at + 1);
                     let done = changing.step(step)?;
                     bytes += done.element.as_ref().map_or(0, value_bytes);
@@ -76,9 +76,9 @@ impl<S: Snapshot> Overlay<'_, S> {
                             limit: MAX_REPLY_BYTES,
                         }));
                     }
-                    Ok(done)
-                });
-                steps.collect::<Result<_, _>>()?
+                    steps.push(done);
+                }
+                steps
             }
         };
         Ok(ChangeOutcome { applied: true, kind, steps, stamp: self.request_stamp() })
@@ -159,7 +159,8 @@ impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
     pub(crate) fn change_element(&mut self, step: &Step, only: &Only) -> Result<StepOutcome, Stop> {
         let Step { field, operation, .. } = step;
         let subkey = operation.subkey(field.clone());
-        let before = self.overlay.element(self.key, &subkey)?;
+        let row = self.overlay.load(self.key, &subkey)?;
+        let before = self.overlay.take_visible(self.key, row)?.map(|it| it.element);
         let (existed, removes) = (before.is_some(), removes(operation));
         let applied = holds(only, before.as_ref(), operation);
         if !applied || removes && !existed {
@@ -171,13 +172,12 @@ impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
             true => self.overlay.write(self.key, field.as_ref(), operation)?,
             false => self.add(step, self.next)?,
         }
-        let after = self.overlay.element(self.key, &subkey)?;
+        let after = self.overlay.take_visible(self.key, row)?.map(|it| it.element);
         if after.is_some() {
             self.kind = subkey.kind();
             self.overlay.keys[self.key].keep_kind(known, self.kind);
             if self.kind != Some(Kind::Value) {
-                let located = &self.overlay.keys[self.key].located;
-                self.overlay.snapshot.set_witness(located, &encode(&subkey));
+                self.overlay.set_witness(self.key, row);
             }
         }
         let changed = before != after;

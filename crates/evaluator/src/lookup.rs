@@ -35,8 +35,9 @@ impl<S: Snapshot> Overlay<'_, S> {
         }
         let value = single_row(None, Kind::Value);
         let likely = likely.filter(|likely| likely.part != Part::Head).unwrap_or(&value);
-        let kind = match self.visible(key, likely)?.and(likely.kind()) {
+        let kind = match self.is_visible(key, likely)?.then(|| likely.kind()).flatten() {
             Some(Kind::Value) => Some(Kind::Value),
+            at_most if self.is_known_empty(key, at_most) => at_most,
             at_most => self.first_kind_in(key, Range::all(None).before(at_most))?.or(at_most),
         };
         self.keys[key].memo.kind = Some(kind);
@@ -108,7 +109,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         field: &Bytes,
         likely: Option<&Subkey>,
     ) -> Result<Option<Kind>, Stop> {
-        if self.visible(key, &single_row(Some(field.clone()), Kind::Value))?.is_some() {
+        if self.is_visible(key, &single_row(Some(field.clone()), Kind::Value))? {
             return Ok(Some(Kind::Value));
         }
         if !self.field_has_head(key, field)? {

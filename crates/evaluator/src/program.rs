@@ -85,8 +85,11 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
     ) -> Result<Results, Stop> {
         match program {
             Program::Requests(requests) => {
-                let outcomes = requests.iter().map(|request| self.request(request));
-                outcomes.collect::<Result<_, _>>().map(Results::Outcomes)
+                let mut outcomes = Vec::with_capacity(requests.len());
+                for request in requests {
+                    outcomes.push(self.request(request)?);
+                }
+                Ok(Results::Outcomes(outcomes))
             }
             Program::List(command) => self.list_command(command).map(Results::List),
             Program::Commands(commands) => {

@@ -38,6 +38,11 @@ pub trait Snapshot {
         range: (Bound<&[u8]>, Option<&[u8]>),
     ) -> Rows<'a>;
 
+    /// Whether a key is known without a scan to have no elements, or none of a kind before `below`.
+    fn is_known_empty(&self, _key: &Self::Key, _below: Option<Kind>) -> bool {
+        false
+    }
+
     /// The dots that other replicas wrote to an expired key after it had expired.
     fn written_after_expiry(&self, key: &Self::Key, head: &Row) -> Result<DotSet, RequestError>;
 

@@ -17,9 +17,9 @@ impl<S: Snapshot> Overlay<'_, S> {
     pub(crate) fn deadline(&mut self, key: KeyId, kind: Kind) -> Result<Option<Millis>, Stop> {
         if kind == Kind::Value {
             let string = single_row(None, kind);
-            let encoded = self.load(key, &string)?;
+            let id = self.load(key, &string)?;
             let state = &self.keys[key];
-            let row = state.cached(&encoded).current();
+            let row = state.rows[id].current();
             return Ok(state.expiry.deadline(&state.mask, &string, row)?);
         }
         if !self.keys[key].expiry.may_have_stragglers() {
@@ -52,8 +52,8 @@ impl<S: Snapshot> Overlay<'_, S> {
                 self.write_with(key, &subkey, &none, |seen, expiry| Ok(Some(expiry.clear(seen))))
             }
             (Operation::Expire(at), None) => {
-                let encoded = self.load(key, &single_row(None, Kind::Value))?;
-                let string = self.keys[key].cached(&encoded).current().clone();
+                let id = self.load(key, &single_row(None, Kind::Value))?;
+                let string = self.keys[key].rows[id].current().clone();
                 self.write_with(key, &subkey, &none, |seen, expiry| {
                     expiry.expire(seen, format, *at, &string)
                 })

@@ -4,6 +4,7 @@
 
 mod expiry;
 mod reset;
+mod rows;
 mod scan;
 mod write;
 
@@ -15,6 +16,7 @@ use meridian_crdt::Row;
 use meridian_crdt::typed::{Element, Expiry, Head, Kind, Mask, Part, Subkey, is_tombstone};
 use meridian_types::{Hlc, Millis};
 
+use self::rows::{KeyRows, RowId};
 pub(crate) use self::scan::Range;
 use self::write::Group;
 pub use self::write::Write;
@@ -42,7 +44,8 @@ pub(crate) struct Overlay<'a, S: Snapshot> {
     group: Group,
     /// The last result of [`Self::visible`], until the next write. A command asks for the same row
     /// when it looks up the type and again when it runs.
-    last_visible: Option<(KeyId, Subkey, Option<Visible>)>,
+    last_visible: Option<Visible>,
+    last_shown: Option<(KeyId, RowId)>,
 }
 
 /// The keys that the program has used.
@@ -69,9 +72,9 @@ impl<K> std::ops::IndexMut<KeyId> for Keys<K> {
 pub(crate) struct KeyState<K> {
     pub(crate) name: Bytes,
     pub(crate) located: K,
-    head: CachedRow,
-    /// The other rows that were read or written, by encoded subkey.
-    rows: BTreeMap<Bytes, Box<CachedRow>>,
+    rows: KeyRows,
+    /// The lowest kind to which the program has written.
+    lowest_written: Option<Kind>,
     /// What the head row hides.
     pub(crate) mask: Mask,
     /// What has expired, and when the rest does.
@@ -95,25 +98,6 @@ pub(crate) struct Memo {
     pub(crate) index: Option<Kind>,
 }
 
-#[derive(Debug)]
-struct CachedRow {
-    stored: Row,
-    pending: Option<PendingRow>,
-}
-
-#[derive(Debug)]
-struct PendingRow {
-    row: Row,
-    /// The position of its delta in the group.
-    delta: usize,
-}
-
-impl CachedRow {
-    fn current(&self) -> &Row {
-        self.pending.as_ref().map_or(&self.stored, |pending| &pending.row)
-    }
-}
-
 /// The only row of a kind that has no members.
 pub(crate) fn single_row(field: Option<Bytes>, kind: Kind) -> Subkey {
     Subkey { field, part: Part::Row(kind, Bytes::new()) }
@@ -135,12 +119,12 @@ fn value_bytes(row: &Row) -> usize {
 impl<K> KeyState<K> {
     /// The head row, masked entries included.
     pub(crate) fn head_row(&self) -> &Row {
-        self.head.current()
+        self.rows[RowId::HEAD].current()
     }
 
     /// The number of rows that the program has read or written.
     pub(crate) fn cached_rows(&self) -> usize {
-        self.rows.len()
+        self.rows.len() - 1
     }
 
     /// The result of the last type lookup, to pass to [`Self::keep_kind`] after a write.
@@ -170,18 +154,25 @@ impl<K> KeyState<K> {
         Ok(Some(Visible { element, stamp, expires: self.expiry.deadline(mask, subkey, row)? }))
     }
 
-    /// What a field's own head row hides. That row must be loaded.
-    fn field_mask(&self, field: &Bytes) -> Result<Mask, Stop> {
-        let head = self.rows.get(&Subkey::head(Some(field.clone())).to_bytes()[..]);
-        Ok(Mask::from(Head::of(head.into_iter().flat_map(|it| it.current().entries()))?.cleared))
+    /// What a field's own head row hides, if it has one.
+    fn field_mask(&self, head: Option<RowId>) -> Result<Option<Mask>, Stop> {
+        let Some(head) = head else { return Ok(None) };
+        Ok(Some(match self.rows[head].current().entries() {
+            [] => Mask::default(),
+            entries => Mask::from(Head::of(entries)?.cleared),
+        }))
     }
 
-    /// Everything that is hidden of the key's own rows, or of a field's.
-    fn mask_of(&self, field: Option<&Bytes>) -> Result<Cow<'_, Mask>, Stop> {
-        let own = field.map(|field| self.field_mask(field)).transpose()?.unwrap_or_default();
-        if own.is_empty() {
+    /// The head row of a field, if it is loaded.
+    fn head_of(&self, field: Option<&Bytes>) -> Option<RowId> {
+        self.rows.find(&Subkey::head(Some(field?.clone())))
+    }
+
+    /// Everything that is hidden of the key's own rows, or of those below a field's head row.
+    fn mask_of(&self, head: Option<RowId>) -> Result<Cow<'_, Mask>, Stop> {
+        let Some(own) = self.field_mask(head)?.filter(|own| !own.is_empty()) else {
             return Ok(Cow::Borrowed(&self.mask));
-        }
+        };
         let mut hidden = own.dots().clone();
         hidden.union_with(self.mask.dots());
         Ok(Cow::Owned(Mask::from(hidden)))
@@ -189,26 +180,15 @@ impl<K> KeyState<K> {
 
     /// Decodes the head row after it was read, written or rolled back.
     fn decode_head(&mut self) -> Result<(), Stop> {
-        let (now, stored) = (self.expiry.now(), self.head.stored.entries());
-        let current = self.head.current().entries();
+        let head = &self.rows[RowId::HEAD];
+        let (now, stored) = (self.expiry.now(), head.stored.entries());
+        let current = head.current().entries();
         let (cleared, expiry) = (Head::of(current)?.cleared, Expiry::at(current, now)?);
-        self.is_cleared = self.head.pending.is_some()
+        self.is_cleared = head.pending.is_some()
             && (Head::of(stored)?.cleared != cleared
                 || Expiry::at(stored, now)?.expired() != expiry.expired());
         (self.mask, self.expiry) = (Mask::from(cleared), expiry);
         Ok(())
-    }
-
-    fn cached_mut(&mut self, subkey: &[u8]) -> Option<&mut CachedRow> {
-        match subkey {
-            [] => Some(&mut self.head),
-            _ => self.rows.get_mut(subkey).map(|row| &mut **row),
-        }
-    }
-
-    /// A row that was loaded.
-    fn cached(&self, subkey: &[u8]) -> &CachedRow {
-        if subkey.is_empty() { &self.head } else { &self.rows[subkey] }
     }
 }
 
@@ -216,7 +196,7 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
     pub(crate) fn new(snapshot: &'a mut S, settings: Settings<'a>) -> Self {
         let keys = Keys { states: Vec::with_capacity(1), ids: BTreeMap::new() };
         let (budget, group) = (Budget::default(), Group::default());
-        Self { snapshot, settings, budget, keys, group, last_visible: None }
+        Self { snapshot, settings, budget, keys, group, last_visible: None, last_shown: None }
     }
 
     pub(crate) fn end_program(&mut self) -> (usize, usize) {
@@ -237,58 +217,71 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         let located = self.snapshot.locate(name).map_err(Stop::Failed)?;
         let stored = self.snapshot.row(&located, b"").map_err(Stop::Aborted)?;
         self.budget.charge(1, value_bytes(&stored));
-        let mut state = KeyState {
+        let (id, has_head) = (KeyId(self.keys.states.len()), !stored.entries().is_empty());
+        let mut rows = KeyRows::new();
+        rows.add((Subkey::head(None), Bytes::new()), None, stored);
+        self.keys.states.push(KeyState {
             name: name.clone(),
             located,
-            head: CachedRow { stored, pending: None },
-            rows: BTreeMap::new(),
+            rows,
+            lowest_written: None,
             mask: Mask::default(),
             expiry: Expiry::without_head(self.settings.now),
             is_cleared: false,
             has_nested_writes: false,
             barrier: 0,
             memo: Memo::default(),
-        };
-        state.decode_head()?;
-        let id = KeyId(self.keys.states.len());
+        });
         if id.0 > 0 {
             self.keys.ids.insert(name.clone(), id);
         }
-        self.keys.states.push(state);
+        if has_head {
+            self.keys[id].decode_head()?;
+        }
         Ok(id)
     }
 
-    /// Loads a row, and returns its encoded subkey.
-    fn load(&mut self, key: KeyId, subkey: &Subkey) -> Result<Bytes, Stop> {
-        let (state, encoded) = (&mut self.keys[key], encode(subkey));
-        if !encoded.is_empty() && !state.rows.contains_key(&encoded) {
-            let stored = self.snapshot.row(&state.located, &encoded).map_err(Stop::Aborted)?;
-            self.budget.charge(1, value_bytes(&stored));
-            state.rows.insert(encoded.clone(), Box::new(CachedRow { stored, pending: None }));
-        }
-        Ok(encoded)
+    /// Loads a row and the head row of its field.
+    pub(crate) fn load(&mut self, key: KeyId, subkey: &Subkey) -> Result<RowId, Stop> {
+        self.keys[key].rows.find(subkey).map_or_else(|| self.fetch(key, subkey), Ok)
     }
 
-    /// Loads a row and the head row of its field.
-    fn load_with_head(&mut self, key: KeyId, subkey: &Subkey) -> Result<Bytes, Stop> {
+    fn fetch(&mut self, key: KeyId, subkey: &Subkey) -> Result<RowId, Stop> {
+        let mut head = None;
         if subkey.field.is_some() && subkey.part != Part::Head {
-            self.load(key, &Subkey::head(subkey.field.clone()))?;
+            head = Some(self.load(key, &Subkey::head(subkey.field.clone()))?);
         }
-        self.load(key, subkey)
+        let (state, encoded) = (&mut self.keys[key], encode(subkey));
+        let stored = self.snapshot.row(&state.located, &encoded).map_err(Stop::Aborted)?;
+        self.budget.charge(1, value_bytes(&stored));
+        Ok(state.rows.add((subkey.clone(), encoded), head, stored))
+    }
+
+    /// The result of [`Self::visible`], which stays cached unless the caller takes it.
+    fn shown(&mut self, key: KeyId, row: RowId) -> Result<&mut Option<Visible>, Stop> {
+        if self.last_shown != Some((key, row)) {
+            let (state, cached) = (&self.keys[key], &self.keys[key].rows[row]);
+            let mask = state.mask_of(cached.field_head)?;
+            self.last_visible = state.show(&mask, &cached.subkey, cached.current())?;
+            self.last_shown = Some((key, row));
+        }
+        Ok(&mut self.last_visible)
+    }
+
+    pub(crate) fn is_visible(&mut self, key: KeyId, subkey: &Subkey) -> Result<bool, Stop> {
+        let row = self.load(key, subkey)?;
+        Ok(self.shown(key, row)?.is_some())
     }
 
     /// What a client sees of one row.
     pub(crate) fn visible(&mut self, key: KeyId, subkey: &Subkey) -> Result<Option<Visible>, Stop> {
-        if let Some((of, row, visible)) = &self.last_visible
-            && (*of, row) == (key, subkey)
-        {
-            return Ok(visible.clone());
-        }
-        let encoded = self.load_with_head(key, subkey)?;
-        let state = &self.keys[key];
-        let mask = state.mask_of(subkey.field.as_ref())?;
-        let visible = state.show(&mask, subkey, state.cached(&encoded).current())?;
-        self.last_visible = Some((key, subkey.clone(), visible.clone()));
+        let row = self.load(key, subkey)?;
+        self.take_visible(key, row)
+    }
+
+    pub(crate) fn take_visible(&mut self, key: KeyId, row: RowId) -> Result<Option<Visible>, Stop> {
+        let visible = self.shown(key, row)?.take();
+        self.last_shown = None;
         Ok(visible)
     }
 
@@ -296,21 +289,34 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         Ok(self.visible(key, subkey)?.map(|visible| visible.element))
     }
 
+    /// Whether a key is known without a scan to have no elements, or none of a kind before `below`.
+    pub(crate) fn is_known_empty(&self, key: KeyId, below: Option<Kind>) -> bool {
+        let state = &self.keys[key];
+        state.lowest_written.is_none_or(|written| below.is_some_and(|below| written >= below))
+            && self.snapshot.is_known_empty(&state.located, below)
+    }
+
+    /// Suggests a live row to later lookups of the key's type.
+    pub(crate) fn set_witness(&mut self, key: KeyId, row: RowId) {
+        let state = &self.keys[key];
+        self.snapshot.set_witness(&state.located, &state.rows[row].encoded);
+    }
+
     /// Whether a field has a head row that the key's mask does not hide. A field without one holds
     /// a value or nothing.
     pub(crate) fn field_has_head(&mut self, key: KeyId, field: &Bytes) -> Result<bool, Stop> {
-        let encoded = self.load(key, &Subkey::head(Some(field.clone())))?;
+        let id = self.load(key, &Subkey::head(Some(field.clone())))?;
         let state = &self.keys[key];
-        let mut entries = state.cached(&encoded).current().entries().iter();
+        let mut entries = state.rows[id].current().entries().iter();
         Ok(!state.expiry.has_ended() && entries.any(|it| !state.mask.hides(it.dot)))
     }
 
     /// Whether a field needs a new head row before it takes anything but a value. A retired or
     /// expired head does not count, because it is about to be collected.
     pub(crate) fn field_needs_head(&mut self, key: KeyId, field: &Bytes) -> Result<bool, Stop> {
-        let encoded = self.load(key, &Subkey::head(Some(field.clone())))?;
+        let id = self.load(key, &Subkey::head(Some(field.clone())))?;
         let state = &self.keys[key];
-        let mut entries = state.cached(&encoded).current().entries().iter();
+        let mut entries = state.rows[id].current().entries().iter();
         let expired = state.expiry.expired().dots();
         let is_retired = entries.all(|entry| is_tombstone(entry) || expired.contains(entry.dot));
         Ok(is_retired || !self.field_has_head(key, field)?)
@@ -324,16 +330,17 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         kind: Kind,
     ) -> Result<Vec<[Option<Element>; 2]>, Stop> {
         let (state, mut changes) = (&self.keys[key], Vec::new());
-        self.budget.charge(state.rows.len(), 0);
-        for (encoded, cached) in &state.rows {
-            let Some(pending) = cached.pending.as_ref().filter(|_| encoded[0] == kind as u8) else {
+        self.budget.charge(state.cached_rows(), 0);
+        for cached in state.rows.iter() {
+            let Some(pending) =
+                cached.pending.as_ref().filter(|_| cached.subkey.kind() == Some(kind))
+            else {
                 continue;
             };
-            let subkey = Subkey::from_bytes(encoded)?;
-            let mask = state.mask_of(subkey.field.as_ref())?;
-            let show = |row| state.show(&mask, &subkey, row);
+            let (subkey, mask) = (&cached.subkey, state.mask_of(cached.field_head)?);
+            let show = |row| state.show(&mask, subkey, row);
             let both = [show(&cached.stored)?, show(&pending.row)?];
-            changes.push(both.map(|visible| visible.map(|it| it.element.indexed(&subkey))));
+            changes.push(both.map(|visible| visible.map(|it| it.element.indexed(subkey))));
         }
         Ok(changes)
     }

@@ -79,7 +79,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         is_wanted: impl Fn(&Subkey, &Row) -> Result<bool, Refused>,
     ) -> Result<BTreeSet<Bytes>, Stop> {
         let (state, head) = (&self.keys[key], Subkey::head(field.cloned()).to_bytes());
-        let mask = state.mask_of(field)?.into_owned();
+        let mask = state.mask_of(state.head_of(field))?.into_owned();
         let (mut wanted, mut bytes) = (BTreeSet::new(), 0);
         let stored = self.snapshot.scan(&state.located, (&head, mask), (Bound::Unbounded, None));
         for found in stored.take(MAX_ROWS) {

@@ -53,14 +53,17 @@ impl<S: Snapshot> Overlay<'_, S> {
         mut visit: impl FnMut(Scanned) -> ControlFlow<T>,
     ) -> Result<Option<T>, Stop> {
         let mut hiding = self.hiding_at_start(key, range)?;
+        self.keys[key].rows.index_all();
         let state = &self.keys[key];
         let head = Subkey::head(range.field.clone()).to_bytes();
-        let mut skipped = state.mask_of(range.field.as_ref())?.dots().clone();
+        let mut skipped = state.mask_of(state.head_of(range.field.as_ref()))?.dots().clone();
         skipped.union_with(state.expiry.expired().dots());
         let (start, end) = (range.start.as_ref().map(|start| &start[..]), range.end.as_deref());
         let mut stored = self.snapshot.scan(&state.located, (&head, skipped.into()), (start, end));
         let first = if start == Bound::Unbounded { Bound::Excluded(&head[..]) } else { start };
-        let mut cached = (state.rows.range::<[u8], _>((first, Bound::Unbounded)))
+        let mut cached = state
+            .rows
+            .from(first)
             .take_while(|(at, _)| at.starts_with(&head) && end.is_none_or(|end| at[..] < *end))
             .peekable();
         let mut next_stored: Option<(Bytes, Row)> = None;
@@ -105,8 +108,8 @@ impl<S: Snapshot> Overlay<'_, S> {
         });
         if field.is_some() {
             let head = Subkey::head(field);
-            let encoded = self.load(key, &head)?;
-            hiding.go_to(&head, self.keys[key].cached(&encoded).current())?;
+            let id = self.load(key, &head)?;
+            hiding.go_to(&head, self.keys[key].rows[id].current())?;
         }
         Ok(hiding)
     }

@@ -5,7 +5,8 @@ use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Part, Refused
 use meridian_crdt::{Delta, Dot, DotSet, Row, VnodeClock};
 use meridian_types::{Hlc, RowName};
 
-use super::{KeyId, Memo, Overlay, PendingRow};
+use super::rows::{PendingRow, RowId};
+use super::{KeyId, Memo, Overlay};
 use crate::budget::{check_group, size_of_delta};
 use crate::{Snapshot, Stop};
 
@@ -37,7 +38,7 @@ pub(super) struct Group {
 #[derive(Debug)]
 struct PendingDelta {
     key: KeyId,
-    subkey: Bytes,
+    row: RowId,
     name: Bytes,
     delta: Delta,
     is_first_of_row: bool,
@@ -47,8 +48,8 @@ struct PendingDelta {
 struct Undo {
     /// The position of the delta that was added or overwritten.
     position: usize,
-    overwritten: Option<Delta>,
-    row: Option<PendingRow>,
+    overwritten: Option<Box<Delta>>,
+    row: Option<Box<PendingRow>>,
     bytes: usize,
 }
 
@@ -95,11 +96,11 @@ impl<S: Snapshot> Overlay<'_, S> {
         spared: &DotSet,
         build: impl FnOnce(&Seen<'_>, &Expiry) -> Result<Option<Delta>, Refused>,
     ) -> Result<(), Stop> {
-        let (field, encoded) = (subkey.field.as_ref(), self.load_with_head(key, subkey)?);
-        let state = &self.keys[key];
+        let id = self.load(key, subkey)?;
+        let (state, cached) = (&self.keys[key], &self.keys[key].rows[id]);
         // A row that is written again keeps its delta and dot, unless a head row was written in
         // between: that head row may name the dot.
-        let pending = state.cached(&encoded).pending.as_ref().map(|pending| pending.delta);
+        let pending = cached.pending.as_ref().map(|pending| pending.delta);
         let reused = pending.filter(|at| subkey.part != Part::Head && *at >= state.barrier);
         let (dot, stamp) = match reused.map(|at| &self.group.deltas[at].delta.entry) {
             Some(entry) => (entry.dot, entry.stamp),
@@ -107,15 +108,15 @@ impl<S: Snapshot> Overlay<'_, S> {
         };
         self.group.advance_clock(self.snapshot.clock());
         let clock = self.group.clock.as_ref().map_or(self.snapshot.clock(), |(clock, _)| clock);
-        let field_mask = field.map(|field| state.field_mask(field)).transpose()?;
+        let field_mask = state.field_mask(cached.field_head)?;
         let masks: &[&Mask] = match &field_mask {
             Some(field_mask) => &[&state.mask, field_mask],
             None => &[&state.mask],
         };
-        let seen = Seen { row: state.cached(&encoded).current(), masks, clock, dot, stamp, spared };
+        let seen = Seen { row: cached.current(), masks, clock, dot, stamp, spared };
         let Some(mut delta) = build(&seen, &state.expiry)? else { return Ok(()) };
         if self.settings.is_unconfirmed
-            && let Some(mut lineage) = state.cached(&encoded).stored.lineage(&delta.context)
+            && let Some(mut lineage) = cached.stored.lineage(&delta.context)
         {
             seen.row.entries().iter().for_each(|entry| lineage.insert(entry.dot));
             delta.context.intersect_with(&lineage);
@@ -128,11 +129,16 @@ impl<S: Snapshot> Overlay<'_, S> {
             replaced.for_each(|entry| context.insert(entry.dot));
             delta.context = context;
         }
-        let left = others().filter(|entry| !delta.context.contains(entry.dot));
-        let row = Row::new(left.chain([&delta.entry]).cloned(), delta.context.stripped(clock));
+        let mut left = others().filter(|entry| !delta.context.contains(entry.dot)).peekable();
+        let (entry, context) = (delta.entry.clone(), delta.context.stripped(clock));
+        let row = match left.peek() {
+            None => Delta { entry, context }.into_row(),
+            Some(_) => Row::new(left.cloned().chain([entry]), context),
+        };
+        let row = Box::new(PendingRow { row, delta: reused.unwrap_or(self.group.len()) });
         let is_tracked = state.memo.count.is_some() || state.memo.index.is_some();
         let before = if is_tracked { self.element(key, subkey)? } else { None };
-        self.push(key, encoded, (delta, row), reused)?;
+        self.push((key, id), delta, row, reused)?;
         self.update_memo(key, subkey, is_tracked.then_some(before))
     }
 
@@ -148,14 +154,14 @@ impl<S: Snapshot> Overlay<'_, S> {
 
     fn push(
         &mut self,
-        key: KeyId,
-        subkey: Bytes,
-        (delta, row): (Delta, Row),
+        (key, id): (KeyId, RowId),
+        delta: Delta,
+        pending: Box<PendingRow>,
         reused: Option<usize>,
     ) -> Result<(), Stop> {
-        self.last_visible = None;
+        self.last_shown = None;
         let (state, group) = (&mut self.keys[key], &mut self.group);
-        let name = RowName::join(&state.name, &subkey);
+        let name = RowName::join(&state.name, &state.rows[id].encoded);
         let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
         let limits = &self.settings.row_limits;
         let fits = limits.check_key(&name).and(limits.check_value(value_bytes));
@@ -167,14 +173,12 @@ impl<S: Snapshot> Overlay<'_, S> {
         if group.deltas.capacity() == 0 {
             (group.deltas, group.undo) = (Vec::with_capacity(1), Vec::with_capacity(1));
         }
-        let position = reused.unwrap_or(group.deltas.len());
-        let pending = PendingRow { row, delta: position };
-        let row = state.cached_mut(&subkey).and_then(|cached| cached.pending.replace(pending));
+        let (position, row) = (pending.delta, state.rows[id].pending.replace(pending));
         let overwritten = match reused {
-            Some(at) => Some(std::mem::replace(&mut group.deltas[at].delta, delta)),
+            Some(at) => Some(Box::new(std::mem::replace(&mut group.deltas[at].delta, delta))),
             None => {
                 let is_first_of_row = row.is_none();
-                group.deltas.push(PendingDelta { key, subkey, name, delta, is_first_of_row });
+                group.deltas.push(PendingDelta { key, row: id, name, delta, is_first_of_row });
                 None
             }
         };
@@ -205,6 +209,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             }
             return Ok(());
         };
+        state.lowest_written = Some(state.lowest_written.map_or(kind, |lowest| lowest.min(kind)));
         if subkey.field.is_some() && !matches!(subkey.part, Part::Row(Kind::Value, _)) {
             state.has_nested_writes = true;
             state.memo.count = None;
@@ -238,20 +243,18 @@ impl<S: Snapshot> Overlay<'_, S> {
     }
 
     fn roll_back(&mut self) -> Result<(), Stop> {
-        self.last_visible = None;
+        self.last_shown = None;
         let group = &mut self.group;
         while let Some(Undo { position, overwritten, row, bytes }) = group.undo.pop() {
             let pending = &mut group.deltas[position];
             let state = &mut self.keys[pending.key];
-            if let Some(cached) = state.cached_mut(&pending.subkey) {
-                cached.pending = row;
-            }
+            state.rows[pending.row].pending = row;
             state.memo = Memo::default();
-            if pending.subkey.is_empty() {
+            if pending.row == RowId::HEAD {
                 state.decode_head()?;
             }
             match overwritten {
-                Some(delta) => pending.delta = delta,
+                Some(delta) => pending.delta = *delta,
                 None => group.deltas.truncate(position),
             }
             (group.bytes, group.clock) = (bytes, None);
@@ -266,10 +269,9 @@ impl<S: Snapshot> Overlay<'_, S> {
     }
 
     pub(crate) fn into_writes(mut self) -> Vec<Write<S::Key>> {
-        let write = |PendingDelta { key, subkey, name, delta, is_first_of_row }| {
+        let write = |PendingDelta { key, row, name, delta, is_first_of_row }| {
             let state = &mut self.keys[key];
-            let cached = state.cached_mut(&subkey).filter(|_| is_first_of_row);
-            let stored = cached.map(|cached| std::mem::take(&mut cached.stored));
+            let stored = is_first_of_row.then(|| std::mem::take(&mut state.rows[row].stored));
             Write { key: state.located.clone(), name, delta, stored }
         };
         self.group.deltas.into_iter().map(write).collect()

@@ -86,6 +86,10 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         Box::new(rows.map(|row| row.map_err(|error| self.error(&error))))
     }
 
+    fn is_known_empty(&self, key: &SlotKey, below: Option<Kind>) -> bool {
+        self.slot.is_known_empty(key, below)
+    }
+
     fn written_after_expiry(&self, key: &SlotKey, head: &Row) -> Result<DotSet, RequestError> {
         self.slot.written_after_expiry(key, head).map_err(|error| self.error(&error))
     }

@@ -1,0 +1,117 @@
+//! The rows of one key that a program has read or written.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use meridian_crdt::Row;
+use meridian_crdt::typed::Subkey;
+
+/// This many rows are searched one by one. Most commands use no more, and so build no index.
+const UNINDEXED: usize = 4;
+
+/// A loaded row of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RowId(usize);
+
+impl RowId {
+    /// The key's head row.
+    pub(super) const HEAD: Self = Self(0);
+}
+
+#[derive(Debug)]
+pub(super) struct CachedRow {
+    pub(super) subkey: Subkey,
+    pub(super) encoded: Bytes,
+    /// The head row of the row's field, which may be the row itself.
+    pub(super) field_head: Option<RowId>,
+    pub(super) stored: Row,
+    pub(super) pending: Option<Box<PendingRow>>,
+}
+
+#[derive(Debug)]
+pub(super) struct PendingRow {
+    pub(super) row: Row,
+    /// The position of its delta in the group.
+    pub(super) delta: usize,
+}
+
+impl CachedRow {
+    pub(super) fn current(&self) -> &Row {
+        self.pending.as_ref().map_or(&self.stored, |pending| &pending.row)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct KeyRows {
+    /// In the order of loading.
+    rows: Vec<CachedRow>,
+    /// A prefix of `rows`, by encoded subkey.
+    index: BTreeMap<Bytes, RowId>,
+}
+
+impl KeyRows {
+    /// The first row to add is the key's head.
+    pub(super) fn new() -> Self {
+        Self { rows: Vec::with_capacity(UNINDEXED - 1), index: BTreeMap::new() }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &CachedRow> {
+        self.rows.iter()
+    }
+
+    pub(super) fn find(&self, subkey: &Subkey) -> Option<RowId> {
+        let indexed = self.index.len();
+        match self.rows[indexed..].iter().rposition(|row| row.subkey == *subkey) {
+            Some(at) => Some(RowId(indexed + at)),
+            None if indexed == 0 => None,
+            None => self.index.get(&subkey.to_bytes()[..]).copied(),
+        }
+    }
+
+    /// Adds a row. That of a field is its head unless it has a `field_head`.
+    #[inline]
+    pub(super) fn add(
+        &mut self,
+        (subkey, encoded): (Subkey, Bytes),
+        field_head: Option<RowId>,
+        stored: Row,
+    ) -> RowId {
+        if self.rows.len() - self.index.len() == UNINDEXED {
+            self.index_all();
+        }
+        let id = RowId(self.rows.len());
+        let field_head = field_head.or(subkey.field.as_ref().map(|_| id));
+        self.rows.push(CachedRow { subkey, encoded, field_head, stored, pending: None });
+        id
+    }
+
+    pub(super) fn index_all(&mut self) {
+        for at in self.index.len()..self.rows.len() {
+            self.index.insert(self.rows[at].encoded.clone(), RowId(at));
+        }
+    }
+
+    /// The rows from `first` on in storage order, as of [`Self::index_all`].
+    pub(super) fn from(&self, first: Bound<&[u8]>) -> impl Iterator<Item = (&Bytes, &CachedRow)> {
+        self.index.range::<[u8], _>((first, Bound::Unbounded)).map(|(at, id)| (at, &self[*id]))
+    }
+}
+
+impl std::ops::Index<RowId> for KeyRows {
+    type Output = CachedRow;
+
+    fn index(&self, id: RowId) -> &CachedRow {
+        &self.rows[id.0]
+    }
+}
+
+impl std::ops::IndexMut<RowId> for KeyRows {
+    fn index_mut(&mut self, id: RowId) -> &mut CachedRow {
+        &mut self.rows[id.0]
+    }
+}
