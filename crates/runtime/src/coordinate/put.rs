@@ -1,10 +1,8 @@
 //! Runs put machines: mints the dot locally, sends replica writes, stores hints and replies.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
 };
@@ -237,11 +235,6 @@ impl WriteCoordinator {
         group: &Group,
         commit: Option<Commit>,
     ) -> Result<(), RequestError> {
-        if let (Some(commit), [only]) = (&commit, &plan.replicas[..])
-            && only.node == self.env.id()
-        {
-            return self.settle_alone(call, &plan, commit).await;
-        }
         let level = plan.level;
         let Some((_, waiting)) = self.start_group(call, plan, (group, commit), &[]) else {
             return Ok(());
@@ -264,23 +257,6 @@ impl WriteCoordinator {
         let attachment = Some(Attachment { earlier, basis: group.basis.clone() });
         let stored = Ok((last.clone(), commit));
         Some(self.replicate(call, plan, what, stored, attachment, voters))
-    }
-
-    /// Waits for a commit on the only replica. It fails as a put machine would.
-    async fn settle_alone(
-        &self,
-        call: &CallContext,
-        plan: &WritePlan,
-        commit: &Commit,
-    ) -> Result<(), RequestError> {
-        let deadline = self.env.sleep(self.env.now().plus(millis(call.timeout)));
-        let cause = match select(pin!(self.replica.committed(commit)), deadline).await {
-            Either::Left((Ok(()), _)) => return Ok(()),
-            Either::Left((Err(refusal), _)) => Cause::NotMinted { node: plan.leader, refusal },
-            Either::Right(_) => Cause::Silence,
-        };
-        let failure = Failure { level: plan.level, write: true, cause, tally: plan.tally.clone() };
-        Err(failure.into_error(self.cluster.topology()))
     }
 
     /// Replicates a write that has its dot, once its commit has settled.

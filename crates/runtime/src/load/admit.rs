@@ -1,7 +1,7 @@
 //! Checks before a request starts: capacity, remaining time and a usable clock.
 
 use meridian_service::{CallContext, RequestError};
-use meridian_types::{ConsistencyLevel, Mutation, broken};
+use meridian_types::{ConsistencyLevel, Millis, Mutation, broken};
 
 use super::Load;
 use super::admission::{Admission, MAX_BYTES, Overloaded, WEIGHT};
@@ -45,12 +45,11 @@ impl Load {
     pub(crate) fn admit(
         &self,
         context: &CallContext,
-        keys: usize,
-        bytes: usize,
+        (keys, bytes): (usize, usize),
+        now: Millis,
     ) -> Result<Permit<'_>, RequestError> {
         let bytes = WEIGHT * keys as u64 + bytes as u64;
         let admission = &self.admission;
-        let now = self.env.now();
         match admission.admit(bytes, millis(context.timeout), now) {
             Ok(()) => Ok(Permit { admission, bytes }),
             Err(why) => {

@@ -11,6 +11,7 @@ impl Subsystems {
         let host = self.env.host().as_ref();
         tasks.spawn(host, Arc::clone(&self.rpc).wake_requests());
         tasks.spawn(host, self.replica.flush_wal());
+        tasks.spawn(host, self.replica.watch_wal());
         tasks.spawn(host, Arc::clone(&self.load).watch());
         tasks.spawn(host, Arc::clone(&self.discovery).run());
         tasks.spawn(host, Arc::clone(&self.clock_poller).run());

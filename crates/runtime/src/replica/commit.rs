@@ -35,6 +35,19 @@ impl Replica {
         Arc::clone(&self.wal_flusher).run(self.store.clone(), Arc::clone(self.env.host()))
     }
 
+    /// Returns the task that bounds [`Self::settles_with_next_write`].
+    pub(crate) fn watch_wal(&self) -> impl Future<Output = ()> + Send + use<> {
+        Arc::clone(&self.wal_flusher).watch(Arc::clone(self.env.host()))
+    }
+
+    /// Waits briefly for the WAL write that concurrent requests share. It needs no timer or callback.
+    pub(crate) async fn settles_with_next_write(&self, commit: &Commit) -> bool {
+        if !self.store.is_settled(commit) {
+            self.wal_flusher.next_write().await;
+        }
+        self.store.is_settled(commit)
+    }
+
     /// As [`Self::committed`], for the writes that a command has read.
     pub(crate) async fn read_committed(
         self: &Arc<Self>,

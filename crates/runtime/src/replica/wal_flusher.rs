@@ -5,10 +5,13 @@
 //! a small group, the other ready tasks run first. One `write` call then covers them all, without a
 //! switch to the WAL thread.
 
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Poll, Waker};
 
 use meridian_store::Store;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::env::Host;
@@ -16,12 +19,28 @@ use crate::env::Host;
 /// A group of this many commits is written at once, while its requests are still in the CPU's cache.
 const FULL_GROUP: usize = 8;
 
+/// How long requests wait for a write before each sets a timer of its own, in milliseconds.
+const PATIENCE_MS: u64 = 100;
+
 /// The handle through which requests ask for a WAL write.
 #[derive(Default)]
 pub(crate) struct WalFlusher {
     wanted: Notify,
     /// The requests since the last write.
     waiting: AtomicUsize,
+    parked: Mutex<Vec<Waker>>,
+    has_parked: Notify,
+    is_unwatched: AtomicBool,
+}
+
+/// Wakes the requests when the node's tasks end.
+struct Watched(Arc<WalFlusher>);
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.0.is_unwatched.store(true, Ordering::Relaxed);
+        self.0.wake(usize::MAX);
+    }
 }
 
 impl WalFlusher {
@@ -29,6 +48,48 @@ impl WalFlusher {
     pub(crate) fn request(&self) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         self.wanted.notify_one();
+    }
+
+    /// Asks for a write, and yields until it has been tried or is overdue.
+    pub(crate) fn next_write(&self) -> impl Future<Output = ()> {
+        let mut has_yielded = false;
+        poll_fn(move |cx| {
+            if std::mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            let mut parked = self.parked.lock();
+            if self.is_unwatched.load(Ordering::Relaxed) {
+                return Poll::Ready(());
+            }
+            parked.push(cx.waker().clone());
+            if parked.len() == 1 {
+                self.has_parked.notify_one();
+            }
+            drop(parked);
+            self.request();
+            Poll::Pending
+        })
+    }
+
+    /// Wakes the requests while the disk holds up [`Self::run`], so that they can time out.
+    pub(crate) fn watch(self: Arc<Self>, host: Arc<dyn Host>) -> impl Future<Output = ()> {
+        let watched = Watched(self);
+        async move {
+            let Watched(this) = &watched;
+            loop {
+                this.has_parked.notified().await;
+                host.sleep(host.now().plus(PATIENCE_MS)).await;
+                this.wake(usize::MAX);
+            }
+        }
+    }
+
+    fn wake(&self, most: usize) {
+        let mut parked = self.parked.lock();
+        let count = parked.len().min(most);
+        let woken = Vec::from_iter(parked.drain(..count));
+        drop(parked);
+        woken.into_iter().for_each(Waker::wake);
     }
 
     /// Serves the requests.
@@ -39,7 +100,9 @@ impl WalFlusher {
                 host.yield_now().await;
             }
             self.waiting.store(0, Ordering::Relaxed);
+            let covered = self.parked.lock().len();
             store.expedite();
+            self.wake(covered);
         }
     }
 }

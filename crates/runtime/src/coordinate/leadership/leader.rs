@@ -331,7 +331,23 @@ impl Leadership {
     pub(crate) async fn replicate(
         &self,
         budget: &Budget,
-        permit: LeaderPermit,
+        permit: &LeaderPermit,
+        group: &Group,
+        (commit, started): (Commit, Option<Waiting<PutAnswer>>),
+    ) -> Result<(), RequestError> {
+        if started.is_none()
+            && matches!(&permit.plan.replicas[..], [only] if only.node == self.env.id())
+            && self.replica.settles_with_next_write(&commit).await
+        {
+            return Ok(());
+        }
+        pin_with(|| self.await_level(budget, permit, group, (commit, started))).await
+    }
+
+    async fn await_level(
+        &self,
+        budget: &Budget,
+        permit: &LeaderPermit,
         group: &Group,
         (commit, started): (Commit, Option<Waiting<PutAnswer>>),
     ) -> Result<(), RequestError> {
@@ -340,7 +356,7 @@ impl Leadership {
             Some(started) => started.written(level).await.map(drop),
             None => {
                 self.write_coordinator
-                    .replicate_group(&call, permit.plan, group, Some(commit))
+                    .replicate_group(&call, permit.plan.clone(), group, Some(commit))
                     .await
             }
         };

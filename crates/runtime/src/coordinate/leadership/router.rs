@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::{Either, select};
 use meridian_coordinator::leaders;
@@ -24,6 +23,10 @@ use crate::replica::Replica;
 /// How often a command is submitted again after an unknown outcome. The pauses double from 1 ms.
 const MAX_RETRIES: u32 = 10;
 
+/// Replicas ignore a fence that is further ahead of their clocks. After such a clock was corrected,
+/// submissions start again at the present, as after a restart.
+const MAX_AHEAD_MS: u64 = 600_000;
+
 /// The submissions of a command that may have taken effect.
 #[derive(Clone, Copy)]
 struct Doubt {
@@ -38,7 +41,7 @@ pub(crate) struct LeaderRouter {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     replica: Arc<Replica>,
-    last_sent: AtomicU64,
+    last_sent: Mutex<Hlc>,
 }
 
 impl LeaderRouter {
@@ -48,7 +51,7 @@ impl LeaderRouter {
         rpc: Arc<Rpc>,
         replica: Arc<Replica>,
     ) -> Self {
-        Self { env, cluster, rpc, replica, last_sent: AtomicU64::new(0) }
+        Self { env, cluster, rpc, replica, last_sent: Mutex::new(Hlc::ZERO) }
     }
 
     /// The replicas that may lead a vnode, in the order in which every coordinator of this
@@ -168,8 +171,10 @@ impl LeaderRouter {
 
     /// A time above that of every earlier submission of this node.
     pub(crate) fn next_sent(&self) -> Hlc {
-        self.last_sent.fetch_max(Hlc::new(self.env.wall(), 0).0, Ordering::Relaxed);
-        Hlc(self.last_sent.fetch_add(1, Ordering::Relaxed))
+        let (mut last, now) = (self.last_sent.lock(), self.env.wall());
+        let is_usable = last.millis().since(now) <= MAX_AHEAD_MS;
+        *last = Hlc::new(now, 0).max(if is_usable { last.next() } else { Hlc::ZERO });
+        *last
     }
 
     /// Waits for a leader's reply, unless it falls silent and the others can do without it.

@@ -78,7 +78,7 @@ impl Stager {
             let call = budget.left(self.env.now());
             return self.write_coordinator.put_group(&call, &group, level).await;
         }
-        self.leadership.replicate(budget, permit, &group, (commit, None)).await
+        self.leadership.replicate(budget, &permit, &group, (commit, None)).await
     }
 
     /// Stores the group in any case, because it may be logged. Returns the permit under which it did,

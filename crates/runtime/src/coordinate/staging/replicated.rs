@@ -104,7 +104,7 @@ impl ReplicatedParts {
             self.leadership.agree(budget, &turn, Work::Finish(request), catches_up).await?;
         let (outcome, group) =
             (evaluated.outcome?, Group { writes: evaluated.group, write_id, basis: None });
-        self.leadership.replicate(budget, permit, &group, (evaluated.commit, replication)).await?;
+        self.leadership.replicate(budget, &permit, &group, (evaluated.commit, replication)).await?;
         if let Some(dots) =
             unused.filter(|it| outcome.results.is_some() && it.first.actor == self.store.actor())
         {

@@ -88,7 +88,7 @@ impl Importer {
         let bytes =
             from_base64(&request.records).ok_or_else(|| invalid("records", "not base64"))?;
         let mut records = self.decode(&table, &bytes, request.as_siblings)?;
-        let _permit = self.load.admit(&context, records.len(), bytes.len())?;
+        let _permit = self.load.admit(&context, (records.len(), bytes.len()), self.env.now())?;
         if !self.env.clock().is_confirmed() {
             context = Box::pin(self.load.await_clock(&context, Forwarded::No)).await?;
         }

@@ -62,7 +62,7 @@ impl Import<'_> {
             return Ok(());
         }
         let group = Group { writes, write_id: None, basis: permit.basis(&clock) };
-        importer.leadership.replicate(budget, permit, &group, (commit, replication)).await
+        importer.leadership.replicate(budget, &permit, &group, (commit, replication)).await
     }
 }
 

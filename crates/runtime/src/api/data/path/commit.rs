@@ -104,7 +104,7 @@ impl Committer {
                 Reply::Value(Box::pin(self.by_log(scope, task, command)).await?)
             }
             Strategy::Leader { transaction, .. } => {
-                Reply::Program(pin_with(|| self.as_leader(scope, task, transaction)).await?)
+                Reply::Program(self.as_leader(scope, task, transaction).await?)
             }
             Strategy::Paxos(command) => Reply::Value(
                 Box::pin(self.paxos.propose(
@@ -230,7 +230,7 @@ impl Committer {
                 true => permit.basis_of_retry().filter(|_| depends_on_state(transaction)),
             };
             self.load.note_stored(table);
-            self.leadership.replicate(&budget, permit, &group, (commit, replication)).await?;
+            self.leadership.replicate(&budget, &permit, &group, (commit, replication)).await?;
         }
         if let Some(session) = session {
             session.note_transaction((keyspace, vnode), &group.writes, &clock, level);

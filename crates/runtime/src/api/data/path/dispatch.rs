@@ -185,6 +185,17 @@ impl Dispatcher {
         if is_retried {
             return pin_with(|| self.submit(scope, task)).await;
         }
+        // A command is forwarded at most once.
+        let has_no_choice = matches!(strategy, Strategy::Leader { .. } | Strategy::Quorum(_))
+            && replicas.all() == [self.env.id()];
+        if has_no_choice || scope.is_forwarded() {
+            return self.execute_on(scope, task, self.env.id()).await;
+        }
+        pin_with(|| self.try_candidates(scope, task)).await
+    }
+
+    async fn try_candidates(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
+        let Task { table, vnode, strategy } = task;
         let failover = &self.failover(scope, task)?;
         let attempt = |node, budget| async move {
             let scope = Scope { budget, ..scope };
@@ -263,13 +274,12 @@ impl Dispatcher {
         reply
     }
 
-    /// The nodes that may execute a task. A command is forwarded at most once.
+    /// The nodes that may execute a task.
     fn failover(&self, scope: Scope<'_>, task: Task<'_>) -> Result<Failover<Reply>, RequestError> {
         let (Task { table, vnode, strategy }, me) = (task, self.env.id());
         let leaders = || self.leaders.candidates(table, vnode, strategy.level());
         let mut failover = Failover::new(smallvec![me], RetryAfter::Refusal);
         match strategy {
-            _ if scope.is_forwarded() => {}
             Strategy::Quorum(command) => {
                 failover.candidates = with_first(leaders()?, me);
                 if scope.session.is_some() {

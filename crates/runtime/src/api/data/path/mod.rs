@@ -111,15 +111,17 @@ impl RequestPath {
     ) -> Result<Replies, RequestError> {
         check_count(commands.len(), &self.env.options().limits)?;
         let sizes = commands.iter().map(Command::size);
-        let (keys, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
-        let _permit = self.load.admit(&call, keys, bytes)?;
+        let size = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
+        let mut now = self.env.now();
+        let _permit = self.load.admit(&call, size, now)?;
         if !self.env.clock().is_confirmed() {
             call = Box::pin(self.load.await_clock(&call, origin.forwarded)).await?;
+            now = self.env.now();
         }
         let key = self.resolver.token_key();
         let open = |tokens| OpenSession::open(key, tokens, &self.env);
         let session = session.as_deref().map(open).transpose()?;
-        let budget = Budget::new(&call, self.env.now());
+        let budget = Budget::new(&call, now);
         let scope = Scope { budget, origin: *origin, session: session.as_ref() };
         let results = match &mut commands[..] {
             all if *is_atomic => Box::pin(self.run_atomically(scope, all)).await?,
