@@ -61,9 +61,14 @@ impl FrameBatch {
         }
     }
 
-    /// The name of the next command, unless it is an inline one.
-    pub(crate) fn next_name(&self) -> Option<&[u8]> {
-        let name = self.spans.get(self.at).and_then(|span| self.block.get(span.clone()));
-        name.filter(|_| matches!(self.frames.front(), Some(Frame::Array(_))))
+    /// A word of the next command, unless that is an inline one.
+    pub(crate) fn next_word(&self, n: usize) -> Option<&[u8]> {
+        let has_it = matches!(self.frames.front(), Some(Frame::Array(count)) if n < *count);
+        self.block.get(self.spans.get(self.at + n).filter(|_| has_it)?.clone())
+    }
+
+    /// Lets go of the input, once all frames are taken.
+    pub(crate) fn release(&mut self) {
+        self.block = Bytes::new();
     }
 }

@@ -367,7 +367,7 @@ impl<'a> Connection<'a> {
                 return Poll::Pending;
             }
             if let Some(next) = self.waiting.take() {
-                if !self.begin(cx, next) {
+                if !self.begin(next) {
                     break;
                 }
                 begun += 1;
@@ -403,6 +403,10 @@ impl<'a> Connection<'a> {
 
     /// Takes complete commands from the input, and returns whether there is anything to do.
     fn take_frames(&mut self) -> bool {
+        if self.input.is_empty() {
+            self.batch.release();
+            return false;
+        }
         let (limits, most) = if self.session.principal.is_some() {
             (self.limits, self.executor.front.limits().pipeline.max(1))
         } else {
@@ -435,12 +439,12 @@ impl<'a> Connection<'a> {
     }
 
     /// Begins a command, or returns `false` and leaves it waiting for an earlier one.
-    fn begin(&mut self, cx: &mut Context<'_>, next: Next) -> bool {
+    fn begin(&mut self, next: Next) -> bool {
         let envelope = next.envelope;
         let is_in_order = self.pipeline.adopt(self.session.order.unwrap_or(self.executor.order));
         match next.action {
             Action::Run(plan) if is_in_order && !self.pipeline.must_wait(&plan) => {
-                self.start(cx, envelope, plan, next.raw)
+                self.start(envelope, plan, next.raw)
             }
             // A client tells messages from replies by their position.
             Action::Subscribe(subscription) if self.pipeline.is_idle() => {
@@ -462,7 +466,7 @@ impl<'a> Connection<'a> {
     /// Lets the next writes to the same slot share this write's round trip, and counts them all.
     fn group_writes(&mut self, envelope: Envelope, plan: &mut Plan, raw: &RawCommand) -> usize {
         let front = &self.executor.front;
-        if !self.pipeline.is_ordered() || !plan.has(Flags::GROUPED) || !self.is_write_next() {
+        if !self.pipeline.is_ordered() || !plan.has(Flags::GROUPED) || !self.may_share_slot(plan) {
             return 1;
         }
         let Some(mut series) = Series::begin(front, &self.session, plan, raw) else { return 1 };
@@ -482,8 +486,18 @@ impl<'a> Connection<'a> {
         series.finish(plan)
     }
 
+    /// A cheap test that spares the parsing ahead where consecutive keys are unrelated.
+    fn may_share_slot(&self, plan: &Plan) -> bool {
+        let Some(next) = self.batch.next_word(1) else { return false };
+        let (front, mut shares) = (&self.executor.front, None);
+        plan.each_key(|key| {
+            _ = shares.get_or_insert_with(|| front.slot_of(key) == front.slot_of(next))
+        });
+        shares == Some(true)
+    }
+
     fn is_write_next(&self) -> bool {
-        self.batch.next_name().and_then(find_command).is_some_and(Command::writes_keys)
+        self.batch.next_word(0).and_then(find_command).is_some_and(Command::writes_keys)
     }
 
     fn subscribe(&mut self, envelope: Envelope, subscription: Subscription) {
@@ -501,7 +515,7 @@ impl<'a> Connection<'a> {
         }
     }
 
-    fn start(&mut self, cx: &mut Context<'_>, envelope: Envelope, mut plan: Plan, raw: RawCommand) {
+    fn start(&mut self, envelope: Envelope, mut plan: Plan, raw: RawCommand) {
         // No command makes a plan before the login.
         let Some(principal) = self.session.principal.clone() else { return };
         let commands = self.group_writes(envelope, &mut plan, &raw);
@@ -537,6 +551,7 @@ impl<'a> Connection<'a> {
             interrupt: interrupt.clone(),
         });
         let mut polled = Poll::Pending;
+        let cx = &mut Context::from_waker(self.pipeline.next_waker());
         let is_sequenced = executor.front.start_write(&mut || polled = run.as_mut().poll(cx));
         let claim = Claim { keys: &self.keys, writes, is_sequenced: is_sequenced && is_one_write };
         match polled {

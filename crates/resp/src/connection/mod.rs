@@ -9,7 +9,8 @@ pub(crate) mod linger;
 pub(crate) mod merge_faults;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
-pub(crate) mod read_ahead;
+pub(crate) mod poll_set;
+mod read_ahead;
 pub(crate) mod series;
 pub(crate) mod server;
 #[cfg(test)]

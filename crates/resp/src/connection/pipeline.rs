@@ -9,15 +9,14 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
-use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use meridian_front::PipelineOrder;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::poll_set::PollSet;
 use crate::codec::reply::{Protocol, Reply};
 use crate::commands::plan::{Flags, Plan};
 
@@ -86,7 +85,7 @@ pub(crate) struct Pipeline<'a> {
     slots: VecDeque<Slot>,
     /// The number of the first slot.
     first: u64,
-    running: FuturesUnordered<Running<'a>>,
+    running: PollSet<Running<'a>>,
     held: Vec<Held>,
     /// The command that runs alone.
     alone: Option<u64>,
@@ -100,7 +99,7 @@ impl<'a> Pipeline<'a> {
             is_ordered: order == PipelineOrder::Ordered,
             slots: VecDeque::new(),
             first: 0,
-            running: FuturesUnordered::new(),
+            running: PollSet::new(),
             held: Vec::new(),
             alone: None,
             sequenced: 0,
@@ -163,6 +162,11 @@ impl<'a> Pipeline<'a> {
         }
     }
 
+    /// The waker for the first poll of the next command.
+    pub(crate) fn next_waker(&mut self) -> &Waker {
+        self.running.next_waker()
+    }
+
     /// Adds a command that has started and is pending.
     pub(crate) fn add(
         &mut self,
@@ -185,11 +189,7 @@ impl<'a> Pipeline<'a> {
 
     /// Is ready once a command has ended.
     pub(crate) fn poll_ended(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut ended = false;
-        while let Poll::Ready(Some((number, is_sequenced, reply))) =
-            self.running.poll_next_unpin(cx)
-        {
-            ended = true;
+        self.running.poll(cx, |(number, is_sequenced, reply)| {
             self.sequenced -= usize::from(is_sequenced);
             self.held.retain(|held| held.by != number);
             if self.alone == Some(number) {
@@ -199,8 +199,7 @@ impl<'a> Pipeline<'a> {
             if let Some(slot) = self.slots.get_mut(at) {
                 slot.reply = Some(reply);
             }
-        }
-        if ended { Poll::Ready(()) } else { Poll::Pending }
+        })
     }
 
     /// Writes finished replies in order, until the output is full.

@@ -73,13 +73,12 @@ fn gated(gate: Arc<Mutex<Gate>>, n: usize, plan: &Plan) -> impl Future<Output = 
 /// Starts work as a connection does.
 fn start(
     pipeline: &mut Pipeline<'_>,
-    cx: &mut Context<'_>,
     claim: Claim<'_>,
     plan: impl Future<Output = Reply> + Send + 'static,
     out: &mut BytesMut,
 ) {
     let mut plan = Box::pin(plan);
-    match plan.as_mut().poll(cx) {
+    match plan.as_mut().poll(&mut Context::from_waker(pipeline.next_waker())) {
         Poll::Ready(reply) => pipeline.reply(ENVELOPE, reply, out),
         Poll::Pending => pipeline.add(ENVELOPE, claim, plan),
     }
@@ -127,7 +126,7 @@ proptest! {
                 let writes = claim(&plan, &mut keys);
                 let claim = Claim { keys: &keys, writes, is_sequenced: false };
                 let run = gated(gate.clone(), n, &plan);
-                start(&mut pipeline, &mut cx, claim, run, &mut out);
+                start(&mut pipeline, claim, run, &mut out);
             }
         };
         let mut count = 0;
@@ -164,13 +163,7 @@ fn reads_of_one_key_run_at_the_same_time_and_a_write_waits() {
     let first = get(1);
     let writes = claim(&first, &mut keys);
     let run = gated(gate.clone(), 0, &first);
-    start(
-        &mut pipeline,
-        &mut cx,
-        Claim { keys: &keys, writes, is_sequenced: false },
-        run,
-        &mut out,
-    );
+    start(&mut pipeline, Claim { keys: &keys, writes, is_sequenced: false }, run, &mut out);
     assert!(!pipeline.must_wait(&get(1)));
     assert!(pipeline.must_wait(&put(1)));
     assert!(!pipeline.must_wait(&put(2)));
@@ -195,13 +188,7 @@ fn a_command_with_many_keys_runs_alone() {
     assert!(!pipeline.must_wait(&many()));
     let writes = claim(&many(), &mut keys);
     let run = gated(gate.clone(), 0, &many());
-    start(
-        &mut pipeline,
-        &mut cx,
-        Claim { keys: &keys, writes, is_sequenced: false },
-        run,
-        &mut out,
-    );
+    start(&mut pipeline, Claim { keys: &keys, writes, is_sequenced: false }, run, &mut out);
     assert!(pipeline.must_wait(&get(200)) && pipeline.must_wait(&many()));
     gate.lock().open(0);
     assert!(pipeline.poll_ended(&mut cx).is_ready());
@@ -216,7 +203,7 @@ fn by_default_only_reads_overlap() {
     let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
     for (n, first) in [get(1), put(1)].into_iter().enumerate() {
         let claim = Claim { keys: &[], writes: first.is_exclusive(), is_sequenced: false };
-        start(&mut pipeline, &mut cx, claim, gated(gate.clone(), n, &first), &mut out);
+        start(&mut pipeline, claim, gated(gate.clone(), n, &first), &mut out);
         assert!(pipeline.must_wait(&put(2)));
         assert_eq!(pipeline.must_wait(&get(2)), first.writes());
         gate.lock().open(n);
@@ -231,7 +218,7 @@ fn a_pop_follows_a_sequenced_write_and_a_move_does_not() {
     let mut cx = Context::from_waker(&waker);
     let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
     let claim = Claim { keys: &[], writes: true, is_sequenced: true };
-    start(&mut pipeline, &mut cx, claim, gated(Gate::shut(1), 0, &put(0)), &mut out);
+    start(&mut pipeline, claim, gated(Gate::shut(1), 0, &put(0)), &mut out);
     assert!(!pipeline.must_wait(&plan_of("LPOP a")));
     assert!(pipeline.must_wait(&plan_of("LMOVE a b LEFT LEFT")));
 }
@@ -244,7 +231,7 @@ fn only_writes_follow_a_sequenced_write() {
     let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
     for (key, is_sequenced) in [(0, true), (1, true), (2, false)] {
         let claim = Claim { keys: &[], writes: true, is_sequenced };
-        start(&mut pipeline, &mut cx, claim, gated(gate.clone(), key.into(), &put(key)), &mut out);
+        start(&mut pipeline, claim, gated(gate.clone(), key.into(), &put(key)), &mut out);
         assert_eq!(pipeline.must_wait(&put(9)), !is_sequenced);
         assert!(pipeline.must_wait(&get(9)));
     }

@@ -19,13 +19,31 @@ const MAX_ARGS: usize = 32;
 /// Most bytes that are kept of an argument.
 const MAX_ARG_BYTES: usize = 128;
 
+/// A command up to this size is split into words only when the log is read.
+const MAX_WHOLE_BYTES: usize = 1_024;
+
+#[derive(Clone, Debug)]
+enum Kept {
+    Whole(Bytes),
+    Shortened(Vec<Bytes>),
+}
+
+impl Kept {
+    fn words(&self) -> Vec<Bytes> {
+        match self {
+            Self::Whole(piece) => shown_words(&RawCommand::Piece(piece.clone())),
+            Self::Shortened(words) => words.clone(),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Slow {
     id: i64,
     /// When it was answered, in seconds since the Unix epoch.
     at: u64,
     took: Duration,
-    words: Vec<Bytes>,
+    command: Kept,
     peer: Option<SocketAddr>,
     name: String,
 }
@@ -48,20 +66,19 @@ impl SlowLog {
         took: Duration,
         (peer, name): (Option<SocketAddr>, String),
     ) {
-        let words = command.words();
-        let mut kept: Vec<Bytes> =
-            words.iter().take(MAX_ARGS).map(|word| shortened(word)).collect();
-        if words.len() > MAX_ARGS {
-            let more = words.len() - MAX_ARGS + 1;
-            kept.truncate(MAX_ARGS - 1);
-            kept.push(format!("... ({more} more arguments)").into());
-        }
+        let command = match command {
+            // On an overloaded node every command is slow, so this must be cheap.
+            RawCommand::Piece(piece) if piece.len() <= MAX_WHOLE_BYTES => {
+                Kept::Whole(Bytes::copy_from_slice(piece))
+            }
+            long => Kept::Shortened(shown_words(long)),
+        };
         let mut log = self.0.lock();
         if log.latest.len() == MAX_KEPT {
             log.latest.pop_front();
         }
         let (id, at) = (log.count, clock::now().0 / 1_000);
-        log.latest.push_back(Slow { id, at, took, words: kept, peer, name });
+        log.latest.push_back(Slow { id, at, took, command, peer, name });
         log.count += 1;
     }
 
@@ -86,11 +103,20 @@ impl Slow {
             Reply::Integer(self.id),
             integer(self.at.into()),
             integer(self.took.as_micros()),
-            Reply::Array(self.words.iter().cloned().map(Reply::Bulk).collect()),
+            Reply::Array(self.command.words().into_iter().map(Reply::Bulk).collect()),
             Reply::Text(self.peer.map(|peer| peer.to_string()).unwrap_or_default()),
             Reply::Text(self.name.clone()),
         ])
     }
+}
+
+fn shown_words(command: &RawCommand) -> Vec<Bytes> {
+    let words = command.words();
+    let mut kept: Vec<Bytes> = words.iter().take(MAX_ARGS).map(|word| shortened(word)).collect();
+    if words.len() > MAX_ARGS {
+        kept[MAX_ARGS - 1] = format!("... ({} more arguments)", words.len() - MAX_ARGS + 1).into();
+    }
+    kept
 }
 
 /// Copies the word, so that the log does not keep the input buffer alive.
@@ -137,9 +163,9 @@ mod tests {
         }
         assert_eq!(log.len(), MAX_KEPT);
         let newest = log.0.lock().latest.back().cloned().unwrap();
-        assert_eq!((newest.id, newest.words.len()), (128, MAX_ARGS));
-        assert!(newest.words[0].ends_with(b"x... (3 more bytes)"));
-        assert_eq!(newest.words[MAX_ARGS - 1], "... (3 more arguments)");
+        assert_eq!((newest.id, newest.command.words().len()), (128, MAX_ARGS));
+        assert!(newest.command.words()[0].ends_with(b"x... (3 more bytes)"));
+        assert_eq!(newest.command.words()[MAX_ARGS - 1], "... (3 more arguments)");
         log.clear();
         noted(&log, &long);
         assert_eq!((log.len(), log.0.lock().latest[0].id), (1, 129), "ids go on");
