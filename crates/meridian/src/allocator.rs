@@ -13,6 +13,17 @@ use libmimalloc_sys::{
 /// As in C, a block is aligned for every basic type that fits into it.
 const NATURAL_ALIGNMENT: usize = 2 * size_of::<usize>();
 
+/// Partly used huge pages cost about 80 MiB, so a smaller memory budget does without them.
+pub(crate) const HUGE_PAGES_FROM_BYTES: u64 = 1 << 30;
+
+/// Trades up to a tenth of the speed for memory. Child processes inherit the setting.
+pub(crate) fn use_small_pages() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::warn!(%error, "cannot disable transparent huge pages; memory use will be higher");
+    }
+}
+
 pub(crate) struct Allocator;
 
 // SAFETY: mimalloc returns null or a block of the requested size and alignment, and does not unwind.

@@ -104,8 +104,9 @@ fn is_secret(key: &str) -> bool {
 }
 
 /// The size in bytes of a key whose default follows from the memory budget.
-fn derived_size(key: &str, Options { storage, .. }: &Options) -> Option<u64> {
+fn derived_size(key: &str, Options { storage, replication, .. }: &Options) -> Option<u64> {
     match key {
+        "replication.hint_memory_mb" => Some(replication.hint_memory_bytes as u64),
         "storage.memory_mb" => Some(storage.memory_bytes),
         "storage.row_cache_mb" => Some(storage.row_cache_bytes),
         "storage.block_cache_mb" => Some(storage.block_cache_bytes),

@@ -389,13 +389,13 @@ pub const KEYS: &[Key] = &[
     derived_size(
         "storage.memory_mb",
         [16, 1 << 24],
-        "Memory budget for caches and memtables; the next four keys override its parts. By default \
+        "Memory budget of the process; the next four keys override its parts. By default \
          a third of the machine's memory, or of the cgroup limit if that is lower.",
     ),
     derived_size(
         "storage.row_cache_mb",
         [0, 1 << 20],
-        "Cache of rows (L1), shared by all tables. By default half of the budget, at most 1024. \
+        "Cache of rows (L1), shared by all tables. By default a share of the budget, at most 1024. \
          0 disables it and the cache of merge results.",
     ),
     derived_size(
@@ -413,7 +413,7 @@ pub const KEYS: &[Key] = &[
         "storage.memtables_mb",
         [4, 1 << 20],
         "Total size of all active and immutable memtables. At least `memtable_mb`. By default a \
-         quarter of the budget, at most 1024.",
+         share of the budget, at most 1024.",
     ),
     number(
         "storage.wal_segment_mb",
@@ -470,12 +470,11 @@ pub const KEYS: &[Key] = &[
         "Hinted handoff window: how long hints are kept for an unreachable replica. Anti-entropy \
          repairs longer outages. 0 disables hints.",
     ),
-    number(
+    derived_size(
         "replication.hint_memory_mb",
-        [64, 128, 1_024],
-        "MiB",
+        [64, 1_024],
         "Memory budget for hints, however many are on disk. Half is for hints that wait to be \
-         written; a burst beyond that is left to anti-entropy.",
+         written; a burst beyond that is left to anti-entropy. By default 128, or down to 64 on a small node.",
     ),
     number(
         "replication.anti_entropy_interval_ms",

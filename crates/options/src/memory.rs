@@ -1,12 +1,12 @@
-//! The memory budget of a node, and its division among caches and memtables.
+//! The memory budget of a node, and its division among the parts of the process.
 
 use std::path::Path;
 
 use crate::validate::Validation;
-use crate::{OptionsError, raw};
+use crate::{OptionsError, StorageOptions, raw};
 
 /// The default budget is one part in so many of the available memory. The rest is for the page
-/// cache, requests and hints.
+/// cache.
 const DEFAULT_SHARE: u64 = 3;
 /// The smallest default budget, in MiB.
 const MIN_BUDGET: u64 = 32;
@@ -18,6 +18,38 @@ const MAX_PART: u64 = 1_024;
 const MEMTABLE: u64 = 64;
 /// The cache of merge results is one part in so many of the row cache.
 const MERGE_SHARE: u64 = 32;
+
+/// The executable, the threads and an empty store, in MiB.
+const PROGRAM: u64 = 96;
+/// The working memory of a large budget is this many MiB plus an eighth.
+const WORKING: u64 = 512;
+/// The least memory for slow clients, in MiB: one request of the largest size.
+const MIN_CLIENTS: u64 = 32;
+
+/// The MiB of a budget that are for caches and memtables, and its working memory: that for clients,
+/// hints, scripts, repair, compaction and the allocator.
+fn divide(total: u64) -> (u64, u64) {
+    let rest = total - PROGRAM.min(total * 3 / 8);
+    let working = (rest / 2).min(WORKING + rest / 8);
+    (rest - working, working)
+}
+
+impl StorageOptions {
+    /// The memory for incomplete requests and unsent replies.
+    #[must_use]
+    pub fn client_memory_bytes(&self) -> usize {
+        usize::try_from(self.working_quarter().max(MIN_CLIENTS) << 20).unwrap_or(usize::MAX)
+    }
+
+    /// The default of `replication.hint_memory_mb`.
+    pub(crate) fn hint_memory_mb(&self) -> u64 {
+        self.working_quarter().clamp(64, 128)
+    }
+
+    fn working_quarter(&self) -> u64 {
+        divide(self.memory_bytes >> 20).1 / 4
+    }
+}
 
 /// Sizes in MiB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,20 +73,21 @@ impl Validation<'_> {
         let total = given("storage.memory_mb", raw.memory_mb)?
             .unwrap_or_else(|| default_budget(Path::new("/")));
 
-        let left = total.saturating_sub([rows, blocks, all].into_iter().flatten().sum());
+        let (storage, _) = divide(total);
+        let left = storage.saturating_sub([rows, blocks, all].into_iter().flatten().sum());
         // Files that predate the budget often give the block cache all of it.
-        let left = left.max(total / 4);
-        let memtables = all.unwrap_or((left / 4).clamp(4, MAX_PART).max(one.unwrap_or(0)));
+        let left = left.max(storage / 2);
+        let memtables = all.unwrap_or((left * 3 / 8).clamp(4, MAX_PART).max(one.unwrap_or(0)));
         let memtable = one.unwrap_or(MEMTABLE.min(memtables / 2));
         if memtables < memtable {
             let why =
                 format!("`storage.memtable_mb` is {memtable}; the total must fit one memtable");
             return Err(self.conflict("storage.memtables_mb", memtables, why));
         }
-        let row_cache = rows.unwrap_or((left / 2).min(MAX_PART));
+        let row_cache = rows.unwrap_or((left * 3 / 8).min(MAX_PART));
         let merge_cache = row_cache.div_ceil(MERGE_SHARE);
-        let rest = total.saturating_sub(memtables + row_cache + merge_cache);
-        let block_cache = blocks.unwrap_or(rest.max(1));
+        let rest = storage.saturating_sub(memtables + row_cache + merge_cache);
+        let block_cache = blocks.unwrap_or(rest.max(storage.div_ceil(16)));
         Ok(Budget { total, row_cache, merge_cache, block_cache, memtables, memtable })
     }
 }
@@ -109,13 +142,14 @@ mod tests {
 
     #[test]
     fn the_budget_is_divided_around_the_sizes_that_are_set() {
-        assert_eq!(sizes(&[("memory", 256)]), [128, 60, 64, 32]);
-        assert_eq!(sizes(&[("memory", 8_192)]), [1_024, 6_112, 1_024, 64]);
-        assert_eq!(sizes(&[("memory", 256), ("row_cache", 0)]), [0, 192, 64, 32]);
-        assert_eq!(sizes(&[("memory", 256), ("block_cache", 128)]), [64, 128, 32, 16]);
-        assert_eq!(sizes(&[("memory", 256), ("memtables", 128)]), [64, 62, 128, 64]);
-        assert_eq!(sizes(&[("memory", 256), ("memtable", 100)]), [128, 24, 100, 100]);
+        assert_eq!(sizes(&[("memory", 256)]), [30, 19, 30, 15]);
+        assert_eq!(sizes(&[("memory", 8_192)]), [1_024, 4_492, 1_024, 64]);
+        assert_eq!(sizes(&[("memory", 256), ("row_cache", 0)]), [0, 50, 30, 15]);
+        assert_eq!(sizes(&[("memory", 256), ("block_cache", 32)]), [18, 32, 18, 9]);
+        assert_eq!(sizes(&[("memory", 256), ("memtables", 40)]), [15, 24, 40, 20]);
+        assert_eq!(sizes(&[("memory", 256), ("memtable", 40)]), [30, 9, 40, 40]);
         // A size that takes the whole budget leaves the others enough to work with.
-        assert_eq!(sizes(&[("memory", 256), ("block_cache", 999)]), [32, 999, 16, 8]);
+        assert_eq!(sizes(&[("memory", 256), ("block_cache", 999)]), [15, 999, 15, 7]);
+        assert_eq!(sizes(&[("memory", 256), ("memtables", 128)]), [15, 5, 128, 64]);
     }
 }

@@ -54,16 +54,14 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 
 ## Memory use
 
-A node uses up to roughly the sum of the following. An idle node uses much less, because memtables grow on demand.
+[`storage.memory_mb`](../caching.md#memory-budget) is the budget of the process. These parts have limits of their own, so they can exceed a small budget:
 
-- `storage.memory_mb`, which [caches and memtables share](../caching.md#memory-budget)
-- `replication.hint_memory_mb`
-- 64 MiB of WAL buffers
+- About 6 KiB per idle Redis connection, and 25 KiB per HTTP connection
 - About 1.7 bytes per stored key for filters and indexes
-- A few KiB per client connection, plus internode messages in flight
+- 256 MiB of admitted writes, 64 MiB of WAL buffers, and internode messages in flight
 - 128 MiB if `SPOP`, `ZPOPMIN` or similar commands are used on large sets
-- About 70 MiB for the executable, which the nodes of one machine share
-- 100 MiB or more that the allocator holds in partly used huge pages. `MIMALLOC_ALLOW_THP=0` in the environment avoids that, at some cost in speed
+- 68 MiB for cached merge results above 64 KiB
+- Running scripts and merge functions, and messages that wait for subscribers
 
 ## Aliases
 

@@ -41,7 +41,7 @@ impl<'a> Validation<'a> {
         let storage = self.storage(&raw.storage)?;
         let l2 = self.l2(&raw.l2)?;
         let health = self.health(&raw.health)?;
-        let replication = self.replication(&raw.replication)?;
+        let replication = self.replication(&raw.replication, &storage)?;
         let forgetting = self.forgetting(&raw.gc)?;
         let verification = self.verification(&raw.verification)?;
         let traces = self.traces(&raw.telemetry)?;
@@ -311,18 +311,23 @@ impl<'a> Validation<'a> {
         })
     }
 
-    fn replication(&self, raw: &raw::Replication) -> Result<ReplicationOptions, OptionsError> {
+    fn replication(
+        &self,
+        raw: &raw::Replication,
+        storage: &StorageOptions,
+    ) -> Result<ReplicationOptions, OptionsError> {
         let key = "replication.default_consistency";
         let word = self.word(key, raw.default_consistency.as_deref())?;
         let default_consistency =
             word.parse().map_err(|_refused| self.invalid(key, word, allowed(key)))?;
         let hint_window = self.number("replication.hint_window_s", raw.hint_window_s)?;
+        let hint_memory = raw.hint_memory_mb.or(Some(storage.hint_memory_mb()));
         Ok(ReplicationOptions {
             default_consistency,
             request_timeout: self
                 .millis("replication.request_timeout_ms", raw.request_timeout_ms)?,
             hint_window: Duration::from_secs(hint_window),
-            hint_memory_bytes: self.size("replication.hint_memory_mb", raw.hint_memory_mb)? << 20,
+            hint_memory_bytes: self.size("replication.hint_memory_mb", hint_memory)? << 20,
             anti_entropy_interval: self
                 .millis("replication.anti_entropy_interval_ms", raw.anti_entropy_interval_ms)?,
         })

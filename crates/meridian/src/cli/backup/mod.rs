@@ -176,9 +176,7 @@ pub(super) fn backup(args: BackupArgs, output: Output) -> Result<(), Failure> {
 /// Runs a command with one blocking thread per range. The allocator keeps freed buffers for each
 /// thread, so unlimited threads and huge pages would multiply the memory use.
 fn run(ranges: u8, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    // A refusal only costs memory.
-    #[cfg(target_os = "linux")]
-    let _refused = rustix::thread::disable_transparent_huge_pages(true);
+    crate::allocator::use_small_pages();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(2).max_blocking_threads(ranges.into()).enable_all();
     builder.build()?.block_on(Box::pin(command))

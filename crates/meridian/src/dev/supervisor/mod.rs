@@ -20,7 +20,7 @@ use super::report;
 use crate::cli::output::{Failure, Output, say};
 use cluster::Cluster;
 use start::Readiness;
-pub(super) use start::{use_small_pages, wait_for_life};
+pub(super) use start::wait_for_life;
 
 /// How long nodes may take to stop before they are killed: a flush of full memtables fits.
 const STOP_PATIENCE: Duration = Duration::from_secs(15);

@@ -58,7 +58,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
     let (ended_sender, ended) = mpsc::channel(WAITING_ENDS);
     let (asked_sender, asked) = mpsc::channel(WAITING_COMMANDS);
     if names.len() > 1 {
-        use_small_pages();
+        crate::allocator::use_small_pages();
     }
     let (mut nodes, mut password, mut tls) = (Vec::new(), None, None);
     for node in topology.nodes() {
@@ -109,16 +109,6 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
         ended: ended_sender,
     };
     Ok((cluster, Inbox { ended, asked, ready, door }))
-}
-
-/// Nodes that share a machine shall stay small: with huge pages an idle one takes 80 MB instead of
-/// 41, for a tenth more requests a second. The processes that this one starts inherit it; where the
-/// system knows no such setting, nothing changes.
-pub(in crate::dev) fn use_small_pages() {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::warn!(%error, "cannot disable transparent huge pages; nodes will use more memory");
-    }
 }
 
 /// What the start still waits for, for a person who looks on.

@@ -28,7 +28,8 @@ use super::folder::Folder;
 use super::network::{Handle, Network, Proxied};
 use super::ports::{PortChoice, Ports, local};
 use super::process::{Ended, Order, Plan, Process};
-use super::supervisor::{use_small_pages, wait_for_life};
+use super::supervisor::wait_for_life;
+use crate::allocator::use_small_pages;
 use crate::cli::SourceArgs;
 use clock::Clock;
 
