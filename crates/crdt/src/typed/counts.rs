@@ -111,10 +111,11 @@ impl Run {
         let count = reader.count(2, WHAT)?;
         // One more for the increment that usually follows.
         let mut run = Self { opened, lane, reset, steps: Vec::with_capacity(count + 1) };
+        let mut counter = run.reset.counter;
         for _ in 0..count {
-            let (before, gap) = (run.last().counter, reader.u64(WHAT)?);
-            let counter = before.checked_add(gap).filter(|it| gap > 0 && *it >= opened.counter);
-            let counter = counter.ok_or_else(|| reader.invalid(WHAT))?;
+            let gap = reader.u64(WHAT)?;
+            let next = counter.checked_add(gap).filter(|it| gap > 0 && *it >= opened.counter);
+            counter = next.ok_or_else(|| reader.invalid(WHAT))?;
             run.steps.push(Step { counter, amount: Decimal::decode(reader)? });
         }
         let is_sound = count <= MAX_STEPS && run.last() >= opened;

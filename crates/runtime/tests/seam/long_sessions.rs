@@ -208,3 +208,28 @@ fn a_quorum_does_not_answer_for_a_folded_write_at_a_weaker_level() {
     let behind = RequestError::SessionBehind { level: LocalQuorum };
     assert_eq!(client.values(&cluster, 2, LocalQuorum), Err(behind));
 }
+
+#[test]
+fn a_session_waits_for_writes_that_live_replicas_have_yet_to_exchange() {
+    let (cluster, mut client) = (Cluster::of(3), Client::default());
+    *cluster.world.lost.lock() = Some(|body| {
+        matches!(body, PeerBody::Request(ReplicaRequest::Write(_)) | PeerBody::Repair(_))
+    });
+    cluster.world.sent.lock().clear();
+    for node in [1, 2] {
+        let mut branch = Client::default();
+        branch.ask(&cluster, node, put("a", "earlier", LocalOne)).unwrap();
+        client.tokens.append(&mut branch.tokens);
+    }
+    let (world, delayed) = (Arc::clone(&cluster.world), cluster.world.sent.lock().clone());
+    let deliver = async move {
+        world.sleep(1_000).await;
+        for (from, to, message) in delayed {
+            world.hand(from, to, meridian_transport::Class::Foreground, message);
+        }
+    };
+    let inside =
+        InSession { tokens: client.tokens, request: Box::new(put("a", "later", LocalOne)) };
+    let write = cluster.call(1, Request::InSession(inside));
+    cluster.world.run(futures::future::join(write, deliver)).0.unwrap();
+}

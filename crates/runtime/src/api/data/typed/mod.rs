@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::Context;
 use meridian_crdt::typed::{Element, Kind};
-use meridian_service::{KeyOutcome, KeyPart, ReadKey, ReadValue, RequestError};
+use meridian_service::{KeyElement, KeyOutcome, KeyPart, ReadKey, ReadValue, RequestError};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, VnodeId};
 
@@ -131,10 +131,13 @@ pub(super) fn string_read(table: &TableRef, key: &Bytes, consistency: Consistenc
 }
 
 /// The value of a string, if the key exists.
-pub(super) fn string_values(KeyOutcome { elements, expires, .. }: KeyOutcome) -> Vec<ReadValue> {
-    let values = elements.into_iter().filter_map(|it| match it.element {
-        Element::Value(value) => Some(ReadValue { value, stamp: it.stamp, expires }),
-        _ => None,
-    });
-    values.collect()
+pub(super) fn string_values(
+    KeyOutcome { mut elements, expires, .. }: KeyOutcome,
+) -> Vec<ReadValue> {
+    match elements.pop() {
+        Some(KeyElement { element: Element::Value(value), stamp, .. }) => {
+            vec![ReadValue { value, stamp, expires }]
+        }
+        _ => Vec::new(),
+    }
 }
