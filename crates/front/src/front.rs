@@ -18,6 +18,7 @@ use tracing::Instrument;
 use uuid::Uuid;
 
 use crate::access::{Audit, Authenticator, Principal, permissions};
+use crate::read_room::{ReadRoom, read_bytes};
 use crate::trace::{RequestSpan, TRACEPARENT};
 use crate::validate::{check, check_count, check_transaction};
 use crate::watch::ClientWatch;
@@ -28,6 +29,7 @@ use crate::{DoorLimits, DoorsOptions};
 pub struct Front {
     service: Arc<dyn Service>,
     authenticator: Arc<Authenticator>,
+    reads: Arc<ReadRoom>,
     requests: Arc<Requests>,
     /// The settings of the listeners.
     pub options: Arc<DoorsOptions>,
@@ -48,7 +50,19 @@ impl Front {
         let observer: Arc<dyn UserObserver> = authenticator.clone();
         service.watch_users(&observer);
         let (tasks, stopping) = (TaskTracker::new(), CancellationToken::new());
-        Self { service, authenticator, requests, options, tasks, stopping }
+        let reads = Arc::new(ReadRoom::new(crate::memory::DEFAULT_BYTES));
+        Self { service, authenticator, reads, requests, options, tasks, stopping }
+    }
+
+    /// Sets the memory for running reads.
+    #[must_use]
+    pub fn with_read_memory(self, bytes: usize) -> Self {
+        Self { reads: Arc::new(ReadRoom::new(bytes)), ..self }
+    }
+
+    /// The size of this node's recent values; zero if they are small.
+    pub fn expected_read_bytes(&self) -> usize {
+        self.reads.expected_bytes()
     }
 
     /// Checks the credentials of clients.
@@ -176,7 +190,7 @@ impl Front {
         let front = self.clone();
         let served = self.to_the_end(async move {
             let mut report = None;
-            let result = front.serve(&caller, context, request, Some(&mut report)).await;
+            let result = front.serve(&caller, context, request.into(), Some(&mut report)).await;
             Ok((result, report))
         });
         served.await.unwrap_or_else(|error| (Err(error), None))
@@ -211,16 +225,17 @@ impl Front {
         &self,
         caller: &Principal,
         context: CallContext,
-        request: Request,
+        request: impl Into<Box<Request>>,
     ) -> impl Future<Output = Result<Outcome, RequestError>> {
-        self.serve(caller, context, request, None)
+        // Each layer of futures would copy an unboxed request several times.
+        self.serve(caller, context, request.into(), None)
     }
 
     async fn serve(
         &self,
         caller: &Principal,
-        context: CallContext,
-        request: Request,
+        mut context: CallContext,
+        request: Box<Request>,
         report: Option<&mut Option<MergeFailure>>,
     ) -> Result<Outcome, RequestError> {
         let started = Instant::now();
@@ -230,24 +245,37 @@ impl Front {
         let permission = permissions::of_request(caller, &request);
         let audit = permissions::is_admin(permission)
             .then(|| Audit::of_request(caller, context.id, &request));
-        let mut result =
-            match caller.check(permission).and_then(|()| check(self.limits(), &request)) {
-                Ok(()) => {
-                    let span = span_of(&context, &request, operation, level);
-                    let serving = match report {
-                        Some(report) => self.service.call_reporting(context, request, report),
-                        None => self.service.call(context, request),
-                    };
-                    serving.instrument(span).await
-                }
-                Err(refused) => Err(refused),
-            };
+        let mut admitted = caller.check(permission).and_then(|()| check(self.limits(), &request));
+        let is_read = matches!(operation, Operation::Get | Operation::MultiGet | Operation::Scan);
+        let mut room = None;
+        if let Request::Put(put) = &*request {
+            self.reads.note(put.item.value.as_ref().map_or(0, Bytes::len));
+        } else if !is_read {
+            self.reads.note(0);
+        } else if admitted.is_ok() && self.reads.expected_bytes() > 0 {
+            admitted = Box::pin(self.reads.reserve(&mut context)).await.map(|it| room = Some(it));
+        }
+        let mut result = match admitted {
+            Ok(()) => {
+                let span = span_of(&context, &request, operation, level);
+                let serving = match report {
+                    Some(report) => self.service.call_reporting(context, *request, report),
+                    None => self.service.call(context, *request),
+                };
+                serving.instrument(span).await
+            }
+            Err(refused) => Err(refused),
+        };
         if let Some(mut audit) = audit {
             audit.finish(result.as_ref().err());
         }
         if let Ok(outcome) = &mut result {
             permissions::hide_tables(caller, outcome);
+            if is_read {
+                self.reads.note(read_bytes(outcome));
+            }
         }
+        drop(room);
         traced.end(self.requests.tracer(), result.as_ref().err());
         let ended = result_label(&context, result.as_ref().err());
         self.requests.observe(operation, level, started.elapsed(), ended);

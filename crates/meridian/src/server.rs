@@ -69,6 +69,7 @@ pub(crate) async fn run(
     let listeners = doors_options(&options);
     let replaceable = Replaceable { password: listeners.password.clone(), tls: tls.clone() };
     let mut settings = ListenerSettings::default();
+    settings.client_memory_bytes = Some(options.storage.client_memory_bytes());
     (settings.order, settings.tls, settings.dev) = (order, tls, dev);
     let doors = Doors::open_with(node.clone(), metrics, health, listeners, settings).await?;
     let addresses = doors.addresses();

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use meridian_front::memory::{ClientMemory, DEFAULT_BYTES};
 use meridian_resp::Server;
 use meridian_service::Service;
 use meridian_telemetry::{Door, Metrics};
@@ -61,6 +62,9 @@ pub struct ListenerSettings {
     pub tls: Option<NodeTls>,
     /// The development cluster that runs this node, if any.
     pub dev: Option<Arc<dyn DevCluster>>,
+    /// The memory for incomplete requests and unsent replies, and as much again for running reads.
+    /// The default is 1 GiB.
+    pub client_memory_bytes: Option<usize>,
 }
 
 /// The open doors of one node.
@@ -97,7 +101,8 @@ async fn bind(
 }
 
 fn open_resp(server: &Server, hall: &Hall, listener: TcpListener, in_cluster: bool) {
-    let port = server.port(in_cluster, hall.stopping.clone(), hall.metrics.clone());
+    let port =
+        server.port(in_cluster, hall.stopping.clone(), hall.metrics.clone(), hall.memory.clone());
     hall.open(
         listener,
         move |stream, peer| port.serve(stream, peer),
@@ -158,7 +163,9 @@ impl Doors {
     ) -> Result<Self, DoorError> {
         meridian_types::key::check_keyspace_name(&options.resp_keyspace)?;
         let options = Arc::new(options);
-        let front = Front::new(service, metrics.requests().clone(), options.clone());
+        let memory = settings.client_memory_bytes.unwrap_or(DEFAULT_BYTES);
+        let front = Front::new(service, metrics.requests().clone(), options.clone())
+            .with_read_memory(memory);
         let redis = Server::new(front.clone(), metrics.scripts(), settings.order);
         let resp = bind(&options, Door::Resp, options.resp).await?;
         let shard = bind(&options, Door::RespCluster, options.resp_cluster).await?;
@@ -166,6 +173,8 @@ impl Doors {
         let grpc = bind(&options, Door::Grpc, options.grpc).await?;
         let stopping = front.stopping().clone();
         let tls = settings.tls.filter(|tls| tls.options().clients != Mode::Off);
+        let memory = ClientMemory::new(memory);
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(memory.clone().close_stalled()));
         let hall = |door| {
             metrics.set_connection_limit(door, options.limits.connections);
             let handshake =
@@ -175,6 +184,7 @@ impl Doors {
                 metrics.door(door),
                 stopping.child_token(),
                 handshake,
+                memory.clone(),
             )
         };
         let mut doors = Self {

@@ -20,10 +20,12 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use meridian_front::memory::Account;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep};
 
 use crate::DoorLimits;
+use crate::counted_body::{Download, Upload};
 use crate::listener::{Hall, Stream};
 
 /// Bytes of all headers of a request. The longest is a causal context of 64 KiB, base64url-encoded.
@@ -52,17 +54,24 @@ pub(crate) async fn serve(stream: Stream, router: Router, hall: Hall, limits: Do
     let Ok(peer) = stream.socket().peer_addr() else { return };
     let activity = Arc::new(Activity::default());
     let (router, of_requests) = (TowerToHyperService::new(router), Arc::clone(&activity));
+    let account = hall.memory.open(&hall.metrics);
+    let io = TokioIo::new(Watched {
+        stream,
+        activity: Arc::clone(&activity),
+        account: Arc::clone(&account),
+    });
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo::<SocketAddr>(peer));
         request.extensions_mut().insert(Arc::clone(&of_requests));
+        let (request, account) =
+            (request.map(|body| Upload::new(body, &account)), Arc::clone(&account));
         let (running, response) = (Running::new(&of_requests), router.call(request));
         async move {
             let _running = running;
-            response.await
+            response.await.map(|response| response.map(|body| Download(body, account)))
         }
     });
     let builder = builder(&limits);
-    let io = TokioIo::new(Watched { stream, activity: Arc::clone(&activity) });
     let mut connection = pin!(builder.serve_connection(io, service));
     tokio::select! {
         ended = connection.as_mut() => {
@@ -155,15 +164,16 @@ impl Drop for Running {
 
 /// A stream that records its writes.
 struct Watched {
+    account: Arc<Account>,
     stream: Stream,
     activity: Arc<Activity>,
 }
 
 impl Watched {
-    fn wrote(&self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn wrote(&self, cx: &Context<'_>, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         self.activity.busy.store(true, Relaxed);
         self.activity.blocked.store(result.is_pending(), Relaxed);
-        result
+        self.account.track(cx, result)
     }
 }
 
@@ -173,7 +183,9 @@ impl AsyncRead for Watched {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        let before = buf.remaining();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        self.account.track(cx, read.map_ok(|()| before - buf.remaining())).map_ok(drop)
     }
 }
 
@@ -184,7 +196,7 @@ impl AsyncWrite for Watched {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.wrote(result)
+        self.wrote(cx, result)
     }
 
     fn poll_write_vectored(
@@ -193,7 +205,7 @@ impl AsyncWrite for Watched {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.wrote(result)
+        self.wrote(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {

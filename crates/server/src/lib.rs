@@ -21,6 +21,7 @@
 )]
 
 mod access;
+mod counted_body;
 mod dev;
 mod doors;
 mod elements;

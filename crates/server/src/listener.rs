@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use meridian_front::memory::ClientMemory;
 use meridian_telemetry::DoorMetrics;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
@@ -39,6 +40,7 @@ pub(crate) type Overflow = Arc<dyn Fn(Stream) -> BoxFuture<'static, ()> + Send +
 pub(crate) struct Hall {
     places: Arc<Semaphore>,
     pub(crate) metrics: DoorMetrics,
+    pub(crate) memory: Arc<ClientMemory>,
     /// Cancelled when the node stops: finish what runs and leave.
     pub(crate) stopping: CancellationToken,
     /// Cancelled when the time to finish is over.
@@ -66,6 +68,7 @@ impl Hall {
         metrics: DoorMetrics,
         stopping: CancellationToken,
         handshake: Handshake,
+        memory: Arc<ClientMemory>,
     ) -> Self {
         Self {
             places: Arc::new(Semaphore::new(connections.min(Semaphore::MAX_PERMITS))),
@@ -74,6 +77,7 @@ impl Hall {
             evicted: CancellationToken::new(),
             tasks: TaskTracker::new(),
             handshake,
+            memory,
             overflow: None,
         }
     }
@@ -168,9 +172,10 @@ impl Hall {
                 return;
             };
             tokio::select! {
-                () = welcome(stream, peer) => {}
-                () = hall.evicted.cancelled() => {}
-            }
+            biased;
+                            () = welcome(stream, peer) => {}
+                            () = hall.evicted.cancelled() => {}
+                        }
         });
     }
 

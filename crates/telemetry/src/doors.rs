@@ -52,7 +52,7 @@ pub struct DoorMetrics {
     pub refused: Counter,
     /// Connections that were closed because of malformed input.
     pub malformed: Counter,
-    /// Connections that were closed because they read too slowly what they listened to.
+    /// Connections that were closed because their clients were too slow.
     pub slow: Counter,
 }
 

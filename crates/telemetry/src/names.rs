@@ -35,7 +35,7 @@ pub(crate) const DOOR_REFUSED: Named =
 pub(crate) const DOOR_MALFORMED: Named =
     ("door_malformed", "Client connections closed because of malformed input");
 pub(crate) const DOOR_SLOW: Named =
-    ("door_slow", "Subscriber connections closed because they read messages too slowly");
+    ("door_slow", "Connections closed because their clients were too slow");
 
 pub(crate) const SCRIPT_RUNS: Named = ("script_runs", "Lua scripts that this node ran");
 pub(crate) const SCRIPT_CACHE_MISSES: Named =

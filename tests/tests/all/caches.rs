@@ -7,7 +7,7 @@ use meridian_tests::{Server, eventually};
 
 use crate::config_keys::metric;
 
-async fn start(storage: &str) -> (tempfile::TempDir, Server) {
+pub(crate) async fn start(storage: &str) -> (tempfile::TempDir, Server) {
     let folder = tempfile::tempdir().unwrap();
     let config = format!("cluster.secret = '0123456789abcdef'\nstorage = {{ {storage} }}\n");
     fs::write(folder.path().join("node.toml"), config).unwrap();

@@ -44,6 +44,7 @@ mod sdk;
 mod serial;
 mod serial_conversion;
 mod sessions;
+mod slow_clients;
 mod split;
 mod story;
 mod table_settings;

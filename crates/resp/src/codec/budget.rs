@@ -20,6 +20,13 @@ pub(crate) struct ReplyBudget {
 }
 
 impl ReplyBudget {
+    /// The approximate size of a reply in memory.
+    pub(crate) fn size_of(reply: &Reply) -> usize {
+        let mut budget = Self::default();
+        budget.count(reply);
+        budget.bytes + (budget.elements - 1) * size_of::<Reply>()
+    }
+
     /// Counts a part of the reply, and returns it if it fits.
     pub(crate) fn admit(&mut self, part: Reply) -> Replied {
         self.count(&part);

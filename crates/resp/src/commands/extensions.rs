@@ -160,11 +160,12 @@ pub(super) fn field(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
         })
         .into();
     }
-    match &mut plan.body {
-        Body::Request(Request::Change(change), _) => {
+    let Body::Request(request, _) = &mut plan.body else { return unsupported() };
+    match &mut **request {
+        Request::Change(change) => {
             change.steps.iter_mut().for_each(|step| step.field = Some(field.clone()))
         }
-        Body::Request(Request::ReadKey(read), _) => read.field = Some(field),
+        Request::ReadKey(read) => read.field = Some(field),
         _ => return unsupported(),
     }
     plan.into()

@@ -82,7 +82,7 @@ type BoxedSteps =
 
 pub(crate) enum Body {
     /// One request, and the function that makes the reply. The box allocates only if that captures.
-    Request(Request, Box<dyn FnOnce(Outcome) -> Replied + Send + Sync>),
+    Request(Box<Request>, Box<dyn FnOnce(Outcome) -> Replied + Send + Sync>),
     /// Keys, and the code that takes them.
     Steps(Vec<Bytes>, BoxedSteps),
     /// A pop that a connection repeats until it succeeds or times out. Elsewhere it runs once.
@@ -112,7 +112,10 @@ impl Plan {
             Request::Touch(_) | Request::Batch(_) => Flags::WRITE | Flags::GROUPED,
             _ => Flags::NONE,
         };
-        Self { flags, body: Body::Request(request, Box::new(|it| reply(T::outcome(it)?))) }
+        Self {
+            flags,
+            body: Body::Request(Box::new(request), Box::new(|it| reply(T::outcome(it)?))),
+        }
     }
 
     /// A command of any requests on these keys.
@@ -164,7 +167,7 @@ impl Plan {
 
     pub(crate) fn each_key(&self, mut visit: impl FnMut(&Bytes)) {
         match &self.body {
-            Body::Request(request, _) => match request {
+            Body::Request(request, _) => match &**request {
                 Request::Get(Get { key, .. })
                 | Request::Touch(Touch { key, .. })
                 | Request::Change(Change { key, .. })
@@ -217,15 +220,15 @@ impl Plan {
     pub(crate) async fn evaluate(self, db: Db<'_>) -> Replied {
         // A write limits what it returns. Refusing the reply of a pop would lose its elements.
         let is_limited = match &self.body {
-            Body::Request(request, _) => matches!(request, Request::ReadKey(_)),
+            Body::Request(request, _) => matches!(**request, Request::ReadKey(_)),
             Body::Steps(keys, _) => !keys.is_empty() && !self.is_exclusive(),
             _ => false,
         };
         let reply = match self.body {
-            Body::Request(request, reply) => reply(match request {
+            Body::Request(request, reply) => reply(match *request {
                 Request::MultiGet(get) => Box::pin(db.get_many(get)).await?,
                 Request::Batch(batch) => Box::pin(db.put_many(batch)).await?,
-                request => db.call(request).await?,
+                _ => db.call_boxed(request).await?,
             }),
             Body::Steps(keys, steps) => steps(db, keys).await,
             Body::Blocking(pop, _) => Box::pin(pop.run(db)).await,

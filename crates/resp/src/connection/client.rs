@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use meridian_types::RequestId;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::buffers::BufferSizes;
 use super::executor::{Executor, Task};
 use super::linger::linger;
 use super::pipeline::{Claim, Envelope, FLUSH_BYTES, KEYS_BESIDE_OTHERS, Pipeline};
@@ -37,10 +38,8 @@ use crate::commands::shared::clients::{Client, Ending, Interrupt};
 use crate::commands::shared::subscriber::{Subscriber, Subscription};
 use crate::commands::spec::{Command, Spec, find_command};
 
-/// The buffer space that is reserved for a read.
-const READ_BYTES: usize = 16 << 10;
-/// An empty input buffer larger than this is freed.
-const KEEP_BYTES: usize = 64 << 10;
+/// A connection starts no command while it expects more than this from the earlier ones.
+const PIPELINE_BYTES: usize = 2 << 20;
 /// The output at which pub/sub messages wait, so that replies still have room.
 const PUSH_BYTES: usize = FLUSH_BYTES / 2;
 /// How long finished replies wait for the rest of their batch.
@@ -76,6 +75,7 @@ pub(crate) async fn serve_client(port: Port, mut stream: Stream, peer: SocketAdd
             if let Err(error) = connection.run(&mut stream, &port, &closing).await {
                 tracing::debug!(%peer, "client disconnected: {error}");
             }
+            (connection.input, connection.output) = Default::default();
             connection.finish().await;
             if connection.broken {
                 port.metrics.malformed.inc();
@@ -181,12 +181,14 @@ impl<'a> Connection<'a> {
         closing: &CancellationToken,
     ) -> io::Result<()> {
         let is_logged_in = AtomicBool::new(false);
-        let stream = ReadAhead::new(stream, self.executor.front.limits(), &is_logged_in);
+        let account = port.memory.open(&port.metrics);
+        let sizes = &mut BufferSizes::new(&account);
+        let stream = ReadAhead::new(stream, self.executor.front.limits(), &is_logged_in, account);
         let (mut reader, mut writer) = tokio::io::split(stream);
         let (mut login_by, patience) = (None, self.executor.front.limits().head_timeout);
         loop {
             poll_fn(|cx| self.advance(cx)).await;
-            self.make_room();
+            sizes.update(&mut self.input, &mut self.output, self.pipeline.queued_bytes());
             self.interrupt_blocked(closing);
             if self.session.subscriber.as_ref().is_some_and(Subscriber::is_too_slow) {
                 port.metrics.slow.inc();
@@ -201,12 +203,12 @@ impl<'a> Connection<'a> {
             is_logged_in.store(self.session.principal.is_some(), Ordering::Relaxed);
             if self.session.principal.is_some() {
                 login_by = None;
-                self.wait(&mut reader, &mut writer, closing).await?;
+                self.wait(&mut reader, &mut writer, sizes, closing).await?;
                 continue;
             }
             // The deadline also covers a client that keeps sending, or that never reads.
             let deadline = *login_by.get_or_insert_with(|| Instant::now() + patience);
-            let wait = self.wait(&mut reader, &mut writer, closing);
+            let wait = self.wait(&mut reader, &mut writer, sizes, closing);
             let waited = Box::pin(tokio::time::timeout_at(deadline, wait)).await;
             match waited {
                 Ok(waited) if self.session.principal.is_some() || Instant::now() < deadline => {
@@ -222,6 +224,7 @@ impl<'a> Connection<'a> {
         &mut self,
         reader: &mut (impl AsyncRead + Unpin),
         writer: &mut (impl AsyncWrite + Unpin),
+        sizes: &mut BufferSizes,
         closing: &CancellationToken,
     ) -> io::Result<()> {
         if self.pipeline.is_idle() {
@@ -241,7 +244,7 @@ impl<'a> Connection<'a> {
             tokio::select! {
                 biased;
                 // Input comes first, because messages may never stop.
-                read = reader.read_buf(input), if may_read => *reading = read? > 0,
+                read = sizes.read(reader, input), if may_read => *reading = read?,
                 written = writer.write_buf(output), if !output.is_empty() => progress(written?)?,
                 () = messages(session.subscriber.as_ref()) => {}
                 () = closing.cancelled(), if *reading => *reading = false,
@@ -266,7 +269,7 @@ impl<'a> Connection<'a> {
             biased;
             () = poll_fn(|cx| pipeline.poll_ended(cx)) => {}
             written = writer.write_buf(output), if due => progress(written?)?,
-            read = reader.read_buf(input), if may_read => *reading = read? > 0,
+            read = sizes.read(reader, input), if may_read => *reading = read?,
             () = async { tokio::time::sleep_until(flush_at.unwrap_or_else(Instant::now)).await },
                 if flush_at.is_some() && !due => {}
             () = messages(session.subscriber.as_ref()) => {}
@@ -331,20 +334,8 @@ impl<'a> Connection<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.pipeline.len() >= self.executor.front.limits().pipeline
-    }
-
-    /// Reserves space for the next read, and frees oversized buffers.
-    fn make_room(&mut self) {
-        if self.output.is_empty() && self.output.capacity() > FLUSH_BYTES {
-            self.output = BytesMut::new();
-        }
-        if self.input.is_empty() && self.input.capacity() > KEEP_BYTES {
-            self.input = BytesMut::new();
-        }
-        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
-            self.input.reserve(READ_BYTES);
-        }
+        let (front, replies) = (&self.executor.front, self.pipeline.len());
+        replies >= front.limits().pipeline || replies * front.expected_read_bytes() > PIPELINE_BYTES
     }
 
     /// Collects replies and starts commands, until one must wait or the pipeline or output is full.

@@ -1,6 +1,7 @@
 //! Connections: they read commands, decide when each may run, and write the replies in order.
 
 pub(crate) mod blocking;
+mod buffers;
 pub(crate) mod client;
 pub(crate) mod executor;
 #[cfg(any(test, fuzzing))]
@@ -9,8 +10,8 @@ pub(crate) mod linger;
 pub(crate) mod merge_faults;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
-pub(crate) mod poll_set;
-mod read_ahead;
+mod poll_set;
+pub(crate) mod read_ahead;
 pub(crate) mod series;
 pub(crate) mod server;
 #[cfg(test)]

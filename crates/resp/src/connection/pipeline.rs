@@ -17,6 +17,7 @@ use meridian_front::PipelineOrder;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::poll_set::PollSet;
+use crate::codec::budget::ReplyBudget;
 use crate::codec::reply::{Protocol, Reply};
 use crate::commands::plan::{Flags, Plan};
 
@@ -91,6 +92,7 @@ pub(crate) struct Pipeline<'a> {
     alone: Option<u64>,
     /// How many of the running commands are sequenced.
     sequenced: usize,
+    queued_bytes: usize,
 }
 
 impl<'a> Pipeline<'a> {
@@ -103,6 +105,7 @@ impl<'a> Pipeline<'a> {
             held: Vec::new(),
             alone: None,
             sequenced: 0,
+            queued_bytes: 0,
         }
     }
 
@@ -122,6 +125,11 @@ impl<'a> Pipeline<'a> {
     /// The number of unwritten replies.
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    /// The size of the finished replies that are not written yet.
+    pub(crate) const fn queued_bytes(&self) -> usize {
+        self.queued_bytes
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -158,6 +166,7 @@ impl<'a> Pipeline<'a> {
             self.first += 1;
             envelope.put(&reply, out);
         } else {
+            self.queued_bytes += ReplyBudget::size_of(&reply);
             self.slots.push_back(Slot { envelope, reply: Some(reply) });
         }
     }
@@ -197,6 +206,7 @@ impl<'a> Pipeline<'a> {
             }
             let at = usize::try_from(number - self.first).unwrap_or(usize::MAX);
             if let Some(slot) = self.slots.get_mut(at) {
+                self.queued_bytes += ReplyBudget::size_of(&reply);
                 slot.reply = Some(reply);
             }
         })
@@ -208,6 +218,7 @@ impl<'a> Pipeline<'a> {
             && let Some(Slot { envelope, reply: Some(reply) }) = self.slots.front()
         {
             envelope.put(reply, out);
+            self.queued_bytes -= ReplyBudget::size_of(reply);
             self.slots.pop_front();
             self.first += 1;
         }

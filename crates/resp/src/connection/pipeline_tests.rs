@@ -214,8 +214,6 @@ fn by_default_only_reads_overlap() {
 
 #[test]
 fn a_pop_follows_a_sequenced_write_and_a_move_does_not() {
-    let waker = noop_waker();
-    let mut cx = Context::from_waker(&waker);
     let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
     let claim = Claim { keys: &[], writes: true, is_sequenced: true };
     start(&mut pipeline, claim, gated(Gate::shut(1), 0, &put(0)), &mut out);

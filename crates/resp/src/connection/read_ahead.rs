@@ -7,11 +7,13 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use meridian_front::memory::{Account, Held};
 use meridian_front::{DoorLimits, codes};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::Sleep;
@@ -41,6 +43,8 @@ pub(crate) struct ReadAhead<'a> {
     /// Runs while the backlog is full and no write succeeds.
     stall: Option<Pin<Box<Sleep>>>,
     has_overflowed: bool,
+    account: Arc<Account>,
+    held: Held,
 }
 
 impl<'a> ReadAhead<'a> {
@@ -48,6 +52,7 @@ impl<'a> ReadAhead<'a> {
         stream: &'a mut Stream,
         limits: &DoorLimits,
         is_logged_in: &'a AtomicBool,
+        account: Arc<Account>,
     ) -> Self {
         Self {
             stream,
@@ -58,6 +63,8 @@ impl<'a> ReadAhead<'a> {
             stall_timeout: limits.head_timeout,
             stall: None,
             has_overflowed: false,
+            held: account.hold(0),
+            account,
         }
     }
 
@@ -78,11 +85,12 @@ impl<'a> ReadAhead<'a> {
     }
 
     /// Passes on the result of a write, and reads ahead if it is pending.
-    fn after_write<T>(
+    fn after_write(
         &mut self,
         cx: &mut Context<'_>,
-        written: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
+        written: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        let written = self.account.track(cx, written);
         if written.is_ready() {
             self.stall = None;
         } else if self.is_logged_in.load(Ordering::Relaxed) && ready!(self.poll_fill(cx))? > 0 {
@@ -108,10 +116,12 @@ impl<'a> ReadAhead<'a> {
         }
         if self.has_overflowed {
             self.backlog.clear();
+            self.held.resize(0);
             if self.bytes / DISCARDED_BACKLOGS > self.limit {
                 return Poll::Ready(Err(io::Error::other("the client reads no replies")));
             }
         }
+        ready!(self.held.poll_room(cx))?;
         let has_room = self.backlog.back().is_some_and(|chunk| chunk.len() < chunk.capacity());
         let last = if has_room { self.backlog.pop_back() } else { None };
         let mut chunk = last.unwrap_or_else(|| BytesMut::with_capacity(CHUNK_BYTES));
@@ -119,7 +129,8 @@ impl<'a> ReadAhead<'a> {
         if !chunk.is_empty() {
             self.backlog.push_back(chunk);
         }
-        read.map(|read| read.inspect(|bytes| self.bytes += bytes))
+        self.held.resize(self.backlog.len() * CHUNK_BYTES);
+        self.account.track(cx, read).map(|read| read.inspect(|bytes| self.bytes += bytes))
     }
 }
 
@@ -133,13 +144,17 @@ impl AsyncRead for ReadAhead<'_> {
             return Poll::Ready(Ok(()));
         }
         let Some(chunk) = self.backlog.front_mut() else {
-            return Pin::new(&mut *self.stream).poll_read(cx, buf);
+            let before = buf.remaining();
+            let read = Pin::new(&mut *self.stream).poll_read(cx, buf);
+            return self.account.track(cx, read.map_ok(|()| before - buf.remaining())).map_ok(drop);
         };
         let bytes = chunk.len().min(buf.remaining());
         buf.put_slice(&chunk[..bytes]);
         chunk.advance(bytes);
         if chunk.is_empty() {
             self.backlog.pop_front();
+            let left = self.backlog.len() * CHUNK_BYTES;
+            self.held.resize(left);
         }
         self.bytes -= bytes;
         Poll::Ready(Ok(()))
@@ -158,11 +173,11 @@ impl AsyncWrite for ReadAhead<'_> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut *self.stream).poll_flush(cx);
-        self.after_write(cx, flushed)
+        self.after_write(cx, flushed.map_ok(|()| 0)).map_ok(drop)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let closed = Pin::new(&mut *self.stream).poll_shutdown(cx);
-        self.after_write(cx, closed)
+        self.after_write(cx, closed.map_ok(|()| 0)).map_ok(drop)
     }
 }

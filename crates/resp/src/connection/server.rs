@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
+use meridian_front::memory::ClientMemory;
 use meridian_front::{Front, PipelineOrder};
 use meridian_service::{Audience, Publication};
 use meridian_telemetry::{DoorMetrics, ScriptMetrics};
@@ -41,9 +42,10 @@ impl Server {
         in_cluster: bool,
         stopping: CancellationToken,
         metrics: DoorMetrics,
+        memory: Arc<ClientMemory>,
     ) -> Port {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(close_revoked(self.0.clone())));
-        Port { executor: self.0.clone(), in_cluster, stopping, metrics }
+        Port { executor: self.0.clone(), in_cluster, stopping, metrics, memory }
     }
 }
 
@@ -54,6 +56,7 @@ pub struct Port {
     pub(crate) in_cluster: bool,
     pub(crate) stopping: CancellationToken,
     pub(crate) metrics: DoorMetrics,
+    pub(crate) memory: Arc<ClientMemory>,
 }
 
 impl Port {

@@ -146,14 +146,14 @@ impl<'a> Caller<'a> {
         }
     }
 
-    pub(crate) async fn call(&self, request: Request) -> Result<Outcome, RequestError> {
-        let is_pop = matches!(&request, Request::Change(change) if change.pop.is_some());
+    pub(crate) async fn call(&self, request: Box<Request>) -> Result<Outcome, RequestError> {
+        let is_pop = matches!(&*request, Request::Change(change) if change.pop.is_some());
         let (context, rights, writes) =
             (self.context_for(is_pop), &*self.rights(), is_write(&request));
         let result = match self.session {
             Some(session) if request.may_be_in_session() => {
                 let call = |tokens| async move {
-                    let request = in_session(Some(tokens), request);
+                    let request = in_session(Some(tokens), *request);
                     self.front.call(rights, context, request).await.map(apart)
                 };
                 Box::pin(session.around(call)).await

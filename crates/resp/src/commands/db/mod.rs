@@ -161,13 +161,20 @@ impl<'a> Db<'a> {
         slots.next().is_some_and(|first| slots.all(|slot| slot == first))
     }
 
-    pub(crate) async fn call(self, request: Request) -> Result<Outcome, RequestError> {
+    pub(crate) fn call(
+        self,
+        request: Request,
+    ) -> impl Future<Output = Result<Outcome, RequestError>> {
+        self.call_boxed(Box::new(request))
+    }
+
+    pub(crate) async fn call_boxed(self, request: Box<Request>) -> Result<Outcome, RequestError> {
         match self.backend {
-            Backend::Service(_) if self.is_pinned => Box::pin(self.call_pinned(request)).await,
+            Backend::Service(_) if self.is_pinned => Box::pin(self.call_pinned(*request)).await,
             Backend::Service(caller) => caller.call(request).await,
             Backend::Slot(calls) => {
                 check(self.limits(), &request)?;
-                calls.call(request).await
+                calls.call(*request).await
             }
         }
     }
@@ -190,7 +197,7 @@ impl<'a> Db<'a> {
                     _ => Err(no_outcome()),
                 }
             }
-            _ => self.caller()?.call(request).await,
+            _ => self.caller()?.call(Box::new(request)).await,
         }
     }
 

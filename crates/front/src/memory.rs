@@ -1,0 +1,286 @@
+//! Bounds the bytes that wait for clients: incomplete requests and unsent replies, on all listeners.
+//!
+//! The largest holder does not count, so one client can always use the documented sizes. Beyond the
+//! limit the other holders stop reading, and those that make no progress are closed. The size of a
+//! reply is known only once it exists, so far beyond the limit a connection is closed instead of waiting.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use futures::task::AtomicWaker;
+use meridian_telemetry::DoorMetrics;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// The limit of an embedded node that sets none.
+pub const DEFAULT_BYTES: usize = 1 << 30;
+/// Smaller buffers are not counted, so that ordinary requests neither lock nor wait.
+const FREE_BYTES: usize = 4 << 10;
+/// At this multiple of the limit, a connection that holds more cannot wait for its client.
+const HARD_FACTOR: usize = 3;
+/// A holder makes progress whenever it has sent or received this much.
+const PROGRESS_BYTES: usize = 64 << 10;
+const TICK: Duration = Duration::from_millis(250);
+/// The ticks without progress after which a holder may be closed.
+const STALLED_TICKS: u32 = 8;
+/// The same for a holder that the node itself has paused.
+const PAUSED_TICKS: u32 = 40;
+
+/// The memory that the connections of a node share.
+pub struct ClientMemory {
+    limit: usize,
+    state: Mutex<Holders>,
+    filled: Notify,
+}
+
+#[derive(Default)]
+struct Holders {
+    /// By size and identity.
+    all: BTreeMap<(usize, usize), Holder>,
+    total: usize,
+}
+
+struct Holder {
+    account: Arc<Account>,
+    idle_ticks: u32,
+    /// The tasks that wait for room: one for each request.
+    paused: Vec<Waker>,
+}
+
+impl Holders {
+    fn counted(&self) -> usize {
+        self.total - self.all.last_key_value().map_or(0, |((bytes, _), _)| *bytes)
+    }
+}
+
+impl ClientMemory {
+    /// `limit` is in bytes. [`Self::close_stalled`] must run too.
+    #[must_use]
+    pub fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { limit, state: Mutex::default(), filled: Notify::new() })
+    }
+
+    /// The account of a new connection.
+    #[must_use]
+    pub fn open(self: &Arc<Self>, metrics: &DoorMetrics) -> Arc<Account> {
+        let (bytes, moved, is_in_excess, is_closed, task) = Default::default();
+        let (pool, metrics) = (Arc::clone(self), metrics.clone());
+        Arc::new(Account { pool, metrics, bytes, moved, is_in_excess, is_closed, task })
+    }
+
+    /// Closes stalled connections whenever the limit is exceeded. It never returns.
+    pub async fn close_stalled(self: Arc<Self>) {
+        loop {
+            self.filled.notified().await;
+            tokio::time::sleep(TICK).await;
+            self.tick();
+        }
+    }
+
+    fn tick(&self) {
+        let mut holders = self.state.lock();
+        let mut excess = holders.counted().saturating_sub(self.limit);
+        if excess > 0 {
+            self.filled.notify_one();
+        }
+        for ((bytes, _), Holder { account, idle_ticks, paused }) in holders.all.iter_mut().rev() {
+            *idle_ticks = idle_ticks.saturating_add(1);
+            if account.moved.load(Relaxed) >= PROGRESS_BYTES {
+                account.moved.store(0, Relaxed);
+                *idle_ticks = 0;
+            }
+            let patience = if paused.is_empty() { STALLED_TICKS } else { PAUSED_TICKS };
+            if excess > 0 && *idle_ticks >= patience && account.close() {
+                excess = excess.saturating_sub(*bytes);
+                paused.drain(..).for_each(Waker::wake);
+            }
+        }
+    }
+
+    fn resize(&self, account: &Arc<Account>, from: usize, to: usize) {
+        let mut holders = self.state.lock();
+        let (was_full, (before, id)) = (holders.counted() > self.limit, account.key());
+        let (after, holder) = (before - from + to, holders.all.remove(&(before, id)));
+        account.bytes.store(after, Relaxed);
+        holders.total = holders.total - from + to;
+        if after > 0 {
+            let new = || Holder { account: Arc::clone(account), idle_ticks: 0, paused: Vec::new() };
+            holders.all.insert((after, id), holder.unwrap_or_else(new));
+        }
+        let counted = holders.counted();
+        account.is_in_excess.store(to > from && counted / HARD_FACTOR > self.limit, Relaxed);
+        let resumed = match (was_full, counted > self.limit) {
+            (false, false) => return,
+            (false, true) => return self.filled.notify_one(),
+            (true, true) => 1,
+            (true, false) => usize::MAX,
+        };
+        for holder in holders.all.values_mut().rev().take(resumed) {
+            // A client that was paused gets a moment to show progress.
+            if !holder.paused.is_empty() {
+                holder.idle_ticks = holder.idle_ticks.min(STALLED_TICKS / 2);
+            }
+            holder.paused.drain(..).for_each(Waker::wake);
+        }
+    }
+}
+
+/// One connection's part of the [`ClientMemory`].
+pub struct Account {
+    pool: Arc<ClientMemory>,
+    metrics: DoorMetrics,
+    /// Changes under the pool's lock.
+    bytes: AtomicUsize,
+    moved: AtomicUsize,
+    is_in_excess: AtomicBool,
+    is_closed: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Account {
+    fn key(&self) -> (usize, usize) {
+        (self.bytes.load(Relaxed), std::ptr::from_ref(self).addr())
+    }
+
+    /// Returns whether the connection was open.
+    fn close(&self) -> bool {
+        let was_open = !self.is_closed.swap(true, Relaxed);
+        if was_open {
+            self.metrics.slow.inc();
+            self.task.wake();
+        }
+        was_open
+    }
+
+    /// Counts a buffer until the result is dropped.
+    #[must_use]
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> Held {
+        let mut held = Held { account: Arc::clone(self), bytes: 0 };
+        held.resize(bytes);
+        held
+    }
+
+    /// Passes on the result of a socket's read or write, or fails it if the connection may not wait.
+    pub fn track(
+        &self,
+        cx: &Context<'_>,
+        moved: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        match moved {
+            Poll::Ready(Ok(bytes)) => _ = self.moved.fetch_add(bytes, Relaxed),
+            Poll::Pending => {
+                self.task.register(cx.waker());
+                self.check()?;
+            }
+            Poll::Ready(Err(_)) => {}
+        }
+        moved
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.is_in_excess.load(Relaxed) {
+            self.close();
+        }
+        match self.is_closed.load(Relaxed) {
+            true => Err(io::Error::other("the memory for slow clients is used up")),
+            false => Ok(()),
+        }
+    }
+}
+
+/// A counted buffer.
+pub struct Held {
+    account: Arc<Account>,
+    bytes: usize,
+}
+
+impl Held {
+    /// Sets the buffer's size.
+    pub fn resize(&mut self, bytes: usize) {
+        let bytes = if bytes > FREE_BYTES { bytes } else { 0 };
+        if bytes != self.bytes {
+            self.account.pool.resize(&self.account, self.bytes, bytes);
+            self.bytes = bytes;
+        }
+    }
+
+    /// Is ready when the connection may read more into the buffer.
+    pub fn poll_room(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
+        if self.bytes == 0 {
+            return Poll::Ready(Ok(()));
+        }
+        let Account { pool, .. } = &*self.account;
+        let mut holders = pool.state.lock();
+        let own = self.account.key();
+        let must_wait =
+            holders.counted() > pool.limit && holders.all.keys().next_back() != Some(&own);
+        let Some(Holder { paused, .. }) = holders.all.get_mut(&own).filter(|_| must_wait) else {
+            return Poll::Ready(Ok(()));
+        };
+        self.account.check()?;
+        if !paused.iter().any(|task| task.will_wake(cx.waker())) {
+            paused.push(cx.waker().clone());
+        }
+        Poll::Pending
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_telemetry::{Door, Metrics};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn holders<const N: usize>(sizes: [usize; N]) -> (Arc<ClientMemory>, [Held; N]) {
+        let (pool, metrics) = (ClientMemory::new(4 * MIB), Metrics::new().door(Door::Resp));
+        (pool.clone(), sizes.map(|bytes| pool.open(&metrics).hold(bytes)))
+    }
+
+    fn may_read(held: &Held) -> bool {
+        matches!(held.poll_room(&Context::from_waker(Waker::noop())), Poll::Ready(Ok(())))
+    }
+
+    fn may_wait(held: &Held) -> bool {
+        held.account.track(&Context::from_waker(Waker::noop()), Poll::Pending).is_pending()
+    }
+
+    #[test]
+    fn beyond_the_limit_only_the_largest_and_small_requests_are_read() {
+        let (pool, mut held) = holders([100 * MIB, 3 * MIB, 2 * MIB, 100]);
+        assert_eq!(held.each_ref().map(may_read), [true, false, false, true]);
+        held[0].resize(0);
+        assert!(held.iter().all(may_read));
+        drop(held);
+        assert!(pool.state.lock().all.is_empty());
+    }
+
+    #[test]
+    fn only_stalled_holders_are_closed_and_only_as_many_as_needed() {
+        let (pool, held) = holders([5 * MIB, 3 * MIB, 2 * MIB]);
+        for _ in 0..STALLED_TICKS {
+            assert!(held.iter().all(may_wait));
+            held[0].account.moved.store(PROGRESS_BYTES, Relaxed);
+            pool.tick();
+        }
+        assert_eq!(held.each_ref().map(may_wait), [true, false, true]);
+    }
+
+    #[test]
+    fn far_beyond_the_limit_a_reply_cannot_wait() {
+        let (_pool, held) = holders([8 * MIB, 8 * MIB, 8 * MIB, 100]);
+        assert_eq!(held.each_ref().map(may_wait), [true, true, false, true]);
+    }
+}

@@ -1,0 +1,55 @@
+//! Sizes a connection's buffers, and counts them towards the memory for slow clients.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use meridian_front::memory::{Account, Held};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// The space for a read, until one has filled it. Thousands of connections may be idle.
+const FIRST_READ_BYTES: usize = 2 << 10;
+const READ_BYTES: usize = 16 << 10;
+/// An empty buffer larger than this is freed.
+const KEEP_BYTES: usize = 2 * READ_BYTES;
+
+pub(crate) struct BufferSizes {
+    read_bytes: usize,
+    input: Held,
+    output: Held,
+}
+
+impl BufferSizes {
+    pub(crate) fn new(account: &Arc<Account>) -> Self {
+        Self { read_bytes: FIRST_READ_BYTES, input: account.hold(0), output: account.hold(0) }
+    }
+
+    /// Call before the connection waits. `queued` is the size of the replies that are not encoded yet.
+    pub(crate) fn update(&mut self, input: &mut BytesMut, output: &mut BytesMut, queued: usize) {
+        self.input.resize(input.len());
+        self.output.resize(output.len() + queued);
+        for buffer in [input, output] {
+            if buffer.is_empty() && buffer.try_reclaim(KEEP_BYTES + 1) {
+                *buffer = BytesMut::new();
+            }
+        }
+    }
+
+    /// Reads once there is room, and returns whether the input goes on. It may be cancelled.
+    pub(crate) async fn read(
+        &mut self,
+        reader: &mut (impl AsyncRead + Unpin),
+        input: &mut BytesMut,
+    ) -> io::Result<bool> {
+        poll_fn(|cx| self.input.poll_room(cx)).await?;
+        if input.capacity() - input.len() < self.read_bytes / 4 {
+            input.reserve(self.read_bytes);
+        }
+        let bytes = reader.read_buf(input).await?;
+        if input.len() == input.capacity() {
+            self.read_bytes = READ_BYTES;
+        }
+        Ok(bytes > 0)
+    }
+}

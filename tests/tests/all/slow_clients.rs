@@ -1,0 +1,55 @@
+//! Clients that stop in the middle of a request or reply cannot use up a node's memory.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use meridian_tests::eventually;
+use meridian_tests::sockets::resp;
+
+use crate::caches::start;
+use crate::config_keys::metric;
+
+const VALUE_BYTES: usize = 8 << 20;
+const CLIENTS: u64 = 20;
+
+#[tokio::test]
+async fn stalled_clients_are_closed_and_others_are_served() {
+    let (value, half) = ("v".repeat(VALUE_BYTES), "v".repeat(VALUE_BYTES / 2));
+    let rest = "/v1/kv/redis/db0/k HTTP/1.1\r\nhost: localhost\r\n";
+    for (door, request) in [
+        ("resp", "GET k\r\n".to_owned()),
+        ("resp", format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${VALUE_BYTES}\r\n{half}")),
+        ("rest", format!("GET {rest}\r\n")),
+        ("rest", format!("PUT {rest}content-length: {VALUE_BYTES}\r\n\r\n{half}")),
+    ] {
+        let (_folder, server) = start("memory_mb = 256").await;
+        eventually("the value is stored", async || {
+            resp(&server.resp, &["SET", "k", &value]).unwrap() == "+OK"
+        })
+        .await
+        .unwrap();
+        let _stalled = Vec::from_iter((0..CLIENTS).map(|_| {
+            let mut client =
+                TcpStream::connect(if door == "resp" { &server.resp } else { &server.rest })
+                    .unwrap();
+            client.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
+            let _paused = client.write_all(request.as_bytes());
+            client
+        }));
+        let closed = || metric(&server, &format!("meridian_door_slow_total{{door=\"{door}\"}}"));
+        eventually("stalled clients are closed", async || closed() > 0).await.unwrap();
+        assert_eq!(resp(&server.resp, &["EXISTS", "k"]).unwrap(), ":1");
+    }
+}
+
+#[tokio::test]
+async fn uploads_beyond_the_limit_wait_for_each_other() {
+    let ((_folder, server), value) = (start("memory_mb = 256").await, "v".repeat(VALUE_BYTES));
+    std::thread::scope(|scope| {
+        for _ in 0..CLIENTS / 2 {
+            scope
+                .spawn(|| assert_eq!(resp(&server.resp, &["PUBLISH", "c", &value]).unwrap(), ":0"));
+        }
+    });
+}
