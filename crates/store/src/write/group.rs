@@ -101,6 +101,7 @@ impl StagedGroup {
         let changed = rows.values().map(|row| ChangedRow {
             place: &row.place,
             dots: &row.dots,
+            is_modified: true,
             has_context: Some(!row.after.context().is_empty()),
             value_bytes: row.value_bytes,
             versions: row.before.as_ref().zip(Some(&row.after)),
@@ -159,7 +160,7 @@ pub(crate) fn store_delta(
         }
     }
     let versions = before.as_ref().zip(after.as_ref());
-    let row = ChangedRow { place, dots, has_context, value_bytes, versions };
+    let row = ChangedRow { place, dots, is_modified: true, has_context, value_bytes, versions };
     let group = Group { batch, dots, clock, top: delta.entry.stamp, bounds };
     vnode.write_group(group, std::iter::once(row), ChangeSource::Write)
 }

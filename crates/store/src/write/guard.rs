@@ -137,7 +137,9 @@ impl<'a> VnodeGuard<'a> {
         if place.table.is_typed() {
             caches.dead_ranges().row_written(place.vnode, table, &place.key);
         }
-        self.watches.invalidate(table, place.token);
+        if row.is_modified {
+            self.watches.invalidate(table, place.token);
+        }
         self.writer.report_change(place, source);
         if source == ChangeSource::Write && self.load.wrote(row.value_bytes) {
             hot_keys.note(place);

@@ -153,3 +153,16 @@ fn the_version_of_a_plain_key_changes_with_each_write_to_it() {
         assert!(has_changed() && !has_changed());
     }
 }
+
+#[test]
+fn a_repair_that_brings_only_a_context_keeps_the_version() {
+    let (node, peer, table) = (Node::new(1), Node::new(2), "ks.siblings");
+    let (row, delta) = (node.row(table, "k"), peer.put(table, "k", "v", WriteContext::None).delta);
+    node.store.apply(&row, &delta, None, NOW).unwrap();
+    let version = node.store.key_version(&row, NOW).unwrap();
+    let mut covered = peer.token(table, "k");
+    covered.insert(Dot::new(delta.entry.dot.actor, delta.entry.dot.counter + 1));
+    node.store.join(&row, &peer.read(table, "k"), &covered).unwrap();
+    assert!(!node.read(table, "k").context().is_empty());
+    assert_eq!(node.store.key_version(&row, NOW).unwrap(), version);
+}

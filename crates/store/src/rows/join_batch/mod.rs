@@ -2,7 +2,7 @@
 
 pub(crate) mod loss;
 
-use meridian_crdt::typed::may_lose_boundary;
+use meridian_crdt::typed::{is_tombstone, may_lose_boundary};
 use meridian_crdt::{ConflictPolicy, Context, Dot, DotSet, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, VnodeId};
@@ -51,6 +51,7 @@ struct JoinedRow {
     place: Place,
     /// Its dots that the clock did not have.
     news: DotSet,
+    is_modified: bool,
     has_context: bool,
     /// The row before and after, if the vnode has caches to update.
     versions: Option<(Row, Row)>,
@@ -209,7 +210,10 @@ impl<'a> JoinBatch<'a> {
             }
             let has_context = !after.context().is_empty();
             let versions = vnode.has_caches().then(|| (before.clone(), after.clone()));
-            self.rows.push(JoinedRow { place, news, has_context, versions });
+            let [old, new] =
+                [&before, &after].map(|row| row.entries().iter().filter(|it| !is_tombstone(it)));
+            let is_modified = has_dots || old.ne(new);
+            self.rows.push(JoinedRow { place, news, is_modified, has_context, versions });
         }
         Ok(Joined { before, after, has_dots })
     }
@@ -228,6 +232,7 @@ impl<'a> JoinBatch<'a> {
         let changed = rows.iter().map(|row| ChangedRow {
             place: &row.place,
             dots: &row.news,
+            is_modified: row.is_modified,
             has_context: Some(row.has_context),
             value_bytes: 0,
             versions: row.versions.as_ref().map(|(before, after)| (before, after)),
