@@ -38,16 +38,13 @@ impl StorageOptions {
     /// The memory for incomplete requests and unsent replies.
     #[must_use]
     pub fn client_memory_bytes(&self) -> usize {
-        usize::try_from(self.working_quarter().max(MIN_CLIENTS) << 20).unwrap_or(usize::MAX)
+        let (_, working) = divide(self.memory_bytes >> 20);
+        usize::try_from((working / 4).max(MIN_CLIENTS) << 20).unwrap_or(usize::MAX)
     }
 
     /// The default of `replication.hint_memory_mb`.
     pub(crate) fn hint_memory_mb(&self) -> u64 {
-        self.working_quarter().clamp(64, 128)
-    }
-
-    fn working_quarter(&self) -> u64 {
-        divide(self.memory_bytes >> 20).1 / 4
+        (self.memory_bytes >> 20).clamp(256, 512) / 4
     }
 }
 
