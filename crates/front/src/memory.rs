@@ -23,7 +23,7 @@ pub const DEFAULT_BYTES: usize = 1 << 30;
 const FREE_BYTES: usize = 4 << 10;
 /// At this multiple of the limit, a connection that holds more cannot wait for its client.
 const HARD_FACTOR: usize = 3;
-/// A holder makes progress whenever it has sent or received this much.
+/// A holder makes progress whenever it has sent or received this much. No smaller upload is paused.
 const PROGRESS_BYTES: usize = 64 << 10;
 const TICK: Duration = Duration::from_millis(250);
 /// The ticks without progress after which a holder may be closed.
@@ -84,19 +84,20 @@ impl ClientMemory {
 
     fn tick(&self) {
         let mut holders = self.state.lock();
-        let mut excess = holders.counted().saturating_sub(self.limit);
-        if excess > 0 {
-            self.filled.notify_one();
+        if holders.counted() <= self.limit {
+            return;
         }
-        for ((bytes, _), Holder { account, idle_ticks, paused }) in holders.all.iter_mut().rev() {
+        self.filled.notify_one();
+        // All stalled holders go: paused ones would fill a smaller gap at once.
+        for Holder { account, idle_ticks, paused } in holders.all.values_mut() {
             *idle_ticks = idle_ticks.saturating_add(1);
             if account.moved.load(Relaxed) >= PROGRESS_BYTES {
                 account.moved.store(0, Relaxed);
                 *idle_ticks = 0;
             }
             let patience = if paused.is_empty() { STALLED_TICKS } else { PAUSED_TICKS };
-            if excess > 0 && *idle_ticks >= patience && account.close() {
-                excess = excess.saturating_sub(*bytes);
+            if *idle_ticks >= patience {
+                account.close();
                 paused.drain(..).for_each(Waker::wake);
             }
         }
@@ -147,14 +148,11 @@ impl Account {
         (self.bytes.load(Relaxed), std::ptr::from_ref(self).addr())
     }
 
-    /// Returns whether the connection was open.
-    fn close(&self) -> bool {
-        let was_open = !self.is_closed.swap(true, Relaxed);
-        if was_open {
+    fn close(&self) {
+        if !self.is_closed.swap(true, Relaxed) {
             self.metrics.slow.inc();
             self.task.wake();
         }
-        was_open
     }
 
     /// Counts a buffer until the result is dropped.
@@ -211,7 +209,7 @@ impl Held {
 
     /// Is ready when the connection may read more into the buffer.
     pub fn poll_room(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
-        if self.bytes == 0 {
+        if self.bytes < PROGRESS_BYTES {
             return Poll::Ready(Ok(()));
         }
         let Account { pool, .. } = &*self.account;
@@ -268,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn only_stalled_holders_are_closed_and_only_as_many_as_needed() {
+    fn only_stalled_holders_are_closed() {
         let (pool, held) = holders([5 * MIB, 3 * MIB, 2 * MIB]);
         for _ in 0..STALLED_TICKS {
             assert!(held.iter().all(may_wait));
             held[0].account.moved.store(PROGRESS_BYTES, Relaxed);
             pool.tick();
         }
-        assert_eq!(held.each_ref().map(may_wait), [true, false, true]);
+        assert_eq!(held.each_ref().map(may_wait), [true, false, false]);
     }
 
     #[test]
