@@ -54,7 +54,7 @@ pub(crate) struct ConnectArgs {
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct LevelArgs {
     /// Consistency level: any, one, local-one, two, three, quorum, local-quorum, each-quorum, all,
-    /// or (for get, put and del) serial, local-serial. The spelling LOCAL_QUORUM also works.
+    /// or (for single keys and imports) serial, local-serial. The spelling LOCAL_QUORUM also works.
     #[arg(long, default_value = "local-quorum", value_name = "LEVEL")]
     pub(crate) consistency: ConsistencyLevel,
 }

@@ -156,3 +156,31 @@ async fn a_key_that_is_created_during_the_import_gets_no_deadline() -> Result<()
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_row_is_written_once_although_another_meets_a_new_hash() -> Result<()> {
+    let (cluster, folder) = (Cluster::start("one-node").await?, tempfile::tempdir()?);
+    let (node, rows) =
+        (&cluster.nodes()?[0], Location::directory(&folder.path().join("rows.jsonl")));
+    std::fs::write(
+        &rows.name,
+        String::from_iter((0..KEYS).map(|at| format!("{{\"id\":\"{}\"}}\n", key(at)))),
+    )?;
+    let taken = std::sync::Mutex::new(std::collections::BTreeSet::new());
+    let take = |redis: &mut redis::Connection, key: &str| {
+        match redis::cmd("HSET").arg(&[key, "f", "live"]).exec(redis) {
+            Err(error) if error.code() == Some("WRONGTYPE") => {
+                ensure!(taken.lock().unwrap().insert(key.to_owned()), "{key} was written twice");
+            }
+            _ => {
+                let _may_be_a_string = redis::cmd("HDEL").arg(&[key, "f"]).exec(redis);
+                return Ok(());
+            }
+        }
+        Ok(admitted(|| redis::cmd("DEL").arg(key).exec(redis))?)
+    };
+    let mut command =
+        rows.command(&format!("import --key id --table redis.db0 --address {}", node.grpc))?;
+    while_writing(node, take, || command.output())??;
+    Ok(())
+}

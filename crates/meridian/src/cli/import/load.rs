@@ -11,7 +11,7 @@ use meridian_service::{
     Batch, Change, Expiry, Mistyped, Outcome, PutItem, Request, RequestError, Shows, Step,
 };
 use meridian_transfer::{Item, is_string};
-use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, WriteId};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableDef, WriteId};
 use meridian_wire::records::{Record, to_base64};
 use tokio::sync::mpsc;
 
@@ -331,26 +331,22 @@ impl Loader<'_> {
     }
 
     /// Writes strings to a typed table. Unlike a put, a row fails on a key of another type.
+    /// A restore request is faster, but fails as a whole, and a repeat would write the other rows again.
     async fn set_strings(
         &self,
         rows: &[Sending],
     ) -> Result<Vec<Result<(), RequestError>>, Failure> {
-        let (mut rows, expires) = (rows.to_vec(), self.table.options.default_end(now()?));
-        let subkey = Bytes::from(Operation::Set(Bytes::new()).subkey(None).to_bytes());
-        for Sending { record, .. } in &mut rows {
-            (record.subkey, record.expires) = (subkey.clone(), expires);
-        }
-        // One request is much faster, but fails as a whole, and needs an admin and a quorum level.
-        match self.restore(&rows, true).await {
-            Err(Failure::Request(_)) => {}
-            result => return result.map(|_| vec![Ok(()); rows.len()]),
-        }
-        let writes = Vec::from_iter(rows.iter().map(|row| self.set_string(row)));
+        let expires = self.table.options.default_end(now()?);
+        let writes = Vec::from_iter(rows.iter().map(|row| self.set_string(row, expires)));
         stream::iter(writes).buffered(STRINGS_AT_ONCE).try_collect().await
     }
 
-    async fn set_string(&self, row: &Sending) -> Result<Result<(), RequestError>, Failure> {
-        match Box::pin(self.session.call(self.string_change(row))).await {
+    async fn set_string(
+        &self,
+        row: &Sending,
+        expires: Option<Millis>,
+    ) -> Result<Result<(), RequestError>, Failure> {
+        match Box::pin(self.session.call(self.string_change(row, expires))).await {
             // Before an upgrade ends, the serial levels take only puts.
             Err(Failure::Request(
                 RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, .. }
@@ -361,8 +357,8 @@ impl Loader<'_> {
         }
     }
 
-    fn string_change(&self, row: &Sending) -> Request {
-        let expire = Operation::Expire(row.record.expires);
+    fn string_change(&self, row: &Sending, expires: Option<Millis>) -> Request {
+        let expire = Operation::Expire(expires);
         Request::Change(Change {
             table: self.table.name.clone(),
             key: row.record.key.clone(),
