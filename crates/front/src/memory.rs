@@ -47,7 +47,9 @@ struct Holders {
 
 struct Holder {
     account: Arc<Account>,
+    /// The ticks since its last progress, and those of them at which it was not paused.
     idle_ticks: u32,
+    stalled_ticks: u32,
     /// The tasks that wait for room: one for each request.
     paused: Vec<Waker>,
 }
@@ -89,14 +91,14 @@ impl ClientMemory {
         }
         self.filled.notify_one();
         // All stalled holders go: paused ones would fill a smaller gap at once.
-        for Holder { account, idle_ticks, paused } in holders.all.values_mut() {
+        for Holder { account, idle_ticks, stalled_ticks, paused } in holders.all.values_mut() {
             *idle_ticks = idle_ticks.saturating_add(1);
+            *stalled_ticks = stalled_ticks.saturating_add(paused.is_empty().into());
             if account.moved.load(Relaxed) >= PROGRESS_BYTES {
                 account.moved.store(0, Relaxed);
-                *idle_ticks = 0;
+                (*idle_ticks, *stalled_ticks) = (0, 0);
             }
-            let patience = if paused.is_empty() { STALLED_TICKS } else { PAUSED_TICKS };
-            if *idle_ticks >= patience {
+            if *stalled_ticks >= STALLED_TICKS || *idle_ticks >= PAUSED_TICKS {
                 account.close();
                 paused.drain(..).for_each(Waker::wake);
             }
@@ -110,7 +112,12 @@ impl ClientMemory {
         account.bytes.store(after, Relaxed);
         holders.total = holders.total - from + to;
         if after > 0 {
-            let new = || Holder { account: Arc::clone(account), idle_ticks: 0, paused: Vec::new() };
+            let new = || Holder {
+                account: Arc::clone(account),
+                idle_ticks: 0,
+                stalled_ticks: 0,
+                paused: Vec::new(),
+            };
             holders.all.insert((after, id), holder.unwrap_or_else(new));
         }
         let counted = holders.counted();
@@ -122,10 +129,6 @@ impl ClientMemory {
             (true, false) => usize::MAX,
         };
         for holder in holders.all.values_mut().rev().take(resumed) {
-            // A client that was paused gets a moment to show progress.
-            if !holder.paused.is_empty() {
-                holder.idle_ticks = holder.idle_ticks.min(STALLED_TICKS / 2);
-            }
             holder.paused.drain(..).for_each(Waker::wake);
         }
     }
