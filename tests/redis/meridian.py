@@ -1,7 +1,9 @@
 """What redis-py's tests need to run against Meridian: a way to clean up, and the list of those left out."""
 
 import fnmatch
+import gc
 import pathlib
+import time
 
 import pytest
 import redis
@@ -22,6 +24,16 @@ async def flushdb_async(self, *_args, **_kwargs):
 
 redis.Redis.flushdb = redis.Redis.flushall = flushdb
 redis.asyncio.Redis.flushdb = redis.asyncio.Redis.flushall = flushdb_async
+
+
+@pytest.fixture(autouse=True)
+def closed_connections_are_gone(request):
+    """Another thread of the node may not yet have seen that an earlier test's client has left."""
+    if request.node.name.startswith(("test_client_list", "test_client_kill")):
+        gc.collect()
+        client, deadline = request.getfixturevalue("r"), time.monotonic() + 2
+        while len(client.client_list()) > 1 and time.monotonic() < deadline:
+            time.sleep(0.01)
 
 
 def left_out():
