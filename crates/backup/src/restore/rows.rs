@@ -12,7 +12,7 @@ use super::Restore;
 use super::checkpoint::Checkpoint;
 use super::select::Plan;
 use crate::chunk::Chunk;
-use crate::error::Result;
+use crate::error::{BackupError, Result};
 use crate::job::{compute, retry};
 use crate::manifest::Part;
 use crate::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict, may_be_hidden};
@@ -44,6 +44,13 @@ struct Batch {
     base64: String,
     records: u64,
     encoded: Bytes,
+}
+
+fn new_batch_id() -> Result<String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)
+        .map_err(|why| BackupError::Refused(format!("no random numbers: {why}")))?;
+    Ok(to_base64(&bytes))
 }
 
 /// Splits verified records into requests.
@@ -133,10 +140,14 @@ impl<C: Connection> Restore<'_, C> {
                 self.job.throttle(bytes).await;
                 let typed = Records::new(&batch.encoded).flatten().take_while(|_| is_typed);
                 let saved = Vec::from_iter(typed.map(|(record, _)| types.of(&record)));
-                let mut is_repeat = template.is_repeat;
+                let (mut is_repeat, batch_id) = (template.is_repeat, new_batch_id()?);
                 let attempt = || {
                     let is_repeat = std::mem::replace(&mut is_repeat, true);
-                    let request = ImportRowsRequest { is_repeat, ..template.clone() };
+                    let request = ImportRowsRequest {
+                        is_repeat,
+                        batch_id: batch_id.clone(),
+                        ..template.clone()
+                    };
                     Box::pin(self.send((request, def), &batch, &saved))
                 };
                 let (expired, verdicts) = retry(attempt).await?;

@@ -1,9 +1,10 @@
 //! Keys that clients create while a restore or import runs.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use meridian_client::operations::ImportRowsRequest;
 use meridian_crdt::typed::{Kind, Part, Subkey};
 use meridian_tests::{Cluster, Node, eventually};
-use meridian_wire::records::Record;
+use meridian_wire::records::{Record, to_base64};
 
 use super::Location;
 use super::partitions::{FAR, run};
@@ -179,8 +180,56 @@ async fn a_row_is_written_once_although_another_meets_a_new_hash() -> Result<()>
         }
         Ok(admitted(|| redis::cmd("DEL").arg(key).exec(redis))?)
     };
-    let mut command =
-        rows.command(&format!("import --key id --table redis.db0 --address {}", node.grpc))?;
-    while_writing(node, take, || command.output())??;
+    let [backups, export] =
+        ["backups", "db0.jsonl"].map(|name| Location::directory(&folder.path().join(name)));
+    run(node, &Vec::from_iter((0..KEYS).map(|at| format!("SET {} saved", key(at)))).join(","))?;
+    backups.run(&format!("backup create --address {}", node.grpc))?;
+    cluster.meridian(&["export", "redis.db0", &export.name])?;
+    for (location, words) in
+        [(&rows, "import --key id"), (&backups, "restore --allow-non-empty"), (&export, "import")]
+    {
+        run(node, &format!("DEL {}", Vec::from_iter((0..KEYS).map(key)).join(" ")))?;
+        taken.lock().unwrap().clear();
+        let mut command =
+            location.command(&format!("{words} --table redis.db0 --address {}", node.grpc))?;
+        while_writing(node, take, || command.output()).context(words)??;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retried_batch_writes_only_what_is_missing() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    let (node, client) =
+        (&cluster.nodes()?[0], cluster.client(&cluster.nodes()?[0].datacenter).await?);
+    run(node, "HSET late f live")?;
+    let mut bytes = Vec::new();
+    for (key, kind, name) in [
+        ("late", Kind::Value, ""),
+        ("string", Kind::Value, ""),
+        ("set", Kind::Set, "member"),
+        ("total", Kind::GCounter, ""),
+        ("register", Kind::MvRegister, ""),
+    ] {
+        let subkey = Subkey { field: None, part: Part::Row(kind, name.into()) }.to_bytes().into();
+        Record { key: key.into(), subkey, expires: None, value: "7".into() }.encode(&mut bytes);
+    }
+    member(("uneven", Some(FAR)), ("saved", None)).encode(&mut bytes);
+    let mut request = ImportRowsRequest {
+        table: "redis.db0".into(),
+        table_id: client.describe_table("redis.db0".parse()?).await?.def.id.0,
+        consistency: "ALL".into(),
+        records: to_base64(&bytes),
+        batch_id: "first".into(),
+        ..ImportRowsRequest::default()
+    };
+    assert!(client.admin(&request).await.is_err_and(|it| it.to_string().contains("another type")));
+    let delete_all = || run(node, "DEL late string set total register uneven");
+    assert_eq!(delete_all()?, [":5"]);
+    for (batch_id, written) in [("first", ":2"), ("first", ":0"), ("second", ":6")] {
+        (request.batch_id, request.is_repeat) = (batch_id.into(), true);
+        eventually("the import succeeds", async || client.admin(&request).await.is_ok()).await?;
+        assert_eq!(delete_all()?, [written]);
+    }
     Ok(())
 }

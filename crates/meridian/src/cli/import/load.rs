@@ -105,6 +105,10 @@ struct Sending {
     line: u64,
     record: Record,
     write_id: WriteId,
+    /// Names the row's piece in all attempts to restore it.
+    batch_id: WriteId,
+    /// Whether its key must still be deleted, with [`Method::Keys`].
+    replaces: bool,
     /// Set on a typed table, which may hold the key with another type.
     saved: Option<SavedType>,
 }
@@ -184,12 +188,16 @@ impl Loader<'_> {
     async fn store(&self, number: u64, piece: Piece, saved: Vec<SavedType>) -> (u64, Stored) {
         let mut saved = saved.into_iter();
         let (mut stored, mut left) = (Stored::default(), Vec::new());
+        let (batch_id, replaces) =
+            (new_write_id(), matches!(self.method, Method::Keys { may_exist: true }));
         for Item { line, record } in piece.items {
             match record {
                 Ok(record) => left.push(Sending {
                     line,
                     record,
                     write_id: new_write_id(),
+                    batch_id,
+                    replaces,
                     saved: saved.next(),
                 }),
                 Err(why) => stored.failed.push((line, why)),
@@ -235,14 +243,17 @@ impl Loader<'_> {
         continues_key: bool,
         stored: &mut Stored,
     ) -> Result<(), Failure> {
-        let mut attempt = 0;
+        let first = left.first().filter(|_| continues_key).map(|row| row.record.key.clone());
+        let (mut attempt, continued) = (0, first.as_ref());
         while !left.is_empty() {
             attempt += 1;
             back_off(attempt).await;
             let may_conflict = attempt > 1
                 || matches!(self.method, Method::Puts | Method::Records { is_repeat: true });
             let (count, mut checked) = (left.len(), Ok(()));
-            if may_conflict {
+            if left[0].replaces {
+                checked = Box::pin(self.delete_replaced(left, continued)).await;
+            } else if may_conflict {
                 checked = Box::pin(self.resolve_conflicts(left, stored)).await;
             }
             // An attempt that a new key of another type has failed does not count.
@@ -267,14 +278,10 @@ impl Loader<'_> {
                     }
                     restored.map(|expired| stored.restored(left, expired))
                 }
-                Method::Keys { may_exist } => {
-                    let replaced =
-                        self.replace(left, continues_key, may_exist || may_conflict).await;
-                    replaced.map(|(keys, expired)| {
-                        stored.keys += keys;
-                        stored.restored(left, expired);
-                    })
-                }
+                Method::Keys { .. } => self.restore(left, true).await.map(|expired| {
+                    stored.keys += first_rows(left, continued).count() as u64;
+                    stored.restored(left, expired);
+                }),
             };
             match result {
                 Err(failure) if is_last || !is_retryable(&failure) => return Err(failure),
@@ -284,15 +291,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Removes and counts the rows that meet live data of another type, which nodes do not replace.
-    /// [`Method::Keys`] deletes those keys instead.
-    async fn resolve_conflicts(
-        &self,
-        rows: &mut Vec<Sending>,
-        stored: &mut Stored,
-    ) -> Result<(), Failure> {
-        let saved: Option<Vec<_>> = rows.iter().map(|row| row.saved.clone()).collect();
-        let Some(saved) = saved else { return Ok(()) };
+    /// Compares the types of rows with those of the live keys.
+    async fn check_types(&self, saved: &[SavedType]) -> Result<Vec<Verdict>, Failure> {
         // These levels cannot read a collection.
         let level = match self.level {
             ConsistencyLevel::Any => ConsistencyLevel::One,
@@ -305,14 +305,18 @@ impl Loader<'_> {
             level,
             call: |request| Box::pin(self.session.call(request)),
         };
-        let verdicts = table.check(&saved).await?;
-        if matches!(self.method, Method::Keys { .. }) {
-            // `replace` deletes the key of each collection that begins here.
-            let strings = rows.iter().zip(&verdicts).filter(|(row, verdict)| {
-                is_string(&row.record) && matches!(verdict, Verdict::Conflict(_))
-            });
-            return self.delete(&Vec::from_iter(strings.map(|it| it.0.record.key.clone()))).await;
-        }
+        table.check(saved).await
+    }
+
+    /// Removes and counts the rows that meet live data of another type, which nodes do not replace.
+    async fn resolve_conflicts(
+        &self,
+        rows: &mut Vec<Sending>,
+        stored: &mut Stored,
+    ) -> Result<(), Failure> {
+        let saved: Option<Vec<_>> = rows.iter().map(|row| row.saved.clone()).collect();
+        let Some(saved) = saved else { return Ok(()) };
+        let verdicts = self.check_types(&saved).await?;
         for (verdict, row) in verdicts.into_iter().zip(std::mem::take(rows)) {
             match verdict {
                 Verdict::Write => rows.push(row),
@@ -331,7 +335,6 @@ impl Loader<'_> {
     }
 
     /// Writes strings to a typed table. Unlike a put, a row fails on a key of another type.
-    /// A restore request is faster, but fails as a whole, and a repeat would write the other rows again.
     async fn set_strings(
         &self,
         rows: &[Sending],
@@ -393,23 +396,22 @@ impl Loader<'_> {
         results.into_iter().try_for_each(|result| result.map_err(Failure::Request))
     }
 
-    /// Deletes the collections that begin in these rows, so that they keep no old elements, and
-    /// restores the rows. Returns the number of keys that begin, and of expired records.
-    async fn replace(
+    /// Deletes the keys that begin in these rows, so that they keep no old elements. A retry must
+    /// not do so again, because it skips the rows that are written.
+    async fn delete_replaced(
         &self,
-        rows: &[Sending],
-        continues_key: bool,
-        may_exist: bool,
-    ) -> Result<(u64, u64), Failure> {
-        let keys = rows.chunk_by(|a, b| a.record.key == b.record.key).map(|key| &key[0].record);
-        let begun: Vec<_> = keys.skip(usize::from(continues_key)).collect();
+        rows: &mut [Sending],
+        continued: Option<&Bytes>,
+    ) -> Result<(), Failure> {
+        let (strings, mut replaced): (Vec<_>, Vec<_>) =
+            first_rows(rows, continued).partition(|row| is_string(&row.record));
         // A string replaces another in one step.
-        let collections = begun.iter().filter(|it| !is_string(it)).map(|it| it.key.clone());
-        let collections: Vec<_> = collections.collect();
-        if may_exist {
-            self.delete(&collections).await?;
-        }
-        Ok((begun.len() as u64, self.restore(rows, true).await?))
+        let saved = Vec::from_iter(strings.iter().filter_map(|row| row.saved.clone()));
+        let checked = strings.into_iter().zip(self.check_types(&saved).await?);
+        replaced.extend(checked.filter(|it| it.1 != Verdict::Write).map(|it| it.0));
+        self.delete(&Vec::from_iter(replaced.iter().map(|row| row.record.key.clone()))).await?;
+        rows.iter_mut().for_each(|row| row.replaces = false);
+        Ok(())
     }
 
     /// Returns the number of records that had expired.
@@ -422,10 +424,20 @@ impl Loader<'_> {
             consistency: self.level.to_string(),
             records: to_base64(&records),
             is_repeat,
+            batch_id: rows[0].batch_id.0.to_string(),
             ..ImportRowsRequest::default()
         };
         Ok(self.session.admin(None, &request).await?.expired)
     }
+}
+
+/// The first row of each key, except for the key that an earlier piece has begun.
+fn first_rows<'a>(
+    rows: &'a [Sending],
+    continued: Option<&Bytes>,
+) -> impl Iterator<Item = &'a Sending> {
+    let first = rows.chunk_by(|a, b| a.record.key == b.record.key).map(|key| &key[0]);
+    first.filter(move |row| Some(&row.record.key) != continued)
 }
 
 fn concerns_one_row(error: &RequestError) -> bool {
@@ -464,7 +476,8 @@ mod tests {
     use super::*;
 
     fn sending(line: u64) -> Sending {
-        Sending { line, record: Record::default(), write_id: new_write_id(), saved: None }
+        let (write_id, record) = (new_write_id(), Record::default());
+        Sending { line, record, write_id, batch_id: write_id, replaces: false, saved: None }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::stream::{self, StreamExt};
 use meridian_service::{CallContext, Effect, Mistyped, RequestError};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, NodeId, VnodeId};
@@ -13,6 +13,7 @@ use meridian_wire::records::{MAX_IMPORTED, Record, Records, from_base64, to_base
 
 use super::import_local::{has_timeline, timeline_of};
 use super::import_typed::{check_name, check_typed, is_version};
+use super::receipts::{Receipt, Receipts};
 use super::{check_converted, invalid, same_table};
 use crate::api::data::RequestPath;
 use crate::cluster::{ClusterView, TableRef};
@@ -22,6 +23,9 @@ use crate::load::{Budget, Forwarded, Load};
 use crate::net::{Rpc, operation_failed};
 use crate::paxos::TableModes;
 use crate::replica::{Evaluator, Replica};
+
+/// The number of writes of one request that run at once.
+const AT_ONCE: usize = 32;
 
 /// Serves the writes of a restore.
 pub(crate) struct Importer {
@@ -36,6 +40,7 @@ pub(crate) struct Importer {
     pub(super) path: Arc<RequestPath>,
     pub(super) evaluator: Arc<Evaluator>,
     pub(super) leadership: Arc<Leadership>,
+    receipts: Receipts,
 }
 
 /// The writes of one `ImportRows` request.
@@ -45,11 +50,13 @@ pub(super) struct Import<'a> {
     pub(super) level: ConsistencyLevel,
     pub(super) is_repeat: bool,
     pub(super) budget: Budget,
+    pub(super) receipt: &'a Receipt,
+    batch_id: &'a str,
 }
 
 impl Importer {
     #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) const fn new(
+    pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
         cluster: Arc<ClusterView>,
@@ -74,6 +81,7 @@ impl Importer {
             path,
             evaluator,
             leadership,
+            receipts: Receipts::default(),
         }
     }
 
@@ -96,11 +104,14 @@ impl Importer {
         records.retain(|record| record.expires.is_none_or(|at| at > now));
         let expired = (count - records.len()) as u64;
         let (budget, is_repeat) = (Budget::new(&context, self.env.now()), request.is_repeat);
-        let import = Import { importer: &self, table, level, is_repeat, budget };
-        let result = match request.as_siblings {
-            true => Box::pin(import.write_here(import.by_vnode(records))).await,
-            false => Box::pin(import.write(records)).await,
-        };
+        let (batch_id, is_forwarded) = (&request.batch_id, request.as_siblings);
+        let receipt =
+            &self.receipts.open((request.table_id, is_forwarded), batch_id, self.env.random());
+        let _turn = receipt.turn.lock().await;
+        receipt.remove_written(&mut records);
+        let import = Import { importer: &self, table, level, is_repeat, budget, receipt, batch_id };
+        let result =
+            Box::pin(import.write(records, is_forwarded)).await.map(|()| receipt.succeeded());
         // Other records may have been written, whatever the failed one reports.
         result.map(|()| ImportRowsResponse { expired }).map_err(|error| match error.effect() {
             Effect::Unknown => error,
@@ -151,6 +162,19 @@ impl Importer {
     }
 }
 
+/// Runs all writes to their end, since the outcome of an abandoned one would be unknown. A key of
+/// another type does not stop the request, so that its retry has fewer keys left to conflict.
+pub(super) async fn run_all<T>(
+    writes: Vec<impl Future<Output = Result<T, RequestError>>>,
+) -> Result<Result<Vec<T>, Mistyped>, RequestError> {
+    let results: Vec<_> = stream::iter(writes).buffer_unordered(AT_ONCE).collect().await;
+    let results = results.into_iter().map(|result| match result {
+        Err(RequestError::Mistyped(mistyped)) => Ok(Err(mistyped)),
+        result => result.map(Ok),
+    });
+    Ok(results.collect::<Result<Vec<_>, _>>()?.into_iter().collect())
+}
+
 fn parse_level(text: &str) -> Result<ConsistencyLevel, RequestError> {
     use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
     match text.parse() {
@@ -164,7 +188,18 @@ impl Import<'_> {
         self.budget.left(self.importer.env.now())
     }
 
-    async fn write(&self, mut records: Vec<Record>) -> Result<(), RequestError> {
+    async fn write(
+        &self,
+        mut records: Vec<Record>,
+        is_forwarded: bool,
+    ) -> Result<(), RequestError> {
+        for key in self.receipt.unreplicated() {
+            Box::pin(self.catch_up(key.clone(), self.level)).await?;
+            self.receipt.replicated(&key);
+        }
+        if is_forwarded {
+            return self.write_here(self.by_vnode(records)).await;
+        }
         if self.table.is_typed() {
             // The simple records of a key precede its timelines.
             let siblings = Box::pin(self.write_typed(&records)).await?;
@@ -211,9 +246,12 @@ impl Import<'_> {
                 records: to_base64(&bytes),
                 is_repeat: self.is_repeat,
                 as_siblings: true,
+                batch_id: self.batch_id.to_owned(),
             };
-            rpc.forward_operation(&self.left(), node, &request.to_call(None), false).await.map(drop)
+            rpc.forward_operation(&self.left(), node, &request.to_call(None), false).await?;
+            self.receipt.note(vnodes.iter().flat_map(|it| &it.1));
+            Ok(())
         };
-        try_join_all(by_node.into_iter().map(write)).await.map(drop)
+        Ok(run_all(by_node.into_iter().map(write).collect()).await?.map(drop)?)
     }
 }

@@ -1,7 +1,6 @@
 //! Writes records on a replica of their keys, with one WAL batch and one message for each vnode.
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_coordinator::WritePlan;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::Delta;
@@ -12,7 +11,7 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, RowKey, RowName, V
 use meridian_wire::records::Record;
 
 use super::export_typed::TIMELINE;
-use super::import::{Import, Importer};
+use super::import::{Import, Importer, run_all};
 use super::lifetimes::RowError;
 use crate::api::data::Origin;
 use crate::coordinate::Group;
@@ -22,9 +21,6 @@ const GROUP_RECORDS: usize = 1_024;
 
 /// The maximum size of a group's records, unless it has only one.
 const GROUP_BYTES: usize = 512 << 10;
-
-/// The number of vnodes that one request writes at once.
-const AT_ONCE: usize = 64;
 
 /// The deltas of a group, and the commit that must settle before they are sent.
 type Minted = (Vec<(RowKey, Delta)>, Commit);
@@ -60,7 +56,7 @@ impl Import<'_> {
         vnodes: Vec<(VnodeId, Vec<Record>)>,
     ) -> Result<(), RequestError> {
         let writes: Vec<_> = vnodes.into_iter().map(|it| self.write_vnode(it.0, it.1)).collect();
-        stream::iter(writes).buffer_unordered(AT_ONCE).try_collect().await
+        Ok(run_all(writes).await?.map(drop)?)
     }
 
     async fn write_vnode(&self, vnode: VnodeId, records: Vec<Record>) -> Result<(), RequestError> {
@@ -79,13 +75,18 @@ impl Import<'_> {
                 true => Box::pin(self.write_timelines(vnode, group)).await?,
                 false => self.write_group(vnode, group, self.is_repeat && has_siblings).await?,
             }
+            self.receipt.replicated(&group[0].key);
         }
         Ok(())
     }
 
     /// Runs an empty transaction here. Afterwards this replica has what a read of the key's vnode
     /// would find, and the level's replicas have what this one has.
-    async fn catch_up(&self, key: Bytes, level: ConsistencyLevel) -> Result<(), RequestError> {
+    pub(super) async fn catch_up(
+        &self,
+        key: Bytes,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
         let (table, program) = (self.table.def.name.clone(), Program::Requests(Vec::new()));
         let mut transaction = Transaction::new(table, vec![key], program, level);
         transaction.read_only = true;
@@ -108,6 +109,7 @@ impl Import<'_> {
         let epoch = Some(plan.epochs.of(env.dc()));
         let minted = self.mint_values(records, (epoch, skip_stored));
         let (writes, commit) = minted.map_err(|error| importer.request_error(&error, level))?;
+        self.receipt.note_stored(records);
         let (group, left) = (Group { writes, write_id: None, basis: None }, self.left());
         importer.write_coordinator.replicate_group(&left, plan, &group, Some(commit)).await
     }

@@ -57,6 +57,7 @@ impl Import<'_> {
         let turn = Turn { transaction: Some(&transaction), ..Turn::new(table, vnode, level) };
         let Led { permit, evaluated, replication } =
             importer.leadership.lead(budget, &turn, work, store).await?;
+        self.receipt.note_stored(records);
         let Evaluated { group: writes, commit, clock, .. } = evaluated;
         if writes.is_empty() {
             return Ok(());

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt};
 use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey};
 use meridian_service::{
-    Change, Condition, Expiry, ListCommand, ListOperation, Mistyped, Only, Outcome, Program,
-    Request, RequestError, Results, Shows, Step, Transaction,
+    Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request,
+    RequestError, Results, Shows, Step, Transaction,
 };
 use meridian_types::{ConsistencyLevel, KeyError, Limits, VnodeId};
 use meridian_wire::records::Record;
 
-use super::import::Import;
+use super::import::{Import, run_all};
 use super::import_local::has_timeline;
 use crate::api::data::Origin;
 use crate::api::data::many::sent_together;
@@ -23,9 +22,6 @@ const GROUP_RECORDS: usize = 256;
 
 /// A transaction ends with the record that brings it to this size.
 const GROUP_BYTES: usize = 256 << 10;
-
-/// The number of transactions of one request that run at once.
-const AT_ONCE: usize = 32;
 
 /// How a record is written.
 enum Write {
@@ -93,10 +89,10 @@ pub(super) fn is_version(record: &Record) -> bool {
     matches!(write_of(record), Some(Write::Version { .. }))
 }
 
-/// The steps of one transaction, each key's with its first record.
+/// The steps of one transaction, each key's with its records.
 #[derive(Default)]
 struct Group<'a> {
-    keys: Vec<(&'a Record, Vec<Step>)>,
+    keys: Vec<(Vec<&'a Record>, Vec<Step>)>,
     records: usize,
     bytes: usize,
 }
@@ -106,15 +102,18 @@ impl<'a> Group<'a> {
         self.records += 1;
         self.bytes += record.key.len() + step.bytes();
         match self.keys.last_mut() {
-            Some((first, steps)) if first.key == record.key => steps.push(step),
-            _ => self.keys.push((record, vec![step])),
+            Some((records, steps)) if records[0].key == record.key => {
+                records.push(record);
+                steps.push(step);
+            }
+            _ => self.keys.push((vec![record], vec![step])),
         }
     }
 }
 
 /// Consecutive elements of one list, which one transaction writes.
 struct ListPiece<'a> {
-    first: &'a Record,
+    records: Vec<&'a Record>,
     elements: Vec<(Bytes, Bytes)>,
     bytes: usize,
 }
@@ -124,29 +123,15 @@ impl<'a> ListPiece<'a> {
         let bytes = record.key.len() + position.len() + record.value.len();
         let element = (position, record.value.clone());
         let has_room = |it: &&mut Self| it.elements.len() < most && it.bytes < GROUP_BYTES;
-        match pieces.last_mut().filter(|it| it.first.key == record.key).filter(has_room) {
+        match pieces.last_mut().filter(|it| it.records[0].key == record.key).filter(has_room) {
             Some(piece) => {
+                piece.records.push(record);
                 piece.elements.push(element);
                 piece.bytes += bytes;
             }
-            None => pieces.push(Self { first: record, elements: vec![element], bytes }),
+            None => pieces.push(Self { records: vec![record], elements: vec![element], bytes }),
         }
     }
-}
-
-/// Runs writes until one fails. A key of another type does not stop the others, so that a repeated
-/// request has fewer missing keys that clients could create meanwhile.
-async fn run_all<T>(
-    writes: Vec<impl Future<Output = Result<T, RequestError>>>,
-) -> Result<Result<Vec<T>, Mistyped>, RequestError> {
-    let (mut running, mut all) = (stream::iter(writes).buffer_unordered(AT_ONCE), Vec::new());
-    while let Some(result) = running.next().await {
-        all.push(match result {
-            Err(RequestError::Mistyped(mistyped)) => Err(mistyped),
-            result => Ok(result?),
-        });
-    }
-    Ok(all.into_iter().collect())
 }
 
 impl Import<'_> {
@@ -198,23 +183,35 @@ impl Import<'_> {
         Ok(run_all(singly).await?.map(drop)?)
     }
 
-    async fn commit_keys(&self, keys: &[(&Record, Vec<Step>)]) -> Result<(), RequestError> {
-        let (mut names, mut changes) = (Vec::new(), Vec::new());
-        for (record, steps) in keys {
-            names.push(record.key.clone());
-            changes.extend(self.changes(record, steps.clone(), Shows::Nothing));
+    async fn commit_keys(&self, keys: &[(Vec<&Record>, Vec<Step>)]) -> Result<(), RequestError> {
+        let (mut names, mut changes, mut all) = (Vec::new(), Vec::new(), Vec::new());
+        for (records, steps) in keys {
+            names.push(records[0].key.clone());
+            changes.extend(self.changes(records[0], steps.clone(), Shows::Nothing));
+            all.extend(records);
         }
-        self.transact(names, changes, self.level).await.map(drop)
+        let (table, program) = (self.table.def.name.clone(), Program::Requests(changes));
+        self.write_once(&all, Transaction::new(table, names, program, self.level)).await
+    }
+
+    async fn write_once(
+        &self,
+        records: &[&Record],
+        mut transaction: Transaction,
+    ) -> Result<(), RequestError> {
+        transaction.write_id = Some(self.receipt.write_id(records));
+        self.importer.path.run_program(&self.left(), transaction, Origin::CLIENT).await?;
+        self.receipt.note(records.iter().copied());
+        Ok(())
     }
 
     async fn restore_list(&self, piece: ListPiece<'_>) -> Result<(), RequestError> {
-        let ListPiece { first, elements, .. } = piece;
+        let ListPiece { records, elements, .. } = piece;
+        let first = records[0];
         let mut command = ListCommand::new(first.key.clone(), ListOperation::Restore { elements });
         command.expiry = first.expires.map_or(Expiry::Never, Expiry::At);
-        let (table, left) = (self.table.def.name.clone(), self.left());
-        let transaction = command.into_transaction(table, self.level);
-        let run = self.importer.path.run_program(&left, transaction, Origin::CLIENT);
-        run.await.map(drop)
+        let transaction = command.into_transaction(self.table.def.name.clone(), self.level);
+        self.write_once(&records, transaction).await
     }
 
     /// Assigns a register's value if it has none, because an assignment replaces all others.
@@ -228,7 +225,10 @@ impl Import<'_> {
             Step { field, operation: Operation::Assign(record.value.clone()), only: Only::Absent };
         Ok(match self.apply(record, vec![step], self.level).await? {
             Some(Element::Versions(all)) if !all.contains(&record.value) => vec![record.clone()],
-            _ => Vec::new(),
+            _ => {
+                self.receipt.note([record]);
+                Vec::new()
+            }
         })
     }
 
@@ -252,6 +252,7 @@ impl Import<'_> {
                 current = Some(before + u64::from(by));
             }
             if steps.is_empty() {
+                self.receipt.note([record]);
                 return Ok(());
             }
             match self.apply(record, steps, level).await? {

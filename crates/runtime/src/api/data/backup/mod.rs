@@ -10,6 +10,7 @@ mod import_timelines;
 mod import_typed;
 mod lifetimes;
 mod range;
+mod receipts;
 mod sources;
 
 use std::sync::Arc;
