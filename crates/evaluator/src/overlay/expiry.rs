@@ -34,7 +34,7 @@ impl<S: Snapshot> Overlay<'_, S> {
 
     /// Whether a string may store its TTL in its own row.
     pub(crate) fn stores_own_ttl(&self, key: KeyId) -> bool {
-        self.keys[key].expiry.format(self.settings.format) == Format::Current
+        self.keys[key].expiry.format(self.settings.format) != Format::Release
     }
 
     /// Applies an operation to its row, unless it changes nothing. What it adds expires at `deadline`.

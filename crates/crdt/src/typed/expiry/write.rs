@@ -20,7 +20,7 @@ impl Expiry {
     /// The format of this key's expiry. Data in the current format proves that every node is upgraded.
     #[must_use]
     pub fn format(&self, allowed: Format) -> Format {
-        if self.is_current { Format::Current } else { allowed }
+        if self.is_current && allowed == Format::Release { Format::Current } else { allowed }
     }
 
     /// [`Operation::delta_as`] for any row but the key's head. The write does not see what has
@@ -129,7 +129,7 @@ impl Expiry {
     #[must_use]
     pub fn needs_preparing(&self, format: Format, exists: bool) -> bool {
         match (self.whole_key, exists) {
-            (Some(_), true) => self.format(format) == Format::Current,
+            (Some(_), true) => self.format(format) != Format::Release,
             (Some(_), false) => true,
             (None, true) => false,
             (None, false) => self.pending.iter().any(|rule| rule.until.is_some()),
