@@ -14,6 +14,10 @@ const RANGE_BITS: u32 = 12;
 /// The number of single keys that can have a finger.
 const KEYS: usize = 2_048;
 
+/// The lowest levels, on each of which a key's finger has its predecessor. That of a range is on the
+/// highest of them.
+pub(super) const LEVELS: usize = 3;
+
 pub(super) struct Fingers<T> {
     /// For keys that start with a hash, and for keys that arrive in order.
     by_range: Box<[AtomicPtr<T>]>,
@@ -23,7 +27,7 @@ pub(super) struct Fingers<T> {
 
 struct KeyFinger<T> {
     hash: AtomicU64,
-    node: AtomicPtr<T>,
+    nodes: [AtomicPtr<T>; LEVELS],
 }
 
 /// The two fingers that may suit one key.
@@ -39,7 +43,10 @@ impl<T> Fingers<T> {
         Self {
             by_range: (0..1 << RANGE_BITS).map(|_| none()).collect(),
             by_key: (0..KEYS)
-                .map(|_| KeyFinger { hash: AtomicU64::new(0), node: none() })
+                .map(|_| KeyFinger {
+                    hash: AtomicU64::new(0),
+                    nodes: std::array::from_fn(|_| none()),
+                })
                 .collect(),
         }
     }
@@ -54,15 +61,24 @@ impl<T> Fingers<T> {
 }
 
 impl<T> Candidates<'_, T> {
-    /// Null, or a pointer that was passed to [`Self::set`] for any key.
-    pub(super) fn get(&self) -> *mut T {
+    /// Null, or a pointer that was passed to [`Self::set`] for this level and any key.
+    pub(super) fn of_key(&self, level: usize) -> *mut T {
         let is_own = self.by_key.hash.load(Ordering::Relaxed) == self.hash;
-        (if is_own { &self.by_key.node } else { self.by_range }).load(Ordering::Acquire)
+        if is_own { self.by_key.nodes[level].load(Ordering::Acquire) } else { ptr::null_mut() }
     }
 
-    pub(super) fn set(&self, node: *mut T) {
-        self.by_range.store(node, Ordering::Release);
-        self.by_key.node.store(node, Ordering::Release);
+    /// Likewise, for the highest level.
+    pub(super) fn of_range(&self) -> *mut T {
+        self.by_range.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set(&self, nodes: [*mut T; LEVELS]) {
+        self.by_range.store(nodes[LEVELS - 1], Ordering::Release);
+        self.by_key
+            .nodes
+            .iter()
+            .zip(nodes)
+            .for_each(|(own, node)| own.store(node, Ordering::Release));
         self.by_key.hash.store(self.hash, Ordering::Relaxed);
     }
 }

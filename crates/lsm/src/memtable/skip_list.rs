@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use meridian_base::random;
 
 use super::arena::Arena;
-use super::fingers::Fingers;
+use super::fingers::{self, Fingers};
 use super::supply::Supply;
 use crate::key::{ValueKind, kind_of, pack, prefix_of, seqno_of};
 use crate::prefetch::prefetch;
@@ -23,8 +23,8 @@ use crate::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 /// With one in four going up, 4^12 entries keep the expected search logarithmic.
 const MAX_HEIGHT: usize = 12;
 
-/// The level that fingers point to. Only one node in 64 is linked above it, and needs a full search.
-const FINGER_LEVEL: usize = 2;
+/// The highest level that fingers point to. Only one node in 64 is linked above it, and needs a full search.
+const FINGER_LEVEL: usize = fingers::LEVELS - 1;
 /// A finger that is more nodes than this away from the target is replaced.
 const MAX_FINGER_STEPS: usize = 8;
 /// A list gets fingers at this height, which it reaches with about a thousand entries.
@@ -268,12 +268,24 @@ impl SkipList {
         let top = self.height.load(Ordering::Relaxed);
         let fingers = (top >= FINGERS_FROM_HEIGHT && levels <= FINGER_LEVEL + 1)
             .then(|| self.fingers.get_or_init(Fingers::new).of(target.0, target.1));
+        let mut place_by_key = |level| {
+            // SAFETY: a finger is null or a published node that is linked on its level.
+            let (before, after) =
+                unsafe { approach(fingers.as_ref()?.of_key(level), level, target)? };
+            (splice.before[level], splice.after[level]) = (before.links(), after);
+            Some(())
+        };
+        if (0..levels).all(|level| place_by_key(level).is_some()) {
+            return splice;
+        }
         let near = fingers.as_ref().and_then(|fingers| {
             // SAFETY: a finger is null or a published node that is linked on `FINGER_LEVEL`.
-            unsafe { approach(NodeRef::new(fingers.get())?, target) }
+            unsafe { approach(fingers.of_range(), FINGER_LEVEL, target) }
         });
-        let (mut before, top) = near.map_or((head, top), |node| (node.links(), FINGER_LEVEL + 1));
-        let mut after = ptr::null_mut();
+        let (mut before, mut after, top) = near
+            .map_or((head, ptr::null_mut(), top), |(node, after)| {
+                (node.links(), after, FINGER_LEVEL + 1)
+            });
         for level in (0..top).rev() {
             (before, after) = self.advance(before, level, target, after);
             splice.before[level] = before;
@@ -282,7 +294,9 @@ impl SkipList {
         let tower = splice.before[FINGER_LEVEL];
         if let Some(fingers) = fingers.filter(|_| near.is_none() && tower != head) {
             // Every tower except the head directly follows the fixed part of its node.
-            fingers.set(tower.cast::<Node>().wrapping_sub(1).cast_mut());
+            fingers.set(std::array::from_fn(|level| {
+                splice.before[level].cast::<Node>().wrapping_sub(1).cast_mut()
+            }));
         }
         splice
     }
@@ -353,20 +367,26 @@ impl NodeRef<'_> {
     }
 }
 
-/// The last node before the target on [`FINGER_LEVEL`], if it is `finger` or closely follows it.
+/// The nodes before and after the target on a level, if the former is `finger` or closely follows it.
 ///
 /// # Safety
-/// `finger` is linked on that level.
-unsafe fn approach<'a>(finger: NodeRef<'a>, (key, prefix, tag): Target<'_>) -> Option<NodeRef<'a>> {
+/// `finger` is null, or is linked on that level of a list that lives for `'a`.
+#[inline]
+unsafe fn approach<'a>(
+    finger: *mut Node,
+    level: usize,
+    (key, prefix, tag): Target<'_>,
+) -> Option<(NodeRef<'a>, *mut Node)> {
     let is_before = |node: &NodeRef<'a>| node.compare(key, prefix, tag) == Order::Less;
-    let mut node = Some(finger).filter(is_before)?;
+    // SAFETY: by the caller.
+    let mut node = unsafe { NodeRef::new(finger) }.filter(is_before)?;
     for _ in 0..MAX_FINGER_STEPS {
-        // SAFETY: `node` is linked on this level, and links hold null or published nodes.
-        let next =
-            unsafe { NodeRef::new((*node.links().add(FINGER_LEVEL)).load(Ordering::Acquire)) };
-        match next.filter(is_before) {
+        // SAFETY: `node` is linked on this level.
+        let after = unsafe { (*node.links().add(level)).load(Ordering::Acquire) };
+        // SAFETY: links hold null or published nodes.
+        match unsafe { NodeRef::new(after) }.filter(is_before) {
             Some(next) => node = next,
-            None => return Some(node),
+            None => return Some((node, after)),
         }
     }
     None

@@ -92,27 +92,15 @@ fn new_entries(bytes: u64) -> Cache<Key, Entry, Weight> {
     Cache::with_weighter(usize::try_from(bytes / USUAL_ENTRY).unwrap_or(0).max(1), bytes, Weight)
 }
 
-impl Shard {
-    fn fits(&self, key: &[u8], value: Option<&[u8]>) -> bool {
-        let bytes = value.map_or(0, <[u8]>::len);
-        let weight = (OVERHEAD + key.len() + bytes) as u64;
-        bytes <= MAX_VALUE && weight <= self.entries.capacity() / ENTRY_SHARE
-    }
+/// Whether a shard of this capacity takes an entry.
+fn fits(capacity: u64, key: &[u8], value: Option<&[u8]>) -> bool {
+    let bytes = value.map_or(0, <[u8]>::len);
+    bytes <= MAX_VALUE && (OVERHEAD + key.len() + bytes) as u64 <= capacity / ENTRY_SHARE
+}
 
+impl Shard {
     fn count(&mut self, is_hit: bool) {
         *(if is_hit { &mut self.hits } else { &mut self.misses }) += 1;
-    }
-
-    /// Replaces the value of an entry that exists.
-    fn replace(&mut self, key: &KeyRef<'_>, from: Seqno, value: Option<Bytes>) {
-        if let Some(mut entry) = self.entries.peek_mut(key) {
-            (entry.from, entry.value) = (from, value);
-        }
-        // Growing an entry in place evicts nothing.
-        let capacity = self.entries.capacity();
-        if self.entries.weight() > capacity {
-            self.entries.set_capacity(capacity);
-        }
     }
 }
 
@@ -192,7 +180,7 @@ impl<'a> TreeCache<'a> {
         let value = read()?;
         let mut shard = shard_lock.lock();
         let from = shard.written[slot].max(self.since);
-        if from <= at && shard.fits(key, value.as_deref()) {
+        if from <= at && fits(shard.entries.capacity(), key, value.as_deref()) {
             // A copy, because the value may be a slice of a whole block.
             let value = value.as_deref().map(Bytes::copy_from_slice);
             let entry = Entry { from, value, empty: Classes::NONE };
@@ -206,7 +194,8 @@ impl<'a> TreeCache<'a> {
         self.occupy_class(op.key, seqno);
         let (mut shard, slot, name) = self.lock(op.key);
         shard.written[slot] = shard.written[slot].max(seqno);
-        let Some(entry) = shard.entries.peek(&name) else { return };
+        let capacity = shard.entries.capacity();
+        let Some(mut entry) = shard.entries.peek_mut(&name) else { return };
         // The new value, if it is known.
         let next = match op.kind {
             // A later write overtook this one, and may have merged into a value that lacks it.
@@ -223,11 +212,15 @@ impl<'a> TreeCache<'a> {
                 is_small.then(merged).flatten().map(exact)
             }
         };
-        match next {
-            Some(value) if shard.fits(op.key, value.as_deref()) => {
-                shard.replace(&name, seqno, value)
-            }
-            _ => drop(shard.entries.remove(&name)),
+        let Some(value) = next.filter(|value| fits(capacity, op.key, value.as_deref())) else {
+            drop(entry);
+            return drop(shard.entries.remove(&name));
+        };
+        (entry.from, entry.value) = (seqno, value);
+        drop(entry);
+        // Growing an entry in place evicts nothing.
+        if shard.entries.weight() > capacity {
+            shard.entries.set_capacity(capacity);
         }
     }
 }
