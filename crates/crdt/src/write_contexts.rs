@@ -11,7 +11,7 @@
 use meridian_types::ConflictPolicy;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 
-use crate::{Context, Delta, Dot, DotSet, Entry, Row};
+use crate::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// The first byte of a row that has write contexts.
 pub(crate) const ROW_WITH_WRITE_CONTEXTS: u8 = 3;
@@ -130,6 +130,21 @@ impl Row {
         {
             true => self.apply_keeping_context(policy, delta),
             false => self.apply(policy, delta),
+        }
+    }
+
+    /// [`Self::apply_keeping_lineage`] and [`Self::strip`] on a typed table. The usual write replaces
+    /// the only entry, and then its context need not be copied.
+    pub fn apply_stripped(&mut self, delta: &Delta, clock: &VnodeClock) {
+        let is_replaced = |it: &Entry| it.dot != delta.entry.dot && delta.context.contains(it.dot);
+        if matches!(self.entries(), [only] if is_replaced(only))
+            && self.write_contexts.0.is_empty()
+            && self.context().is_empty()
+        {
+            *self = Self::of_one(delta.entry.clone(), delta.context.stripped(clock));
+        } else {
+            self.apply_keeping_lineage(ConflictPolicy::Siblings, delta.clone());
+            self.strip(clock);
         }
     }
 

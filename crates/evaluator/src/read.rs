@@ -25,7 +25,8 @@ impl Elements {
     fn push(&mut self, field: Option<Bytes>, Visible { element, stamp, .. }: Visible) {
         let element = KeyElement { field, element, stamp };
         self.bytes += element.bytes();
-        self.list.push(element);
+        // Most reads find one element, and `push` would make room for four.
+        if self.list.is_empty() { self.list = vec![element] } else { self.list.push(element) }
     }
 }
 

@@ -126,6 +126,15 @@ impl Electorate {
         Self { owners: replicas.in_dc(dc).into(), target }
     }
 
+    /// Whether `node` is the only voter.
+    #[must_use]
+    pub fn is_only(replicas: Replicas<'_>, dc: DcId, node: NodeId) -> bool {
+        match replicas.targets() {
+            [] => replicas.in_dc(dc) == [node],
+            _ => Self::of(replicas, dc).nodes().eq([node]),
+        }
+    }
+
     /// Each voter once.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         let joining = self.target.iter().filter(|node| !self.owners.contains(node));

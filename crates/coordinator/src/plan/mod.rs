@@ -190,6 +190,9 @@ fn refuse_unreachable(
 
 /// Moves the nearest replicas that suffice for the level to the front; how many they are.
 fn contacts_first(tally: &Tally, planned: &mut PlannedReplicas) -> usize {
+    if planned.len() == 1 {
+        return 1;
+    }
     let mut chosen: SmallVec<[u16; 4]> = SmallVec::from_elem(0, tally.dcs().len());
     let mut spares = PlannedReplicas::new();
     planned.retain(|replica| {

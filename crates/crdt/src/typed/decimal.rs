@@ -3,76 +3,66 @@
 //! Counters subtract running totals from each other. With a fixed-width type, a large increment
 //! would overflow or round the increments that follow it, even after a reset.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use meridian_types::varint::{DecodeError, Reader, put_u64};
-use smallvec::SmallVec;
 
-const DIGITS: usize = 18;
-const BASE: i64 = 10_i64.pow(18);
-/// The highest and lowest limb position. Every finite double fits, and so does any sum of them.
-const MAX_POSITION: i64 = 30;
-/// The most digits after the point that a parsed number may have.
-const MAX_SCALE: i64 = 400;
-/// The encoding packs the limb count below the position.
-const MAX_LIMBS: u64 = 64;
-const WHAT: &str = "decimal";
+use super::limbs::{BASE, Limbs, WHAT, unzigzag, zigzag};
 
 /// A decimal number of any precision.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Decimal {
-    /// The power of [`BASE`] of the first limb; 0 for zero.
-    low: i64,
-    // INVARIANT: least significant first, of one sign, below `BASE`, and nonzero at both ends.
-    limbs: SmallVec<[i64; 2]>,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Decimal {
+    /// A whole number of at most one limb, which nearly every increment and sum is.
+    Small(i64),
+    /// Any other number.
+    Large(Box<Limbs>),
+}
+
+impl Default for Decimal {
+    fn default() -> Self {
+        Self::Small(0)
+    }
+}
+
+impl From<Limbs> for Decimal {
+    fn from(limbs: Limbs) -> Self {
+        limbs.to_small().map_or_else(|| Self::Large(Box::new(limbs)), Self::Small)
+    }
 }
 
 impl From<i128> for Decimal {
-    fn from(mut rest: i128) -> Self {
-        if let Some(small) = i64::try_from(rest).ok().and_then(Self::of_small) {
-            return small;
+    #[inline]
+    fn from(whole: i128) -> Self {
+        match i64::try_from(whole) {
+            Ok(small) if is_small(small) => Self::Small(small),
+            _ => Limbs::from(whole).into(),
         }
-        let mut limbs = SmallVec::new();
-        while rest.unsigned_abs() >= BASE.unsigned_abs().into() {
-            limbs.push(i64::try_from(rest % i128::from(BASE)).unwrap_or_default());
-            rest /= i128::from(BASE);
-        }
-        limbs.push(i64::try_from(rest).unwrap_or_default());
-        Self::trimmed(0, limbs)
     }
 }
 
-impl Decimal {
-    /// A whole number of one limb, which nearly every increment and sum is.
-    #[inline]
-    fn of_small(n: i64) -> Option<Self> {
-        let limbs = || SmallVec::from_buf_and_len([n, 0], usize::from(n != 0));
-        (1 - BASE..BASE).contains(&n).then(|| Self { low: 0, limbs: limbs() })
-    }
+const fn is_small(whole: i64) -> bool {
+    -BASE < whole && whole < BASE
+}
 
-    #[inline]
-    fn to_small(&self) -> Option<i64> {
-        match (self.low, &self.limbs[..]) {
-            (_, []) => Some(0),
-            (0, [only]) => Some(*only),
-            _ => None,
+impl Decimal {
+    fn limbs(&self) -> Cow<'_, Limbs> {
+        match self {
+            Self::Small(small) => Cow::Owned(i128::from(*small).into()),
+            Self::Large(limbs) => Cow::Borrowed(limbs),
         }
     }
 
     pub(super) fn sum<'a>(parts: impl Iterator<Item = &'a Self>) -> Self {
-        let (mut small, mut rest) = (0, Self::default());
-        for part in parts {
-            match part.to_small() {
-                Some(n) => small += i128::from(n),
-                None => rest = rest.plus(part),
-            }
-        }
-        rest.plus(&small.into())
+        parts.fold(Self::default(), |sum, part| sum.plus(part))
     }
 
     /// The same text as [`fmt::Display`] gives.
     pub(super) fn to_text(&self) -> String {
-        self.to_small().map_or_else(|| self.to_string(), |n| n.to_string())
+        match self {
+            Self::Small(small) => small.to_string(),
+            Self::Large(limbs) => limbs.to_string(),
+        }
     }
 
     /// The shortest decimal that rounds to `float`; `None` unless it is finite.
@@ -87,49 +77,15 @@ impl Decimal {
             return None;
         }
         let text = std::str::from_utf8(text).ok()?;
-        if let Ok(whole) = text.parse::<i128>() {
-            return Some(whole.into());
-        }
-        text.parse::<f64>().ok().filter(|float| float.is_finite())?;
-        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        let sign = if mantissa.starts_with('-') { -1 } else { 1 };
-        let mantissa = mantissa.trim_start_matches(['-', '+']);
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let scale = i64::try_from(fraction.len()).ok()? - i64::from(exponent.parse::<i32>().ok()?);
-        if scale > MAX_SCALE {
-            return None;
-        }
-        let (low, zeros) = ((-scale).div_euclid(DIGITS as i64), (-scale).rem_euclid(DIGITS as i64));
-        let digits = [whole, fraction, &"0".repeat(usize::try_from(zeros).ok()?)].concat();
-        let limb = |chunk: &[u8]| chunk.iter().fold(0, |n, it| n * 10 + i64::from(it - b'0'));
-        let limbs = digits.as_bytes().rchunks(DIGITS).map(|chunk| sign * limb(chunk));
-        Some(Self::trimmed(low, limbs.collect()))
+        text.parse::<i128>().map(Self::from).ok().or_else(|| Limbs::parse(text).map(Self::from))
     }
 
-    fn trimmed(mut low: i64, mut limbs: SmallVec<[i64; 2]>) -> Self {
-        while limbs.last() == Some(&0) {
-            limbs.pop();
-        }
-        while limbs.first() == Some(&0) {
-            limbs.remove(0);
-            low += 1;
-        }
-        Self { low: if limbs.is_empty() { 0 } else { low }, limbs }
-    }
-
-    /// The position above the highest limb.
-    fn end(&self) -> i64 {
-        self.low + self.limbs.len() as i64
-    }
-
-    fn limb(&self, position: i64) -> i64 {
-        let at = usize::try_from(position - self.low).ok();
-        at.and_then(|at| self.limbs.get(at)).copied().unwrap_or_default()
-    }
-
+    #[inline]
     pub(super) fn plus(&self, other: &Self) -> Self {
-        let small = self.to_small().zip(other.to_small()).and_then(|(a, b)| Self::of_small(a + b));
-        small.unwrap_or_else(|| self.plus_times(other, 1))
+        match (self, other) {
+            (Self::Small(a), Self::Small(b)) if is_small(a + b) => Self::Small(a + b),
+            _ => self.plus_times(other, 1),
+        }
     }
 
     pub(super) fn minus(&self, other: &Self) -> Self {
@@ -137,98 +93,54 @@ impl Decimal {
     }
 
     fn plus_times(&self, other: &Self, factor: i64) -> Self {
-        let low = self.low.min(other.low);
-        let (mut limbs, mut carry) = (SmallVec::<[i64; 2]>::new(), 0);
-        for position in low..self.end().max(other.end()) {
-            let sum = self.limb(position) + factor * other.limb(position) + carry;
-            limbs.push(sum % BASE);
-            carry = sum / BASE;
-        }
-        limbs.push(carry);
-        // The highest limb decides the sign; the others borrow from above until they share it.
-        let sign = limbs.iter().rfind(|limb| **limb != 0).map_or(0, |limb| limb.signum());
-        let mut borrowed = 0;
-        for limb in &mut limbs {
-            *limb -= borrowed;
-            borrowed = if *limb * sign < 0 { sign } else { 0 };
-            *limb += borrowed * BASE;
-        }
-        Self::trimmed(low, limbs)
+        self.limbs().plus_times(&other.limbs(), factor).into()
     }
 
     /// The number, if it is whole and fits.
     pub(super) fn to_whole(&self) -> Option<i128> {
-        if self.low < 0 {
-            return None;
+        match self {
+            Self::Small(small) => Some((*small).into()),
+            Self::Large(limbs) => limbs.to_whole(),
         }
-        (0..self.end()).rev().try_fold(0_i128, |high, position| {
-            high.checked_mul(BASE.into())?.checked_add(self.limb(position).into())
-        })
     }
 
     /// The nearest double.
     pub(super) fn to_float(&self) -> f64 {
-        self.to_string().parse().unwrap_or_default()
+        self.to_text().parse().unwrap_or_default()
     }
 
+    #[inline]
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        put_u64(out, zigzag(self.low) * MAX_LIMBS + self.limbs.len() as u64);
-        self.limbs.iter().for_each(|limb| put_u64(out, zigzag(*limb)));
+        match self {
+            Self::Small(0) => out.push(0),
+            Self::Small(small) => {
+                out.push(1);
+                put_u64(out, zigzag(*small));
+            }
+            Self::Large(limbs) => limbs.encode(out),
+        }
     }
 
     #[inline]
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         match reader.u64(WHAT)? {
             0 => Ok(Self::default()),
-            1 => {
-                let only = unzigzag(reader.u64(WHAT)?);
-                Self::of_small(only).filter(|_| only != 0).ok_or_else(|| reader.invalid(WHAT))
-            }
-            header => Self::decode_limbs(reader, header),
+            1 => match unzigzag(reader.u64(WHAT)?) {
+                only if only != 0 && is_small(only) => Ok(Self::Small(only)),
+                _ => Err(reader.invalid(WHAT)),
+            },
+            header => Self::decode_large(reader, header),
         }
     }
 
-    fn decode_limbs(reader: &mut Reader<'_>, header: u64) -> Result<Self, DecodeError> {
-        let mut read = Self { low: unzigzag(header / MAX_LIMBS), limbs: SmallVec::new() };
-        for _ in 0..header % MAX_LIMBS {
-            read.limbs.push(unzigzag(reader.u64(WHAT)?));
-        }
-        let is_trimmed = match read.limbs[..] {
-            [] => read.low == 0,
-            [0, ..] | [.., 0] => false,
-            _ => true,
-        };
-        let magnitudes = if read.limbs.last() < Some(&0) { 1 - BASE..1 } else { 0..BASE };
-        let is_sound = read.low >= -MAX_POSITION
-            && read.end() <= MAX_POSITION
-            && read.limbs.iter().all(|limb| magnitudes.contains(limb))
-            && is_trimmed;
-        if is_sound { Ok(read) } else { Err(reader.invalid(WHAT)) }
+    #[cold]
+    fn decode_large(reader: &mut Reader<'_>, header: u64) -> Result<Self, DecodeError> {
+        Limbs::decode(reader, header).map(Self::from)
     }
 }
 
-/// Prints every digit, with no exponent and no trailing zeros, as Redis prints a float.
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.limbs.first().is_some_and(|limb| *limb < 0) {
-            f.write_str("-")?;
-        }
-        let top = (self.end() - 1).max(0);
-        write!(f, "{}", self.limb(top).abs())?;
-        for position in (self.low.min(0)..top).rev() {
-            let digits = format!("{:0DIGITS$}", self.limb(position).abs());
-            let is_last_decimal = position < 0 && position == self.low;
-            f.write_str(if position == -1 { "." } else { "" })?;
-            f.write_str(if is_last_decimal { digits.trim_end_matches('0') } else { &digits })?;
-        }
-        Ok(())
+        self.limbs().fmt(f)
     }
-}
-
-fn zigzag(n: i64) -> u64 {
-    ((n << 1) ^ (n >> 63)).cast_unsigned()
-}
-
-fn unzigzag(n: u64) -> i64 {
-    (n >> 1).cast_signed() ^ -(n & 1).cast_signed()
 }

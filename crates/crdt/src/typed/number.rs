@@ -1,5 +1,7 @@
 //! Assignments, increments and deletions of a [`Cell`], in either stored format.
 
+use std::num::NonZeroI64;
+
 use bytes::Bytes;
 use meridian_types::{Millis, Mutation, broken};
 
@@ -53,6 +55,24 @@ pub fn reset_cleared(subkey: &Subkey, seen: &Seen<'_>) -> Result<Option<Delta>, 
     Ok(Some(Delta { entry, context: seen.row.reader_context(seen.clock) }))
 }
 
+/// The delta of a nonzero [`Operation::Add`](super::Operation::Add), whether the row showed a value,
+/// and the new sum. This decodes the row once, where reading it before and after takes three times.
+///
+/// # Errors
+/// As [`Operation::delta_as`](super::Operation::delta_as).
+pub fn increment(
+    seen: &Seen<'_>,
+    format: Format,
+    by: NonZeroI64,
+) -> Result<(Delta, bool, i128), Refused> {
+    let write = CellWrite::of_value(seen, format);
+    let mut cell = write.cell()?;
+    let existed = !cell.is_empty();
+    let (value, sum) = write.add_to(&mut cell, by.get())?;
+    let entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value: value.flatten() };
+    Ok((Delta { entry, context: seen.row.reader_context(seen.clock) }, existed, sum))
+}
+
 /// Prepares a logged increment whose dot is void for a new dot; `None` for any other write.
 ///
 /// The run that it extended may have been folded without it. The result holds the amount in a
@@ -75,7 +95,9 @@ pub fn detach_increment(subkey: &Subkey, void: &Delta) -> Result<Option<Delta>, 
 }
 
 /// The new entry's value: `None` to write nothing, `Some(None)` for a plain tombstone.
-type Written = Result<Option<Option<Bytes>>, Refused>;
+type NewValue = Option<Option<Bytes>>;
+
+type Written = Result<NewValue, Refused>;
 
 /// A write to the row of a value, counter or score.
 pub(super) struct CellWrite<'a> {
@@ -110,6 +132,13 @@ impl<'a> CellWrite<'a> {
     fn cell(&self) -> Result<Cell, Refused> {
         let entries = self.seen.row.entries();
         if self.is_current {
+            let has_masks = self.seen.masks.iter().any(|mask| !mask.is_empty());
+            if let [entry @ Entry { value: Some(value), .. }] = entries
+                && !has_masks
+                && entry.expires != Some(TOMBSTONE_EXPIRY)
+            {
+                return Ok(Cell::from_bytes(value, (entry.stamp, entry.dot))?);
+            }
             let is_cleared = |dot| self.is_cleared(dot);
             return Ok(Cell::for_write(entries, is_cleared, self.is_score)?);
         }
@@ -149,19 +178,23 @@ impl<'a> CellWrite<'a> {
     }
 
     pub(super) fn add(&self, by: i64) -> Written {
-        let cell = self.cell()?;
+        Ok(self.add_to(&mut self.cell()?, by)?.0)
+    }
+
+    fn add_to(&self, cell: &mut Cell, by: i64) -> Result<(NewValue, i128), Refused> {
         let sum = cell.number().ok_or(Refused::NotANumber)?.saturating_add(by.into());
-        match by {
+        let value = match by {
             0 if !cell.is_empty() => Ok(None),
             _ if i64::try_from(sum).is_err() => Err(Refused::Overflow),
             _ if self.is_current => self.count(cell, i128::from(by).into()),
             0 => self.assign(Bytes::from_static(b"0")),
             _ => self.count_in_slot(cell, &Amount::Whole(by)),
-        }
+        };
+        Ok((value?, sum))
     }
 
     pub(super) fn add_float(&self, by: f64) -> Written {
-        let cell = self.cell()?;
+        let cell = &mut self.cell()?;
         let number = cell.decimal().ok_or(Refused::NotANumber)?;
         let mut text = by.to_string();
         if text.split_once('.').is_some_and(|(_, decimals)| decimals.len() > FLOAT_DECIMALS) {
@@ -177,7 +210,7 @@ impl<'a> CellWrite<'a> {
     }
 
     pub(super) fn raise(&self, by: f64) -> Written {
-        let cell = self.cell()?;
+        let cell = &mut self.cell()?;
         let before = cell.score();
         let after = before.unwrap_or_default() + by;
         match (cell.exact_score(), Decimal::of_float(after)) {
@@ -191,20 +224,20 @@ impl<'a> CellWrite<'a> {
         }
     }
 
-    fn count(&self, mut cell: Cell, amount: Decimal) -> Written {
+    fn count(&self, cell: &mut Cell, amount: Decimal) -> Written {
         // A cleared text that a release-format sibling kept would vanish in the current format.
         if cell.has_text_by(|dot| self.is_cleared(dot)) {
             cell.adopt_text(self.own());
         }
         cell.add(amount, self.seen.dot, self.lane);
-        self.store(&cell)
+        self.store(cell)
     }
 
-    fn count_in_slot(&self, mut cell: Cell, by: &Amount) -> Written {
+    fn count_in_slot(&self, cell: &mut Cell, by: &Amount) -> Written {
         let masks = self.seen.masks.iter();
         let hidden = masks.fold(0, |all: u64, mask| all.rotate_left(1) ^ mask.digest());
         cell.count(by, self.seen.dot, hidden)?;
-        self.store(&cell)
+        self.store(cell)
     }
 
     /// Also deletes what was just cleared, because a concurrent increment may repeat it. A plain

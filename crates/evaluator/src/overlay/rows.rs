@@ -5,10 +5,13 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::Row;
-use meridian_crdt::typed::Subkey;
+use meridian_crdt::typed::{Part, Subkey};
 
-/// This many rows are searched one by one. Most commands use no more, and so build no index.
-const UNINDEXED: usize = 4;
+/// This many rows are searched one by one. Most programs use no more, and so build no index.
+const UNINDEXED: usize = 48;
+
+/// The head rows of a key and a field, and an element.
+const USUAL_ROWS: usize = 3;
 
 /// A loaded row of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +25,7 @@ impl RowId {
 #[derive(Debug)]
 pub(super) struct CachedRow {
     pub(super) subkey: Subkey,
+    tag: u32,
     pub(super) encoded: Bytes,
     /// The head row of the row's field, which may be the row itself.
     pub(super) field_head: Option<RowId>,
@@ -50,10 +54,17 @@ pub(super) struct KeyRows {
     index: BTreeMap<Bytes, RowId>,
 }
 
+/// Tells most subkeys apart without comparing them.
+fn tag_of(Subkey { field, part }: &Subkey) -> u32 {
+    let end = |name: &Bytes| name.last_chunk().map_or(0, |end| u16::from_le_bytes(*end).into());
+    field.as_ref().map_or(0, end) << 16
+        | if let Part::Row(_, member) = part { end(member) ^ 1 } else { 0 }
+}
+
 impl KeyRows {
     /// The first row to add is the key's head.
     pub(super) fn new() -> Self {
-        Self { rows: Vec::with_capacity(UNINDEXED - 1), index: BTreeMap::new() }
+        Self { rows: Vec::with_capacity(USUAL_ROWS), index: BTreeMap::new() }
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -65,8 +76,8 @@ impl KeyRows {
     }
 
     pub(super) fn find(&self, subkey: &Subkey) -> Option<RowId> {
-        let indexed = self.index.len();
-        match self.rows[indexed..].iter().rposition(|row| row.subkey == *subkey) {
+        let (indexed, tag) = (self.index.len(), tag_of(subkey));
+        match self.rows[indexed..].iter().rposition(|row| row.tag == tag && row.subkey == *subkey) {
             Some(at) => Some(RowId(indexed + at)),
             None if indexed == 0 => None,
             None => self.index.get(&subkey.to_bytes()[..]).copied(),
@@ -86,7 +97,14 @@ impl KeyRows {
         }
         let id = RowId(self.rows.len());
         let field_head = field_head.or(subkey.field.as_ref().map(|_| id));
-        self.rows.push(CachedRow { subkey, encoded, field_head, stored, pending: None });
+        self.rows.push(CachedRow {
+            tag: tag_of(&subkey),
+            subkey,
+            encoded,
+            field_head,
+            stored,
+            pending: None,
+        });
         id
     }
 

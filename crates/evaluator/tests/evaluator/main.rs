@@ -5,6 +5,7 @@
 mod cost;
 mod lists;
 mod model;
+mod one_row;
 mod programs;
 mod replica;
 

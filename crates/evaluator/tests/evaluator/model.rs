@@ -13,7 +13,7 @@ use crate::{change, change_of, found, get, key, pop, read, select};
 
 const KEYS: [&str; 4] = ["string", "set", "zset", "map"];
 
-fn random_step(random: &mut SplitMix64, family: usize) -> Step {
+pub(crate) fn random_step(random: &mut SplitMix64, family: usize) -> Step {
     let member = Bytes::from(format!("m{}", random.below(24)));
     let oversized = random.below(40) == 0;
     let member = if oversized { vec![b'x'; 5_000].into() } else { member };

@@ -84,7 +84,7 @@ impl Replica {
         loop {
             self.cost.take();
             let attempt = self.store.with_slot(place, None, now, |slot| {
-                let mut source = Source { slot, cost: &self.cost };
+                let mut source = Source { slot, cost: &self.cost, stamp: None, held_dots: 0 };
                 let mut evaluation = Evaluation::new(&mut source, Settings::new(&name, now));
                 let result = program(&mut evaluation)?;
                 let write =
@@ -97,6 +97,17 @@ impl Replica {
                 done => return done.map_err(Stop::into_error),
             }
         }
+    }
+
+    /// Lends the rows to `look`, and stores nothing.
+    pub(crate) fn with_source<T>(&self, look: impl FnOnce(&mut Source<'_, '_>) -> T) -> T {
+        let (place, cost) = ((self.table.id, self.store.vnode_of(&key("k"))), &self.cost);
+        let stamp = Some(Hlc::new(self.now.get(), 0));
+        self.store
+            .with_slot(place, None, self.now.get(), |slot| {
+                look(&mut Source { slot, cost, stamp, held_dots: 0 })
+            })
+            .unwrap()
     }
 
     fn prepare(&self, Preparation { key, kind, selection, .. }: &Preparation) {
@@ -122,6 +133,10 @@ impl Replica {
 pub(crate) struct Source<'a, 'lock> {
     slot: &'a mut SlotTransaction<'lock>,
     cost: &'a Cell<Cost>,
+    /// Replaces the clock, so that two evaluations can be compared.
+    stamp: Option<Hlc>,
+    /// The number of dots that undecided writes have taken.
+    pub(crate) held_dots: u64,
 }
 
 impl Source<'_, '_> {
@@ -167,11 +182,12 @@ impl Snapshot for Source<'_, '_> {
     }
 
     fn first_dot(&self) -> Result<Dot, RequestError> {
-        Ok(self.slot.first_dot().unwrap())
+        let Dot { actor, counter } = self.slot.first_dot().unwrap();
+        Ok(Dot::new(actor, counter + self.held_dots))
     }
 
     fn next_stamp(&mut self) -> Hlc {
-        self.slot.next_stamp()
+        self.stamp.unwrap_or_else(|| self.slot.next_stamp())
     }
 
     /// Constant, so that replicas with the same members pop the same ones.

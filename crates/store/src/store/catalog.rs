@@ -54,7 +54,7 @@ impl Store {
     /// The vnode that a key lies in.
     #[must_use]
     pub fn vnode_of(&self, key: &[u8]) -> VnodeId {
-        self.owners.tables.count().vnode_of(self.owners.tables.token(key))
+        self.owners.tables.vnode_of(key)
     }
 
     /// How often this store's ring has been doubled.

@@ -20,7 +20,7 @@ use meridian_lsm::{Blobs, Compression, Db, TreeConfig, WriteBatch};
 use meridian_topology::VnodeCount;
 use meridian_types::{
     Catalog, Compression as TableCompression, Hlc, KeyspaceId, Limits, Partitioner, RowKey,
-    RowName, TableDef, TableId, TableSettings, Token, VnodeId,
+    RowName, TableDef, TableId, TableSettings, Token, VnodeId, crc16,
 };
 use meridian_vfs::Fs;
 use parking_lot::{Mutex, MutexGuard};
@@ -170,6 +170,17 @@ impl Tables {
 
     pub(crate) fn token(&self, key: &[u8]) -> Token {
         self.config.partitioner.token(key)
+    }
+
+    pub(crate) fn vnode_of(&self, key: &[u8]) -> VnodeId {
+        // The slot is the top of the token, so the rest of the hash matters only on a finer ring.
+        let is_by_slot = self.config.partitioner == Partitioner::SlotMurmur3
+            && self.count().get() <= crc16::SLOTS.into();
+        self.count().vnode_of(if is_by_slot {
+            Token::of_slot(crc16::slot(key))
+        } else {
+            self.token(key)
+        })
     }
 
     /// Where a key lies on the ring. In a typed table all rows of a key lie together.

@@ -132,7 +132,7 @@ pub(crate) fn store_delta(
         before = has_caches.then(|| row.clone());
         match table.is_typed() {
             false => row.apply_keeping_context(table.policy(), delta.clone()),
-            true => row.apply_keeping_lineage(table.policy(), delta.clone()),
+            true => row.apply_stripped(delta, vnode.clock()),
         }
     }
     let (mut has_context, dots) = (None, &DotSet::from_iter([dot]));
