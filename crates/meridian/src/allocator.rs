@@ -1,10 +1,11 @@
-//! The binding to mimalloc.
+//! The allocator: mimalloc for small blocks, and the system's for large ones.
 //!
-//! The `mimalloc` crate asks for an alignment in every call. That costs a pipelined `SET` 1,500
-//! instructions, and often rounds a block up to the next size class.
+//! mimalloc keeps freed large blocks for each thread and size class. With 600 clients that wrote
+//! values of 200 KB, that took 500 MiB. The `mimalloc` crate would also ask for an alignment in every
+//! call, which is slower and often rounds a block up to the next size class.
 #![expect(unsafe_code, reason = "an allocator's interface is unsafe")]
 
-use std::alloc::{GlobalAlloc, Layout};
+use std::alloc::{GlobalAlloc, Layout, System};
 
 use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc_aligned, mi_zalloc_aligned,
@@ -24,13 +25,32 @@ pub(crate) fn use_small_pages() {
     }
 }
 
+/// Lets all threads reuse each other's large blocks. Call it before any thread starts.
+pub(crate) fn share_large_blocks() {
+    // SAFETY: the call only sets a limit.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
+/// Memtables align their chunks to huge pages, which would fragment the system's heap.
+const fn is_large(layout: Layout) -> bool {
+    layout.size() >= 64 << 10 && layout.align() <= NATURAL_ALIGNMENT
+}
+
 pub(crate) struct Allocator;
 
-// SAFETY: mimalloc returns null or a block of the requested size and alignment, and does not unwind.
+// SAFETY: both allocators return null or a block of the requested size and alignment, and do not
+// unwind. The layout of a block tells which of them owns it.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let (size, align) = (layout.size(), layout.align());
+        if is_large(layout) {
+            // SAFETY: the caller's contract is the same.
+            return unsafe { System.alloc(layout) };
+        }
         let is_natural = align <= NATURAL_ALIGNMENT && align <= size;
         // SAFETY: the alignment of a layout is a power of two.
         unsafe { if is_natural { mi_malloc(size) } else { mi_malloc_aligned(size, align) } }.cast()
@@ -39,25 +59,61 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as in `alloc`.
-        unsafe { mi_zalloc_aligned(layout.size(), layout.align()) }.cast()
+        unsafe {
+            match is_large(layout) {
+                true => System.alloc_zeroed(layout),
+                false => mi_zalloc_aligned(layout.size(), layout.align()).cast(),
+            }
+        }
     }
 
     #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the caller passes a live block of this allocator.
-        unsafe { mi_free(block.cast()) }
+        unsafe {
+            if is_large(layout) { System.dealloc(block, layout) } else { mi_free(block.cast()) }
+        }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: as in `dealloc`.
-        unsafe { mi_realloc_aligned(block.cast(), size, layout.align()) }.cast()
+        // SAFETY: as in `dealloc`, and `size` is valid with the block's alignment.
+        unsafe {
+            let new = Layout::from_size_align_unchecked(size, layout.align());
+            match (is_large(layout), is_large(new)) {
+                (false, false) => mi_realloc_aligned(block.cast(), size, layout.align()).cast(),
+                (true, true) => System.realloc(block, layout, size),
+                _ => {
+                    let moved = self.alloc(new);
+                    if !moved.is_null() {
+                        moved.copy_from_nonoverlapping(block, size.min(layout.size()));
+                        self.dealloc(block, layout);
+                    }
+                    moved
+                }
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_block_keeps_its_bytes_between_the_allocators() {
+        let layout = |size| Layout::from_size_align(size, 8).unwrap();
+        // SAFETY: the block always has at least eight bytes, and is freed once.
+        unsafe {
+            let mut block = Allocator.alloc_zeroed(layout(8));
+            block.add(7).write(42);
+            for sizes in [8, 100, 1 << 16, 1 << 20, 2 << 20, 3 << 20, 8].windows(2) {
+                block = Allocator.realloc(block, layout(sizes[0]), sizes[1]);
+                assert_eq!((block.read(), block.add(7).read()), (0, 42));
+            }
+            Allocator.dealloc(block, layout(8));
+        }
+    }
 
     #[test]
     fn blocks_of_every_size_are_aligned() {

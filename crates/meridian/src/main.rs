@@ -41,5 +41,6 @@ const QUICK_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
 };
 
 fn main() -> ExitCode {
+    allocator::share_large_blocks();
     cli::run()
 }
