@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::turns::{FREE_BYTES, MAX_WAIT, TURNS, Turn};
+
 /// The instructions that one [`Budget`] allows. Library functions count their steps as instructions.
 pub const MAX_INSTRUCTIONS: u64 = 20_000_000;
 
@@ -37,6 +39,9 @@ pub enum Stop {
     /// See [`MAX_MEMORY_BYTES`].
     #[error("the script exceeded the limit of {MAX_MEMORY_BYTES} bytes of memory")]
     Memory,
+    /// See [`crate::limit_memory`].
+    #[error("other scripts are using the node's memory for scripts; retry later")]
+    Busy,
     /// A command, a reply or an encoded value is too large.
     #[error("the script exceeded the limit of {MAX_BUFFER_BYTES} bytes for a command or result")]
     Buffer,
@@ -69,7 +74,7 @@ impl Budget {
         Self { instructions: MAX_INSTRUCTIONS, time, memory: MAX_MEMORY_BYTES, on_long_run: || {} }
     }
 
-    /// Has scripts call `on_long_run` after every 50 ms of processor time.
+    /// Has scripts call `on_long_run` after every 50 ms of processor time, and before they wait.
     #[must_use]
     pub const fn calling(self, on_long_run: fn()) -> Self {
         Self { on_long_run, ..self }
@@ -93,6 +98,9 @@ pub(crate) struct Meter {
     charged: Cell<(Instant, Option<Duration>)>,
     stop: Cell<Option<Stop>>,
     on_long_run: Cell<fn()>,
+    /// The size of the state above which the script must take a turn.
+    free_bytes: Cell<usize>,
+    turn: Cell<Option<Turn<'static>>>,
 }
 
 impl Meter {
@@ -103,10 +111,18 @@ impl Meter {
             charged: Cell::new((now(), None)),
             stop: Cell::new(None),
             on_long_run: Cell::new(|| {}),
+            free_bytes: Cell::new(usize::MAX),
+            turn: Cell::new(None),
         }
     }
 
-    pub(crate) fn start(&self, budget: Budget) {
+    pub(crate) fn start(&self, budget: Budget, used_bytes: usize) {
+        // A brief run stays small, and must not wait.
+        self.free_bytes.set(if budget.memory < MAX_MEMORY_BYTES {
+            usize::MAX
+        } else {
+            used_bytes + FREE_BYTES
+        });
         self.instructions.set(budget.instructions);
         self.time.set(budget.time);
         self.on_long_run.set(budget.on_long_run);
@@ -117,6 +133,7 @@ impl Meter {
     pub(crate) fn finish(&self, budget: &mut Budget) -> Result<(), Stop> {
         let uncharged = (now() - self.charged.get().0).min(CLOCK_INTERVAL);
         budget.time = self.time.get().saturating_sub(uncharged);
+        self.turn.take();
         budget.instructions = self.instructions.get();
         self.stop.get().map_or(Ok(()), Err)
     }
@@ -125,6 +142,19 @@ impl Meter {
     pub(crate) fn stop(&self, stop: Stop) -> mlua::Error {
         self.stop.set(self.stop.get().or(Some(stop)));
         mlua::Error::runtime(stop)
+    }
+
+    /// Waits until the state may have this size.
+    pub(crate) fn grow_to(&self, bytes: usize) -> mlua::Result<()> {
+        if bytes > self.free_bytes.get() {
+            self.free_bytes.set(usize::MAX);
+            let turn = TURNS.take(Duration::ZERO).or_else(|| {
+                self.on_long_run.get()();
+                TURNS.take(MAX_WAIT)
+            });
+            self.turn.set(Some(turn.ok_or_else(|| self.stop(Stop::Busy))?));
+        }
+        Ok(())
     }
 
     pub(crate) fn charge(&self, instructions: u64) -> mlua::Result<()> {

@@ -55,6 +55,7 @@ pub(super) fn install_string(library: &Library<'_>) -> Result<()> {
         if text.len().saturating_mul(count) > MAX_MEMORY_BYTES {
             return Err(shared.meter.stop(Stop::Memory));
         }
+        shared.meter.grow_to(lua.used_memory() + text.len() * count)?;
         lua.create_string(text.repeat(count))
     })?;
     library.add("find", |lua, shared, arguments: (LuaString, LuaString, Option<f64>, bool)| {
