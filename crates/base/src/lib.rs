@@ -4,5 +4,6 @@
 #![deny(missing_docs)]
 
 pub mod boxed;
+pub mod poll_set;
 pub mod random;
 pub mod varint;

@@ -18,6 +18,7 @@ use tracing::Instrument;
 use uuid::Uuid;
 
 use crate::access::{Audit, Authenticator, Principal, permissions};
+use crate::memory::{ClientMemory, DEFAULT_BYTES};
 use crate::read_room::{ReadRoom, read_bytes};
 use crate::trace::{RequestSpan, TRACEPARENT};
 use crate::validate::{check, check_count, check_transaction};
@@ -30,6 +31,7 @@ pub struct Front {
     service: Arc<dyn Service>,
     authenticator: Arc<Authenticator>,
     reads: Arc<ReadRoom>,
+    memory: Arc<ClientMemory>,
     requests: Arc<Requests>,
     /// The settings of the listeners.
     pub options: Arc<DoorsOptions>,
@@ -50,14 +52,25 @@ impl Front {
         let observer: Arc<dyn UserObserver> = authenticator.clone();
         service.watch_users(&observer);
         let (tasks, stopping) = (TaskTracker::new(), CancellationToken::new());
-        let reads = Arc::new(ReadRoom::new(crate::memory::DEFAULT_BYTES));
-        Self { service, authenticator, reads, requests, options, tasks, stopping }
+        let (reads, memory) =
+            (Arc::new(ReadRoom::new(DEFAULT_BYTES)), ClientMemory::new(DEFAULT_BYTES));
+        Self { service, authenticator, reads, memory, requests, options, tasks, stopping }
     }
 
-    /// Sets the memory for running reads.
+    /// Sets the memory for clients.
     #[must_use]
-    pub fn with_read_memory(self, bytes: usize) -> Self {
-        Self { reads: Arc::new(ReadRoom::new(bytes)), ..self }
+    pub fn with_memory(self, bytes: usize) -> Self {
+        Self { reads: Arc::new(ReadRoom::new(bytes / 2)), memory: ClientMemory::new(bytes), ..self }
+    }
+
+    /// The memory that all connections share.
+    pub fn memory(&self) -> &Arc<ClientMemory> {
+        &self.memory
+    }
+
+    /// See [`Service::max_batch`].
+    pub fn max_batch(&self) -> usize {
+        self.service.max_batch()
     }
 
     /// The size of this node's recent values; zero if they are small.
@@ -247,11 +260,10 @@ impl Front {
             .then(|| Audit::of_request(caller, context.id, &request));
         let mut admitted = caller.check(permission).and_then(|()| check(self.limits(), &request));
         let is_read = matches!(operation, Operation::Get | Operation::MultiGet | Operation::Scan);
-        let mut room = None;
-        if let Request::Put(put) = &*request {
-            self.reads.note(put.item.value.as_ref().map_or(0, Bytes::len));
-        } else if !is_read {
-            self.reads.note(0);
+        let (mut room, bytes) = (None, request.bytes());
+        let _running = self.memory.run(bytes);
+        if !is_read {
+            self.reads.note(if matches!(*request, Request::Put(_)) { bytes } else { 0 });
         } else if admitted.is_ok() && self.reads.expected_bytes() > 0 {
             admitted = Box::pin(self.reads.reserve(&mut context)).await.map(|it| room = Some(it));
         }
@@ -282,6 +294,48 @@ impl Front {
         result
     }
 
+    /// As [`Self::call`], for small requests; see [`Service::call_all`]. They share one span.
+    pub async fn call_all(
+        &self,
+        caller: &Principal,
+        context: CallContext,
+        mut requests: Vec<Request>,
+        is_ordered: bool,
+    ) -> Vec<Result<Outcome, RequestError>> {
+        let (started, caller, labelled) =
+            (Instant::now(), &*self.current(caller), Vec::from_iter(requests.iter().map(labels)));
+        let (Some(first), Some(&(operation, level))) = (requests.first(), labelled.first()) else {
+            return Vec::new();
+        };
+        let span = span_of(&context, first, operation, level);
+        let traced = RequestSpan::start(self.requests.tracer(), &context, operation, level);
+        let (mut refused, mut count) = (Vec::new(), 0);
+        requests.retain(|request| {
+            let allowed = caller.check(permissions::of_request(caller, request));
+            let checked = allowed.and_then(|()| check(self.limits(), request));
+            checked
+                .map_err(|error| refused.push((count + refused.len(), error)))
+                .map(|()| count += 1)
+                .is_ok()
+        });
+        let _running = self.memory.run(requests.iter().map(Request::bytes).sum());
+        let served = self.service.call_all(context, requests, is_ordered).instrument(span).await;
+        let mut results = served.unwrap_or_else(|error| vec![Err(error); count]);
+        refused.into_iter().for_each(|(at, error)| results.insert(at, Err(error)));
+        traced.end(self.requests.tracer(), results.iter().find_map(|it| it.as_ref().err()));
+        let took = started.elapsed();
+        for (result, (operation, level)) in results.iter().zip(labelled) {
+            self.reads.note(result.as_ref().map_or(0, read_bytes));
+            self.requests.observe(
+                operation,
+                level,
+                took,
+                result_label(&context, result.as_ref().err()),
+            );
+        }
+        results
+    }
+
     /// Checks, runs and measures one transaction.
     ///
     /// # Errors
@@ -297,6 +351,7 @@ impl Front {
         let run = async {
             permissions::check_transaction(&self.current(caller), &transaction)?;
             check_transaction(self.limits(), &transaction)?;
+            let _running = self.memory.run(transaction.bytes());
             self.service.transact(context, transaction).await
         };
         self.measured(&context, labels, run).await
@@ -333,6 +388,7 @@ impl Front {
             parts.iter().try_for_each(|part| permissions::check_transaction(caller, part))?;
             check_count(self.limits().data.batch_keys, parts.len())?;
             parts.iter().try_for_each(|part| check_transaction(self.limits(), part))?;
+            let _running = self.memory.run(parts.iter().map(Transaction::bytes).sum());
             self.service.transact_all(context, parts).await
         };
         self.measured(&context, (Operation::Batch, level), run).await

@@ -3,6 +3,9 @@
 //! The largest holder does not count, so one client can always use the documented sizes. Beyond the
 //! limit the other holders stop reading, and those that make no progress are closed. The size of a
 //! reply is known only once it exists, so far beyond the limit a connection is closed instead of waiting.
+//!
+//! A running write exists in several copies, so these get only a part of the limit. While they fill
+//! it, all uploads pause: the data then waits in the clients, and no timeout runs yet.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,8 +26,12 @@ pub const DEFAULT_BYTES: usize = 1 << 30;
 const FREE_BYTES: usize = 4 << 10;
 /// At this multiple of the limit, a connection that holds more cannot wait for its client.
 const HARD_FACTOR: usize = 3;
-/// A holder makes progress whenever it has sent or received this much. No smaller upload is paused.
+/// The limit of running requests is one part in so many of the limit.
+const RUNNING_SHARE: usize = 8;
+/// A holder makes progress whenever it has sent or received this much. Slow clients pause no smaller upload.
 const PROGRESS_BYTES: usize = 64 << 10;
+/// This many full HTTP/2 windows reach the limit.
+const WINDOWS: usize = 256;
 const TICK: Duration = Duration::from_millis(250);
 /// The ticks without progress after which a holder may be closed.
 const STALLED_TICKS: u32 = 8;
@@ -43,6 +50,12 @@ struct Holders {
     /// By size and identity.
     all: BTreeMap<(usize, usize), Holder>,
     total: usize,
+    /// The bytes of running requests.
+    running: usize,
+    /// Whether they have reached their limit, and have not fallen to half of it since.
+    is_busy: bool,
+    /// Whether a large request has ended since the last tick.
+    has_served: bool,
 }
 
 struct Holder {
@@ -55,16 +68,61 @@ struct Holder {
 }
 
 impl Holders {
+    /// Wakes the largest holders.
+    fn resume(&mut self, count: usize) {
+        for holder in self.all.values_mut().rev().take(count) {
+            holder.paused.drain(..).for_each(Waker::wake);
+        }
+    }
+
     fn counted(&self) -> usize {
         self.total - self.all.last_key_value().map_or(0, |((bytes, _), _)| *bytes)
     }
 }
 
+/// A request that counts as running until this is dropped.
+pub(crate) struct Running<'a>(&'a ClientMemory, usize);
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let (limit, mut holders) = (self.0.limit, self.0.state.lock());
+        holders.running -= self.1;
+        holders.has_served |= self.1 >= PROGRESS_BYTES;
+        if holders.is_busy && holders.running <= limit / RUNNING_SHARE / 2 {
+            holders.is_busy = false;
+            holders.resume(usize::MAX);
+        }
+    }
+}
+
 impl ClientMemory {
+    /// Counts a request of this size, unless it is small.
+    #[inline]
+    pub(crate) fn run(&self, bytes: usize) -> Option<Running<'_>> {
+        (bytes > FREE_BYTES).then(|| {
+            let mut holders = self.state.lock();
+            holders.running += bytes;
+            holders.is_busy |= holders.running >= self.limit / RUNNING_SHARE;
+            Running(self, bytes)
+        })
+    }
+
     /// `limit` is in bytes. [`Self::close_stalled`] must run too.
     #[must_use]
     pub fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self { limit, state: Mutex::default(), filled: Notify::new() })
+    }
+
+    /// The limit in bytes.
+    #[must_use]
+    pub const fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// How much an HTTP/2 client may send before the node reads it.
+    #[must_use]
+    pub fn window_bytes(&self) -> u32 {
+        u32::try_from(self.limit / WINDOWS).unwrap_or(u32::MAX).clamp(64 << 10, 16 << 20)
     }
 
     /// The account of a new connection.
@@ -90,9 +148,11 @@ impl ClientMemory {
             return;
         }
         self.filled.notify_one();
+        // While uploads complete, a paused one only waits for its turn.
+        let is_stuck = !std::mem::take(&mut holders.has_served) && !holders.is_busy;
         // All stalled holders go: paused ones would fill a smaller gap at once.
         for Holder { account, idle_ticks, stalled_ticks, paused } in holders.all.values_mut() {
-            *idle_ticks = idle_ticks.saturating_add(1);
+            *idle_ticks = idle_ticks.saturating_add(is_stuck.into());
             *stalled_ticks = stalled_ticks.saturating_add(paused.is_empty().into());
             if account.moved.load(Relaxed) >= PROGRESS_BYTES {
                 account.moved.store(0, Relaxed);
@@ -128,9 +188,7 @@ impl ClientMemory {
             (true, true) => 1,
             (true, false) => usize::MAX,
         };
-        for holder in holders.all.values_mut().rev().take(resumed) {
-            holder.paused.drain(..).for_each(Waker::wake);
-        }
+        holders.resume(resumed);
     }
 }
 
@@ -149,6 +207,12 @@ pub struct Account {
 impl Account {
     fn key(&self) -> (usize, usize) {
         (self.bytes.load(Relaxed), std::ptr::from_ref(self).addr())
+    }
+
+    /// Whether an upload waits for room.
+    pub fn is_paused(&self) -> bool {
+        self.bytes.load(Relaxed) > 0
+            && self.pool.state.lock().all.get(&self.key()).is_some_and(|it| !it.paused.is_empty())
     }
 
     fn close(&self) {
@@ -212,14 +276,16 @@ impl Held {
 
     /// Is ready when the connection may read more into the buffer.
     pub fn poll_room(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
-        if self.bytes < PROGRESS_BYTES {
+        if self.bytes == 0 {
             return Poll::Ready(Ok(()));
         }
         let Account { pool, .. } = &*self.account;
         let mut holders = pool.state.lock();
         let own = self.account.key();
-        let must_wait =
-            holders.counted() > pool.limit && holders.all.keys().next_back() != Some(&own);
+        let must_wait = holders.is_busy
+            || self.bytes >= PROGRESS_BYTES
+                && holders.counted() > pool.limit
+                && holders.all.keys().next_back() != Some(&own);
         let Some(Holder { paused, .. }) = holders.all.get_mut(&own).filter(|_| must_wait) else {
             return Poll::Ready(Ok(()));
         };
@@ -266,6 +332,17 @@ mod tests {
         assert!(held.iter().all(may_read));
         drop(held);
         assert!(pool.state.lock().all.is_empty());
+    }
+
+    #[test]
+    fn uploads_wait_for_running_requests_without_being_closed() {
+        let (pool, held) = holders([5 * MIB, 5 * MIB, 2 * FREE_BYTES, 100]);
+        let running = pool.run(MIB);
+        assert_eq!(held.each_ref().map(may_read), [false, false, false, true]);
+        (0..2 * PAUSED_TICKS).for_each(|_| pool.tick());
+        assert!(held.iter().all(may_wait));
+        drop(running);
+        assert_eq!(held.iter().filter(|it| may_read(it)).count(), 3);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Reads reserve nothing while recent values are below this size. It is also the unit of permits.
 const UNIT_BYTES: usize = 4 << 10;
-/// The number of values that the mean mostly depends on.
+/// The estimate rises at once, and falls by one part in so many with each smaller value.
 const RECENT: usize = 8;
 /// This many reads can always run.
 const MIN_READS: usize = 8;
@@ -18,25 +18,25 @@ const MIN_READS: usize = 8;
 pub(crate) struct ReadRoom {
     units: usize,
     permits: Semaphore,
-    mean_bytes: AtomicUsize,
+    recent_bytes: AtomicUsize,
 }
 
 impl ReadRoom {
     pub(crate) fn new(bytes: usize) -> Self {
         let units = bytes / UNIT_BYTES;
-        Self { units, permits: Semaphore::new(units), mean_bytes: AtomicUsize::new(0) }
+        Self { units, permits: Semaphore::new(units), recent_bytes: AtomicUsize::new(0) }
     }
 
     /// The expected size of a read; zero if it is negligible.
     pub(crate) fn expected_bytes(&self) -> usize {
-        self.mean_bytes.load(Relaxed) / UNIT_BYTES * UNIT_BYTES
+        self.recent_bytes.load(Relaxed) / UNIT_BYTES * UNIT_BYTES
     }
 
     /// Notes the size of a value or reply. Small ones leave the shared counter alone.
     pub(crate) fn note(&self, bytes: usize) {
-        let mean = self.mean_bytes.load(Relaxed);
-        if mean.max(bytes) >= UNIT_BYTES {
-            self.mean_bytes.store(mean - mean / RECENT + bytes / RECENT, Relaxed);
+        let recent = self.recent_bytes.load(Relaxed);
+        if recent.max(bytes) >= UNIT_BYTES {
+            self.recent_bytes.store(bytes.max(recent - recent / RECENT), Relaxed);
         }
     }
 

@@ -240,6 +240,7 @@ pub(crate) fn start_settings(options: &Options) -> StartSettings {
     settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
     settings.health = options.health;
     settings.row_cache_bytes = Some(storage.row_cache_bytes);
+    settings.request_bytes = Some(storage.request_memory_bytes());
     settings.merge_cache_bytes = Some(storage.merge_cache_bytes);
     settings.compaction_limit =
         storage.compaction_rate.map_or(RateLimit::None, RateLimit::BytesPerSecond);

@@ -25,6 +25,8 @@ const PROGRAM: u64 = 96;
 const WORKING: u64 = 512;
 /// The least memory for slow clients, in MiB: one request of the largest size.
 const MIN_CLIENTS: u64 = 32;
+/// More running requests than this would only time out.
+const MAX_REQUEST_BYTES: usize = 256 << 20;
 
 /// The MiB of a budget that are for caches and memtables, and its working memory: that for clients,
 /// hints, scripts, repair, compaction and the allocator.
@@ -40,6 +42,12 @@ impl StorageOptions {
     pub fn client_memory_bytes(&self) -> usize {
         let (_, working) = divide(self.memory_bytes >> 20);
         usize::try_from((working / 4).max(MIN_CLIENTS) << 20).unwrap_or(usize::MAX)
+    }
+
+    /// The size of running requests above which further ones are refused. Uploads pause long before.
+    #[must_use]
+    pub fn request_memory_bytes(&self) -> usize {
+        2 * self.client_memory_bytes().min(MAX_REQUEST_BYTES / 2)
     }
 
     /// The default of `replication.hint_memory_mb`.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use meridian_front::memory::{ClientMemory, DEFAULT_BYTES};
+use meridian_front::memory::DEFAULT_BYTES;
 use meridian_resp::Server;
 use meridian_service::Service;
 use meridian_telemetry::{Door, Metrics};
@@ -164,8 +164,8 @@ impl Doors {
         meridian_types::key::check_keyspace_name(&options.resp_keyspace)?;
         let options = Arc::new(options);
         let memory = settings.client_memory_bytes.unwrap_or(DEFAULT_BYTES);
-        let front = Front::new(service, metrics.requests().clone(), options.clone())
-            .with_read_memory(memory);
+        let front =
+            Front::new(service, metrics.requests().clone(), options.clone()).with_memory(memory);
         let redis = Server::new(front.clone(), metrics.scripts(), settings.order);
         let resp = bind(&options, Door::Resp, options.resp).await?;
         let shard = bind(&options, Door::RespCluster, options.resp_cluster).await?;
@@ -173,7 +173,7 @@ impl Doors {
         let grpc = bind(&options, Door::Grpc, options.grpc).await?;
         let stopping = front.stopping().clone();
         let tls = settings.tls.filter(|tls| tls.options().clients != Mode::Off);
-        let memory = ClientMemory::new(memory);
+        let memory = Arc::clone(front.memory());
         tokio::spawn(stopping.clone().run_until_cancelled_owned(memory.clone().close_stalled()));
         let hall = |door| {
             metrics.set_connection_limit(door, options.limits.connections);

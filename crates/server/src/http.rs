@@ -20,7 +20,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
-use meridian_front::memory::Account;
+use meridian_front::memory::{Account, Held};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep};
 
@@ -59,6 +59,7 @@ pub(crate) async fn serve(stream: Stream, router: Router, hall: Hall, limits: Do
         stream,
         activity: Arc::clone(&activity),
         account: Arc::clone(&account),
+        unread: (account.hold(0), 0),
     });
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo::<SocketAddr>(peer));
@@ -71,7 +72,7 @@ pub(crate) async fn serve(stream: Stream, router: Router, hall: Hall, limits: Do
             response.await.map(|response| response.map(|body| Download(body, account)))
         }
     });
-    let builder = builder(&limits);
+    let builder = builder(&limits, hall.memory.window_bytes());
     let mut connection = pin!(builder.serve_connection(io, service));
     tokio::select! {
         ended = connection.as_mut() => {
@@ -92,7 +93,7 @@ pub(crate) async fn serve(stream: Stream, router: Router, hall: Hall, limits: Do
     }
 }
 
-fn builder(limits: &DoorLimits) -> auto::Builder<TokioExecutor> {
+fn builder(limits: &DoorLimits, window: u32) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -102,7 +103,8 @@ fn builder(limits: &DoorLimits) -> auto::Builder<TokioExecutor> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        .adaptive_window(true)
+        .initial_stream_window_size(window)
+        .initial_connection_window_size(window)
         .max_header_list_size(u32::try_from(MAX_HEAD_BYTES).unwrap_or(u32::MAX))
         .max_concurrent_streams(limits.streams);
     builder
@@ -164,6 +166,8 @@ impl Drop for Running {
 
 /// A stream that records its writes.
 struct Watched {
+    /// What HTTP/2 has buffered for paused uploads, and its size.
+    unread: (Held, usize),
     account: Arc<Account>,
     stream: Stream,
     activity: Arc<Activity>,
@@ -185,7 +189,11 @@ impl AsyncRead for Watched {
     ) -> Poll<io::Result<()>> {
         let before = buf.remaining();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        self.account.track(cx, read.map_ok(|()| before - buf.remaining())).map_ok(drop)
+        let (bytes, Self { account, unread: (held, unread), .. }) =
+            (before - buf.remaining(), &mut *self);
+        *unread = if account.is_paused() { *unread + bytes } else { 0 };
+        held.resize(*unread);
+        account.track(cx, read.map_ok(|()| bytes)).map_ok(drop)
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select};
+use meridian_base::poll_set::when_woken;
 use meridian_front::memory::ClientMemory;
 use meridian_telemetry::DoorMetrics;
 use socket2::{SockRef, TcpKeepalive};
@@ -171,11 +173,7 @@ impl Hall {
             let Some(Some(stream)) = hall.stopping.run_until_cancelled(handshake).await else {
                 return;
             };
-            tokio::select! {
-            biased;
-                            () = welcome(stream, peer) => {}
-                            () = hall.evicted.cancelled() => {}
-                        }
+            select(pin!(welcome(stream, peer)), when_woken(hall.evicted.cancelled())).await;
         });
     }
 

@@ -73,6 +73,9 @@ use meridian_types::{ConflictPolicy, Millis, TableName};
 /// A request that is being served.
 pub type Serving<'a> = Pin<Box<dyn Future<Output = Result<Outcome, RequestError>> + Send + 'a>>;
 
+/// Requests that are being served together. The outer error is that of them all.
+pub type ServingAll<'a> = Transacting<'a, Vec<Result<Outcome, RequestError>>>;
+
 /// Serves requests. Implemented by the node's runtime, by clients of other nodes, and by fakes in
 /// tests.
 ///
@@ -84,6 +87,29 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     /// See [`RequestError`]; each says whether anything may have changed.
     fn call(&self, context: CallContext, request: Request) -> Serving<'_>;
+
+    /// Serves up to [`Self::max_batch`] requests with one admission and deadline. Each is on one key,
+    /// below the serial levels and outside a session. They fail separately, and may run concurrently
+    /// unless they are ordered. The default serves them one by one.
+    fn call_all(
+        &self,
+        context: CallContext,
+        requests: Vec<Request>,
+        _is_ordered: bool,
+    ) -> ServingAll<'_> {
+        Box::pin(async move {
+            let mut results = Vec::new();
+            for request in requests {
+                results.push(self.call(context, request).await);
+            }
+            Ok(results)
+        })
+    }
+
+    /// The most requests that [`Self::call_all`] should get.
+    fn max_batch(&self) -> usize {
+        1
+    }
 
     /// As [`Self::call`], and sets `report` if a merge function failed on a key that was read. The
     /// default reports nothing.

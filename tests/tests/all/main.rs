@@ -33,6 +33,7 @@ mod merge_functions;
 mod merge_limits;
 mod merge_upgrade;
 mod operations;
+mod pipelines;
 mod process_kills;
 mod redis;
 mod release_backup;

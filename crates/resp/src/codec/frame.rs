@@ -142,8 +142,8 @@ impl Parser {
     }
 
     fn count(&mut self, buf: &[u8], limits: &FrameLimits) -> Result<Option<usize>, FrameError> {
-        let Some(digits) = self.header(buf, &FrameError::CountLine)? else { return Ok(None) };
-        let count = number(&buf[digits]).ok_or(FrameError::Count)?;
+        let Some(count) = self.header(buf, &FrameError::CountLine)? else { return Ok(None) };
+        let count = count.ok_or(FrameError::Count)?;
         // Redis takes a negative count as nothing.
         let count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
         if count > limits.args {
@@ -165,10 +165,10 @@ impl Parser {
                     Some(b'$') => {}
                     Some(&other) => return Err(FrameError::NoBulk(printable(other))),
                 }
-                let Some(digits) = self.header(buf, &FrameError::LengthLine)? else {
+                let Some(length) = self.header(buf, &FrameError::LengthLine)? else {
                     return Ok(None);
                 };
-                let length = number(&buf[digits]).ok_or(FrameError::Length)?;
+                let length = length.ok_or(FrameError::Length)?;
                 let bytes = usize::try_from(length).ok().ok_or(FrameError::Length)?;
                 if bytes > limits.arg_bytes {
                     return Err(FrameError::ArgTooLarge { bytes, limit: limits.arg_bytes });
@@ -187,12 +187,30 @@ impl Parser {
         Ok(Some(span))
     }
 
-    /// Consumes the header line at `at`, and returns the span of its digits.
+    /// Consumes the header line at `at` if it is complete, and returns its number if it has one.
+    #[inline]
     fn header(
         &mut self,
         buf: &[u8],
         endless: &FrameError,
-    ) -> Result<Option<Range<usize>>, FrameError> {
+    ) -> Result<Option<Option<i64>>, FrameError> {
+        let digit = |byte: u8| i64::from(byte - b'0');
+        let (number, bytes) = match buf[self.at..] {
+            [_, a @ b'0'..=b'9', b'\r', b'\n', ..] => (digit(a), 4),
+            [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => {
+                (10 * digit(a) + digit(b), 5)
+            }
+            _ => return self.long_header(buf, endless),
+        };
+        self.at += bytes;
+        Ok(Some(Some(number)))
+    }
+
+    fn long_header(
+        &mut self,
+        buf: &[u8],
+        endless: &FrameError,
+    ) -> Result<Option<Option<i64>>, FrameError> {
         let line = &buf[self.at..buf.len().min(self.at + MAX_HEADER_BYTES)];
         let Some(end) = line.iter().position(|&b| b == b'\r') else {
             return if line.len() == MAX_HEADER_BYTES { Err(endless.clone()) } else { Ok(None) };
@@ -201,9 +219,8 @@ impl Parser {
             None if line.len() == MAX_HEADER_BYTES => Err(endless.clone()),
             None => Ok(None),
             Some(b'\n') => {
-                let digits = self.at + 1..self.at + end;
                 self.at += end + 2;
-                Ok(Some(digits))
+                Ok(Some(number(&line[1..end])))
             }
             Some(_) => Err(endless.clone()),
         }

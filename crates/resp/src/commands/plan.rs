@@ -52,6 +52,8 @@ impl Flags {
     pub(crate) const AFTER_BLOCK: Self = Self(1 << 10);
     /// It sends messages.
     pub(crate) const PUBLISHES: Self = Self(1 << 11);
+    /// It stands for several commands, whose replies do not share a size limit.
+    pub(crate) const BUNDLE: Self = Self(1 << 12);
     /// It reads keys and then writes.
     pub(crate) const UPDATE: Self = Self(Self::WRITE.0 | Self::ATOMIC.0);
 
@@ -80,9 +82,11 @@ impl<D, K, F: FnOnce(D, K) -> T, T: Future<Output = Replied> + Send> SendSteps<D
 type BoxedSteps =
     Box<dyn for<'a> FnOnce(Db<'a>, Vec<Bytes>) -> BoxFuture<'a, Replied> + Send + Sync>;
 
+pub(crate) type MakeReply = Box<dyn FnOnce(Outcome) -> Replied + Send + Sync>;
+
 pub(crate) enum Body {
     /// One request, and the function that makes the reply. The box allocates only if that captures.
-    Request(Box<Request>, Box<dyn FnOnce(Outcome) -> Replied + Send + Sync>),
+    Request(Box<Request>, MakeReply),
     /// Keys, and the code that takes them.
     Steps(Vec<Bytes>, BoxedSteps),
     /// A pop that a connection repeats until it succeeds or times out. Elsewhere it runs once.
@@ -221,7 +225,9 @@ impl Plan {
         // A write limits what it returns. Refusing the reply of a pop would lose its elements.
         let is_limited = match &self.body {
             Body::Request(request, _) => matches!(**request, Request::ReadKey(_)),
-            Body::Steps(keys, _) => !keys.is_empty() && !self.is_exclusive(),
+            Body::Steps(keys, _) => {
+                !keys.is_empty() && !self.is_exclusive() && !self.has(Flags::BUNDLE)
+            }
             _ => false,
         };
         let reply = match self.body {

@@ -16,21 +16,32 @@ const KEEP_BYTES: usize = 2 * READ_BYTES;
 
 pub(crate) struct BufferSizes {
     read_bytes: usize,
+    /// Whether a buffer may have to be freed.
+    has_grown: bool,
     input: Held,
     output: Held,
 }
 
 impl BufferSizes {
     pub(crate) fn new(account: &Arc<Account>) -> Self {
-        Self { read_bytes: FIRST_READ_BYTES, input: account.hold(0), output: account.hold(0) }
+        Self {
+            read_bytes: FIRST_READ_BYTES,
+            has_grown: false,
+            input: account.hold(0),
+            output: account.hold(0),
+        }
     }
 
     /// Call before the connection waits. `queued` is the size of the replies that are not encoded yet.
     pub(crate) fn update(&mut self, input: &mut BytesMut, output: &mut BytesMut, queued: usize) {
         self.input.resize(input.len());
         self.output.resize(output.len() + queued);
+        if !self.has_grown && output.capacity() <= KEEP_BYTES {
+            return;
+        }
+        self.has_grown = !input.is_empty() || !output.is_empty();
         for buffer in [input, output] {
-            if buffer.is_empty() && buffer.try_reclaim(KEEP_BYTES + 1) {
+            if buffer.is_empty() {
                 *buffer = BytesMut::new();
             }
         }
@@ -46,6 +57,7 @@ impl BufferSizes {
         if input.capacity() - input.len() < self.read_bytes / 4 {
             input.reserve(self.read_bytes);
         }
+        self.has_grown |= input.capacity() > KEEP_BYTES;
         let bytes = reader.read_buf(input).await?;
         if input.len() == input.capacity() {
             self.read_bytes = READ_BYTES;

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use meridian_base::poll_set::when_woken;
 use meridian_types::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
@@ -20,6 +21,7 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::buffers::BufferSizes;
+use super::bundle::Bundle;
 use super::executor::{Executor, Task};
 use super::linger::linger;
 use super::pipeline::{Claim, Envelope, FLUSH_BYTES, KEYS_BESIDE_OTHERS, Pipeline};
@@ -138,6 +140,8 @@ struct Connection<'a> {
     fault: Option<FrameError>,
     /// When finished replies are written although others are outstanding.
     flush_at: Option<Instant>,
+    /// Whether the last write that had to wait was sequenced.
+    is_sequenced: bool,
     reading: bool,
     /// Whether the client broke the protocol.
     broken: bool,
@@ -168,6 +172,7 @@ impl<'a> Connection<'a> {
             next_id: Uuid::now_v7().as_u128(),
             fault: None,
             flush_at: None,
+            is_sequenced: false,
             reading: true,
             broken: false,
         }
@@ -186,6 +191,7 @@ impl<'a> Connection<'a> {
         let stream = ReadAhead::new(stream, self.executor.front.limits(), &is_logged_in, account);
         let (mut reader, mut writer) = tokio::io::split(stream);
         let (mut login_by, patience) = (None, self.executor.front.limits().head_timeout);
+        let closed = &mut when_woken(closing.cancelled());
         loop {
             poll_fn(|cx| self.advance(cx)).await;
             sizes.update(&mut self.input, &mut self.output, self.pipeline.queued_bytes());
@@ -203,12 +209,12 @@ impl<'a> Connection<'a> {
             is_logged_in.store(self.session.principal.is_some(), Ordering::Relaxed);
             if self.session.principal.is_some() {
                 login_by = None;
-                self.wait(&mut reader, &mut writer, sizes, closing).await?;
+                self.wait(&mut reader, &mut writer, sizes, closed).await?;
                 continue;
             }
             // The deadline also covers a client that keeps sending, or that never reads.
             let deadline = *login_by.get_or_insert_with(|| Instant::now() + patience);
-            let wait = self.wait(&mut reader, &mut writer, sizes, closing);
+            let wait = self.wait(&mut reader, &mut writer, sizes, closed);
             let waited = Box::pin(tokio::time::timeout_at(deadline, wait)).await;
             match waited {
                 Ok(waited) if self.session.principal.is_some() || Instant::now() < deadline => {
@@ -225,7 +231,7 @@ impl<'a> Connection<'a> {
         reader: &mut (impl AsyncRead + Unpin),
         writer: &mut (impl AsyncWrite + Unpin),
         sizes: &mut BufferSizes,
-        closing: &CancellationToken,
+        closed: &mut (impl Future<Output = ()> + Unpin),
     ) -> io::Result<()> {
         if self.pipeline.is_idle() {
             self.flush_at = None;
@@ -236,8 +242,13 @@ impl<'a> Connection<'a> {
             }
             if self.session.subscriber.is_none() && !self.output.is_empty() {
                 writer.write_all(&self.output).await?;
+                // Only a full output has kept commands from starting.
+                let has_more = self.output.len() >= FLUSH_BYTES || !self.reading;
                 self.output.clear();
-                return Ok(());
+                if has_more {
+                    return Ok(());
+                }
+                sizes.update(&mut self.input, &mut self.output, 0);
             }
             let Self { input, output, reading, session, .. } = self;
             let may_read = *reading && output.len() < FLUSH_BYTES;
@@ -247,12 +258,16 @@ impl<'a> Connection<'a> {
                 read = sizes.read(reader, input), if may_read => *reading = read?,
                 written = writer.write_buf(output), if !output.is_empty() => progress(written?)?,
                 () = messages(session.subscriber.as_ref()) => {}
-                () = closing.cancelled(), if *reading => *reading = false,
+                () = closed, if *reading => *reading = false,
             }
             return Ok(());
         }
         if self.output.is_empty() {
             self.flush_at = None;
+            if self.pipeline.ends_soon() && self.session.subscriber.is_none() {
+                poll_fn(|cx| self.pipeline.poll_ended(cx)).await;
+                return Ok(());
+            }
         } else {
             self.flush_at.get_or_insert_with(|| Instant::now() + FLUSH_AFTER);
         }
@@ -273,7 +288,7 @@ impl<'a> Connection<'a> {
             () = async { tokio::time::sleep_until(flush_at.unwrap_or_else(Instant::now)).await },
                 if flush_at.is_some() && !due => {}
             () = messages(session.subscriber.as_ref()) => {}
-            () = closing.cancelled(), if *reading => *reading = false,
+            () = closed, if *reading => *reading = false,
         }
         Ok(())
     }
@@ -328,6 +343,7 @@ impl<'a> Connection<'a> {
     async fn finish(&mut self) {
         self.session.subscriber = None;
         self.blocked.iter().for_each(|blocked| blocked.end(Ending::Disconnected));
+        self.pipeline.discard_replies();
         while !self.pipeline.is_idle() {
             poll_fn(|cx| self.pipeline.poll_ended(cx)).await;
         }
@@ -351,23 +367,23 @@ impl<'a> Connection<'a> {
         }
         let mut begun = 0;
         while self.blocked.is_none() && self.output.len() < FLUSH_BYTES && !self.is_full() {
-            if begun == COMMANDS_PER_TURN && self.waiting.is_some() {
+            // `RESET` has logged the connection out.
+            if self.session.principal.is_none() {
+                self.check_login();
+            }
+            if begun >= COMMANDS_PER_TURN && self.waiting.is_some() {
                 // The running commands must progress while the rest of the input is started.
                 _ = self.pipeline.poll_ended(cx);
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
             if let Some(next) = self.waiting.take() {
-                if !self.begin(next) {
-                    break;
+                match self.begin(next) {
+                    0 => break,
+                    commands => begun += commands,
                 }
-                begun += 1;
             } else if let Some(frame) = self.batch.frames.pop_front() {
                 self.waiting = self.parse(&frame);
-                // `RESET` has logged the connection out.
-                if self.session.principal.is_none() {
-                    self.check_login();
-                }
             } else if let Some(fault) = self.fault.take() {
                 self.broken = true;
                 let reply = Reply::Error(format!("ERR {fault}"));
@@ -429,13 +445,13 @@ impl<'a> Connection<'a> {
         Some(Next { envelope, action, spec, raw: args.raw() })
     }
 
-    /// Begins a command, or returns `false` and leaves it waiting for an earlier one.
-    fn begin(&mut self, next: Next) -> bool {
+    /// Begins a command with those that can join it, and counts them. It may have to wait instead.
+    fn begin(&mut self, next: Next) -> usize {
         let envelope = next.envelope;
         let is_in_order = self.pipeline.adopt(self.session.order.unwrap_or(self.executor.order));
         match next.action {
             Action::Run(plan) if is_in_order && !self.pipeline.must_wait(&plan) => {
-                self.start(envelope, plan, next.raw)
+                return self.start(envelope, plan, next.raw);
             }
             // A client tells messages from replies by their position.
             Action::Subscribe(subscription) if self.pipeline.is_idle() => {
@@ -448,10 +464,10 @@ impl<'a> Connection<'a> {
             }
             _ => {
                 self.waiting = Some(next);
-                return false;
+                return 0;
             }
         }
-        true
+        1
     }
 
     /// Lets the next writes to the same slot share this write's round trip, and counts them all.
@@ -475,6 +491,35 @@ impl<'a> Connection<'a> {
             }
         }
         series.finish(plan)
+    }
+
+    /// Lets the next commands share a task's admission, if they need not wait for its reply.
+    fn bundle(&mut self, envelope: Envelope, task: &mut Task) {
+        let (front, is_ordered) = (&self.executor.front, self.pipeline.is_ordered());
+        if is_ordered && task.plan.writes() && !self.is_sequenced {
+            return;
+        }
+        let room = front.limits().pipeline.saturating_sub(self.pipeline.len() + 1);
+        let following = self.batch.frames.len().min(room);
+        let Some(mut bundle) = Bundle::begin(front, task, following, is_ordered) else { return };
+        while !bundle.is_full()
+            && let Some(frame) = self.batch.frames.pop_front()
+        {
+            match self.parse(&frame) {
+                Some(Next { envelope: other, action: Action::Run(plan), .. })
+                    if other == envelope
+                        && bundle.fits(task, &plan)
+                        && !self.pipeline.must_wait(&plan) =>
+                {
+                    bundle.add(plan)
+                }
+                next => {
+                    self.waiting = next;
+                    break;
+                }
+            }
+        }
+        bundle.finish(task);
     }
 
     /// A cheap test that spares the parsing ahead where consecutive keys are unrelated.
@@ -506,26 +551,17 @@ impl<'a> Connection<'a> {
         }
     }
 
-    fn start(&mut self, envelope: Envelope, mut plan: Plan, raw: RawCommand) {
+    fn start(&mut self, envelope: Envelope, mut plan: Plan, raw: RawCommand) -> usize {
         // No command makes a plan before the login.
-        let Some(principal) = self.session.principal.clone() else { return };
+        let Some(principal) = self.session.principal.clone() else { return 1 };
         let commands = self.group_writes(envelope, &mut plan, &raw);
-        self.keys.clear();
-        // An ordered pipeline needs only the number of keys.
-        let is_ordered = self.pipeline.is_ordered();
-        plan.each_key(|key| {
-            if self.keys.len() <= KEYS_BESIDE_OTHERS {
-                self.keys.push(if is_ordered { 0 } else { xxh3_64(key) });
-            }
-        });
-        let (writes, is_one_write) = (plan.is_exclusive(), plan.has(Flags::ONE_WRITE));
         let interrupt = plan.is_blocking().then(Arc::default);
         let (executor, session) = (self.executor, &mut self.session);
         if plan.writes() {
             session.written.note(&session.table, session.level);
         }
         self.next_id = self.next_id.wrapping_add(1);
-        let mut run = executor.start(Task {
+        let mut task = Task {
             database: session.database.filter(|_| !plan.has(Flags::BARRIER)),
             plan,
             raw,
@@ -540,17 +576,39 @@ impl<'a> Connection<'a> {
             is_watching: !session.watched.is_empty(),
             faults: session.faults,
             interrupt: interrupt.clone(),
+        };
+        // Parsing ahead may change the session, so the task has its settings by now.
+        if commands == 1 && self.waiting.is_none() && !self.batch.frames.is_empty() {
+            self.bundle(envelope, &mut task);
+        }
+        let (plan, commands) = (&task.plan, task.commands);
+        self.keys.clear();
+        // An ordered pipeline needs only the number of keys.
+        let is_ordered = self.pipeline.is_ordered();
+        plan.each_key(|key| {
+            if self.keys.len() <= KEYS_BESIDE_OTHERS {
+                self.keys.push(if is_ordered { 0 } else { xxh3_64(key) });
+            }
         });
+        let (writes, is_one_write) = (plan.is_exclusive(), plan.has(Flags::ONE_WRITE));
+        let mut run = executor.start(task);
         let mut polled = Poll::Pending;
         let cx = &mut Context::from_waker(self.pipeline.next_waker());
         let is_sequenced = executor.front.start_write(&mut || polled = run.as_mut().poll(cx));
-        let claim = Claim { keys: &self.keys, writes, is_sequenced: is_sequenced && is_one_write };
+        let claim = Claim {
+            keys: &self.keys,
+            writes,
+            is_sequenced: is_sequenced && is_one_write,
+            commands,
+        };
         match polled {
             Poll::Ready(reply) => self.pipeline.reply(envelope, reply, &mut self.output),
             Poll::Pending => {
                 self.pipeline.add(envelope, claim, run);
                 self.blocked = interrupt;
+                self.is_sequenced = if is_one_write { is_sequenced } else { self.is_sequenced };
             }
         }
+        commands
     }
 }

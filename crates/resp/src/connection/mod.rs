@@ -2,7 +2,8 @@
 
 pub(crate) mod blocking;
 mod buffers;
-pub(crate) mod client;
+pub(crate) mod bundle;
+mod client;
 pub(crate) mod executor;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
@@ -10,7 +11,6 @@ pub(crate) mod linger;
 pub(crate) mod merge_faults;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
-mod poll_set;
 pub(crate) mod read_ahead;
 pub(crate) mod series;
 pub(crate) mod server;

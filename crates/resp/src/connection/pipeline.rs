@@ -13,10 +13,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 use futures::future::BoxFuture;
+use meridian_base::poll_set::PollSet;
 use meridian_front::PipelineOrder;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::poll_set::PollSet;
 use crate::codec::budget::ReplyBudget;
 use crate::codec::reply::{Protocol, Reply};
 use crate::commands::plan::{Flags, Plan};
@@ -51,12 +51,17 @@ pub(crate) struct Claim<'k> {
     pub(crate) writes: bool,
     /// Whether it is a write that later writes cannot overtake.
     pub(crate) is_sequenced: bool,
+    /// The number of commands that it stands for.
+    pub(crate) commands: usize,
 }
 
 /// The position of one reply.
 struct Slot {
     envelope: Envelope,
     reply: Option<Reply>,
+    commands: usize,
+    /// The size of the reply.
+    bytes: usize,
 }
 
 /// A key in use.
@@ -92,6 +97,8 @@ pub(crate) struct Pipeline<'a> {
     alone: Option<u64>,
     /// How many of the running commands are sequenced.
     sequenced: usize,
+    /// The sums over all slots.
+    commands: usize,
     queued_bytes: usize,
 }
 
@@ -101,10 +108,11 @@ impl<'a> Pipeline<'a> {
             is_ordered: order == PipelineOrder::Ordered,
             slots: VecDeque::new(),
             first: 0,
-            running: PollSet::new(),
+            running: PollSet::default(),
             held: Vec::new(),
             alone: None,
             sequenced: 0,
+            commands: 0,
             queued_bytes: 0,
         }
     }
@@ -123,8 +131,13 @@ impl<'a> Pipeline<'a> {
     }
 
     /// The number of unwritten replies.
-    pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+    pub(crate) const fn len(&self) -> usize {
+        self.commands
+    }
+
+    /// Whether the only command just waits for the next WAL write.
+    pub(crate) const fn ends_soon(&self) -> bool {
+        self.commands == 1 && self.sequenced == 1
     }
 
     /// The size of the finished replies that are not written yet.
@@ -166,8 +179,13 @@ impl<'a> Pipeline<'a> {
             self.first += 1;
             envelope.put(&reply, out);
         } else {
-            self.queued_bytes += ReplyBudget::size_of(&reply);
-            self.slots.push_back(Slot { envelope, reply: Some(reply) });
+            let (bytes, commands) = (
+                ReplyBudget::size_of(&reply),
+                if let Reply::Each(all) = &reply { all.len() } else { 1 },
+            );
+            self.queued_bytes += bytes;
+            self.commands += commands;
+            self.slots.push_back(Slot { envelope, reply: Some(reply), commands, bytes });
         }
     }
 
@@ -184,7 +202,7 @@ impl<'a> Pipeline<'a> {
         future: BoxFuture<'a, Reply>,
     ) {
         let number = self.first + self.slots.len() as u64;
-        let Claim { keys, writes, is_sequenced } = claim;
+        let Claim { keys, writes, is_sequenced, commands } = claim;
         if self.is_ordered && writes || keys.len() > KEYS_BESIDE_OTHERS {
             self.alone = Some(number);
         }
@@ -192,7 +210,8 @@ impl<'a> Pipeline<'a> {
             self.held.extend(keys.iter().map(|&key| Held { by: number, key, writes }));
         }
         self.sequenced += usize::from(is_sequenced);
-        self.slots.push_back(Slot { envelope, reply: None });
+        self.commands += commands;
+        self.slots.push_back(Slot { envelope, reply: None, commands, bytes: 0 });
         self.running.push(Running { number, is_sequenced, future });
     }
 
@@ -206,19 +225,26 @@ impl<'a> Pipeline<'a> {
             }
             let at = usize::try_from(number - self.first).unwrap_or(usize::MAX);
             if let Some(slot) = self.slots.get_mut(at) {
-                self.queued_bytes += ReplyBudget::size_of(&reply);
+                slot.bytes = ReplyBudget::size_of(&reply);
+                self.queued_bytes += slot.bytes;
                 slot.reply = Some(reply);
             }
         })
     }
 
+    /// Frees the replies of a client that has gone. Those that finish later find no slot.
+    pub(crate) fn discard_replies(&mut self) {
+        self.slots.clear();
+    }
+
     /// Writes finished replies in order, until the output is full.
     pub(crate) fn write_replies(&mut self, out: &mut BytesMut) {
         while out.len() < FLUSH_BYTES
-            && let Some(Slot { envelope, reply: Some(reply) }) = self.slots.front()
+            && let Some(Slot { envelope, reply: Some(reply), commands, bytes }) = self.slots.front()
         {
             envelope.put(reply, out);
-            self.queued_bytes -= ReplyBudget::size_of(reply);
+            self.queued_bytes -= bytes;
+            self.commands -= commands;
             self.slots.pop_front();
             self.first += 1;
         }

@@ -10,7 +10,7 @@ use meridian_service::{
 use meridian_types::ConsistencyLevel;
 
 use super::data::{
-    Action, Batch, Command, Origin, Replies, Reply, RequestPath, ValueCommand, ValueReply,
+    Action, Batch, Command, Mode, Origin, Replies, Reply, RequestPath, ValueCommand, ValueReply,
     is_serial_assignment, only_command, scope_of,
 };
 use crate::coordinate::refused;
@@ -35,11 +35,11 @@ enum Shape {
 pub(crate) async fn call(
     path: &RequestPath,
     call: CallContext,
-    request: Request,
-    origin: Origin<'_>,
+    request: Box<Request>,
+    origin: &Origin<'_>,
 ) -> Result<Outcome, RequestError> {
-    let mut batch = Batch::new(origin);
-    let shape = match request {
+    let mut batch = Batch::new(*origin);
+    let shape = match *request {
         Request::InSession(InSession { tokens, request }) => {
             batch.session = Some(tokens);
             add_commands(&mut batch, *request)
@@ -47,11 +47,41 @@ pub(crate) async fn call(
         request => add_commands(&mut batch, request),
     }?;
     let mut replies = path.run(call, &mut batch).await?;
-    let outcome = outcome_of(shape, &mut replies)?;
+    let outcome = match shape {
+        Shape::Gets => Outcome::MultiGot(per_key(&mut replies)?),
+        Shape::Puts => Outcome::Batch(BatchOutcome { results: per_key(&mut replies)? }),
+        _ => outcome_of(shape, replies.take_only()?)?,
+    };
     Ok(match replies.session {
         Some(token) => Outcome::InSession(SessionOutcome { token, outcome: Box::new(outcome) }),
         None => outcome,
     })
+}
+
+/// Serves requests on one key each as one batch.
+pub(crate) async fn call_all(
+    path: &RequestPath,
+    call: CallContext,
+    requests: Vec<Request>,
+    is_ordered: bool,
+) -> Result<Vec<Result<Outcome, RequestError>>, RequestError> {
+    let (mut batch, mut shapes) = (Batch::new(Origin::CLIENT), Vec::with_capacity(requests.len()));
+    batch.commands.reserve_exact(requests.len());
+    for request in requests {
+        match add_commands(&mut batch, request)? {
+            Shape::Gets | Shape::Puts => return Err(not_pipelined()),
+            _ if batch.mode == Mode::Atomic => return Err(not_pipelined()),
+            shape => shapes.push(shape),
+        }
+    }
+    batch.mode = Mode::Pipeline { is_ordered };
+    let results = path.run(call, &mut batch).await?.results.into_vec().into_iter().zip(shapes);
+    Ok(results.map(|(reply, shape)| outcome_of(shape, reply?)).collect())
+}
+
+fn not_pipelined() -> RequestError {
+    let why = "each must be on one key, and below the serial levels".to_owned();
+    RequestError::InvalidArgument { what: "requests", why }
 }
 
 /// Serves a transaction on one slot.
@@ -98,7 +128,7 @@ pub(crate) async fn transact_all(
 ) -> Result<Vec<TransactionOutcome>, RequestError> {
     let Some(first) = parts.first_mut() else { return Ok(Vec::new()) };
     let mut batch = Batch::new(Origin::CLIENT);
-    (batch.session, batch.is_atomic) = (first.session.take(), true);
+    (batch.session, batch.mode) = (first.session.take(), Mode::Atomic);
     batch.commands.extend(parts.into_iter().map(Command::Program));
     let Replies { results, session } = path.run(call, &mut batch).await?;
     let outcomes = results.into_iter().map(|result| result?.into_program());
@@ -128,13 +158,15 @@ fn add_commands(batch: &mut Batch<'_>, request: Request) -> Result<Shape, Reques
         Request::AtomicBatch(puts) => {
             let writes = puts.writes.into_iter();
             batch.commands.extend(writes.map(|it| write(it.table, it.item, puts.consistency)));
-            batch.is_atomic = true;
+            batch.mode = Mode::Atomic;
             return Ok(Shape::Puts);
         }
         Request::Change(mut change) => {
             let (table, keys) = (change.table.clone(), vec![change.key.clone()]);
             let (level, write_id) = (change.consistency, change.write_id.take());
-            batch.is_atomic = is_serial_assignment(&change);
+            if is_serial_assignment(&change) {
+                batch.mode = Mode::Atomic;
+            }
             let program = Program::Requests(vec![Request::Change(change)]);
             let mut transaction = Transaction::new(table, keys, program, level);
             transaction.write_id = write_id;
@@ -166,29 +198,28 @@ fn value_command(mut request: Request) -> Result<(Command, Shape), RequestError>
     Ok((Command::Value(command), shape))
 }
 
-fn outcome_of(shape: Shape, replies: &mut Replies) -> Result<Outcome, RequestError> {
+fn outcome_of(shape: Shape, reply: Reply) -> Result<Outcome, RequestError> {
     Ok(match shape {
-        Shape::Value(outcome) => outcome(replies.take_only()?.into_value()?),
+        Shape::Value(outcome) => outcome(reply.into_value()?),
         Shape::Delete { reports_existed } => {
-            let done = PutOutcome::from(replies.take_only()?.into_value()?);
+            let done = PutOutcome::from(reply.into_value()?);
             let applied = done.applied || done.existed == Some(false);
             let existed = done.existed.filter(|_| reports_existed);
             Outcome::Put(PutOutcome { applied, existed, ..done })
         }
-        Shape::Change(level) => match replies.take_only()? {
+        Shape::Change(level) => match reply {
             Reply::Program(TransactionOutcome { results: None, .. }) => {
                 return Err(refused(level, "another client wrote the key meanwhile"));
             }
             reply => reply.into_only_outcome()?,
         },
-        Shape::Other { with_value } => match replies.take_only()? {
+        Shape::Other { with_value } => match reply {
             Reply::Value(reply) => Outcome::Key(as_string(reply.values, with_value)?),
             Reply::Elements(key) => Outcome::Key(key),
             Reply::Page(page) => Outcome::Page(page),
             program @ Reply::Program(_) => program.into_only_outcome()?,
         },
-        Shape::Gets => Outcome::MultiGot(per_key(replies)?),
-        Shape::Puts => Outcome::Batch(BatchOutcome { results: per_key(replies)? }),
+        Shape::Gets | Shape::Puts => return Err(not_pipelined()),
     })
 }
 

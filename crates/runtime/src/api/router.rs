@@ -41,10 +41,10 @@ impl Router {
     pub(crate) async fn serve(
         &self,
         call: CallContext,
-        request: Request,
-        origin: Origin<'_>,
+        request: Box<Request>,
+        origin: &Origin<'_>,
     ) -> Result<Outcome, RequestError> {
-        match request {
+        match *request {
             Request::Replicas(it) => Box::pin(self.repair.replicas(&call, it)).await,
             Request::CreateKeyspace(it) => Box::pin(self.schema.create_keyspace(&call, it)).await,
             Request::CreateTable(it) => Box::pin(self.schema.create_table(&call, it)).await,
@@ -60,7 +60,7 @@ impl Router {
                 Box::pin(self.functions.merge_functions(&call, it)).await
             }
             Request::Diagnose(it) => Box::pin(self.diagnostics.diagnose(&call, it)).await,
-            data => adapter::call(&self.path, call, data, origin).await,
+            _ => adapter::call(&self.path, call, request, origin).await,
         }
     }
 }

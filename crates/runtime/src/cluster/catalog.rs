@@ -20,6 +20,7 @@ use meridian_types::{
 
 use super::ClusterView;
 use super::layouts::AllLayouts;
+use super::write_plans::WritePlans;
 use crate::env::{Placed, PlacementCache, SharedVnodes};
 
 /// A keyspace with the replicas of each of its vnodes.
@@ -29,6 +30,7 @@ pub(crate) struct KeyspaceView {
     pub(crate) placement: Arc<Placement>,
     /// Computed on the first scan, because a migration produces a new placement every few seconds.
     segments: Arc<OnceLock<Segments>>,
+    pub(crate) write_plans: Arc<WritePlans>,
     /// The vnodes that this node compares with each peer.
     pub(crate) shared: Arc<SharedVnodes>,
     /// The layouts that datacenters have decided. Any other datacenter has the keyspace's initial
@@ -235,7 +237,16 @@ fn place(
     };
     let shared = Arc::new(SharedVnodes::of(&placement, me));
     let changed = decided.get(&dc).map(|layout| layout.epoch());
-    Ok(KeyspaceView { def, placement, segments, shared, decided, removed, changed })
+    Ok(KeyspaceView {
+        def,
+        placement,
+        segments,
+        write_plans: Arc::default(),
+        shared,
+        decided,
+        removed,
+        changed,
+    })
 }
 
 impl TableRef {

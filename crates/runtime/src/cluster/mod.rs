@@ -16,6 +16,7 @@ mod planned;
 mod shards;
 mod topology;
 mod upgrade;
+mod write_plans;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

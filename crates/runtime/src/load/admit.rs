@@ -4,7 +4,7 @@ use meridian_service::{CallContext, RequestError};
 use meridian_types::{ConsistencyLevel, Millis, Mutation, broken};
 
 use super::Load;
-use super::admission::{Admission, MAX_BYTES, Overloaded, WEIGHT};
+use super::admission::{Admission, Overloaded, WEIGHT};
 use super::budget::{Budget, Forwarded};
 use crate::env::millis;
 
@@ -54,7 +54,7 @@ impl Load {
             Ok(()) => Ok(Permit { admission, bytes }),
             Err(why) => {
                 self.env.metrics().admission().refused.inc();
-                Err(overloaded(why))
+                Err(overloaded(why, admission.max_bytes()))
             }
         }
     }
@@ -73,9 +73,9 @@ impl Load {
     }
 }
 
-fn overloaded(why: Overloaded) -> RequestError {
+fn overloaded(why: Overloaded, max_bytes: u64) -> RequestError {
     let (queue, limit) = match why {
-        Overloaded::Bytes => ("bytes of requests that wait", MAX_BYTES),
+        Overloaded::Bytes => ("bytes of requests that wait", max_bytes),
         Overloaded::Wait { at_most_ms } => ("milliseconds that it may wait", at_most_ms),
     };
     RequestError::Overloaded { queue, limit: usize::try_from(limit).unwrap_or(usize::MAX) }

@@ -24,11 +24,7 @@ pub(crate) fn sequences_write(poll: &mut dyn FnMut()) -> bool {
 impl Load {
     /// Reports that the current request has stored its only write, and that only replication is left.
     pub(crate) fn note_stored(&self, table: &TableRef) {
-        // An L2 cache is updated after the commit. A long queue would cause refusals.
-        IS_SEQUENCED.set(
-            table.l2.is_none()
-                && self.admission.has_short_queue()
-                && self.cluster.others().next().is_none(),
-        );
+        // An L2 cache is updated after the commit.
+        IS_SEQUENCED.set(table.l2.is_none() && self.cluster.others().next().is_none());
     }
 }

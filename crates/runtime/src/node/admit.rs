@@ -57,7 +57,7 @@ impl Admitted<'_> {
     /// Corrects the error of a request that outlasted its generation. Its tasks were dropped at an
     /// arbitrary point, so a write may have been applied.
     pub(super) fn finish<T>(
-        self,
+        &self,
         result: Result<T, RequestError>,
         may_write: bool,
     ) -> Result<T, RequestError> {

@@ -88,7 +88,7 @@ impl Node {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let reserve = DiskReserve::new(&options.data_dir);
         let StartSettings { row_cache_bytes, merge_cache_bytes, compaction_limit, .. } = settings;
-        let thresholds = settings.health;
+        let (thresholds, request_bytes) = (settings.health, settings.request_bytes);
         let start = async {
             let parts = Parts::of_process(&options, &settings)?;
             Self::begin_boxed(parts, options, settings, metrics).await
@@ -103,6 +103,10 @@ impl Node {
         node.subsystems.attach(move |generation| {
             if let Some(bytes) = merge_cache_bytes {
                 generation.merger.cache().resize(bytes);
+            }
+            if let Some(bytes) = request_bytes {
+                generation.load.admission().limit_to(bytes as u64);
+                generation.rpc.in_flight().limit_to(bytes);
             }
             let monitor = Arc::clone(&generation.monitor).run(thresholds);
             generation.tasks.lock().spawn(generation.env.host().as_ref(), monitor);

@@ -335,7 +335,7 @@ impl PeerHandler {
     ) {
         self.serve_forwarded(caller, move |this, context| async move {
             let origin = Origin { attempt: attempt.as_ref(), ..Origin::PEER };
-            let serving = pin_with(|| this.router.serve(context, request, origin));
+            let serving = pin_with(|| this.router.serve(context, Box::new(request), &origin));
             let (result, report) = with_merge_report(serving).await;
             let reply = PeerBody::Reply(ReplicaReply::Coordinated(Box::new(result)));
             this.rpc.send_reporting(caller, reply, report);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_base::boxed::pin_with;
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, KeyWait, MergeFailure,
-    Publication, Reporting, Request, Service, Serving, Shard, Transacting, Transaction,
+    Publication, Reporting, Request, Service, Serving, ServingAll, Shard, Transacting, Transaction,
     TransactionOutcome, UserObserver, Waiter, Watch, WatchStream, Watching,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
@@ -28,13 +28,42 @@ fn may_write(request: &Request) -> bool {
 
 impl Service for Node {
     fn call(&self, context: CallContext, request: Request) -> Serving<'_> {
+        // Each layer of futures would copy an unboxed request.
+        let request = Box::new(request);
         pin_with(|| async move {
             let (admitted, may_write) =
                 (self.subsystems.admit(context).await?, may_write(&request));
             let router = &admitted.generation.router;
-            let result = router.serve(admitted.context, request, Origin::CLIENT).await;
+            let result = router.serve(admitted.context, request, &Origin::CLIENT).await;
             admitted.finish(result, may_write)
         })
+    }
+
+    fn call_all(
+        &self,
+        context: CallContext,
+        requests: Vec<Request>,
+        is_ordered: bool,
+    ) -> ServingAll<'_> {
+        pin_with(|| async move {
+            let (admitted, writes) =
+                (self.subsystems.admit(context).await?, requests.iter().any(may_write));
+            let served = adapter::call_all(
+                &admitted.generation.path,
+                admitted.context,
+                requests,
+                is_ordered,
+            );
+            let mut results = admitted.finish(served.await, writes)?;
+            for failed in results.iter_mut().filter(|it| it.is_err()) {
+                *failed = admitted.finish(failed.clone(), writes);
+            }
+            Ok(results)
+        })
+    }
+
+    fn max_batch(&self) -> usize {
+        self.subsystems.env.options().limits.batch_keys
     }
 
     fn call_reporting<'a>(
@@ -52,7 +81,8 @@ impl Service for Node {
     }
 
     fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
-        sequences_write(poll)
+        // A long queue would cause refusals.
+        sequences_write(poll) && self.subsystems.load.admission().has_short_queue()
     }
 
     fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {

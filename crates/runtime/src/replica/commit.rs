@@ -43,7 +43,7 @@ impl Replica {
     /// Waits briefly for the WAL write that concurrent requests share. It needs no timer or callback.
     pub(crate) async fn settles_with_next_write(&self, commit: &Commit) -> bool {
         if !self.store.is_settled(commit) {
-            self.wal_flusher.next_write().await;
+            self.wal_flusher.next_write(*commit).await;
         }
         self.store.is_settled(commit)
     }

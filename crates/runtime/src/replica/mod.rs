@@ -32,7 +32,8 @@ use wal_flusher::WalFlusher;
 
 pub(crate) use edit::{Edit, Update, last_deadline};
 pub(crate) use evaluate::{
-    Attempt, Evaluated, Evaluator, Hold, LocalRead, held_unit, keys_of, reply_lost, trial_of,
+    Attempt, Evaluated, Evaluator, Hold, LocalRead, Observed, held_unit, keys_of, reply_lost,
+    trial_of,
 };
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
-use meridian_store::Store;
+use meridian_store::{Commit, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -28,9 +28,10 @@ pub(crate) struct WalFlusher {
     wanted: Notify,
     /// The requests since the last write.
     waiting: AtomicUsize,
-    parked: Mutex<Vec<Waker>>,
+    parked: Mutex<Vec<(Commit, Waker)>>,
     has_parked: Notify,
     is_unwatched: AtomicBool,
+    has_written: AtomicBool,
 }
 
 /// Wakes the requests when the node's tasks end.
@@ -39,7 +40,7 @@ struct Watched(Arc<WalFlusher>);
 impl Drop for Watched {
     fn drop(&mut self) {
         self.0.is_unwatched.store(true, Ordering::Relaxed);
-        self.0.wake(usize::MAX);
+        self.0.wake(u64::MAX);
     }
 }
 
@@ -50,8 +51,8 @@ impl WalFlusher {
         self.wanted.notify_one();
     }
 
-    /// Asks for a write, and yields until it has been tried or is overdue.
-    pub(crate) fn next_write(&self) -> impl Future<Output = ()> {
+    /// Asks for a write, and yields until the commit has settled, has failed or is overdue.
+    pub(crate) fn next_write(&self, commit: Commit) -> impl Future<Output = ()> {
         let mut has_yielded = false;
         poll_fn(move |cx| {
             if std::mem::replace(&mut has_yielded, true) {
@@ -61,7 +62,7 @@ impl WalFlusher {
             if self.is_unwatched.load(Ordering::Relaxed) {
                 return Poll::Ready(());
             }
-            parked.push(cx.waker().clone());
+            parked.push((commit, cx.waker().clone()));
             if parked.len() == 1 {
                 self.has_parked.notify_one();
             }
@@ -78,18 +79,19 @@ impl WalFlusher {
             let Watched(this) = &watched;
             loop {
                 this.has_parked.notified().await;
-                host.sleep(host.now().plus(PATIENCE_MS)).await;
-                this.wake(usize::MAX);
+                this.has_written.store(true, Ordering::Relaxed);
+                while this.has_written.swap(false, Ordering::Relaxed) {
+                    host.sleep(host.now().plus(PATIENCE_MS)).await;
+                }
+                this.wake(u64::MAX);
             }
         }
     }
 
-    fn wake(&self, most: usize) {
-        let mut parked = self.parked.lock();
-        let count = parked.len().min(most);
-        let woken = Vec::from_iter(parked.drain(..count));
-        drop(parked);
-        woken.into_iter().for_each(Waker::wake);
+    /// Wakes the requests up to a seqno.
+    fn wake(&self, last: u64) {
+        let woken = Vec::from_iter(self.parked.lock().extract_if(.., |it| it.0.seqno() <= last));
+        woken.into_iter().for_each(|(_, task)| task.wake());
     }
 
     /// Serves the requests.
@@ -100,9 +102,19 @@ impl WalFlusher {
                 host.yield_now().await;
             }
             self.waiting.store(0, Ordering::Relaxed);
-            let covered = self.parked.lock().len();
+            let last = self.parked.lock().iter().map(|it| it.0).max_by_key(Commit::seqno);
             store.expedite();
-            self.wake(covered);
+            // The WAL thread may have taken the write over. One callback then serves the whole group.
+            if let Some(last) = last {
+                let this = Arc::clone(&self);
+                store.on_settled(
+                    &last,
+                    Box::new(move |_| {
+                        this.has_written.store(true, Ordering::Relaxed);
+                        this.wake(last.seqno());
+                    }),
+                );
+            }
         }
     }
 }

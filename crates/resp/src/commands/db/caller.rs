@@ -116,6 +116,18 @@ impl<'a> Caller<'a> {
             .into()
     }
 
+    /// Ends one command of a batch with the result of its only request.
+    pub(crate) fn reply_to(
+        &self,
+        level: ConsistencyLevel,
+        (writes, result): (bool, Result<Outcome, RequestError>),
+        reply: impl FnOnce(Outcome) -> Replied,
+    ) -> Reply {
+        let own = self.for_next_command();
+        own.record(writes, &result, has_effect);
+        own.finish(level, result.map_err(CommandError::from).and_then(reply))
+    }
+
     fn record<T>(
         &self,
         writes: bool,

@@ -24,14 +24,14 @@ const MAX_WHOLE_BYTES: usize = 1_024;
 
 #[derive(Clone, Debug)]
 enum Kept {
-    Whole(Bytes),
+    Whole(Box<[u8]>),
     Shortened(Vec<Bytes>),
 }
 
 impl Kept {
     fn words(&self) -> Vec<Bytes> {
         match self {
-            Self::Whole(piece) => shown_words(&RawCommand::Piece(piece.clone())),
+            Self::Whole(piece) => shown_words(&RawCommand::Piece(piece.clone().into())),
             Self::Shortened(words) => words.clone(),
         }
     }
@@ -69,7 +69,7 @@ impl SlowLog {
         let command = match command {
             // On an overloaded node every command is slow, so this must be cheap.
             RawCommand::Piece(piece) if piece.len() <= MAX_WHOLE_BYTES => {
-                Kept::Whole(Bytes::copy_from_slice(piece))
+                Kept::Whole(piece[..].into())
             }
             long => Kept::Shortened(shown_words(long)),
         };

@@ -1,10 +1,15 @@
 //! Bounds the concurrency and the reply size of a request with many reads.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::task::{Context, Poll};
 
-use futures::stream::{FuturesOrdered, StreamExt};
+use futures::FutureExt;
+use meridian_base::poll_set::PollSet;
 use meridian_transport::together;
+
+use crate::load::sequences_write;
 
 /// The keys of one request in flight at once: enough to hide a round trip, and too few to fill the
 /// request table.
@@ -39,33 +44,63 @@ pub(super) async fn read_in_order<F: Future>(
     room: usize,
     size: impl Fn(&F::Output) -> usize,
 ) -> Vec<F::Output> {
-    let mut reads = reads.into_iter().fuse();
+    let mut reads = reads.into_iter();
+    run_steps(std::iter::from_fn(move || reads.next().map(Box::pin)), (room, size), false).await
+}
+
+/// As [`read_in_order`]. If the steps are ordered, each starts once the one before it has ended or
+/// has sequenced its write.
+pub(super) async fn run_steps<F: Future + Unpin>(
+    steps: impl Iterator<Item = F>,
+    (room, size): (usize, impl Fn(&F::Output) -> usize),
+    is_ordered: bool,
+) -> Vec<F::Output> {
     let (mut taken, mut bytes, mut largest) = (Vec::new(), 0, 1);
-    let mut running = FuturesOrdered::new();
+    let (mut steps, mut running, mut barrier) = (steps.fuse(), PollSet::default(), 0);
+    // The started steps that follow `taken`.
+    let mut started: VecDeque<Option<F::Output>> = VecDeque::new();
     loop {
         let assumed = if taken.len() < KNOWN_FROM { ASSUMED_BYTES.max(largest) } else { largest };
         let at_once = (room.saturating_sub(bytes) / assumed).clamp(1, KEYS_AT_ONCE);
-        while running.len() < at_once
-            && let Some(read) = reads.next()
+        if let Some(Some(result)) = started.pop_front_if(|it| it.is_some()) {
+            let weight = size(&result);
+            (bytes, largest) = (bytes + weight, largest.max(weight));
+            if bytes > room && !taken.is_empty() {
+                return taken;
+            }
+            taken.push(result);
+        } else if started.len() < at_once
+            && taken.len() >= barrier
+            && let Some(mut step) = steps.next()
         {
-            running.push_back(read);
-        }
-        let Some(result) = running.next().await else { return taken };
-        let weight = size(&result);
-        bytes += weight;
-        if bytes > room && !taken.is_empty() {
+            let (number, cx) =
+                (taken.len() + started.len(), &mut Context::from_waker(running.next_waker()));
+            let is_sequenced = sequences_write(&mut || {
+                started.push_back(if let Poll::Ready(it) = step.poll_unpin(cx) {
+                    Some(it)
+                } else {
+                    None
+                });
+            });
+            if matches!(started.back(), Some(None)) {
+                running.push(step.map(move |result| (number, result)));
+                barrier = if is_ordered && !is_sequenced { number + 1 } else { barrier };
+            }
+        } else if running.is_empty() {
             return taken;
+        } else {
+            let first = taken.len();
+            poll_fn(|cx| {
+                running.poll(cx, |(number, result)| started[number - first] = Some(result))
+            })
+            .await;
         }
-        largest = largest.max(weight);
-        taken.push(result);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-
-    use futures::FutureExt;
 
     use super::*;
 
@@ -86,6 +121,24 @@ mod tests {
         assert_eq!(read(&[4, 6, 0, 1, 1], 10).0, [4, 6, 0]);
         assert_eq!(read(&[11, 1], 10).0, [11]);
         assert_eq!(read(&[0; 1_000], 10).0, [0; 1_000]);
+    }
+
+    #[tokio::test]
+    async fn an_ordered_step_waits_for_one_that_is_not_sequenced() {
+        for (is_ordered, expected) in [(true, [1, 2, 3]), (false, [3, 3, 3])] {
+            let begun = &Cell::new(0);
+            let step = |_| {
+                Box::pin(async {
+                    begun.set(begun.get() + 1);
+                    tokio::task::yield_now().await;
+                    begun.get()
+                })
+            };
+            assert_eq!(
+                run_steps((0..3).map(step), (usize::MAX, |_| 0), is_ordered).await,
+                expected
+            );
+        }
     }
 
     #[test]

@@ -25,8 +25,8 @@ pub(crate) use backup::{Exporter, Importer};
 pub(crate) use command::{Action, Command, Reply, ValueCommand, ValueReply};
 pub(crate) use folding::Folder;
 pub(crate) use path::{
-    AtomicBatches, Batch, Committer, Dispatcher, Drain, Origin, Planner, Replies, RequestPath,
-    RowEvaluator, SerialBatches, is_serial_assignment, only_command,
+    AtomicBatches, Batch, Committer, Dispatcher, Drain, Mode, Origin, Planner, Replies,
+    RequestPath, RowEvaluator, SerialBatches, is_serial_assignment, only_command,
 };
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;

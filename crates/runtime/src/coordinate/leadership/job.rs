@@ -80,7 +80,7 @@ pub(super) fn command_of<'a>(
 pub(crate) struct LeaderPermit {
     pub(super) place: Place,
     /// Planned before the probe, so that its epochs are no newer than the probe's.
-    pub(super) plan: WritePlan,
+    pub(super) plan: Arc<WritePlan>,
     pub(super) epoch: Epoch,
     pub(super) ordering: Ordering,
     /// The permit ends with this term.

@@ -95,7 +95,7 @@ impl Leadership {
             return Ordering::Unordered;
         }
         let replicas = turn.table.keyspace.placement.replicas(turn.vnode);
-        let is_alone = Electorate::of(replicas, self.env.dc()).nodes().eq([self.env.id()]);
+        let is_alone = Electorate::is_only(replicas, self.env.dc(), self.env.id());
         let wants_vote = turn.submission.is_some() || !is_alone && self.cluster.all_vote(replicas);
         match is_alone {
             _ if !is_staged && (wants_vote || !self.votes.is_settled(turn.place())) => {
@@ -232,16 +232,12 @@ impl Leadership {
     }
 
     fn plan(&self, turn: &Turn<'_>, ordering: Ordering) -> Result<LeaderPermit, RequestError> {
-        let (me, dc, topology) = (self.env.id(), self.env.dc(), self.cluster.topology());
-        let replicas = turn.table.keyspace.placement.replicas(turn.vnode);
-        let plan = WritePlan::new(
-            turn.level,
-            dc,
-            me,
-            replicas,
-            |node| self.cluster.is_alive(node),
-            topology,
-        )?;
+        let (&Turn { table, vnode, level, .. }, dc) = (turn, self.env.dc());
+        let is_alive = |node| self.cluster.is_alive(node);
+        let plan = table.keyspace.write_plans.get_or_plan((vnode, level), is_alive, || {
+            let replicas = table.keyspace.placement.replicas(vnode);
+            WritePlan::new(level, dc, self.env.id(), replicas, is_alive, self.cluster.topology())
+        })?;
         let (place, epoch) = (turn.place(), plan.epochs.of(dc));
         Ok(LeaderPermit {
             place,
@@ -356,7 +352,7 @@ impl Leadership {
             Some(started) => started.written(level).await.map(drop),
             None => {
                 self.write_coordinator
-                    .replicate_group(&call, permit.plan.clone(), group, Some(commit))
+                    .replicate_group(&call, WritePlan::clone(&permit.plan), group, Some(commit))
                     .await
             }
         };

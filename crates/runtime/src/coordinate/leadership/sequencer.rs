@@ -39,7 +39,7 @@ struct Round {
     own_vote: Commit,
     electorate: Electorate,
     /// The plan and request of the job that started the round.
-    plan: WritePlan,
+    plan: Arc<WritePlan>,
     call: CallContext,
     /// Empty if an earlier proposal is repeated.
     jobs: Vec<(Job, Evaluated)>,
@@ -294,7 +294,7 @@ impl Sequencer {
             let dots = DotRange::of(&group.writes);
             let owner = round.jobs.iter().position(|(_, done)| DotRange::of(&done.group) == dots);
             let job = owner.map(|at| &round.jobs[at].0);
-            let plan = job.map_or(&round.plan, |job| &job.permit.plan).clone();
+            let plan = WritePlan::clone(job.map_or(&round.plan, |job| &job.permit.plan));
             let call = job.map_or(round.call, |job| job.budget.left(self.env.now()));
             let group =
                 Group { writes: group.writes.clone(), write_id: group.write_id, basis: None };

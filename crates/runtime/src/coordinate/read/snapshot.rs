@@ -155,7 +155,7 @@ impl SnapshotReads {
             return None;
         }
         request.epoch = attempt.plan.epochs.of(self.env.dc());
-        self.read_located((attempt.table, attempt.vnode), request)?.ok()
+        self.read_located((attempt.table, attempt.vnode), request, false)?.ok()
     }
 
     /// Has the replicas catch up with each other and answer again. Returns `None` if none could.

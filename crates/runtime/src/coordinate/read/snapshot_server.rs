@@ -15,7 +15,7 @@ use super::SnapshotReads;
 use crate::cluster::TableRef;
 use crate::env::{Spawner, millis};
 use crate::net::Caller;
-use crate::replica::{Attempt, LocalRead};
+use crate::replica::{Attempt, LocalRead, Observed};
 
 /// A read of more elements than this does not run on a link's task.
 const INLINE_ELEMENTS: usize = 64;
@@ -45,22 +45,24 @@ impl SnapshotReads {
     /// The answer, unless it needs a wait for other replicas, the disk or a commit.
     pub(super) fn read_now(&self, request: &SnapshotRequest) -> Option<Answer> {
         match self.locate(request) {
-            Ok((table, vnode)) => self.read_located((&table, vnode), request),
+            Ok((table, vnode)) => self.read_located((&table, vnode), request, true),
             Err(refusal) => Some(Err(refusal)),
         }
     }
 
-    /// As [`Self::read_now`], for a caller that knows the request's table and vnode.
+    /// As [`Self::read_now`], for a caller that knows the request's table and vnode. Only an
+    /// answer that is compared has a digest and dots.
     pub(super) fn read_located(
         &self,
         (table, vnode): (&TableRef, VnodeId),
         request: &SnapshotRequest,
+        is_compared: bool,
     ) -> Option<Answer> {
         let has = |wanted| self.store.has_seen(table.keyspace.def.id, vnode, wanted);
         if !request.wanted.as_ref().is_none_or(has) {
             return None;
         }
-        match at_once(|| self.evaluate(table, vnode, request))? {
+        match at_once(|| self.evaluate(table, vnode, request, is_compared))? {
             Ok(Attempt::Done((snapshot, commit))) if self.store.is_settled(&commit) => {
                 Some(Ok(snapshot))
             }
@@ -100,12 +102,13 @@ impl SnapshotReads {
             if self.env.now() >= until {
                 return Err(Refusal::DeadlinePassed);
             }
-            let attempt = match at_once(|| self.evaluate(&table, vnode, &request)) {
+            let attempt = match at_once(|| self.evaluate(&table, vnode, &request, true)) {
                 Some(attempt) => attempt?,
                 None => {
                     let _permit = self.load.peer_limits().from_disk.acquire().await;
                     let (table, request) = (Arc::clone(&table), Arc::clone(&request));
-                    let job = self.off_thread(move |this| this.evaluate(&table, vnode, &request));
+                    let job =
+                        self.off_thread(move |this| this.evaluate(&table, vnode, &request, true));
                     job.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))??
                 }
             };
@@ -155,14 +158,17 @@ impl SnapshotReads {
         table: &TableRef,
         vnode: VnodeId,
         request: &SnapshotRequest,
+        is_compared: bool,
     ) -> Result<Attempt<(KeySnapshot, Commit)>, Refusal> {
         let SnapshotRequest { read, now, epoch, in_session, .. } = request;
         let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read.consistency));
         let check = || self.replica.check_read(keyspace, vnode, *epoch, class);
         check()?;
+        let observed = is_compared.then(|| Observed::new(*in_session));
         let row = RowKey { keyspace, table: table.def.id, vnode, key: read.key.clone() };
-        let done =
-            self.replica.timed(&row, |_| self.evaluator.read(table, read, *now, *in_session));
+        let done = self
+            .replica
+            .timed(&row, |_| self.evaluator.read_observed((table, vnode), read, *now, observed));
         // The vnode may have left this node since the check.
         let refusal = |why: String| check().err().unwrap_or(Refusal::Storage(why));
         let LocalRead { outcome, commit, clock, observed } =

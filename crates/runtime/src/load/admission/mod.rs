@@ -20,14 +20,15 @@
 #[cfg(test)]
 mod tests;
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use meridian_types::{Millis, Mutation, broken};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The maximum total size of admitted requests.
-pub(super) const MAX_BYTES: u64 = 256 << 20;
+/// The default limit on the total size of admitted requests.
+const MAX_BYTES: u64 = 256 << 20;
 
 /// The overhead of a request beyond its keys and values: its state machine and its entries in
 /// tables and queues.
@@ -57,7 +58,7 @@ const FULL_LAG_MS: u64 = 250;
 /// Why a request was refused. No work was done for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Overloaded {
-    /// More than [`MAX_BYTES`] wait.
+    /// More than [`Admission::max_bytes`] wait.
     Bytes,
     /// The expected wait exceeds the request's allowance.
     Wait {
@@ -66,9 +67,10 @@ pub(crate) enum Overloaded {
     },
 }
 
-/// The current duty cycle of the background threads.
+/// The admitted requests, and the measurements that predict their wait.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
+    max_bytes: OnceLock<u64>,
     waiting: AtomicU64,
     requests: AtomicU64,
     /// Bytes of requests that were answered since the start.
@@ -96,6 +98,14 @@ struct Tick {
 }
 
 impl Admission {
+    pub(crate) fn limit_to(&self, bytes: u64) {
+        self.max_bytes.get_or_init(|| bytes.max(1));
+    }
+
+    pub(super) fn max_bytes(&self) -> u64 {
+        self.max_bytes.get().copied().unwrap_or(MAX_BYTES)
+    }
+
     /// Admits or refuses a request. An admitted request must call [`Self::ended`] once.
     pub(crate) fn admit(&self, bytes: u64, left_ms: u64, now: Millis) -> Result<(), Overloaded> {
         let before = self.waiting.fetch_add(bytes, Ordering::Relaxed);
@@ -114,7 +124,7 @@ impl Admission {
 
     fn refusal(&self, before: u64, bytes: u64, left_ms: u64, now: Millis) -> Option<Overloaded> {
         // The first request is admitted whatever its size.
-        if before > 0 && before.saturating_add(bytes) > MAX_BYTES {
+        if before > 0 && before.saturating_add(bytes) > self.max_bytes() {
             return Some(Overloaded::Bytes);
         }
         let at_most_ms = left_ms / PART_FOR_WAITING;
@@ -215,7 +225,7 @@ impl Admission {
 
     /// How loaded the node is, in thousandths.
     pub(crate) fn load_permille(&self, now: Millis) -> u64 {
-        let bytes = 1_000 * self.waiting() / MAX_BYTES;
+        let bytes = 1_000 * self.waiting() / self.max_bytes();
         let lag = 1_000 * self.measured_lag_ms(now) / FULL_LAG_MS;
         bytes.max(lag).min(1_000)
     }

@@ -18,9 +18,9 @@ const SHARDS: usize = 32;
 /// or has a hint, so this bounds memory: 16,384 requests of 1 KiB take 16 MiB.
 pub(crate) const MAX_IN_FLIGHT: usize = 16_384;
 
-/// The total size of waiting keys and values above which new requests are refused. The count alone
+/// The default size of waiting keys and values above which new requests are refused. The count alone
 /// would not bound 8 MiB requests.
-pub(super) const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
+const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
 
 /// Identifies a waiting request in internode messages.
 pub(crate) type Call = u64;
@@ -31,6 +31,7 @@ pub(crate) struct InFlight<X: ?Sized> {
     next: AtomicU64,
     waiting: AtomicUsize,
     bytes: AtomicUsize,
+    max_bytes: AtomicUsize,
     closed: AtomicBool,
     timers: Timers,
 }
@@ -50,9 +51,18 @@ impl<X: ?Sized> InFlight<X> {
             next: AtomicU64::new(first),
             waiting: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
+            max_bytes: AtomicUsize::new(MAX_BYTES_IN_FLIGHT),
             closed: AtomicBool::new(false),
             timers: Timers::default(),
         }
+    }
+
+    pub(crate) fn limit_to(&self, bytes: usize) {
+        self.max_bytes.store(bytes.max(1), Ordering::Relaxed);
+    }
+
+    pub(super) fn max_bytes(&self) -> usize {
+        self.max_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn next_call(&self) -> Call {
@@ -61,7 +71,7 @@ impl<X: ?Sized> InFlight<X> {
 
     /// Whether there is room for another request.
     pub(super) fn has_room(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) < MAX_IN_FLIGHT && self.bytes() < MAX_BYTES_IN_FLIGHT
+        self.waiting.load(Ordering::Relaxed) < MAX_IN_FLIGHT && self.bytes() < self.max_bytes()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -71,7 +81,7 @@ impl<X: ?Sized> InFlight<X> {
     /// How full it is, in thousandths, by number or by bytes.
     pub(crate) fn fill_permille(&self) -> u64 {
         let permille = |part: usize, whole: usize| (1_000 * part / whole) as u64;
-        permille(self.len(), MAX_IN_FLIGHT).max(permille(self.bytes(), MAX_BYTES_IN_FLIGHT))
+        permille(self.len(), MAX_IN_FLIGHT).max(permille(self.bytes(), self.max_bytes()))
     }
 
     /// Bytes of the keys and values of those that wait.

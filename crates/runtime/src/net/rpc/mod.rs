@@ -18,7 +18,7 @@ use meridian_types::{Incarnation, NodeId};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Network};
-use in_flight::{InFlight, MAX_BYTES_IN_FLIGHT};
+use in_flight::InFlight;
 
 pub(crate) use awaited::Awaited;
 pub(crate) use exchange::{Exchange, RpcError};
@@ -94,7 +94,7 @@ impl Rpc {
             return Ok(());
         }
         let (queue, limit) = if self.in_flight.len() < MAX_IN_FLIGHT {
-            ("bytes in flight", MAX_BYTES_IN_FLIGHT)
+            ("bytes in flight", self.in_flight.max_bytes())
         } else {
             ("requests in flight", MAX_IN_FLIGHT)
         };

@@ -12,21 +12,20 @@ mod trial;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, VnodeClock};
-use meridian_evaluator::{Evaluation, Preparation, Settings, Snapshot, Stop, Write};
+use meridian_evaluator::{Evaluation, Preparation, Settings, Snapshot, Stop, Write, write_one_row};
 use meridian_service::{
     Effect, Interpreter, KeyOutcome, KeyVersion, ReadKey, RequestError, Results, Transaction,
     TransactionOutcome,
 };
-use meridian_store::{Commit, SlotWrite, Store};
-use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName};
+use meridian_store::{Commit, SlotKey, SlotWrite, Store};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName, VnodeId};
 use parking_lot::RwLock;
 
 use self::holds::KeyHolds;
 pub(crate) use self::holds::{Hold, Release, held_unit, keys_of};
-use self::observed::Observed;
+pub(crate) use self::observed::Observed;
 pub(crate) use self::retry::{reply_lost, saved_reply};
 use self::snapshot::SlotSnapshot;
 pub(crate) use self::trial::trial_of;
@@ -125,7 +124,7 @@ impl Evaluator {
     /// `overtakes` undecided ones, its increments cannot continue their totals.
     pub(crate) fn evaluate(
         &self,
-        table: &TableRef,
+        (table, vnode): (&TableRef, VnodeId),
         transaction: &Transaction,
         epoch: Option<Epoch>,
         overtakes: bool,
@@ -135,7 +134,7 @@ impl Evaluator {
             return Err(RequestError::InvalidArgument { what: "keys", why });
         };
         let (level, now) = (transaction.consistency, self.env.wall());
-        self.with_snapshot(table, (first, level), epoch, now, |snapshot| {
+        self.with_snapshot(table, (vnode, level), epoch, now, |snapshot| {
             if !transaction.read_only
                 && let Some(release) = self.holds.blocker(table, transaction)
             {
@@ -160,11 +159,21 @@ impl Evaluator {
         table: &TableRef,
         read: &ReadKey,
         now: Millis,
-        with_dots: bool,
     ) -> Result<Attempt<LocalRead>, RequestError> {
-        self.with_snapshot(table, (&read.key, read.consistency), None, now, |snapshot| {
+        self.read_observed((table, self.store.vnode_of(&read.key)), read, now, None)
+    }
+
+    /// As [`Self::read`], and adds the rows to `observed`.
+    pub(crate) fn read_observed(
+        &self,
+        (table, vnode): (&TableRef, VnodeId),
+        read: &ReadKey,
+        now: Millis,
+        observed: Option<Observed>,
+    ) -> Result<Attempt<LocalRead>, RequestError> {
+        self.with_snapshot(table, (vnode, read.consistency), None, now, |snapshot| {
             let settings = self.settings((table, &read.table), read.consistency, now);
-            snapshot.observed = Some(Observed::new(with_dots).into());
+            snapshot.observed = observed.map(Into::into);
             let outcome = match Evaluation::new(snapshot, settings).read(read) {
                 Ok(outcome) => Ok(outcome),
                 Err(Stop::Failed(error)) => Err(error),
@@ -208,16 +217,16 @@ impl Evaluator {
         counted.await.map_err(|aborted| failed(aborted.to_string()))?.map_err(failed)
     }
 
-    /// Locks the vnode of `key` for the duration of `body`.
+    /// Locks a vnode for the duration of `body`.
     fn with_snapshot<T>(
         &self,
         table: &TableRef,
-        (key, level): (&Bytes, ConsistencyLevel),
+        (vnode, level): (VnodeId, ConsistencyLevel),
         epoch: Option<Epoch>,
         now: Millis,
         body: impl FnOnce(&mut SlotSnapshot<'_, '_>) -> Result<Attempt<T>, Stop>,
     ) -> Result<Attempt<T>, RequestError> {
-        let place = (table.def.id, self.store.vnode_of(key));
+        let place = (table.def.id, vnode);
         let done = self.store.with_slot(place, epoch, now, |slot| {
             body(&mut SlotSnapshot {
                 slot,
@@ -258,13 +267,24 @@ impl Evaluator {
         transaction: &Transaction,
     ) -> Result<Uncommitted, Stop> {
         let is_unchanged = is_unchanged(snapshot, settings, transaction)?;
+        if is_unchanged
+            && !transaction.with_versions
+            && let Some((results, writes)) =
+                write_one_row(snapshot, &settings, &transaction.program)
+        {
+            return Ok(Uncommitted {
+                results: Some(results),
+                writes: writes_of(writes),
+                exist: Vec::new(),
+            });
+        }
         let mut evaluation = Evaluation::new(snapshot, settings);
         let interpreter = self.interpreter.read();
         let run = || evaluation.run_program(&transaction.program, interpreter.as_deref());
         let results = is_unchanged.then(run).transpose()?;
         let versioned = transaction.keys.iter().filter(|_| transaction.with_versions);
         let exist = versioned.map(|key| evaluation.exists(key)).collect::<Result<_, _>>()?;
-        Ok(Uncommitted { results, writes: writes_of(evaluation), exist })
+        Ok(Uncommitted { results, writes: writes_of(evaluation.finish()), exist })
     }
 }
 
@@ -282,9 +302,9 @@ fn is_unchanged(
     Ok(is_unchanged)
 }
 
-fn writes_of(evaluation: Evaluation<'_, SlotSnapshot<'_, '_>>) -> Vec<SlotWrite> {
+fn writes_of(writes: Vec<Write<SlotKey>>) -> Vec<SlotWrite> {
     let write = |Write { key, name, delta, stored, .. }| SlotWrite { key, name, delta, stored };
-    evaluation.finish().into_iter().map(write).collect()
+    writes.into_iter().map(write).collect()
 }
 
 /// A program that has run, with deltas that are not stored yet.

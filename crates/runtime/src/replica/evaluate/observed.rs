@@ -17,7 +17,7 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
-    pub(super) fn new(with_dots: bool) -> Self {
+    pub(crate) fn new(with_dots: bool) -> Self {
         Self { dots: with_dots.then(Context::default), ..Self::default() }
     }
 

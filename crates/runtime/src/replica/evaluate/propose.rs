@@ -1,6 +1,6 @@
 //! Evaluates transactions whose deltas a majority must accept before they are stored.
 
-use meridian_evaluator::{Evaluation, Settings, Stop, results_bytes};
+use meridian_evaluator::{Evaluation, Settings, Stop, results_bytes, write_one_row};
 use meridian_service::{RequestError, Results, Transaction};
 use meridian_store::SlotWrite;
 use meridian_types::{Epoch, RowKey};
@@ -29,7 +29,7 @@ impl Evaluator {
     ) -> Result<Attempt<Vec<Evaluated>>, RequestError> {
         let (key, now) = (first.keys.first().cloned().unwrap_or_default(), self.env.wall());
         let (keyspace, vnode) = (table.def.keyspace, self.store.vnode_of(&key));
-        self.with_snapshot(table, (&key, first.consistency), Some(epoch), now, |snapshot| {
+        self.with_snapshot(table, (vnode, first.consistency), Some(epoch), now, |snapshot| {
             if let Some(retried) = retry::earlier_attempt(snapshot, first)? {
                 return Ok(Attempt::Done(vec![retried]));
             }
@@ -59,6 +59,11 @@ impl Evaluator {
         if !is_unchanged(snapshot, settings, first)? {
             return Ok((vec![(None, 0)], Vec::new()));
         }
+        if others.is_empty()
+            && let Some((results, writes)) = write_one_row(snapshot, &settings, &first.program)
+        {
+            return Ok((vec![(Some(results), 1)], writes_of(writes)));
+        }
         let interpreter = self.interpreter.read();
         'again: loop {
             let (mut evaluation, mut done, mut before) =
@@ -82,7 +87,7 @@ impl Evaluator {
                     break;
                 }
             }
-            return Ok((done, writes_of(evaluation)));
+            return Ok((done, writes_of(evaluation.finish())));
         }
     }
 }

@@ -35,18 +35,25 @@ impl Evaluator {
                 .map_err(|it| self.replica.request_error(&it, transaction.consistency));
         }
         let (level, now) = (transaction.consistency, self.env.wall());
-        self.with_snapshot(table, (first, level), Some(epoch), now, |snapshot| {
-            if let Some(retried) = retry::earlier_attempt(snapshot, transaction)? {
-                return Ok(Attempt::Done(retried));
-            }
-            let mut settings = self.settings((table, &transaction.table), level, now);
-            settings.read_only = transaction.read_only;
-            settings.format = Format::InLane(lane);
-            let Uncommitted { results, writes, .. } = self.run(snapshot, settings, transaction)?;
-            let group = snapshot.slot.reserve(writes, staged, now);
-            let group = group.map_err(|error| Stop::Aborted(snapshot.error(&error)))?;
-            Ok(Attempt::Done(unstored(snapshot, results, group)))
-        })
+        self.with_snapshot(
+            table,
+            (self.store.vnode_of(first), level),
+            Some(epoch),
+            now,
+            |snapshot| {
+                if let Some(retried) = retry::earlier_attempt(snapshot, transaction)? {
+                    return Ok(Attempt::Done(retried));
+                }
+                let mut settings = self.settings((table, &transaction.table), level, now);
+                settings.read_only = transaction.read_only;
+                settings.format = Format::InLane(lane);
+                let Uncommitted { results, writes, .. } =
+                    self.run(snapshot, settings, transaction)?;
+                let group = snapshot.slot.reserve(writes, staged, now);
+                let group = group.map_err(|error| Stop::Aborted(snapshot.error(&error)))?;
+                Ok(Attempt::Done(unstored(snapshot, results, group)))
+            },
+        )
     }
 
     /// Stages one put or delete on an LWW or siblings table. It replaces every value of its key.

@@ -73,23 +73,29 @@ impl Evaluator {
             return Some(ProbeReply { clock: read.clock, entries, promise: None });
         }
         let mut stop = None;
-        let tried = self.with_snapshot(table, (key, trial.consistency), None, now, |snapshot| {
-            snapshot.read_entries = Some(ReadEntries::default().into());
-            let (mut settings, interpreter) = (
-                self.settings((table, &trial.table), trial.consistency, now),
-                self.interpreter.read(),
-            );
-            settings.is_trial = true;
-            stop = Evaluation::new(snapshot, settings)
-                .run_program(&trial.program, interpreter.as_deref())
-                .err();
-            let entries = snapshot.read_entries.take().unwrap_or_default().into_inner().entries;
-            Ok(Attempt::Done(ProbeReply {
-                clock: snapshot.slot.clock().clone(),
-                entries,
-                promise: None,
-            }))
-        });
+        let tried = self.with_snapshot(
+            table,
+            (self.store.vnode_of(key), trial.consistency),
+            None,
+            now,
+            |snapshot| {
+                snapshot.read_entries = Some(ReadEntries::default().into());
+                let (mut settings, interpreter) = (
+                    self.settings((table, &trial.table), trial.consistency, now),
+                    self.interpreter.read(),
+                );
+                settings.is_trial = true;
+                stop = Evaluation::new(snapshot, settings)
+                    .run_program(&trial.program, interpreter.as_deref())
+                    .err();
+                let entries = snapshot.read_entries.take().unwrap_or_default().into_inner().entries;
+                Ok(Attempt::Done(ProbeReply {
+                    clock: snapshot.slot.clock().clone(),
+                    entries,
+                    promise: None,
+                }))
+            },
+        );
         // Without the index, every trial of a push or pop would start another scan of a long list.
         if let Some(Stop::Needs(needed)) = stop
             && let Preparation { key, kind: Kind::LIST, selection: Some(selection), .. } = *needed

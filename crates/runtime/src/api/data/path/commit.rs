@@ -193,9 +193,9 @@ impl Committer {
         if !transaction.read_only || transaction.with_versions || !transaction.watched.is_empty() {
             self.replica.check_writable()?;
         }
-        let work = || self.work(table, transaction, (command, &edit));
+        let work = || self.work((table, vnode), transaction, (command, &edit));
         let evaluate = |epoch, overtakes| match table.is_typed() {
-            true => self.typed.evaluate(table, transaction, Some(epoch), overtakes),
+            true => self.typed.evaluate((table, vnode), transaction, Some(epoch), overtakes),
             false => {
                 let hold = self.typed.holds().blocker(table, transaction);
                 if let Some(release) = hold.filter(|_| !transaction.read_only) {
@@ -220,6 +220,7 @@ impl Committer {
             self.leadership.lead(&budget, &turn, work, evaluate).await?;
         let Evaluated { mut outcome, group, commit, clock, retried } = evaluated;
         let mut group = Group { writes: group, write_id: transaction.write_id, basis: None };
+        let session = session.map(|session| (session, Arc::clone(&clock)));
         if group.writes.is_empty() {
             let confirmed =
                 self.leadership.confirm(&budget, table, &permit, (&commit, &clock)).await;
@@ -229,10 +230,12 @@ impl Committer {
                 false => permit.basis(&clock),
                 true => permit.basis_of_retry().filter(|_| depends_on_state(transaction)),
             };
+            // The vnode's next write would have to copy a shared clock.
+            drop(clock);
             self.load.note_stored(table);
             self.leadership.replicate(&budget, &permit, &group, (commit, replication)).await?;
         }
-        if let Some(session) = session {
+        if let Some((session, clock)) = session {
             session.note_transaction((keyspace, vnode), &group.writes, &clock, level);
         }
         // A merge function may take long, so it runs outside the vnode's lock.
@@ -249,7 +252,7 @@ impl Committer {
     /// A transaction in the form in which it can wait for a vote.
     fn work(
         &self,
-        table: &Arc<TableRef>,
+        (table, vnode): (&Arc<TableRef>, VnodeId),
         transaction: &Transaction,
         (command, edit): (Option<&ValueCommand>, &Option<RowEdit>),
     ) -> Work {
@@ -271,7 +274,7 @@ impl Committer {
             (read.program, read.read_only) = (Program::Requests(Vec::new()), true);
             Box::new(move || {
                 let done = match table.is_typed() {
-                    true => typed.evaluate(&table, &read, None, false),
+                    true => typed.evaluate((&table, vnode), &read, None, false),
                     false => rows
                         .run_as_leader(&table, &read, (None, None), Mint::Stored(Epoch(0)))
                         .map(Attempt::Done),

@@ -114,7 +114,7 @@ impl Dispatcher {
             }
             other => session.split_for_write(task.table.def.keyspace, task.vnode, other.level()),
         };
-        let origin = Origin { read_at, ..scope.origin };
+        let origin = &Origin { read_at, ..*scope.origin };
         let result = self.execute(Scope { origin, session: Some(&part), ..scope }, task).await;
         session.merge(part);
         result
@@ -149,7 +149,7 @@ impl Dispatcher {
         command: ValueCommand,
     ) -> Result<(), RequestError> {
         let task = Task { table, vnode, strategy: &Strategy::Paxos(Cow::Owned(command)) };
-        let scope = Scope { budget, origin: Origin::CLIENT, session: None };
+        let scope = Scope { budget, origin: &Origin::CLIENT, session: None };
         Box::pin(self.execute(scope, task)).await.map(drop)
     }
 
@@ -225,7 +225,7 @@ impl Dispatcher {
         let named = task.strategy.with_write_id(|| id);
         let (task, since, minter) =
             (Task { strategy: &named, ..task }, self.env.now(), attempt.minter);
-        let origin = Origin { attempt: Some(&attempt), ..scope.origin };
+        let origin = &Origin { attempt: Some(&attempt), ..*scope.origin };
         let reply = pin_with(|| self.execute_on(Scope { origin, ..scope }, task, minter));
         let place = (&**task.table, task.vnode, command.level);
         let error = match self.leaders.unless_silent(place, minter, reply).await {
@@ -255,7 +255,7 @@ impl Dispatcher {
     async fn submit(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
         let strategy = &task.strategy.with_write_id(|| WriteId(self.env.fresh_uuid()));
         let send = |table, node, submission| async move {
-            let origin = Origin { submission: Some(submission), ..scope.origin };
+            let origin = &Origin { submission: Some(submission), ..*scope.origin };
             let task = Task { table: &table, vnode: task.vnode, strategy };
             self.execute_on(Scope { origin, ..scope }, task, node).await
         };

@@ -20,6 +20,7 @@ mod serial_batch;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_base::boxed::pin_with;
 use meridian_evaluator::check_count;
 use meridian_service::{CallContext, Effect, RequestError, Transaction, TransactionOutcome};
 use meridian_types::WriteId;
@@ -36,7 +37,7 @@ use scope::Scope;
 pub(crate) use serial_batch::SerialBatches;
 
 use super::command::{Command, Reply};
-use super::many::{MAX_ANSWER_BYTES, read_in_order, sent_together};
+use super::many::{MAX_ANSWER_BYTES, run_steps, sent_together};
 use super::released::unexpected_reply;
 use super::resolve::Resolver;
 use super::serial::scope_of;
@@ -48,11 +49,21 @@ use crate::load::{Budget, Load};
 /// The first pause before a command is repeated, in milliseconds. It doubles.
 const RETRY_PAUSE_MS: u64 = 5;
 
+/// How the commands of a batch relate to each other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// The keys of one request run concurrently, fail separately, and share the limit of a reply.
+    Keys,
+    /// Requests of a pipeline have a reply each. Ordered ones take effect one after another.
+    Pipeline { is_ordered: bool },
+    /// All apply or none.
+    Atomic,
+}
+
 /// Commands that share an admission, a deadline and a session.
 pub(crate) struct Batch<'a> {
     pub(crate) commands: SmallVec<[Command; 1]>,
-    /// Whether all commands apply or none. Otherwise they run concurrently and fail separately.
-    pub(crate) is_atomic: bool,
+    pub(crate) mode: Mode,
     /// The tokens of the client's session.
     pub(crate) session: Option<Vec<Bytes>>,
     origin: Origin<'a>,
@@ -60,7 +71,7 @@ pub(crate) struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     pub(crate) fn new(origin: Origin<'a>) -> Self {
-        Self { commands: SmallVec::new(), is_atomic: false, session: None, origin }
+        Self { commands: SmallVec::new(), mode: Mode::Keys, session: None, origin }
     }
 }
 
@@ -107,7 +118,7 @@ impl RequestPath {
     pub(crate) async fn run(
         &self,
         mut call: CallContext,
-        Batch { commands, is_atomic, session, origin }: &mut Batch<'_>,
+        Batch { commands, mode, session, origin }: &mut Batch<'_>,
     ) -> Result<Replies, RequestError> {
         check_count(commands.len(), &self.env.options().limits)?;
         let sizes = commands.iter().map(Command::size);
@@ -122,11 +133,11 @@ impl RequestPath {
         let open = |tokens| OpenSession::open(key, tokens, &self.env);
         let session = session.as_deref().map(open).transpose()?;
         let budget = Budget::new(&call, now);
-        let scope = Scope { budget, origin: *origin, session: session.as_ref() };
+        let scope = Scope { budget, origin, session: session.as_ref() };
         let results = match &mut commands[..] {
-            all if *is_atomic => Box::pin(self.run_atomically(scope, all)).await?,
+            all if *mode == Mode::Atomic => Box::pin(self.run_atomically(scope, all)).await?,
             [only] => smallvec![self.run_command(scope, only).await],
-            all => Box::pin(self.run_concurrently(scope, all)).await,
+            all => Box::pin(self.run_separately(scope, all, *mode)).await,
         };
         Ok(Replies { results, session: session.map(|session| session.seal(key)) })
     }
@@ -138,18 +149,28 @@ impl RequestPath {
         transaction: Transaction,
         origin: Origin<'_>,
     ) -> Result<TransactionOutcome, RequestError> {
-        let scope = Scope { budget: Budget::new(call, self.env.now()), origin, session: None };
+        let scope =
+            Scope { budget: Budget::new(call, self.env.now()), origin: &origin, session: None };
         Box::pin(self.run_command(scope, &mut Command::Program(transaction))).await?.into_program()
     }
 
-    async fn run_concurrently(&self, scope: Scope<'_>, commands: &mut [Command]) -> Results {
+    async fn run_separately(
+        &self,
+        scope: Scope<'_>,
+        commands: &mut [Command],
+        mode: Mode,
+    ) -> Results {
         let size = |result: &Result<Reply, RequestError>| match result {
             Ok(Reply::Value(reply)) => reply.values.iter().map(|it| it.value.len()).sum(),
             _ => 0,
         };
         let (count, mut rest) = (commands.len(), commands.iter_mut());
-        let runs = std::iter::from_fn(move || Some(self.run_command(scope, rest.next()?)));
-        let mut results = sent_together(read_in_order(runs, MAX_ANSWER_BYTES, size)).await;
+        let runs = std::iter::from_fn(move || {
+            rest.next().map(|it| pin_with(|| self.run_command(scope, it)))
+        });
+        let room = if mode == Mode::Keys { MAX_ANSWER_BYTES } else { usize::MAX };
+        let is_ordered = mode == Mode::Pipeline { is_ordered: true };
+        let mut results = sent_together(run_steps(runs, (room, size), is_ordered)).await;
         results.resize_with(count, || Err(RequestError::AnswerFull { limit: MAX_ANSWER_BYTES }));
         results.into()
     }

@@ -30,7 +30,7 @@ impl Origin<'_> {
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     pub(super) budget: Budget,
-    pub(super) origin: Origin<'a>,
+    pub(super) origin: &'a Origin<'a>,
     pub(super) session: MaybeSession<'a>,
 }
 

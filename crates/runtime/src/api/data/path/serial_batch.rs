@@ -113,7 +113,7 @@ impl SerialBatches {
         read: &ValueCommand,
     ) -> Result<Option<u64>, RequestError> {
         let read = Command::Value(read.clone());
-        let scope = Scope { budget, origin: Origin::CLIENT, session: None };
+        let scope = Scope { budget, origin: &Origin::CLIENT, session: None };
         let reply = self.dispatcher.dispatch(scope, &self.planner.plan(&read, false)?).await?;
         Ok(version_of(reply.into_value()?.context))
     }

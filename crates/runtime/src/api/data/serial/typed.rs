@@ -31,7 +31,7 @@ impl SerialOps {
         let turn = self.leadership.prepare(&budget, &turn, Ordering::Unordered).await?;
         let now = self.env.wall();
         let LocalRead { outcome, commit, clock, .. } =
-            without_index(target, self.evaluator.read(table, &read, now, false)?)?;
+            without_index(target, self.evaluator.read(table, &read, now)?)?;
         self.leadership.confirm(&budget, table, &turn, (&commit, &clock)).await?;
         let state = match outcome.map(string_values) {
             Ok(values) => {

@@ -178,9 +178,12 @@ impl WaitLineHost {
     fn length(&self, table: &TableRef, line: &LineId) -> Counted {
         let length = ListCommand::new(line.key.clone(), ListOperation::Length)
             .into_transaction(line.table.clone(), ConsistencyLevel::LocalOne);
-        let counted = self.evaluator.evaluate(table, &length, None, false).and_then(|attempt| {
-            map_done(attempt, |done| Ok(Some(ListOutcome::try_from(done.outcome?)?.length)))
-        });
+        let counted = self
+            .evaluator
+            .evaluate((table, self.store.vnode_of(&line.key)), &length, None, false)
+            .and_then(|attempt| {
+                map_done(attempt, |done| Ok(Some(ListOutcome::try_from(done.outcome?)?.length)))
+            });
         match counted {
             Err(RequestError::Mistyped(_)) => Ok(Attempt::Done(None)),
             counted => counted,
@@ -191,7 +194,7 @@ impl WaitLineHost {
         let part = if is_exact { KeyPart::Count } else { KeyPart::Kind };
         let (key, consistency) = (line.key.clone(), ConsistencyLevel::LocalOne);
         let read = ReadKey { table: line.table.clone(), key, field: None, part, consistency };
-        map_done(self.evaluator.read(table, &read, self.env.wall(), false)?, |done| {
+        map_done(self.evaluator.read(table, &read, self.env.wall())?, |done| {
             let key = done.outcome?;
             Ok(key.kind.map_or(Some(0), |it| (it == Kind::SortedSet).then(|| key.count.max(1))))
         })

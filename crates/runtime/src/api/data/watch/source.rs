@@ -358,8 +358,7 @@ impl WatchSource {
                 part: KeyPart::Page { after, limit },
                 consistency: ConsistencyLevel::LocalOne,
             };
-            let Attempt::Done(done) = self.evaluator.read(table, &read, self.env.wall(), false)?
-            else {
+            let Attempt::Done(done) = self.evaluator.read(table, &read, self.env.wall())? else {
                 return Err(failed("a page of a key could not be read at once"));
             };
             let page = done.outcome?;
