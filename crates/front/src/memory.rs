@@ -56,6 +56,9 @@ struct Holders {
     is_busy: bool,
     /// Whether a large request has ended since the last tick.
     has_served: bool,
+    last_ticket: u64,
+    /// The ticket of the upload that had waited longest. It does not pause, or larger ones would starve it.
+    favoured: Option<u64>,
 }
 
 struct Holder {
@@ -65,6 +68,8 @@ struct Holder {
     stalled_ticks: u32,
     /// The tasks that wait for room: one for each request.
     paused: Vec<Waker>,
+    /// Its place in the line, from its first pause until a buffer shrinks.
+    ticket: Option<u64>,
 }
 
 impl Holders {
@@ -90,6 +95,8 @@ impl Drop for Running<'_> {
         holders.has_served |= self.1 >= PROGRESS_BYTES;
         if holders.is_busy && holders.running <= limit / RUNNING_SHARE / 2 {
             holders.is_busy = false;
+            let waiting = holders.all.values().filter(|it| !it.paused.is_empty());
+            holders.favoured = waiting.filter_map(|it| it.ticket).min();
             holders.resume(usize::MAX);
         }
     }
@@ -151,7 +158,7 @@ impl ClientMemory {
         // While uploads complete, a paused one only waits for its turn.
         let is_stuck = !std::mem::take(&mut holders.has_served) && !holders.is_busy;
         // All stalled holders go: paused ones would fill a smaller gap at once.
-        for Holder { account, idle_ticks, stalled_ticks, paused } in holders.all.values_mut() {
+        for Holder { account, idle_ticks, stalled_ticks, paused, .. } in holders.all.values_mut() {
             *idle_ticks = idle_ticks.saturating_add(is_stuck.into());
             *stalled_ticks = stalled_ticks.saturating_add(paused.is_empty().into());
             if account.moved.load(Relaxed) >= PROGRESS_BYTES {
@@ -177,8 +184,11 @@ impl ClientMemory {
                 idle_ticks: 0,
                 stalled_ticks: 0,
                 paused: Vec::new(),
+                ticket: None,
             };
-            holders.all.insert((after, id), holder.unwrap_or_else(new));
+            let mut holder = holder.unwrap_or_else(new);
+            holder.ticket.take_if(|_| to < from);
+            holders.all.insert((after, id), holder);
         }
         let counted = holders.counted();
         account.is_in_excess.store(to > from && counted / HARD_FACTOR > self.limit, Relaxed);
@@ -286,9 +296,14 @@ impl Held {
             || self.bytes >= PROGRESS_BYTES
                 && holders.counted() > pool.limit
                 && holders.all.keys().next_back() != Some(&own);
-        let Some(Holder { paused, .. }) = holders.all.get_mut(&own).filter(|_| must_wait) else {
+        let Holders { all, last_ticket, favoured, .. } = &mut *holders;
+        let Some(Holder { paused, ticket, .. }) = all.get_mut(&own).filter(|_| must_wait) else {
             return Poll::Ready(Ok(()));
         };
+        *last_ticket += 1;
+        if Some(*ticket.get_or_insert(*last_ticket)) == *favoured {
+            return Poll::Ready(Ok(()));
+        }
         self.account.check()?;
         if !paused.iter().any(|task| task.will_wake(cx.waker())) {
             paused.push(cx.waker().clone());
@@ -336,13 +351,14 @@ mod tests {
 
     #[test]
     fn uploads_wait_for_running_requests_without_being_closed() {
-        let (pool, held) = holders([5 * MIB, 5 * MIB, 2 * FREE_BYTES, 100]);
+        let (pool, held) = holders([MIB, 6 * MIB, 5 * MIB, 2 * FREE_BYTES, 100]);
         let running = pool.run(MIB);
-        assert_eq!(held.each_ref().map(may_read), [false, false, false, true]);
+        assert_eq!(held.each_ref().map(may_read), [false, false, false, false, true]);
         (0..2 * PAUSED_TICKS).for_each(|_| pool.tick());
         assert!(held.iter().all(may_wait));
         drop(running);
-        assert_eq!(held.iter().filter(|it| may_read(it)).count(), 3);
+        // The pool is still full, so of the large uploads only the oldest and the largest go on.
+        assert_eq!(held.each_ref().map(may_read), [true, true, false, true, true]);
     }
 
     #[test]
