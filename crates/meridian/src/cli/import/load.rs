@@ -321,6 +321,10 @@ impl Loader<'_> {
             match verdict {
                 Verdict::Write => rows.push(row),
                 Verdict::Expired => stored.expired += 1,
+                // This method counts keys, not their elements.
+                Verdict::Conflict(why)
+                    if matches!(self.method, Method::Keys { .. })
+                        && stored.failed.last().is_some_and(|last| last.1 == why) => {}
                 Verdict::Conflict(why) => stored.failed.push((row.line, why)),
             }
         }
