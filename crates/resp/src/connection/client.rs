@@ -37,7 +37,7 @@ use crate::commands::connection::Login;
 use crate::commands::plan::{Flags, Plan};
 use crate::commands::session::{ReplyMode, Session};
 use crate::commands::shared::clients::{Client, Ending, Interrupt};
-use crate::commands::shared::subscriber::{Subscriber, Subscription};
+use crate::commands::shared::subscriber::{Subscriber, Subscription, messages};
 use crate::commands::spec::{Command, Spec, find_command};
 
 /// A connection starts no command while it expects more than this from the earlier ones.
@@ -56,20 +56,7 @@ const BEFORE_LOGIN: FrameLimits =
 pub(crate) async fn serve_client(port: Port, mut stream: Stream, peer: SocketAddr) {
     let executor = &*port.executor;
     let closing = port.stopping.child_token();
-    let client = Client {
-        peer,
-        local: stream.socket().local_addr().ok(),
-        since: Instant::now(),
-        is_subscribed: false,
-        blocked: None,
-        closing: closing.clone(),
-        principal: None,
-        name: String::new(),
-        library: String::new(),
-        library_version: String::new(),
-        database: "0".to_owned(),
-        protocol: 2,
-    };
+    let client = Client::new(peer, stream.socket().local_addr().ok(), closing.clone());
     let id = executor.shared.clients.enter(client);
     match Session::new(id, port.in_cluster, &executor.shared) {
         Ok(session) => {
@@ -94,14 +81,6 @@ pub(crate) async fn serve_client(port: Port, mut stream: Stream, peer: SocketAdd
 /// A write that wrote nothing will never write anything.
 fn progress(written: usize) -> io::Result<()> {
     if written == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) }
-}
-
-/// Resolves when the subscriber has messages or has overflowed.
-async fn messages(subscriber: Option<&Subscriber>) {
-    match subscriber {
-        Some(subscriber) => subscriber.changed().await,
-        None => std::future::pending().await,
-    }
 }
 
 /// A parsed command that may have to wait for earlier ones.

@@ -40,6 +40,27 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    pub(crate) fn new(
+        peer: SocketAddr,
+        local: Option<SocketAddr>,
+        closing: CancellationToken,
+    ) -> Self {
+        Self {
+            peer,
+            local,
+            since: Instant::now(),
+            is_subscribed: false,
+            blocked: None,
+            closing,
+            principal: None,
+            name: String::new(),
+            library: String::new(),
+            library_version: String::new(),
+            database: "0".to_owned(),
+            protocol: 2,
+        }
+    }
+
     pub(crate) fn user(&self) -> &str {
         self.principal.as_ref().map_or(meridian_auth::DEFAULT_USER, Principal::name)
     }

@@ -86,6 +86,14 @@ pub(crate) struct Subscriber {
     names: [BTreeSet<Name>; 2],
 }
 
+/// Resolves when the subscriber has messages or has overflowed.
+pub(crate) async fn messages(subscriber: Option<&Subscriber>) {
+    match subscriber {
+        Some(subscriber) => subscriber.changed().await,
+        None => std::future::pending().await,
+    }
+}
+
 impl Subscriber {
     pub(crate) fn new(connection: u64, channels: &Arc<Channels>) -> Self {
         let (channels, mailbox) = (Arc::clone(channels), Arc::default());
