@@ -60,13 +60,14 @@ async fn many_clients_with_large_values_stay_within_the_budget() {
     let resident = || metric(&server, "process_resident_memory_bytes");
     let (value, address, idle) = (&"v".repeat(200 << 10), &server.resp, resident());
     let most = std::thread::scope(|scope| {
-        let write = |key: usize| resp(address, &["SET", &key.to_string(), value]).unwrap();
-        // A busy machine refuses some writes.
-        let client =
-            move |at: usize| (0..5_usize).filter(|round| write(5 * at + round) == "+OK").count();
+        let write = |key: usize| resp(address, &["SET", &key.to_string(), value]).ok();
+        // A busy machine refuses some writes, and resets some of so many new connections.
+        let client = move |at: usize| {
+            (0..5_usize).filter(|round| write(5 * at + round).as_deref() == Some("+OK")).count()
+        };
         let clients = Vec::from_iter((0..500).map(|at| scope.spawn(move || client(at))));
         let written: usize = clients.into_iter().map(|it| it.join().unwrap()).sum();
-        assert!(written > 0);
+        assert!(written > 500, "{written}");
         resident()
     });
     assert!(most < idle + (256 << 20), "{idle} bytes grew to {most}");
