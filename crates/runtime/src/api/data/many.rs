@@ -149,7 +149,12 @@ mod tests {
             let step = |_| {
                 Box::pin(async {
                     begun.set(begun.get() + 1);
-                    tokio::task::yield_now().await;
+                    let mut polls = [Poll::Pending].into_iter();
+                    poll_fn(|cx| {
+                        cx.waker().wake_by_ref();
+                        polls.next().unwrap_or(Poll::Ready(()))
+                    })
+                    .await;
                     begun.get()
                 })
             };
