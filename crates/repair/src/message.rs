@@ -275,6 +275,8 @@ pub struct PullPage {
     /// Nothing is told: what the puller lacks was forgotten here when it had it, so it must pull in full, to see go
     /// what went (rule 8).
     pub must_sweep: bool,
+    /// In a full pull: what every replica had when tombstones were collected, unless the puller has it all.
+    pub collected: VnodeClock,
     /// On a first page within a datacenter: the peer's vote record, read before its clock.
     pub vote_record: Bytes,
 }

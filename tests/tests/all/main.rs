@@ -32,6 +32,7 @@ mod membership;
 mod merge_functions;
 mod merge_limits;
 mod merge_upgrade;
+mod old_copies;
 mod operations;
 mod pipelines;
 mod process_kills;

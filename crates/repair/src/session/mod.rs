@@ -219,7 +219,7 @@ enum State {
     Passing {
         until: Option<PullPosition>,
         all: bool,
-        page: PullPage,
+        page: Box<PullPage>,
     },
     /// A page's rows are being joined; then the next page.
     Joining {
@@ -404,7 +404,7 @@ impl PullSession {
             return self.join(page, now, out);
         };
         out.push(PullAction::Pass { until: until.clone(), clock: clock.clone() });
-        self.state = State::Passing { until, all, page };
+        self.state = State::Passing { until, all, page: Box::new(page) };
     }
 
     /// What is alike is gone by, or must come all the same.
@@ -423,7 +423,7 @@ impl PullSession {
             return self.go_on(now, out);
         }
         self.after = until;
-        self.join(page, now, out);
+        self.join(*page, now, out);
     }
 
     fn join(&mut self, page: PullPage, now: Millis, out: &mut Vec<PullAction>) {

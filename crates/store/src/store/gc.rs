@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use meridian_crdt::{Actor, Closing, DotSet, Evidence, VnodeClock};
+use meridian_lsm::WriteBatch;
 use meridian_types::{
     EndedLives, Incarnation, KeyspaceId, Lives, Millis, Mutation, NodeId, Verdict, VnodeId, broken,
 };
@@ -125,8 +126,8 @@ impl Store {
         self.owners.tables.find_vnodes(after, limit, has_garbage)
     }
 
-    /// Whether a replica with this clock lacks dots that it had when tombstones were collected
-    /// here. It was then restored from an older copy, and needs a full sync.
+    /// Whether a replica with this clock lacks dots that every replica had when tombstones were
+    /// collected. It then needs a full sync.
     #[must_use]
     pub fn lacks_forgotten(
         &self,
@@ -136,6 +137,25 @@ impl Store {
     ) -> bool {
         let vnodes = self.owners.tables.vnodes_with(keyspace, &[vnode]);
         vnodes.is_ok_and(|it| !it.lock(vnode).gc.agreed().is_covered_by(clock))
+    }
+
+    /// Adopts a peer's [`crate::VnodePage::collected`]. Call it before the page is joined: this
+    /// replica gets the dots of those tombstones, but cannot pass the deletes on either.
+    ///
+    /// # Errors
+    /// The vnode is not owned, or the record cannot be written.
+    pub fn inherit_collected(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        collected: &VnodeClock,
+    ) -> Result<(), StoreError> {
+        let vnodes = self.owners.tables.vnodes_with(keyspace, &[vnode])?;
+        let (mut locked, mut batch) =
+            (self.owners.writer.lock_owned(&vnodes, vnode)?, WriteBatch::new());
+        self.owners.collected_keys.note_unlisted(&locked, collected.dots());
+        locked.note_agreed(&mut batch, collected);
+        if batch.is_empty() { Ok(()) } else { locked.write_unseen(batch) }
     }
 
     /// Runs a part of a pass that collects the tombstones which every replica durably has. An error

@@ -43,6 +43,9 @@ pub struct VnodePage {
     pub rows: Vec<(TableId, Bytes, Row)>,
     /// Closed lives that the puller's clock does not name.
     pub closings: Vec<Closing>,
+    /// What every replica had when tombstones were collected, if the puller lacks some of it. Such
+    /// a puller may have deleted values, even if it is new, so only a full pull gets rows.
+    pub collected: VnodeClock,
     /// Where the next page starts; `None` after the last. Opaque: give it back as `after`.
     pub next: Option<(TableId, Bytes)>,
     /// Bytes of the rows, as far as they count against what was asked for.
@@ -56,9 +59,20 @@ pub struct VnodePage {
 
 impl VnodePage {
     fn empty(clock: Arc<VnodeClock>, standing: PeerStanding, fence: Epoch) -> Self {
-        let (rows, closings) = (Vec::new(), Vec::new());
+        let (rows, closings, collected) = Default::default();
         let (bytes, rows_examined, same) = (0, 0, 0);
-        Self { clock, standing, fence, rows, closings, next: None, bytes, rows_examined, same }
+        Self {
+            clock,
+            standing,
+            fence,
+            rows,
+            closings,
+            collected,
+            next: None,
+            bytes,
+            rows_examined,
+            same,
+        }
     }
 }
 
@@ -81,12 +95,15 @@ impl PullServer<'_> {
         let Wanted { keyspace, vnode, puller, full, max_bytes, held } = wanted;
         let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let place = (keyspace, vnode);
-        let (clock, standing, fence, snapshot, rows, closings) = {
+        let (clock, standing, fence, snapshot, rows, closings, collected) = {
             let locked = vnodes.lock(vnode);
             let closings = self.retired.closings_for(place, locked.clock(), puller)?;
             let standing = vnodes.peer_standing(&locked);
             let is_proven = standing.kind != VnodeKind::Rebuilding;
-            let rows = if full || !is_proven || search == Search::Scan {
+            let collected = Some(locked.gc.agreed()).filter(|it| !it.is_covered_by(puller));
+            let rows = if collected.is_some() && !full {
+                Rows::None
+            } else if full || !is_proven || search == Search::Scan {
                 Rows::All(None)
             } else {
                 let missing = missing_dots(locked.clock(), puller, &closings);
@@ -101,10 +118,12 @@ impl PullServer<'_> {
                 }
             };
             let fence = vnodes.gate(vnode).map_or(Epoch(0), |gate| gate.fence);
-            (locked.clock().clone(), standing, fence, self.engine.snapshot(), rows, closings)
+            let (clock, collected) =
+                (locked.clock().clone(), collected.cloned().unwrap_or_default());
+            (clock, standing, fence, self.engine.snapshot(), rows, closings, collected)
         };
         let mut page = Pulling {
-            page: VnodePage { closings, ..VnodePage::empty(clock, standing, fence) },
+            page: VnodePage { closings, collected, ..VnodePage::empty(clock, standing, fence) },
             puller,
             full,
             bytes_left: max_bytes,

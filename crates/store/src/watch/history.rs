@@ -61,6 +61,13 @@ impl CollectedKeys {
         }
     }
 
+    /// Notes that another replica collected unknown keys among these dots.
+    pub(crate) fn note_unlisted(&self, vnode: &Vnode, dots: &DotSet) {
+        if let Some(list) = self.0.lock().vnodes.get_mut(&vnode.id()) {
+            list.earlier.union_with(dots);
+        }
+    }
+
     /// Takes over the list of the store that a split has replaced. `children` lists the children of
     /// a vnode, and `vnode_of` finds that of a stored key.
     pub(crate) fn inherit(

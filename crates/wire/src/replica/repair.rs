@@ -369,6 +369,10 @@ impl From<&PullPage> for v1::PulledPage {
             next: page.next.as_ref().map(Into::into),
             closings: page.closings.iter().map(Into::into).collect(),
             must_sweep: page.must_sweep,
+            collected: match page.collected.is_empty() {
+                true => Default::default(),
+                false => page.collected.to_bytes().into(),
+            },
             same: page.same as u64,
             vote_record: page.vote_record.clone(),
         }
@@ -396,6 +400,10 @@ impl TryFrom<v1::PulledPage> for PullPage {
             closings: closings?,
             next: page.next.map(Into::into),
             must_sweep: page.must_sweep,
+            collected: match page.collected.is_empty() {
+                true => Default::default(),
+                false => clock(&page.collected)?,
+            },
             same: size(page.same),
             vote_record: page.vote_record,
         })

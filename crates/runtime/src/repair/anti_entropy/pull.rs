@@ -344,7 +344,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Checks, before a page is joined, that both replicas agree on the retired incarnations.
+    /// Checks, before a page is joined, that both replicas agree on the retired incarnations, and
+    /// adopts what the peer knows of collected tombstones.
     async fn meet(
         self: &Arc<Self>,
         (keyspace, vnode): (KeyspaceId, VnodeId),
@@ -352,12 +353,17 @@ impl AntiEntropy {
     ) -> Result<(), String> {
         let own = self.store.clock(keyspace, vnode);
         let mut lives = page.clock.dots().actors().map(|(actor, _)| actor);
-        if page.closings.is_empty() && !lives.any(|life| own.dots().is_closed(life)) {
+        let has_retired = !page.closings.is_empty() || lives.any(|life| own.dots().is_closed(life));
+        if !has_retired && page.collected.is_empty() {
             return Ok(());
         }
         let (clock, closings) = (page.clock.clone(), page.closings.clone());
+        let collected = page.collected.clone();
         let met = self.off_thread(move |this| {
-            this.store.meet(keyspace, vnode, &clock, &closings).map_err(|error| error.to_string())
+            this.store
+                .meet(keyspace, vnode, &clock, &closings)
+                .and_then(|()| this.store.inherit_collected(keyspace, vnode, &collected))
+                .map_err(|error| error.to_string())
         });
         met.await.unwrap_or_else(|aborted| Err(aborted.to_string()))
     }

@@ -78,32 +78,12 @@ impl AntiEntropy {
         RepairReply::Differs { digests, unsound }
     }
 
-    /// The reply that demands a full pull. It goes to a replica that was restored from a copy older
-    /// than a tombstone collection, or that does not know yet that it lost the vnode: collection
-    /// waited for neither. A joining replica lacks those dots too, but has no old rows.
-    fn must_sweep(
-        &self,
-        peer: NodeId,
-        (keyspace, vnode): (KeyspaceId, VnodeId),
-        clock: &VnodeClock,
-    ) -> Option<PullPage> {
-        let view = self.cluster.catalog();
-        let known = view.keyspace(keyspace)?;
-        let holds = known.placement.replicas(vnode).contains(peer);
-        let is_new = !holds && (known.is_owner(vnode, peer) || clock.is_empty());
-        let lacks = !is_new && self.store.lacks_forgotten(keyspace, vnode, clock);
-        lacks.then(|| PullPage { must_sweep: true, ..PullPage::default() })
-    }
-
     pub(crate) fn serve_pull(&self, peer: NodeId, request: &PullRequest) -> RepairReply {
         let PullRequest { keyspace, vnode, clock, after, full, max_bytes, held } = request;
-        if !full && let Some(page) = self.must_sweep(peer, (*keyspace, *vnode), clock) {
-            return RepairReply::Page(page);
-        }
         let (place, bytes) = ((*keyspace, *vnode), (*max_bytes).min(PAGE_BYTES));
         let votes = after.is_none().then(|| self.votes_for(peer, place)).flatten();
         match self.page(place, clock, after.as_ref(), full.then_some(held), bytes) {
-            Ok(page) => RepairReply::Page(as_told(page, votes)),
+            Ok(page) => RepairReply::Page(as_told(page, votes, *full)),
             Err(error) => self.health.refuse_repair(&error),
         }
     }
@@ -132,10 +112,6 @@ impl AntiEntropy {
         let mut rows_left = PULL_ROWS_EXAMINED;
         let mut told = PulledPages::default();
         for (vnode, clock) in vnodes.iter().take(PULL_BATCH) {
-            if !full && let Some(page) = self.must_sweep(peer, (*keyspace, *vnode), clock) {
-                told.pages.push((*vnode, page));
-                continue;
-            }
             let held = held.iter().filter(|(of, _)| of == vnode).map(|(_, span)| span);
             let held = full.then(|| held);
             let votes = self.votes_for(peer, (*keyspace, *vnode));
@@ -153,7 +129,7 @@ impl AntiEntropy {
             }
             bytes_left = bytes_left.saturating_sub(page.bytes);
             rows_left = rows_left.saturating_sub(page.rows_examined);
-            told.pages.push((*vnode, as_told(page, votes)));
+            told.pages.push((*vnode, as_told(page, votes, *full)));
             if bytes_left == 0 || rows_left == 0 {
                 break;
             }
@@ -197,8 +173,11 @@ impl AntiEntropy {
     }
 }
 
-fn as_told(page: VnodePage, votes: Option<(Epoch, Bytes)>) -> PullPage {
-    let VnodePage { clock, standing, fence, rows, closings, next, same, .. } = page;
+fn as_told(page: VnodePage, votes: Option<(Epoch, Bytes)>, is_full: bool) -> PullPage {
+    let VnodePage { clock, standing, fence, rows, closings, collected, next, same, .. } = page;
+    if !is_full && !collected.is_empty() {
+        return PullPage { must_sweep: true, ..PullPage::default() };
+    }
     let row = |(table, key, row)| PulledRow { table, key, row };
     let (fence, vote_record) = votes.map_or((fence, Bytes::new()), |it| (it.0.min(fence), it.1));
     PullPage {
@@ -207,6 +186,7 @@ fn as_told(page: VnodePage, votes: Option<(Epoch, Bytes)>) -> PullPage {
         fence,
         rows: rows.into_iter().map(row).collect(),
         closings,
+        collected,
         next: next.map(|(table, at)| PullPosition { table, at }),
         must_sweep: false,
         same,

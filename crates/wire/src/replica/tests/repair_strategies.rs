@@ -170,6 +170,7 @@ fn pull_page() -> impl Strategy<Value = PullPage> {
     (at, vec(pulled_row(), 0..4), vec(closing(), 0..3), position).prop_map(
         |((clock, standing, (fence, must_sweep, same)), rows, closings, next)| PullPage {
             vote_record: fence.to_be_bytes().to_vec().into(),
+            collected: clock.clone(),
             clock,
             standing,
             fence: Epoch(fence),
