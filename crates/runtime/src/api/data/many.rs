@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::task::{Context, Poll};
 
 use futures::FutureExt;
-use futures::stream::{FuturesOrdered, StreamExt};
 use meridian_base::poll_set::PollSet;
 use meridian_transport::together;
 
@@ -45,26 +44,8 @@ pub(super) async fn read_in_order<F: Future>(
     room: usize,
     size: impl Fn(&F::Output) -> usize,
 ) -> Vec<F::Output> {
-    let mut reads = reads.into_iter().fuse();
-    let (mut taken, mut bytes, mut largest) = (Vec::new(), 0, 1);
-    let mut running = FuturesOrdered::new();
-    loop {
-        let assumed = if taken.len() < KNOWN_FROM { ASSUMED_BYTES.max(largest) } else { largest };
-        let at_once = (room.saturating_sub(bytes) / assumed).clamp(1, KEYS_AT_ONCE);
-        while running.len() < at_once
-            && let Some(read) = reads.next()
-        {
-            running.push_back(read);
-        }
-        let Some(result) = running.next().await else { return taken };
-        let weight = size(&result);
-        bytes += weight;
-        if bytes > room && !taken.is_empty() {
-            return taken;
-        }
-        largest = largest.max(weight);
-        taken.push(result);
-    }
+    let mut reads = reads.into_iter();
+    run_steps(std::iter::from_fn(move || reads.next().map(Box::pin)), (room, size), false).await
 }
 
 /// As [`read_in_order`]. If the steps are ordered, each starts once the one before it has ended or

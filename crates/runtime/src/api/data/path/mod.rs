@@ -37,7 +37,7 @@ use scope::Scope;
 pub(crate) use serial_batch::SerialBatches;
 
 use super::command::{Command, Reply};
-use super::many::{MAX_ANSWER_BYTES, read_in_order, run_steps, sent_together};
+use super::many::{MAX_ANSWER_BYTES, run_steps, sent_together};
 use super::released::unexpected_reply;
 use super::resolve::Resolver;
 use super::serial::scope_of;
@@ -168,12 +168,9 @@ impl RequestPath {
         let runs = std::iter::from_fn(move || {
             rest.next().map(|it| pin_with(|| self.run_command(scope, it)))
         });
-        let mut results = match mode {
-            Mode::Pipeline { is_ordered } => {
-                sent_together(run_steps(runs, (usize::MAX, size), is_ordered)).await
-            }
-            _ => sent_together(read_in_order(runs, MAX_ANSWER_BYTES, size)).await,
-        };
+        let room = if mode == Mode::Keys { MAX_ANSWER_BYTES } else { usize::MAX };
+        let is_ordered = mode == Mode::Pipeline { is_ordered: true };
+        let mut results = sent_together(run_steps(runs, (room, size), is_ordered)).await;
         results.resize_with(count, || Err(RequestError::AnswerFull { limit: MAX_ANSWER_BYTES }));
         results.into()
     }
