@@ -25,7 +25,7 @@ pub const DEFAULT_BYTES: usize = 1 << 30;
 /// Smaller buffers are not counted, so that ordinary requests neither lock nor wait.
 const FREE_BYTES: usize = 4 << 10;
 /// At this multiple of the limit, a connection that holds more cannot wait for its client.
-const HARD_FACTOR: usize = 3;
+const HARD_FACTOR: usize = 2;
 /// The limit of running requests is one part in so many of the limit.
 const RUNNING_SHARE: usize = 8;
 /// A holder makes progress whenever it has sent or received this much. Slow clients pause no smaller upload.
@@ -276,6 +276,7 @@ pub struct Held {
 
 impl Held {
     /// Sets the buffer's size.
+    #[inline]
     pub fn resize(&mut self, bytes: usize) {
         let bytes = if bytes > FREE_BYTES { bytes } else { 0 };
         if bytes != self.bytes {

@@ -61,7 +61,7 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 - 64 MiB of WAL buffers, and internode messages in flight
 - 128 MiB if `SPOP`, `ZPOPMIN` or similar commands are used on large sets
 - 68 MiB for cached merge results above 64 KiB
-- Running merge functions, and messages that wait for subscribers
+- Running merge functions
 
 ## Aliases
 

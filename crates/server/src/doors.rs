@@ -10,7 +10,7 @@ use meridian_resp::Server;
 use meridian_service::Service;
 use meridian_telemetry::{Door, Metrics};
 use meridian_tls::{Mode, NodeTls};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -83,7 +83,15 @@ impl std::fmt::Debug for Doors {
     }
 }
 
-async fn bind(
+/// Tokio's own backlog of 128 makes the kernel reset connections when many clients arrive at once.
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(4_096)
+}
+
+fn bind(
     options: &DoorsOptions,
     door: Door,
     address: Option<SocketAddr>,
@@ -95,7 +103,7 @@ async fn bind(
         return Err(DoorError::Public { door, address });
     }
     let why = |why| DoorError::Bind { door, address, why };
-    let listener = TcpListener::bind(address).await.map_err(why)?;
+    let listener = listen(address).map_err(why)?;
     let bound = listener.local_addr().map_err(why)?;
     Ok(Some((listener, bound)))
 }
@@ -167,10 +175,10 @@ impl Doors {
         let front =
             Front::new(service, metrics.requests().clone(), options.clone()).with_memory(memory);
         let redis = Server::new(front.clone(), metrics.scripts(), settings.order);
-        let resp = bind(&options, Door::Resp, options.resp).await?;
-        let shard = bind(&options, Door::RespCluster, options.resp_cluster).await?;
-        let rest = bind(&options, Door::Rest, options.rest).await?;
-        let grpc = bind(&options, Door::Grpc, options.grpc).await?;
+        let resp = bind(&options, Door::Resp, options.resp)?;
+        let shard = bind(&options, Door::RespCluster, options.resp_cluster)?;
+        let rest = bind(&options, Door::Rest, options.rest)?;
+        let grpc = bind(&options, Door::Grpc, options.grpc)?;
         let stopping = front.stopping().clone();
         let tls = settings.tls.filter(|tls| tls.options().clients != Mode::Off);
         let memory = Arc::clone(front.memory());

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use meridian_tests::eventually;
-use meridian_tests::sockets::resp;
+use meridian_tests::sockets::{Resp, resp};
 
 use crate::caches::start;
 use crate::config_keys::metric;
@@ -20,6 +20,7 @@ async fn stalled_clients_are_closed_and_others_are_served() {
     for (door, request) in [
         ("resp", "GET k\r\n".to_owned()),
         ("resp", format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${VALUE_BYTES}\r\n{half}")),
+        ("resp", format!("MULTI\r\n*2\r\n$4\r\nECHO\r\n${}\r\n{half}\r\n", half.len())),
         ("rest", format!("GET {rest}\r\n")),
         ("rest", format!("PUT {rest}content-length: {VALUE_BYTES}\r\n\r\n{half}")),
     ] {
@@ -60,15 +61,31 @@ async fn many_clients_with_large_values_stay_within_the_budget() {
     let resident = || metric(&server, "process_resident_memory_bytes");
     let (value, address, idle) = (&"v".repeat(200 << 10), &server.resp, resident());
     let most = std::thread::scope(|scope| {
-        let write = |key: usize| resp(address, &["SET", &key.to_string(), value]).ok();
-        // A busy machine refuses some writes, and resets some of so many new connections.
-        let client = move |at: usize| {
-            (0..5_usize).filter(|round| write(5 * at + round).as_deref() == Some("+OK")).count()
-        };
+        let write = |key: usize| resp(address, &["SET", &key.to_string(), value]).unwrap();
+        // A busy machine refuses some writes.
+        let client =
+            move |at: usize| (0..5_usize).filter(|round| write(5 * at + round) == "+OK").count();
         let clients = Vec::from_iter((0..500).map(|at| scope.spawn(move || client(at))));
         let written: usize = clients.into_iter().map(|it| it.join().unwrap()).sum();
         assert!(written > 500, "{written}");
         resident()
     });
     assert!(most < idle + (256 << 20), "{idle} bytes grew to {most}");
+}
+
+#[tokio::test]
+async fn stalled_subscribers_share_one_limit() {
+    let ((_folder, server), message) = (start("memory_mb = 256").await, "m".repeat(100 << 10));
+    let mut publisher = Resp::connect(&server.resp).unwrap();
+    let _stalled = ["a", "b", "c", "d", "e"].map(|channel| {
+        let mut subscriber = Resp::connect(&server.resp).unwrap();
+        subscriber.list(&["SUBSCRIBE", channel]).unwrap();
+        // This stays below the limit of one subscriber.
+        for _ in 0..300 {
+            publisher.tell(&["PUBLISH", channel, &message]).unwrap();
+        }
+        subscriber
+    });
+    let closed = || metric(&server, "meridian_door_slow_total{door=\"resp\"}");
+    eventually("stalled subscribers are closed", async || closed() > 0).await.unwrap();
 }

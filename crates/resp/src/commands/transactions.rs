@@ -17,12 +17,19 @@ const MIN_ARGUMENT_BYTES: usize = size_of::<Bytes>();
 #[derive(Debug, Default)]
 pub(crate) struct Block {
     commands: Vec<Vec<Bytes>>,
+    /// The size of all commands, and of those that were not refused.
     bytes: usize,
+    held_bytes: usize,
     /// Whether a command was refused.
     is_broken: bool,
 }
 
 impl Block {
+    /// The size of the queued commands.
+    pub(crate) const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
     /// Queues a command, if the block has room for it.
     pub(crate) fn add(&mut self, words: Vec<Bytes>, limits: &DoorLimits) -> Result<()> {
         let (most, most_bytes) = (limits.data.batch_keys, limits.request_bytes);
@@ -31,6 +38,7 @@ impl Block {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.commands.len() < most && self.bytes <= most_bytes {
             self.commands.push(words);
+            self.held_bytes = self.bytes;
             return Ok(());
         }
         self.fail();

@@ -2,11 +2,17 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::ready;
 
 use bytes::BytesMut;
 use meridian_front::memory::{Account, Held};
 use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::commands::session::Session;
+use crate::commands::shared::subscriber::Subscriber;
+use crate::commands::transactions::Block;
 
 /// The space for a read, until one has filled it. Thousands of connections may be idle.
 const FIRST_READ_BYTES: usize = 2 << 10;
@@ -33,9 +39,16 @@ impl BufferSizes {
     }
 
     /// Call before the connection waits. `queued` is the size of the replies that are not encoded yet.
-    pub(crate) fn update(&mut self, input: &mut BytesMut, output: &mut BytesMut, queued: usize) {
-        self.input.resize(input.len());
-        self.output.resize(output.len() + queued);
+    pub(crate) fn update(
+        &mut self,
+        input: &mut BytesMut,
+        output: &mut BytesMut,
+        queued: usize,
+        session: &Session,
+    ) {
+        self.input.resize(input.len() + session.block.as_ref().map_or(0, Block::held_bytes));
+        let messages = session.subscriber.as_ref().map_or(0, Subscriber::held_bytes);
+        self.output.resize(output.len() + queued + messages);
         if !self.has_grown && output.capacity() <= KEEP_BYTES {
             return;
         }
@@ -53,12 +66,16 @@ impl BufferSizes {
         reader: &mut (impl AsyncRead + Unpin),
         input: &mut BytesMut,
     ) -> io::Result<bool> {
-        poll_fn(|cx| self.input.poll_room(cx)).await?;
-        if input.capacity() - input.len() < self.read_bytes / 4 {
-            input.reserve(self.read_bytes);
-        }
-        self.has_grown |= input.capacity() > KEEP_BYTES;
-        let bytes = reader.read_buf(input).await?;
+        // The room may be gone by the time that the data arrives, so every poll asks for it.
+        let read = poll_fn(|cx| {
+            ready!(self.input.poll_room(cx))?;
+            if input.capacity() - input.len() < self.read_bytes / 4 {
+                input.reserve(self.read_bytes);
+            }
+            self.has_grown |= input.capacity() > KEEP_BYTES;
+            pin!(reader.read_buf(input)).poll(cx)
+        });
+        let bytes = read.await?;
         if input.len() == input.capacity() {
             self.read_bytes = READ_BYTES;
         }

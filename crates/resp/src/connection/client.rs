@@ -173,7 +173,8 @@ impl<'a> Connection<'a> {
         let closed = &mut when_woken(closing.cancelled());
         loop {
             poll_fn(|cx| self.advance(cx)).await;
-            sizes.update(&mut self.input, &mut self.output, self.pipeline.queued_bytes());
+            let queued = self.pipeline.queued_bytes();
+            sizes.update(&mut self.input, &mut self.output, queued, &self.session);
             self.interrupt_blocked(closing);
             if self.session.subscriber.as_ref().is_some_and(Subscriber::is_too_slow) {
                 port.metrics.slow.inc();
@@ -227,7 +228,7 @@ impl<'a> Connection<'a> {
                 if has_more {
                     return Ok(());
                 }
-                sizes.update(&mut self.input, &mut self.output, 0);
+                sizes.update(&mut self.input, &mut self.output, 0, &self.session);
             }
             let Self { input, output, reading, session, .. } = self;
             let may_read = *reading && output.len() < FLUSH_BYTES;

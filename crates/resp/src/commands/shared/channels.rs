@@ -85,7 +85,7 @@ impl Channels {
         let mut receivers = 0;
         let mut put = |mailboxes: &BTreeMap<u64, Arc<Mailbox>>, push: Bytes| {
             receivers += mailboxes.len();
-            mailboxes.values().for_each(|mailbox| mailbox.put(push.clone()));
+            mailboxes.values().for_each(|mailbox| mailbox.put(push.clone(), mailboxes.len()));
         };
         if let Some(mailboxes) = table.subscribers.get(&(kind, channel.clone())) {
             put(mailboxes, push(kind, &[channel, message]));

@@ -26,15 +26,17 @@ pub(crate) struct Mailbox {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    messages: VecDeque<Bytes>,
+    /// Each with this subscriber's share of its memory.
+    messages: VecDeque<(Bytes, usize)>,
     bytes: usize,
+    shares: usize,
     /// Whether the mailbox has overflowed. No later message may be sent then.
     is_broken: bool,
 }
 
 impl Mailbox {
-    /// Adds a message. An overflow closes the connection.
-    pub(crate) fn put(&self, message: Bytes) {
+    /// Adds a message that so many subscribers share. An overflow closes the connection.
+    pub(crate) fn put(&self, message: Bytes, receivers: usize) {
         let mut waiting = self.waiting.lock();
         if waiting.is_broken {
             return;
@@ -44,7 +46,9 @@ impl Mailbox {
             *waiting = Waiting { is_broken: true, ..Waiting::default() };
         } else {
             waiting.bytes = bytes;
-            waiting.messages.push_back(message);
+            let share = message.len() / receivers + MESSAGE_WEIGHT;
+            waiting.shares += share;
+            waiting.messages.push_back((message, share));
         }
         drop(waiting);
         self.changed.notify_one();
@@ -52,7 +56,8 @@ impl Mailbox {
 
     fn next(&self) -> Option<Bytes> {
         let mut waiting = self.waiting.lock();
-        let message = waiting.messages.pop_front()?;
+        let (message, share) = waiting.messages.pop_front()?;
+        waiting.shares -= share;
         waiting.bytes -= message.len() + MESSAGE_WEIGHT;
         Some(message)
     }
@@ -107,6 +112,11 @@ impl Subscriber {
     /// Waits for a message or an overflow.
     pub(crate) async fn changed(&self) {
         self.mailbox.changed.notified().await;
+    }
+
+    /// Its share of the memory of its unsent messages.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.mailbox.waiting.lock().shares
     }
 
     pub(crate) fn is_too_slow(&self) -> bool {
