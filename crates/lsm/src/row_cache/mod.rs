@@ -11,6 +11,7 @@
 //! depends only on the sequence of calls: shards are chosen by an unseeded hash.
 
 mod ranges;
+mod value;
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quick_cache::unsync::Cache;
 use quick_cache::{Equivalent, Weighter};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::batch::Op;
@@ -31,6 +33,7 @@ use crate::tree::Tree;
 
 pub use ranges::CachedScan;
 use ranges::Classes;
+use value::Value;
 
 const SHARDS: usize = 32;
 /// Write records per shard.
@@ -50,8 +53,9 @@ const MAX_MERGED: usize = 4 << 10;
 /// Every key that starts with a head must have that head.
 pub type HeadLen = fn(&[u8]) -> Option<usize>;
 
+/// Most keys are inline, which saves a lookup one miss in the CPU's cache.
 #[derive(PartialEq, Eq, Hash)]
-struct Key(u32, Box<[u8]>);
+struct Key(u32, SmallVec<[u8; 48]>);
 
 /// A borrowed [`Key`], with the same hash.
 #[derive(Hash)]
@@ -66,7 +70,7 @@ impl Equivalent<Key> for KeyRef<'_> {
 struct Entry {
     /// The first seqno at which the entry is valid.
     from: Seqno,
-    value: Option<Bytes>,
+    value: Option<Value>,
     /// For a head: the parts of its group that have no keys.
     empty: Classes,
 }
@@ -76,12 +80,14 @@ struct Weight;
 
 impl Weighter<Key, Entry> for Weight {
     fn weight(&self, key: &Key, entry: &Entry) -> u64 {
-        (OVERHEAD + key.1.len() + entry.value.as_ref().map_or(0, Bytes::len)) as u64
+        (OVERHEAD + key.1.len() + entry.value.as_deref().map_or(0, <[u8]>::len)) as u64
     }
 }
 
 struct Shard {
     entries: Cache<Key, Entry, Weight>,
+    /// The capacity before [`Db::scale_caches`].
+    full_bytes: u64,
     /// The highest seqno written to any key of each slot.
     written: [Seqno; SLOTS],
     hits: u64,
@@ -117,7 +123,13 @@ impl std::fmt::Debug for RowCache {
 
 impl Default for RowCache {
     fn default() -> Self {
-        let shard = |_| Shard { entries: new_entries(0), written: [0; SLOTS], hits: 0, misses: 0 };
+        let shard = |_| Shard {
+            entries: new_entries(0),
+            full_bytes: 0,
+            written: [0; SLOTS],
+            hits: 0,
+            misses: 0,
+        };
         Self { shards: Box::new(std::array::from_fn(shard).map(Mutex::new)) }
     }
 }
@@ -170,7 +182,7 @@ impl<'a> TreeCache<'a> {
     ) -> Result<Option<Bytes>, Error> {
         let (mut shard, slot, name) = self.lock(key);
         let entry = shard.entries.get(&name).filter(|entry| entry.from <= at);
-        let cached = entry.map(|entry| entry.value.clone());
+        let cached = entry.map(|entry| entry.value.as_ref().map(Value::to_bytes));
         shard.count(cached.is_some());
         let shard_lock = MutexGuard::mutex(&shard);
         drop(shard);
@@ -182,9 +194,9 @@ impl<'a> TreeCache<'a> {
         let from = shard.written[slot].max(self.since);
         if from <= at && fits(shard.entries.capacity(), key, value.as_deref()) {
             // A copy, because the value may be a slice of a whole block.
-            let value = value.as_deref().map(Bytes::copy_from_slice);
+            let value = value.as_deref().map(Value::new);
             let entry = Entry { from, value, empty: Classes::NONE };
-            shard.entries.insert(Key(name.0, key.into()), entry);
+            shard.entries.insert(Key(name.0, SmallVec::from_slice(key)), entry);
         }
         Ok(value)
     }
@@ -196,27 +208,27 @@ impl<'a> TreeCache<'a> {
         shard.written[slot] = shard.written[slot].max(seqno);
         let capacity = shard.entries.capacity();
         let Some(mut entry) = shard.entries.peek_mut(&name) else { return };
+        let merged;
         // The new value, if it is known.
         let next = match op.kind {
             // A later write overtook this one, and may have merged into a value that lacks it.
             _ if entry.from > seqno => None,
             ValueKind::Delete => Some(None),
-            ValueKind::Put if op.value.len() > MAX_VALUE => None,
-            ValueKind::Put => Some(Some(Bytes::copy_from_slice(op.value))),
+            ValueKind::Put => Some(Some(op.value)),
             ValueKind::Merge => {
                 let (base, operand) = (entry.value.as_deref(), std::iter::once(op.value));
                 let is_small = base.map_or(0, <[u8]>::len) + op.value.len() <= MAX_MERGED;
-                let merged = || merge(&self.tree.config_ref(), op.key, seqno, base, operand).ok();
-                // A copy, because the operator's buffer may have spare capacity.
-                let exact = |value: Option<Bytes>| value.as_deref().map(Bytes::copy_from_slice);
-                is_small.then(merged).flatten().map(exact)
+                let run = || merge(&self.tree.config_ref(), op.key, seqno, base, operand).ok();
+                merged = is_small.then(run).flatten();
+                merged.as_ref().map(Option::as_deref)
             }
         };
-        let Some(value) = next.filter(|value| fits(capacity, op.key, value.as_deref())) else {
+        let Some(value) = next.filter(|value| fits(capacity, op.key, *value)) else {
             drop(entry);
             return drop(shard.entries.remove(&name));
         };
-        (entry.from, entry.value) = (seqno, value);
+        entry.from = seqno;
+        Value::replace(&mut entry.value, value);
         drop(entry);
         // Growing an entry in place evicts nothing.
         if shard.entries.weight() > capacity {
@@ -230,7 +242,20 @@ impl Db {
     /// nothing. Only the trees passed to [`Db::cache_rows`] use it.
     pub fn set_row_cache_bytes(&self, bytes: u64) {
         for shard in self.core.shared.rows.shards.iter() {
-            shard.lock().entries = new_entries(bytes / SHARDS as u64);
+            let mut shard = shard.lock();
+            shard.full_bytes = bytes / SHARDS as u64;
+            shard.entries = new_entries(shard.full_bytes);
+        }
+    }
+
+    /// Limits the row cache and the block cache to a percentage of their sizes, at most 100. They
+    /// evict only what no longer fits.
+    pub fn scale_caches(&self, percent: u64) {
+        let percent = percent.min(100);
+        self.core.cache.scale(percent);
+        for mut shard in self.core.shared.rows.shards.iter().map(Mutex::lock) {
+            let bytes = shard.full_bytes.saturating_mul(percent) / 100;
+            shard.entries.set_capacity(bytes);
         }
     }
 

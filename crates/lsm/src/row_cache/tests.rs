@@ -57,3 +57,16 @@ fn writes_that_arrive_out_of_order_remove_the_entry() {
     let read = cache.get_or_read(b"k", 2, || Ok(Some("stored".into())));
     assert_eq!(read.unwrap().unwrap(), "stored");
 }
+
+#[test]
+fn scaled_caches_evict_the_excess_and_fill_again() {
+    let (db, tree) = cached_tree();
+    let fill = || (0..10_000_u32).for_each(|key| _ = tree.get_latest(&key.to_be_bytes()).unwrap());
+    let percent = || db.row_cache_stats().bytes * 100 / (1 << 20);
+    fill();
+    db.scale_caches(25);
+    assert!((20..=25).contains(&percent()), "{}", percent());
+    db.scale_caches(100);
+    fill();
+    assert!((90..=100).contains(&percent()), "{}", percent());
+}

@@ -148,6 +148,8 @@ type Places = BuildHasherDefault<PlaceHasher>;
 pub(crate) struct BlockCache {
     blocks: Cache<(u64, u64), Cached, Weight, Places>,
     bound: u64,
+    /// The percentage of their room that blocks may use.
+    percent: AtomicU64,
     pinned: Mutex<u64>,
     hits: AtomicU64,
     misses: AtomicU64,
@@ -180,6 +182,7 @@ impl BlockCache {
                 DefaultLifecycle::default(),
             ),
             bound: bytes,
+            percent: AtomicU64::new(100),
             pinned: Mutex::new(0),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
@@ -257,6 +260,11 @@ impl BlockCache {
         Pinned { cache: self.clone(), bytes: AtomicU64::new(bytes) }
     }
 
+    pub(crate) fn scale(&self, percent: u64) {
+        self.percent.store(percent, Ordering::Relaxed);
+        self.change_pinned(Some);
+    }
+
     /// Whether `change` had a new number.
     fn change_pinned(&self, change: impl FnOnce(u64) -> Option<u64>) -> bool {
         // Held meanwhile: the last change has the last word.
@@ -264,7 +272,8 @@ impl BlockCache {
         let Some(changed) = change(*pinned) else { return false };
         *pinned = changed;
         let least = self.bound / LEAST_SHARE;
-        self.blocks.set_capacity(self.bound.saturating_sub(changed).max(least));
+        let room = self.bound.saturating_sub(changed).max(least);
+        self.blocks.set_capacity(room.saturating_mul(self.percent.load(Ordering::Relaxed)) / 100);
         true
     }
 

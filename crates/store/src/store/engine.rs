@@ -133,6 +133,11 @@ impl Store {
         self.owners.db.set_row_cache_bytes(bytes);
     }
 
+    /// See [`meridian_lsm::Db::scale_caches`].
+    pub fn scale_caches(&self, percent: u64) {
+        self.owners.db.scale_caches(percent);
+    }
+
     /// The size and the counters of the row cache.
     #[must_use]
     pub fn row_cache_stats(&self) -> CacheStats {

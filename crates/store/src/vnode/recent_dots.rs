@@ -16,6 +16,7 @@ use bytes::Bytes;
 use meridian_crdt::{Dot, DotSet};
 use meridian_types::{KeyspaceId, Mutation, TableId, VnodeId, broken};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 /// Locks that all vnodes share: no writer waits for one that notes something of another vnode.
 const STRIPES: usize = 16;
@@ -34,6 +35,9 @@ pub(crate) type Place = (KeyspaceId, VnodeId);
 
 /// A row, by its table and its stored key.
 pub(crate) type StoredRow = (TableId, Bytes);
+
+/// The same for a dot. Most keys are inline, because freeing an old block misses the CPU's cache.
+type DotRow = (TableId, SmallVec<[u8; 40]>);
 
 /// See the module.
 #[derive(Debug)]
@@ -55,7 +59,7 @@ struct Stripe {
 #[derive(Debug, Default)]
 struct Known {
     /// Oldest first.
-    dots: VecDeque<(Dot, StoredRow)>,
+    dots: VecDeque<(Dot, DotRow)>,
     contexts: Contexts,
 }
 
@@ -117,7 +121,7 @@ impl RecentDots {
         for (actor, counters) in dots.actors() {
             for (first, last) in counters.ranges() {
                 for counter in first..=last {
-                    let row = (table, Bytes::copy_from_slice(key));
+                    let row = (table, SmallVec::from_slice(key));
                     stripe.note(place, Dot::new(actor, counter), row);
                 }
             }
@@ -169,8 +173,11 @@ impl RecentDots {
     ) -> BTreeSet<Bytes> {
         let stripe = self.stripe(place).lock();
         let rows = stripe.vnodes.get(&place).into_iter().flat_map(|known| &known.dots);
-        let is_behind = |(of, key): &&StoredRow| *of == table && key.starts_with(head);
-        rows.map(|(_, row)| row).filter(is_behind).map(|(_, key)| key.clone()).collect()
+        let is_behind = |(of, key): &&DotRow| *of == table && key.starts_with(head);
+        rows.map(|(_, row)| row)
+            .filter(is_behind)
+            .map(|(_, key)| Bytes::copy_from_slice(key))
+            .collect()
     }
 
     /// A scan looks at a page of a vnode's rows, from its beginning or behind `after`. If somebody
@@ -230,9 +237,9 @@ impl Known {
             return false;
         }
         let mut found = DotSet::default();
-        for (dot, row) in &self.dots {
+        for (dot, (table, key)) in &self.dots {
             if wanted.contains(*dot) && found.insert(*dot) {
-                rows.insert(row.clone());
+                rows.insert((*table, Bytes::copy_from_slice(key)));
             }
         }
         found.len() == wanted.len()
@@ -240,7 +247,7 @@ impl Known {
 }
 
 impl Stripe {
-    fn note(&mut self, place: Place, dot: Dot, row: StoredRow) {
+    fn note(&mut self, place: Place, dot: Dot, row: DotRow) {
         self.dot_bytes += size(&row);
         self.vnodes.entry(place).or_default().dots.push_back((dot, row));
         self.order.push_back(place);
@@ -305,8 +312,8 @@ impl Contexts {
     }
 }
 
-fn size((_, key): &StoredRow) -> usize {
-    size_of::<(Dot, StoredRow)>() + key.len()
+fn size((_, key): &(TableId, impl AsRef<[u8]>)) -> usize {
+    size_of::<(Dot, StoredRow)>() + key.as_ref().len()
 }
 
 #[cfg(test)]
