@@ -34,6 +34,15 @@ pub(crate) fn share_large_blocks() {
     }
 }
 
+/// Returns the pages of freed blocks to the system. Using them again costs page faults.
+pub(crate) fn release_free_pages() {
+    // SAFETY: the call touches no live block.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Memtables align their chunks to huge pages, which would fragment the system's heap.
 const fn is_large(layout: Layout) -> bool {
     layout.size() >= 64 << 10 && layout.align() <= NATURAL_ALIGNMENT

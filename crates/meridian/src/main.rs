@@ -15,6 +15,7 @@ mod cli;
 mod config_keys;
 mod dev;
 mod logging;
+mod memory_pressure;
 mod otlp;
 mod permissions;
 mod readiness;

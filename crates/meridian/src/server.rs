@@ -85,6 +85,7 @@ pub(crate) async fn run(
         _ = terminate.recv() => None,
         _ = interrupt.recv() => None,
         () = reloader.run(replaceable) => None,
+        () = crate::memory_pressure::relieve(node.store(), &options.storage) => None,
         why = broken(&node) => Some(why),
     };
     tracing::info!("shutting down");

@@ -21,6 +21,8 @@ const MERGE_SHARE: u64 = 32;
 
 /// The executable, the threads and an empty store, in MiB.
 const PROGRAM: u64 = 96;
+/// The smallest budget that a busy node can keep, in MiB.
+const BUSY_NODE: u64 = 256;
 /// The working memory of a large budget is this many MiB plus an eighth.
 const WORKING: u64 = 512;
 /// The least memory for slow clients, in MiB: one request of the largest size.
@@ -48,6 +50,15 @@ impl StorageOptions {
     #[must_use]
     pub fn request_memory_bytes(&self) -> usize {
         2 * self.client_memory_bytes().min(MAX_REQUEST_BYTES / 2)
+    }
+
+    /// The resident memory that the caches make room for: the budget, unless it is too small for a
+    /// busy node or for the sizes that are set.
+    #[must_use]
+    pub fn resident_limit_bytes(&self) -> u64 {
+        let (storage, _) = divide(self.memory_bytes >> 20);
+        let sizes = self.row_cache_bytes + self.block_cache_bytes + self.memtables_bytes as u64;
+        self.memory_bytes.max(BUSY_NODE << 20) + sizes.saturating_sub(storage << 20)
     }
 
     /// The default of `replication.hint_memory_mb`.

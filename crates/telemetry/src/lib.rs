@@ -47,6 +47,6 @@ pub use sampled::{
 };
 pub use scripts::ScriptMetrics;
 pub use storage::{RepairMetrics, StorageGauge, StorageMetrics};
-pub use system::{SystemSample, memory_limit};
+pub use system::{SystemSample, memory_limit, resident_bytes};
 pub use traces::{SpanContext, TraceSpan, Tracer};
 pub use verification::VerificationMetrics;

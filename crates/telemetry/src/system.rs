@@ -152,6 +152,12 @@ fn ip_counter(netstat: &str, name: &str) -> Option<u64> {
     lines.next()?.zip(lines.next()?).find(|(it, _)| *it == name)?.1.parse().ok()
 }
 
+/// The resident memory of this process, if the system reports it.
+#[must_use]
+pub fn resident_bytes() -> Option<u64> {
+    kib(&text("/proc/self/status".into()), "VmRSS:")
+}
+
 fn text(path: PathBuf) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
