@@ -55,7 +55,11 @@ impl Receipt {
     /// Notes a group that this replica has stored. It needs replication until [`Self::replicated`].
     pub(super) fn note_stored(&self, group: &[Record]) {
         self.note(group);
-        self.progress.lock().unreplicated.push(group[0].key.to_vec().into());
+        let unreplicated = &mut self.progress.lock().unreplicated;
+        // Only a client that reuses an ID for other records reaches the limit.
+        if unreplicated.len() < MAX_IMPORTED {
+            unreplicated.push(group[0].key.to_vec().into());
+        }
     }
 
     pub(super) fn replicated(&self, key: &[u8]) {
