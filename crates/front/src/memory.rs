@@ -28,7 +28,7 @@ const FREE_BYTES: usize = 4 << 10;
 const HARD_FACTOR: usize = 2;
 /// The limit of running requests is one part in so many of the limit.
 const RUNNING_SHARE: usize = 8;
-/// A holder makes progress whenever it has sent or received this much. Slow clients pause no smaller upload.
+/// A holder makes progress whenever it has sent or received this much.
 const PROGRESS_BYTES: usize = 64 << 10;
 /// This many full HTTP/2 windows reach the limit.
 const WINDOWS: usize = 256;
@@ -77,6 +77,15 @@ impl Holders {
     fn resume(&mut self, count: usize) {
         for holder in self.all.values_mut().rev().take(count) {
             holder.paused.drain(..).for_each(Waker::wake);
+        }
+    }
+
+    /// The size at which an upload pauses. Small ones pause last, but before they would be closed.
+    fn pause_bytes(&self, limit: usize) -> usize {
+        match self.counted().saturating_sub(limit) {
+            0 => usize::MAX,
+            excess if excess <= limit / 4 => PROGRESS_BYTES,
+            _ => 0,
         }
     }
 
@@ -174,7 +183,7 @@ impl ClientMemory {
 
     fn resize(&self, account: &Arc<Account>, from: usize, to: usize) {
         let mut holders = self.state.lock();
-        let (was_full, (before, id)) = (holders.counted() > self.limit, account.key());
+        let (paused_at, (before, id)) = (holders.pause_bytes(self.limit), account.key());
         let (after, holder) = (before - from + to, holders.all.remove(&(before, id)));
         account.bytes.store(after, Relaxed);
         holders.total = holders.total - from + to;
@@ -192,13 +201,13 @@ impl ClientMemory {
         }
         let counted = holders.counted();
         account.is_in_excess.store(to > from && counted / HARD_FACTOR > self.limit, Relaxed);
-        let resumed = match (was_full, counted > self.limit) {
-            (false, false) => return,
-            (false, true) => return self.filled.notify_one(),
-            (true, true) => 1,
-            (true, false) => usize::MAX,
-        };
-        holders.resume(resumed);
+        if holders.pause_bytes(self.limit) > paused_at {
+            holders.resume(usize::MAX);
+        } else if paused_at < usize::MAX {
+            holders.resume(1);
+        } else if counted > self.limit {
+            self.filled.notify_one();
+        }
     }
 }
 
@@ -294,8 +303,7 @@ impl Held {
         let mut holders = pool.state.lock();
         let own = self.account.key();
         let must_wait = holders.is_busy
-            || self.bytes >= PROGRESS_BYTES
-                && holders.counted() > pool.limit
+            || self.bytes >= holders.pause_bytes(pool.limit)
                 && holders.all.keys().next_back() != Some(&own);
         let Holders { all, last_ticket, favoured, .. } = &mut *holders;
         let Some(Holder { paused, ticket, .. }) = all.get_mut(&own).filter(|_| must_wait) else {
@@ -352,7 +360,7 @@ mod tests {
 
     #[test]
     fn uploads_wait_for_running_requests_without_being_closed() {
-        let (pool, held) = holders([MIB, 6 * MIB, 5 * MIB, 2 * FREE_BYTES, 100]);
+        let (pool, held) = holders([MIB, 6 * MIB, 3 * MIB, 2 * FREE_BYTES, 100]);
         let running = pool.run(MIB);
         assert_eq!(held.each_ref().map(may_read), [false, false, false, false, true]);
         (0..2 * PAUSED_TICKS).for_each(|_| pool.tick());
@@ -360,6 +368,13 @@ mod tests {
         drop(running);
         // The pool is still full, so of the large uploads only the oldest and the largest go on.
         assert_eq!(held.each_ref().map(may_read), [true, true, false, true, true]);
+    }
+
+    #[test]
+    fn small_uploads_pause_before_they_would_be_closed() {
+        let (_pool, held) = holders([7 * MIB, 6 * MIB, 2 * FREE_BYTES, 100]);
+        assert_eq!(held.each_ref().map(may_read), [true, false, false, true]);
+        assert!(held.iter().all(may_wait));
     }
 
     #[test]
