@@ -122,14 +122,30 @@ pub(crate) struct MergeIter {
 impl MergeIter {
     /// Starts at `start`, which fits the direction.
     pub(crate) fn new(
-        mut sources: Vec<Source>,
+        sources: Vec<Source>,
         direction: Direction,
         start: Position<'_>,
     ) -> Result<Self, Error> {
-        for source in &mut sources {
-            source.go(start)?;
-        }
-        let heap = (0..sources.len()).filter(|at| sources[*at].valid()).collect();
+        Self::until(sources, direction, start, |_| false)
+    }
+
+    /// As [`Self::new`], without the sources that begin past the caller's end. Each would keep a
+    /// block in memory, and a block is as large as its largest value.
+    pub(crate) fn until(
+        mut sources: Vec<Source>,
+        direction: Direction,
+        start: Position<'_>,
+        is_past: impl Fn(&[u8]) -> bool,
+    ) -> Result<Self, Error> {
+        let mut sought = Ok(());
+        sources.retain_mut(|source| {
+            if sought.is_ok() {
+                sought = source.go(start);
+            }
+            sought.is_ok() && source.valid() && !is_past(source.key())
+        });
+        sought?;
+        let heap = (0..sources.len()).collect();
         let mut merged = Self { sources, direction, heap, second: 0 };
         merged.order();
         Ok(merged)

@@ -80,7 +80,9 @@ impl Scan {
         };
         let view = tree.view_full();
         let sources = view.sources(&start, &end, direction, at);
-        let merged = MergeIter::new(sources, direction, beginning(&start, direction)).map_err(Some);
+        let is_past = |key: &[u8]| is_past(&end, direction, key);
+        let merged = MergeIter::until(sources, direction, beginning(&start, direction), is_past)
+            .map_err(Some);
         let (config, key) = (tree.config(), Vec::new());
         let resolver = Resolver {
             direction,
