@@ -200,7 +200,9 @@ impl ClientMemory {
             holders.all.insert((after, id), holder);
         }
         let counted = holders.counted();
-        account.is_in_excess.store(to > from && counted / HARD_FACTOR > self.limit, Relaxed);
+        // Sending a part of a reply does not excuse the rest.
+        let has_grown = to > from || after > 0 && account.is_in_excess.load(Relaxed);
+        account.is_in_excess.store(has_grown && counted / HARD_FACTOR > self.limit, Relaxed);
         if holders.pause_bytes(self.limit) > paused_at {
             holders.resume(usize::MAX);
         } else if paused_at < usize::MAX {
@@ -390,7 +392,8 @@ mod tests {
 
     #[test]
     fn far_beyond_the_limit_a_reply_cannot_wait() {
-        let (_pool, held) = holders([8 * MIB, 8 * MIB, 8 * MIB, 100]);
+        let (_pool, mut held) = holders([8 * MIB, 8 * MIB, 8 * MIB, 100]);
+        held[2].resize(7 * MIB);
         assert_eq!(held.each_ref().map(may_wait), [true, true, false, true]);
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct BufferSizes {
     read_bytes: usize,
     /// Whether a buffer may have to be freed.
     has_grown: bool,
+    /// The longest output since it was last empty. Writing a part of it frees nothing.
+    output_bytes: usize,
     input: Held,
     output: Held,
 }
@@ -33,6 +35,7 @@ impl BufferSizes {
         Self {
             read_bytes: FIRST_READ_BYTES,
             has_grown: false,
+            output_bytes: 0,
             input: account.hold(0),
             output: account.hold(0),
         }
@@ -48,7 +51,8 @@ impl BufferSizes {
     ) {
         self.input.resize(input.len() + session.block.as_ref().map_or(0, Block::held_bytes));
         let messages = session.subscriber.as_ref().map_or(0, Subscriber::held_bytes);
-        self.output.resize(output.len() + queued + messages);
+        self.output_bytes = if output.is_empty() { 0 } else { self.output_bytes.max(output.len()) };
+        self.output.resize(self.output_bytes + queued + messages);
         if !self.has_grown && output.capacity() <= KEEP_BYTES {
             return;
         }
