@@ -2,7 +2,7 @@
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
@@ -144,6 +144,10 @@ pub(crate) struct TreeInner {
     name: String,
     config: ArcSwap<TreeConfig>,
     view: ArcSwap<View>,
+    /// Counts the changes of the configuration and the view.
+    changes: AtomicU64,
+    /// The count at which neither slowed writers down.
+    calm_at: AtomicU64,
     dropped: AtomicBool,
     counters: Counters,
     enrollment: Enrollment,
@@ -176,6 +180,8 @@ impl Tree {
                 name: config.name.clone(),
                 config: ArcSwap::from_pointee(config),
                 view: ArcSwap::from_pointee(view),
+                changes: AtomicU64::new(1),
+                calm_at: AtomicU64::new(0),
                 dropped: AtomicBool::new(false),
                 counters: Counters::default(),
                 enrollment,
@@ -346,6 +352,7 @@ impl Tree {
             self.inner.enrollment.end();
         }
         self.inner.config.store(Arc::new(config));
+        self.inner.changes.fetch_add(1, Ordering::Release);
     }
 
     pub(crate) fn is_dropped(&self) -> bool {
@@ -363,6 +370,15 @@ impl Tree {
     /// Replaces the view by what `change` makes of it; may run `change` more than once.
     pub(crate) fn update(&self, mut change: impl FnMut(&View) -> View) {
         self.inner.view.rcu(|view| change(view));
+        self.inner.changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// The result of `check`. Once it is true, it is kept until the view or configuration changes.
+    pub(crate) fn is_calm(&self, check: impl FnOnce() -> bool) -> bool {
+        let TreeInner { changes, calm_at, .. } = &*self.inner;
+        let now = changes.load(Ordering::Acquire);
+        calm_at.load(Ordering::Relaxed) == now
+            || check().then(|| calm_at.store(now, Ordering::Relaxed)).is_some()
     }
 
     /// Seals the active memtable; under the commit lock. `last` is the last seqno numbered.

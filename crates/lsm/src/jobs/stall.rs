@@ -50,6 +50,12 @@ fn undone(tree: &Tree) -> [(usize, usize, usize); 3] {
     ]
 }
 
+/// Whether nothing in a tree slows writers down. Every write asks this.
+fn is_calm(tree: &Tree) -> bool {
+    tree.counters().pending_bytes.load(Ordering::Relaxed) < PENDING_SLOWDOWN_BYTES
+        && tree.is_calm(|| undone(tree).iter().all(|(have, slow, _)| have < slow))
+}
+
 /// How full a database is for a writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pressure {
@@ -67,7 +73,7 @@ impl Core {
         if total > most + most / 2 && self.sealed.load(Ordering::Acquire) > 0 {
             return Pressure::Stop;
         }
-        for tree in trees {
+        for tree in trees.iter().filter(|tree| !is_calm(tree)) {
             for (have, slow, stop) in undone(tree) {
                 if have >= stop {
                     return Pressure::Stop;

@@ -11,8 +11,8 @@ use crate::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
 /// The leading bits of a key that select its range. A range of a full memtable has about 60 entries.
 const RANGE_BITS: u32 = 12;
-/// The number of single keys that can have a finger.
-const KEYS: usize = 2_048;
+/// The number of single keys that can have a finger: enough that few of 1,024 vnode clocks collide.
+const KEYS: usize = 8_192;
 
 /// The lowest levels, on each of which a key's finger has its predecessor. That of a range is on the
 /// highest of them.

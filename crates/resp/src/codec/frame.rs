@@ -200,6 +200,9 @@ impl Parser {
             [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => {
                 (10 * digit(a) + digit(b), 5)
             }
+            [_, a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', b'\n', ..] => {
+                (100 * digit(a) + 10 * digit(b) + digit(c), 6)
+            }
             _ => return self.long_header(buf, endless),
         };
         self.at += bytes;

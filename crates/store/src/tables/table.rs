@@ -60,14 +60,19 @@ impl Table {
     }
 
     /// The latest version of a row. The caller holds the vnode lock.
+    #[inline]
     pub(crate) fn row_now(&self, key: &[u8]) -> Result<Row, StoreError> {
         let stored = self.tree.get_latest(key).map_err(|cause| self.failed(key, cause))?;
         self.decode(key, stored)
     }
 
+    #[inline]
     pub(crate) fn decode(&self, key: &[u8], stored: Option<Bytes>) -> Result<Row, StoreError> {
-        let Some(stored) = stored else { return Ok(Row::default()) };
-        let mut row = Row::from_bytes(&stored).map_err(self.undecodable(key))?;
+        stored.map_or_else(|| Ok(Row::default()), |stored| self.decode_present(key, &stored))
+    }
+
+    fn decode_present(&self, key: &[u8], stored: &Bytes) -> Result<Row, StoreError> {
+        let mut row = Row::from_bytes(stored).map_err(self.undecodable(key))?;
         if self.policy() == ConflictPolicy::Lww && row.entries().len() > 1 {
             // Written while the table kept siblings.
             let mut winner = Row::default();
