@@ -36,6 +36,6 @@ pub use expiry::new_deadline;
 pub use one_row::write_one_row;
 pub use overlay::Write;
 pub use program::{Evaluation, Settings};
-pub use retry::{may_run_twice, replay, results_bytes, saved_results};
+pub use retry::{replay, results_bytes, saved_results};
 pub use snapshot::{Rows, Snapshot};
 pub use stop::{Preparation, Stop};

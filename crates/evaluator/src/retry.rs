@@ -105,25 +105,6 @@ fn replay_change(change: &Change, group: &[(RowKey, Delta)], stamp: Hlc) -> Opti
     Some(ChangeOutcome { applied: true, kind: kind.filter(|_| existed), steps, stamp })
 }
 
-/// Whether a program may be evaluated again when its deltas were too large to remember. That holds
-/// for an unconditional put, whose second run writes the same value.
-#[must_use]
-pub fn may_run_twice(program: &Program) -> bool {
-    let Program::Requests(requests) = program else { return false };
-    match &requests[..] {
-        [Request::Put(put)] => put.condition.is_none(),
-        [Request::Change(Change { condition: None, shows: Shows::Nothing, steps, .. })] => {
-            let overwrites = |step: &Step| {
-                matches!(step.operation, Operation::Set(_) | Operation::Expire(_))
-                    && step.field.is_none()
-                    && step.only == Only::Always
-            };
-            !steps.is_empty() && steps.iter().all(overwrites)
-        }
-        _ => false,
-    }
-}
-
 /// A copy of a reply that shares no buffer with the storage engine, and its size in memory.
 #[must_use]
 pub fn saved_results(results: &Results) -> (Results, usize) {

@@ -201,18 +201,64 @@ fn a_replay_at_one_adds_to_increments_that_overtook_it() {
     assert_eq!(KEYS.map(|key| number(&cluster, 4, key)), [111; 6]);
 }
 
-#[test]
-fn an_atomic_batch_writes_typed_and_plain_tables_once() {
-    let cluster = typed(4);
+/// Puts `value` at every key. All but `c` are in the typed table.
+fn atomic_puts(value: impl Fn(&str) -> String) -> Request {
     let write = |(n, key): (u8, &str)| {
-        let Request::Put(Put { table, mut item, .. }) = put(key, "7", LocalQuorum) else {
+        let Request::Put(Put { table, mut item, .. }) = put(key, &value(key), LocalQuorum) else {
             unreachable!()
         };
         item.write_id = Some(WriteId::from_bytes([n; 16]));
         TableWrite { table: if key == "c" { table } else { sets() }, item }
     };
     let writes = (1..).zip(KEYS).map(write).collect();
-    let batch = Request::AtomicBatch(AtomicBatch { writes, consistency: LocalQuorum });
+    Request::AtomicBatch(AtomicBatch { writes, consistency: LocalQuorum })
+}
+
+#[test]
+fn a_retry_does_not_repeat_parts_that_the_batchlog_delivered() {
+    let (cluster, batch) = (typed(4), atomic_puts(|_| "7".into()));
+    *cluster.world.lost.lock() =
+        Some(|body| matches!(body, PeerBody::Request(ReplicaRequest::Finish(_))));
+    cluster.world.run(cluster.call(1, batch.clone())).unwrap_err();
+    *cluster.world.lost.lock() = None;
+    cluster.world.pass(5_000);
+    cluster.world.run(run_all(&cluster, 2, increments(&KEYS, 1))).unwrap();
+    cluster.world.run(cluster.call(1, batch)).unwrap();
+    assert_eq!(KEYS.map(|key| number(&cluster, 3, key)), [8, 8, 1, 8, 8, 8]);
+}
+
+#[test]
+fn a_retry_does_not_repeat_parts_at_a_leader_that_has_forgotten_them() {
+    for node in [1, 2, 3].map(NodeId) {
+        let (mut cluster, batch) = (typed(3), atomic_puts(|_| "7".into()));
+        cluster.world.run(cluster.call(1, batch.clone())).unwrap();
+        cluster.world.run(run_all(&cluster, 2, increments(&KEYS, 1))).unwrap();
+        cluster.world.pass(5_000);
+        cluster.stop(node);
+        cluster.start(node, 1);
+        cluster.world.pass(30_000);
+        let retry = cluster.world.run(cluster.call(1, batch));
+        assert_eq!(KEYS.map(|key| number(&cluster, 3, key)), [8, 8, 1, 8, 8, 8]);
+        assert!(retry.err().is_none_or(|error| error.effect() == Effect::Unknown));
+    }
+}
+
+#[test]
+fn a_retry_does_not_repeat_a_part_that_is_too_large_to_remember() {
+    let cluster = typed(4);
+    let batch = atomic_puts(|key| "0".repeat(if key == "d" { 1 << 20 } else { 1 }));
+    cluster.world.run(cluster.call(1, batch.clone())).unwrap();
+    let set = change("d", Step::new(Operation::Set("8".into())), LocalQuorum);
+    cluster.world.run(cluster.call(2, set)).unwrap();
+    cluster.world.pass(5_000);
+    let retry = cluster.world.run(cluster.call(1, batch));
+    assert_eq!(number(&cluster, 3, "d"), 8);
+    assert_eq!(retry.unwrap_err().effect(), Effect::Unknown);
+}
+
+#[test]
+fn an_atomic_batch_writes_typed_and_plain_tables_once() {
+    let (cluster, batch) = (typed(4), atomic_puts(|_| "7".into()));
     let first = cluster.world.run(cluster.call(1, batch.clone())).unwrap();
     assert!(matches!(&first, Outcome::Batch(done) if done.results.len() == 6));
     cluster.world.run(cluster.call(2, increment("a", 1))).unwrap();

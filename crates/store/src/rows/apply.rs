@@ -101,7 +101,14 @@ impl ReplicaWrites<'_> {
         }
         // A known dot may have come through a pull, which has no write ID and ends no reservation.
         self.minter.release(vnode.id(), dot);
-        self.minter.remember(write_id, &place, delta, now);
+        // A hint or the batchlog sends a command's group of one delta as a plain write.
+        match write_id.filter(|_| place.table.is_typed()) {
+            Some(id) => {
+                let (name, group) = ((id, row.table, place.token), [(row.clone(), delta.clone())]);
+                self.minter.write_ids().note_group(name, &group, None, now);
+            }
+            None => self.minter.remember(write_id, &place, delta, now),
+        }
         Ok(Applied { new, commit: vnode.commit() })
     }
 

@@ -129,7 +129,11 @@ impl Draft<'_, '_> {
                 }
             }
         }
-        (may_be_applied && job.is_retry()).then(|| Err(reply_lost(transaction.consistency)))
+        // The evaluator answers a client's retry if this replica has the first attempt's deltas.
+        let is_known_here =
+            || self.voter.report(command_of(&job.table, transaction)).earlier.is_some();
+        (may_be_applied && (job.is_retry() || !is_known_here()))
+            .then(|| Err(reply_lost(transaction.consistency)))
     }
 
     fn covers(&self, hold: &SlotHold, job: &Job, transaction: &Transaction) -> bool {
@@ -159,6 +163,7 @@ impl Draft<'_, '_> {
         if self.ledger.holds.len() >= MAX_HOLDS {
             return Ok(Attempt::Held(self.voter.release()));
         }
+        self.earlier_outcome(job, transaction).transpose()?;
         let owner =
             StagedFor { batch: hold.batch, coordinator: hold.coordinator, holders: &hold.holders };
         let attempt =

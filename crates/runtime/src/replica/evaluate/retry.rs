@@ -1,6 +1,6 @@
 //! Answers a retried transaction from what its first attempt wrote.
 
-use meridian_evaluator::{Snapshot, Stop, may_run_twice, replay, saved_results};
+use meridian_evaluator::{Snapshot, Stop, replay, saved_results};
 use meridian_service::{RequestError, Transaction, TransactionOutcome};
 use meridian_store::{KnownWrite, SavedReply};
 use meridian_types::ConsistencyLevel;
@@ -31,17 +31,9 @@ pub(super) fn earlier_attempt(
     }
     let (group, saved) = match &known {
         None => return Ok(None),
-        // Single deltas arrive during a rolling upgrade. The rest of their write is unknown.
         Some(KnownWrite::Delta(_)) => (Vec::new(), None),
         Some(KnownWrite::Group(known)) => (known.deltas.clone(), known.reply.as_ref()),
     };
-    if group.is_empty()
-        && saved.is_none()
-        && transaction.watched.is_empty()
-        && may_run_twice(&transaction.program)
-    {
-        return Ok(None);
-    }
     let saved = saved.and_then(|reply| reply.value.downcast_ref::<TransactionOutcome>()).cloned();
     let replayed = || {
         let results =
