@@ -1,5 +1,6 @@
 //! Sends the records of a backup to the cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +45,7 @@ struct Batch {
     base64: String,
     records: u64,
     encoded: Bytes,
+    was_sent: AtomicBool,
 }
 
 fn new_batch_id() -> Result<String> {
@@ -61,6 +63,7 @@ fn batches(content: &Bytes, max_records: u64) -> Vec<Batch> {
             base64: to_base64(bytes),
             records,
             encoded: content.slice_ref(bytes),
+            was_sent: AtomicBool::new(false),
         });
     };
     for (_, encoded) in Records::new(content).flatten() {
@@ -191,6 +194,8 @@ impl<C: Connection> Restore<'_, C> {
         if request.records.is_empty() {
             return Ok((0, verdicts));
         }
+        request.at_most_once =
+            batch.was_sent.swap(true, Ordering::Relaxed) && self.options.allow_non_empty;
         let expired = self.cluster.admin(&request).await?.expired;
         if checks_again {
             for (verdict, later) in verdicts.iter_mut().zip(table.check(saved).await?) {

@@ -231,5 +231,16 @@ async fn a_retried_batch_writes_only_what_is_missing() -> Result<()> {
         eventually("the import succeeds", async || client.admin(&request).await.is_ok()).await?;
         assert_eq!(delete_all()?, [written]);
     }
+
+    request.at_most_once = true;
+    client.admin(&request).await?;
+    for other in cluster.nodes()? {
+        cluster.meridian(&["dev", "kill", &other.name])?;
+        cluster.meridian(&["dev", "start", &other.name])?;
+        cluster.wait_until_whole().await?;
+    }
+    let retry = crate::operations::connect(node).await?.admin(&request).await;
+    assert_eq!(delete_all()?, [":0"]);
+    assert!(retry.is_err_and(|it| it.to_string().contains("could undo")));
     Ok(())
 }

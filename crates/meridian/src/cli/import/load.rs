@@ -245,6 +245,7 @@ impl Loader<'_> {
     ) -> Result<(), Failure> {
         let first = left.first().filter(|_| continues_key).map(|row| row.record.key.clone());
         let (mut attempt, continued) = (0, first.as_ref());
+        let mut was_sent = false;
         while !left.is_empty() {
             attempt += 1;
             back_off(attempt).await;
@@ -267,8 +268,9 @@ impl Loader<'_> {
                     let outcomes = std::mem::take(left).into_iter().zip(results);
                     *left = keep_retryable(outcomes, is_last, stored);
                 }),
-                Method::Records { .. } => {
-                    let mut restored = self.restore(left, may_conflict).await;
+                Method::Records { is_repeat } => {
+                    let at_most_once = std::mem::replace(&mut was_sent, true) && is_repeat;
+                    let mut restored = self.restore(left, may_conflict, at_most_once).await;
                     if may_conflict
                         && left.iter().any(|row| may_be_hidden(&row.record))
                         && restored.is_ok()
@@ -278,7 +280,7 @@ impl Loader<'_> {
                     }
                     restored.map(|expired| stored.restored(left, expired))
                 }
-                Method::Keys { .. } => self.restore(left, true).await.map(|expired| {
+                Method::Keys { .. } => self.restore(left, true, false).await.map(|expired| {
                     stored.keys += first_rows(left, continued).count() as u64;
                     stored.restored(left, expired);
                 }),
@@ -419,7 +421,12 @@ impl Loader<'_> {
     }
 
     /// Returns the number of records that had expired.
-    async fn restore(&self, rows: &[Sending], is_repeat: bool) -> Result<u64, Failure> {
+    async fn restore(
+        &self,
+        rows: &[Sending],
+        is_repeat: bool,
+        at_most_once: bool,
+    ) -> Result<u64, Failure> {
         let mut records = Vec::new();
         rows.iter().for_each(|row| row.record.encode(&mut records));
         let request = ImportRowsRequest {
@@ -428,6 +435,7 @@ impl Loader<'_> {
             consistency: self.level.to_string(),
             records: to_base64(&records),
             is_repeat,
+            at_most_once,
             batch_id: rows[0].batch_id.0.to_string(),
             ..ImportRowsRequest::default()
         };

@@ -52,6 +52,7 @@ pub(super) struct Import<'a> {
     pub(super) budget: Budget,
     pub(super) receipt: &'a Receipt,
     batch_id: &'a str,
+    at_most_once: bool,
 }
 
 impl Importer {
@@ -96,6 +97,12 @@ impl Importer {
         let bytes =
             from_base64(&request.records).ok_or_else(|| invalid("records", "not base64"))?;
         let mut records = self.decode(&table, &bytes, request.as_siblings)?;
+        // The receipt is opened before any refusal that the client may retry.
+        let ImportRowsRequest { ref batch_id, as_siblings: is_forwarded, at_most_once, .. } =
+            request;
+        let seed = (!at_most_once).then(|| self.env.random());
+        let receipt = self.receipts.open((request.table_id, is_forwarded), batch_id, seed);
+        let receipt = &receipt.ok_or_else(receipt_lost)?;
         let _permit = self.load.admit(&context, (records.len(), bytes.len()), self.env.now())?;
         if !self.env.clock().is_confirmed() {
             context = Box::pin(self.load.await_clock(&context, Forwarded::No)).await?;
@@ -104,12 +111,18 @@ impl Importer {
         records.retain(|record| record.expires.is_none_or(|at| at > now));
         let expired = (count - records.len()) as u64;
         let (budget, is_repeat) = (Budget::new(&context, self.env.now()), request.is_repeat);
-        let (batch_id, is_forwarded) = (&request.batch_id, request.as_siblings);
-        let receipt =
-            &self.receipts.open((request.table_id, is_forwarded), batch_id, self.env.random());
         let _turn = receipt.turn.lock().await;
         receipt.remove_written(&mut records);
-        let import = Import { importer: &self, table, level, is_repeat, budget, receipt, batch_id };
+        let import = Import {
+            importer: &self,
+            table,
+            level,
+            is_repeat,
+            budget,
+            receipt,
+            batch_id,
+            at_most_once,
+        };
         let result =
             Box::pin(import.write(records, is_forwarded)).await.map(|()| receipt.succeeded());
         // Other records may have been written, whatever the failed one reports.
@@ -117,6 +130,7 @@ impl Importer {
             Effect::Unknown => error,
             // The client needs this error to find the record and skip it.
             _ if matches!(error, RequestError::Key(_)) => error,
+            _ if error == receipt_lost() => error,
             // The client's next attempt reads the types again, and leaves that key out.
             _ if error == Mistyped::OtherKind.into() => {
                 let why = "a key or map field has another type in the table and was kept";
@@ -173,6 +187,12 @@ pub(super) async fn run_all<T>(
         result => result.map(Ok),
     });
     Ok(results.collect::<Result<Vec<_>, _>>()?.into_iter().collect())
+}
+
+fn receipt_lost() -> RequestError {
+    let why = "a node failed during a batch, and writing that batch again could undo what clients \
+               have since done to its keys; repeat the command to accept that";
+    invalid("request", why)
 }
 
 fn parse_level(text: &str) -> Result<ConsistencyLevel, RequestError> {
@@ -234,6 +254,11 @@ impl Import<'_> {
             by_node.entry(nearest.ok_or(changed)?).or_default().push((vnode, records));
         }
         let write = |(node, vnodes): (NodeId, Vec<(VnodeId, Vec<Record>)>)| async move {
+            let doubts = vnodes.iter().filter_map(|it| self.receipt.in_doubt(it.0));
+            let doubts = Vec::from_iter(doubts.filter(|_| self.at_most_once));
+            if doubts.iter().any(|earlier| *earlier != node) {
+                return Err(receipt_lost());
+            }
             if node == env.id() {
                 return self.write_here(vnodes).await;
             }
@@ -247,8 +272,14 @@ impl Import<'_> {
                 is_repeat: self.is_repeat,
                 as_siblings: true,
                 batch_id: self.batch_id.to_owned(),
+                at_most_once: !doubts.is_empty(),
             };
-            rpc.forward_operation(&self.left(), node, &request.to_call(None), false).await?;
+            let sent =
+                rpc.forward_operation(&self.left(), node, &request.to_call(None), false).await;
+            if sent.as_ref().is_err_and(|error| error.effect() == Effect::Unknown) {
+                self.receipt.note_doubt(node, vnodes.iter().map(|it| it.0));
+            }
+            sent?;
             self.receipt.note(vnodes.iter().flat_map(|it| &it.1));
             Ok(())
         };

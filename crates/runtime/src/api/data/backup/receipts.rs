@@ -1,11 +1,11 @@
 //! Remembers which records of a batch are written, so that a retry does not undo what clients have
 //! done to them since.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_types::WriteId;
+use meridian_types::{NodeId, VnodeId, WriteId};
 use meridian_wire::records::{MAX_IMPORTED, Record};
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -29,6 +29,8 @@ struct Progress {
     written: Vec<u64>,
     /// A key for each group that is stored here, but has not reached its level.
     unreplicated: Vec<Bytes>,
+    /// The replica that may have written a vnode's records without saying so.
+    in_doubt: BTreeMap<VnodeId, NodeId>,
     has_succeeded: bool,
 }
 
@@ -76,6 +78,15 @@ impl Receipt {
         WriteId(Uuid::from_u128(xxh3_128_with_seed(&digests, self.seed)))
     }
 
+    pub(super) fn note_doubt(&self, node: NodeId, vnodes: impl Iterator<Item = VnodeId>) {
+        self.progress.lock().in_doubt.extend(vnodes.map(|vnode| (vnode, node)));
+    }
+
+    /// The only replica that knows which of a vnode's remaining records are written, if any are.
+    pub(super) fn in_doubt(&self, vnode: VnodeId) -> Option<NodeId> {
+        self.progress.lock().in_doubt.get(&vnode).copied()
+    }
+
     pub(super) fn succeeded(&self) {
         self.progress.lock().has_succeeded = true;
     }
@@ -89,17 +100,19 @@ type Name = (u32, bool, u128);
 pub(super) struct Receipts(Mutex<VecDeque<(Name, Arc<Receipt>)>>);
 
 impl Receipts {
-    /// The receipt of a batch. That of a batch without an ID is not kept.
+    /// The receipt of a batch. That of a batch without an ID is not kept. Only a `seed` starts a
+    /// new receipt.
     pub(super) fn open(
         &self,
         (table, is_forwarded): (u32, bool),
         id: &str,
-        seed: u64,
-    ) -> Arc<Receipt> {
+        seed: Option<u64>,
+    ) -> Option<Arc<Receipt>> {
         let (name, mut all) = ((table, is_forwarded, xxh3_128(id.as_bytes())), self.0.lock());
         if let Some((_, known)) = all.iter().find(|it| it.0 == name) {
-            return Arc::clone(known);
+            return Some(Arc::clone(known));
         }
+        let seed = seed?;
         let size = |it: &(Name, Arc<Receipt>)| it.1.progress.lock().written.len();
         let mut records: usize = all.iter().map(size).sum();
         while all.len() >= MAX_BATCHES || records > MAX_RECORDS && !all.is_empty() {
@@ -112,7 +125,7 @@ impl Receipts {
         if !id.is_empty() {
             all.push_back((name, Arc::clone(&receipt)));
         }
-        receipt
+        Some(receipt)
     }
 }
 
@@ -126,14 +139,14 @@ mod tests {
         let receipts = Receipts::default();
         let left = |table, id| {
             let mut records = vec![record("a"), record("b")];
-            receipts.open((table, false), id, 2).remove_written(&mut records);
+            receipts.open((table, false), id, Some(2)).unwrap().remove_written(&mut records);
             records.len()
         };
         for id in ["failed", ""] {
-            receipts.open((1, false), id, 1).note([&record("a")]);
+            receipts.open((1, false), id, Some(1)).unwrap().note([&record("a")]);
         }
         for id in 0..2 * MAX_BATCHES {
-            receipts.open((1, false), &id.to_string(), 1).succeeded();
+            receipts.open((1, false), &id.to_string(), Some(1)).unwrap().succeeded();
         }
         assert_eq!(receipts.0.lock().len(), MAX_BATCHES);
         assert_eq!([left(1, "failed"), left(2, "failed"), left(1, "")], [1, 2, 2]);
