@@ -68,6 +68,8 @@ struct Holder {
     stalled_ticks: u32,
     /// The tasks that wait for room: one for each request.
     paused: Vec<Waker>,
+    /// Stays set until a woken task has run: on a busy node that takes ticks, and is not the client's fault.
+    is_paused: bool,
     /// Its place in the line, from its first pause until a buffer shrinks.
     ticket: Option<u64>,
 }
@@ -167,9 +169,11 @@ impl ClientMemory {
         // While uploads complete, a paused one only waits for its turn.
         let is_stuck = !std::mem::take(&mut holders.has_served) && !holders.is_busy;
         // All stalled holders go: paused ones would fill a smaller gap at once.
-        for Holder { account, idle_ticks, stalled_ticks, paused, .. } in holders.all.values_mut() {
+        for holder in holders.all.values_mut() {
+            let Holder { account, idle_ticks, stalled_ticks, paused, is_paused, .. } = holder;
             *idle_ticks = idle_ticks.saturating_add(is_stuck.into());
-            *stalled_ticks = stalled_ticks.saturating_add(paused.is_empty().into());
+            *stalled_ticks =
+                stalled_ticks.saturating_add((paused.is_empty() && !*is_paused).into());
             if account.moved.load(Relaxed) >= PROGRESS_BYTES {
                 account.moved.store(0, Relaxed);
                 (*idle_ticks, *stalled_ticks) = (0, 0);
@@ -193,10 +197,12 @@ impl ClientMemory {
                 idle_ticks: 0,
                 stalled_ticks: 0,
                 paused: Vec::new(),
+                is_paused: false,
                 ticket: None,
             };
             let mut holder = holder.unwrap_or_else(new);
             holder.ticket.take_if(|_| to < from);
+            holder.is_paused &= to > from;
             holders.all.insert((after, id), holder);
         }
         let counted = holders.counted();
@@ -308,11 +314,12 @@ impl Held {
             || self.bytes >= holders.pause_bytes(pool.limit)
                 && holders.all.keys().next_back() != Some(&own);
         let Holders { all, last_ticket, favoured, .. } = &mut *holders;
-        let Some(Holder { paused, ticket, .. }) = all.get_mut(&own).filter(|_| must_wait) else {
+        let Some(Holder { paused, is_paused, ticket, .. }) = all.get_mut(&own) else {
             return Poll::Ready(Ok(()));
         };
         *last_ticket += 1;
-        if Some(*ticket.get_or_insert(*last_ticket)) == *favoured {
+        *is_paused = must_wait && Some(*ticket.get_or_insert(*last_ticket)) != *favoured;
+        if !*is_paused {
             return Poll::Ready(Ok(()));
         }
         self.account.check()?;
@@ -370,6 +377,18 @@ mod tests {
         drop(running);
         // The pool is still full, so of the large uploads only the oldest and the largest go on.
         assert_eq!(held.each_ref().map(may_read), [true, true, false, true, true]);
+    }
+
+    #[test]
+    fn an_upload_is_not_stalled_while_it_waits_for_the_scheduler() {
+        let (pool, held) = holders([7 * MIB, 3 * MIB, 2 * MIB]);
+        for _ in 0..2 * PAUSED_TICKS {
+            let running = pool.run(MIB);
+            assert!(!held.each_ref().map(may_read)[2]);
+            drop(running);
+            pool.tick();
+        }
+        assert!(may_wait(&held[2]));
     }
 
     #[test]
