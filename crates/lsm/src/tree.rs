@@ -19,7 +19,7 @@ use crate::read::range::{KeyRange, Reach, Scan};
 use crate::read::snapshot::{Snapshot, SnapshotList};
 use crate::row_cache::{Enrollment, RowCache, TreeCache};
 use crate::stats::Counters;
-use crate::table::cursor::{Disjoint, LevelCursor, TableCursor};
+use crate::table::cursor::{Caching, Disjoint, LevelCursor, TableCursor};
 use crate::table::filter;
 use crate::table::reader::Table;
 use crate::version::levels::Version;
@@ -67,8 +67,10 @@ impl View {
         start: &Bound<Bytes>,
         end: &Bound<Bytes>,
         direction: Direction,
-        at: Seqno,
+        snapshot: &Snapshot,
     ) -> Vec<Source> {
+        let at = snapshot.seqno();
+        let caching = if snapshot.uses_caches() { Caching::All } else { Caching::Index };
         // Sources are large; room for none that is not there keeps the allocator on its fast way.
         let young = self.version.level(0).len();
         let rest = self.version.levels().iter().skip(1).filter(|tables| !tables.is_empty());
@@ -86,11 +88,11 @@ impl View {
                     table.record.min_seqno <= at && range.touches(&table.record)
                 };
                 let held = tables.iter().filter(may_hold);
-                let cursors = held.map(|table| TableCursor::new(table.clone(), true));
+                let cursors = held.map(|table| TableCursor::with(table.clone(), caching));
                 sources.extend(cursors.map(Source::Table));
             } else if range.touches_any(tables) {
                 let level = Disjoint::Level(self.version.clone(), level);
-                sources.push(Source::Level(LevelCursor::new(level, true)));
+                sources.push(Source::Level(LevelCursor::new(level, caching)));
             }
         }
         sources
@@ -203,7 +205,7 @@ impl Tree {
     /// missing value; [`Error::Merge`] when the operands make no sense.
     pub fn get(&self, key: &[u8], at: &Snapshot) -> Result<Option<Bytes>, Error> {
         let read = || self.get_at(&self.view(), key, at.seqno());
-        match self.row_cache().filter(|_| at.uses_row_cache()) {
+        match self.row_cache().filter(|_| at.uses_caches()) {
             Some(cache) => cache.get_or_read(key, at.seqno(), read),
             None => read(),
         }
@@ -255,13 +257,13 @@ impl Tree {
     /// The keys and values of a range as of a snapshot, ascending.
     #[must_use]
     pub fn scan(&self, range: KeyRange, at: &Snapshot) -> Scan {
-        Scan::new(self, range, at.seqno(), Direction::Forward)
+        Scan::new(self, range, at, Direction::Forward)
     }
 
     /// The keys and values of a range as of a snapshot, descending.
     #[must_use]
     pub fn scan_rev(&self, range: KeyRange, at: &Snapshot) -> Scan {
-        Scan::new(self, range, at.seqno(), Direction::Reverse)
+        Scan::new(self, range, at, Direction::Reverse)
     }
 
     /// The keys of a range that were written behind `since`, ascending, as of a snapshot.

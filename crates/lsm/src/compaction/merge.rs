@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::key::Seqno;
 use crate::options::{Compression, TreeConfig};
 use crate::read::merge_iter::{Direction, MergeIter, Position, Source};
-use crate::table::cursor::{Disjoint, LevelCursor, TableCursor};
+use crate::table::cursor::{Caching, Disjoint, LevelCursor, TableCursor};
 use crate::table::metadata::Origin;
 use crate::table::reader::Table;
 use crate::tree::Tree;
@@ -171,7 +171,7 @@ impl Merge {
                 sources.extend(chosen.map(|table| Source::Table(TableCursor::new(table, false))));
             } else {
                 let chosen = Disjoint::Chosen(chosen.collect());
-                sources.push(Source::Level(LevelCursor::new(chosen, false)));
+                sources.push(Source::Level(LevelCursor::new(chosen, Caching::None)));
             }
         }
         sources

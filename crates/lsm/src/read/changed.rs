@@ -11,7 +11,7 @@ use super::range::{KeyRange, Reach, beginning, is_past};
 use crate::error::Error;
 use crate::key::{Seqno, is_same, seqno_of};
 use crate::memtable::MemCursor;
-use crate::table::cursor::{Disjoint, LevelCursor, TableCursor};
+use crate::table::cursor::{Caching, Disjoint, LevelCursor, TableCursor};
 use crate::table::reader::Table;
 use crate::tree::{Tree, View};
 
@@ -117,7 +117,8 @@ impl View {
             }
             let young: Vec<_> = young.collect();
             if !young.is_empty() {
-                sources.push(Source::Level(LevelCursor::new(Disjoint::Chosen(young), true)));
+                sources
+                    .push(Source::Level(LevelCursor::new(Disjoint::Chosen(young), Caching::All)));
             }
         }
         sources

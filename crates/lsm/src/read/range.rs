@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::get::merge;
 use super::merge_iter::{Direction, MergeIter, Position};
+use super::snapshot::Snapshot;
 use crate::error::Error;
 use crate::key::{Seqno, ValueKind, is_apart, is_same, kind_of, seek_tag, seqno_of};
 use crate::options::TreeConfig;
@@ -72,7 +73,7 @@ impl std::fmt::Debug for Scan {
 }
 
 impl Scan {
-    pub(crate) fn new(tree: &Tree, range: KeyRange, at: Seqno, direction: Direction) -> Self {
+    pub(crate) fn new(tree: &Tree, range: KeyRange, at: &Snapshot, direction: Direction) -> Self {
         let (low, high) = range;
         let (start, end) = match direction {
             Direction::Forward => (low, high),
@@ -87,7 +88,7 @@ impl Scan {
         let resolver = Resolver {
             direction,
             end,
-            at,
+            at: at.seqno(),
             view,
             config,
             key,

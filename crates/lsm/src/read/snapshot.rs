@@ -56,24 +56,25 @@ impl SnapshotList {
 pub struct Snapshot {
     seqno: Seqno,
     shared: Arc<Shared>,
-    uses_row_cache: bool,
+    uses_caches: bool,
 }
 
 impl Snapshot {
     pub(crate) fn take(shared: &Arc<Shared>) -> Self {
         let seqno = shared.snapshots.register(|| shared.visible());
-        Self { seqno, shared: shared.clone(), uses_row_cache: true }
+        Self { seqno, shared: shared.clone(), uses_caches: true }
     }
 
-    /// The same moment, for reads that neither consult nor fill the row cache.
+    /// The same moment, for reads that neither consult nor fill the row cache. Its scans do not
+    /// fill the block cache either.
     #[must_use]
     pub fn uncached(mut self) -> Self {
-        self.uses_row_cache = false;
+        self.uses_caches = false;
         self
     }
 
-    pub(crate) const fn uses_row_cache(&self) -> bool {
-        self.uses_row_cache
+    pub(crate) const fn uses_caches(&self) -> bool {
+        self.uses_caches
     }
 
     /// The last write that it sees.
@@ -86,7 +87,7 @@ impl Snapshot {
 impl Clone for Snapshot {
     fn clone(&self) -> Self {
         self.shared.snapshots.register(|| self.seqno);
-        Self { seqno: self.seqno, shared: self.shared.clone(), uses_row_cache: self.uses_row_cache }
+        Self { seqno: self.seqno, shared: self.shared.clone(), uses_caches: self.uses_caches }
     }
 }
 

@@ -142,7 +142,7 @@ impl Tree {
     #[must_use]
     pub fn scan_cached(&self, range: KeyRange, at: &Snapshot) -> CachedScan<'_> {
         let seqno = at.seqno();
-        let cache = self.row_cache().filter(|_| at.uses_row_cache());
+        let cache = self.row_cache().filter(|_| at.uses_caches());
         let group = cache.and_then(|cache| {
             let (head, classes) = cache.classes_of(&range)?;
             Some((cache, head, classes))

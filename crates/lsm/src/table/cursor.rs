@@ -13,11 +13,21 @@ use crate::error::Error;
 use crate::read::merge_iter::Position;
 use crate::version::levels::Version;
 
+/// What a cursor adds to the block cache.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Caching {
+    All,
+    /// For background scans, which read each block once, in many short pages.
+    Index,
+    /// For reading whole tables.
+    None,
+}
+
 /// A position in one table.
 pub(crate) struct TableCursor {
     table: Arc<Table>,
-    /// With whether what is read goes into the cache: yes for readers, no for compactions.
     leaf: Leaf,
+    keeps_blocks: bool,
     ahead: Readahead,
     at: usize,
     block: Option<BlockCursor>,
@@ -27,9 +37,15 @@ pub(crate) struct TableCursor {
 
 impl TableCursor {
     pub(crate) const fn new(table: Arc<Table>, keep: bool) -> Self {
-        let leaf = Leaf::new(keep);
-        let ahead = Readahead::new(!keep);
-        Self { table, leaf, ahead, at: 0, block: None, spare: Vec::new() }
+        Self::with(table, if keep { Caching::All } else { Caching::None })
+    }
+
+    pub(crate) const fn with(table: Arc<Table>, caching: Caching) -> Self {
+        let is_whole = matches!(caching, Caching::None);
+        let leaf = Leaf::new(!is_whole);
+        let ahead = Readahead::new(is_whole);
+        let keeps_blocks = matches!(caching, Caching::All);
+        Self { table, leaf, keeps_blocks, ahead, at: 0, block: None, spare: Vec::new() }
     }
 
     /// Bytes held of what was read ahead.
@@ -66,7 +82,8 @@ impl TableCursor {
         self.at = at;
         self.leave();
         if at < self.table.blocks() {
-            let block = self.table.block_ahead(&mut self.leaf, at, &mut self.ahead)?;
+            let block =
+                self.table.block_ahead(&mut self.leaf, at, &mut self.ahead, self.keeps_blocks)?;
             self.block = Some(BlockCursor::new(block, std::mem::take(&mut self.spare)));
             self.within(to)?;
         }
@@ -198,14 +215,14 @@ impl std::ops::Deref for Disjoint {
 /// A position in the sorted, disjoint tables of a level; one of them is open at a time.
 pub(crate) struct LevelCursor {
     tables: Disjoint,
-    keep: bool,
+    caching: Caching,
     at: usize,
     table: Option<TableCursor>,
 }
 
 impl LevelCursor {
-    pub(crate) const fn new(tables: Disjoint, keep: bool) -> Self {
-        Self { tables, keep, at: 0, table: None }
+    pub(crate) const fn new(tables: Disjoint, caching: Caching) -> Self {
+        Self { tables, caching, at: 0, table: None }
     }
 
     pub(crate) const fn valid(&self) -> bool {
@@ -241,7 +258,7 @@ impl LevelCursor {
         self.at = at;
         self.table = None;
         if let Some(table) = self.tables.get(at) {
-            let mut cursor = TableCursor::new(table.clone(), self.keep);
+            let mut cursor = TableCursor::with(table.clone(), self.caching);
             cursor.go(to)?;
             self.table = Some(cursor).filter(TableCursor::valid);
         }

@@ -309,8 +309,8 @@ impl Table {
         leaf: &mut Leaf,
         block_at: usize,
         ahead: &mut Readahead,
+        keep: bool,
     ) -> Result<Block, Error> {
-        let keep = leaf.keep;
         let (index, local) = self.leaf(leaf, block_at)?;
         let handle = index.handle(local).ok_or_else(|| self.not_in_index())?;
         let (id, offset) = (self.record.id, handle.offset);

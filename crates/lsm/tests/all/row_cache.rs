@@ -159,3 +159,17 @@ fn changes_that_are_not_writes_show_too() {
     db.compact("t").unwrap();
     assert_eq!(tree.get_latest(b"k").unwrap(), None);
 }
+
+#[test]
+fn an_uncached_scan_leaves_the_block_cache_alone() {
+    let (db, tree) = cached(0);
+    for key in 0..500_u32 {
+        write(&db, |batch| batch.put(&tree, key.to_be_bytes(), [7; 100]));
+    }
+    db.flush().unwrap();
+    let cached_after = |at: Snapshot| {
+        assert_eq!(tree.scan((Bound::Unbounded, Bound::Unbounded), &at).count(), 500);
+        db.stats().cache.bytes
+    };
+    assert!(10 * cached_after(db.snapshot().uncached()) < cached_after(db.snapshot()));
+}
