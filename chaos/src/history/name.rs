@@ -45,10 +45,10 @@ impl WriteName {
     /// The value of this write, `len` bytes long (at least [`Self::VALUE_BYTES`]).
     #[must_use]
     pub fn value(self, len: usize) -> Bytes {
-        let mut value = Vec::with_capacity(len.max(Self::VALUE_BYTES));
-        value.extend_from_slice(&VALUE_MAGIC);
-        value.extend_from_slice(&self.0.to_be_bytes());
-        value.resize(len.max(Self::VALUE_BYTES), b'.');
+        let mut value = vec![b'.'; len.max(Self::VALUE_BYTES)];
+        let (magic, name) = value[..Self::VALUE_BYTES].split_at_mut(VALUE_MAGIC.len());
+        magic.copy_from_slice(&VALUE_MAGIC);
+        name.copy_from_slice(&self.0.to_be_bytes());
         Bytes::from(value)
     }
 
@@ -56,7 +56,9 @@ impl WriteName {
     #[must_use]
     pub fn of_value(value: &[u8]) -> Option<Self> {
         let (name, rest) = value.strip_prefix(&VALUE_MAGIC)?.split_first_chunk()?;
-        rest.iter().all(|&byte| byte == b'.').then_some(Self(u64::from_be_bytes(*name)))
+        rest.chunks(256)
+            .all(|chunk| [b'.'; 256].starts_with(chunk))
+            .then_some(Self(u64::from_be_bytes(*name)))
     }
 
     /// The value of this write on a table whose merge function unites lists: a list of it alone.
