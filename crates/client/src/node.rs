@@ -32,11 +32,23 @@ pub(crate) struct Node {
 }
 
 /// What the process at the other end of a connection says about itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) cluster_id: String,
     pub(crate) name: String,
     pub(crate) datacenter: String,
+}
+
+impl Identity {
+    pub(crate) fn matches(&self, other: &Self) -> bool {
+        (&self.name, &self.datacenter) == (&other.name, &other.datacenter)
+            && is_same_cluster(&self.cluster_id, &other.cluster_id)
+    }
+}
+
+/// A cluster has two IDs while it changes its secret.
+pub(crate) fn is_same_cluster(a: &str, b: &str) -> bool {
+    a.split('+').any(|id| b.split('+').any(|other| other == id))
 }
 
 #[derive(Default)]

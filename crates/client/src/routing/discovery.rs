@@ -12,7 +12,7 @@ use super::view::{Target, View};
 use super::{Router, State};
 use crate::ClientError;
 use crate::call::{Envelope, OperationCall, Sendable, error_from, is_unknown_method};
-use crate::node::{Identity, Node};
+use crate::node::{Identity, Node, is_same_cluster};
 use crate::retry::{Next, after};
 
 impl Router {
@@ -26,7 +26,10 @@ impl Router {
         let (view, mut reasons) = (self.view(), Vec::new());
         for target in self.sources(&view) {
             match self.ask(&target.node, &request).await {
-                Ok(routes) if target.expected.is_none() || routes.cluster_id == view.cluster_id => {
+                Ok(routes)
+                    if target.expected.is_none()
+                        || is_same_cluster(&routes.cluster_id, &view.cluster_id) =>
+                {
                     self.apply(&request, routes);
                     return Ok(());
                 }
@@ -63,7 +66,8 @@ impl Router {
     fn apply(&self, request: &GetRoutesRequest, routes: GetRoutesResponse) {
         let new_node = |address: &str| Node::new(address, &self.options, self.tls.as_ref()).ok();
         let State { view, is_unsupported, keyspaces, .. } = &mut *self.state();
-        let is_replaced = view.local.is_some() && view.cluster_id != routes.cluster_id;
+        let is_replaced =
+            view.local.is_some() && !is_same_cluster(&view.cluster_id, &routes.cluster_id);
         (*view, *is_unsupported) = (Arc::new(view.updated(&routes, &self.policy, new_node)), false);
         if is_replaced {
             keyspaces.clear();

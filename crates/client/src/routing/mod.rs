@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
-use crate::node::{Identity, Node};
+use crate::node::{Identity, Node, is_same_cluster};
 use crate::security::invalid;
 use crate::{ClientError, ClientOptions};
 pub(crate) use destination::Destination;
@@ -267,8 +267,8 @@ impl Router {
         let Identity { cluster_id, name, datacenter } = identity;
         let mut allowed = self.policy.datacenter.iter().chain(&self.policy.failover);
         match &target.expected {
-            Some(expected) if expected == identity => None,
-            Some(expected) if expected.cluster_id != *cluster_id => {
+            Some(expected) if expected.matches(identity) => None,
+            Some(expected) if !is_same_cluster(&expected.cluster_id, cluster_id) => {
                 Some("the address leads to another cluster".to_owned())
             }
             Some(expected) => Some(format!("the address leads to {name}, not {}", expected.name)),

@@ -27,7 +27,7 @@ impl Target {
     /// Whether a request need not wait for a connection that may never come.
     pub(super) fn is_ready(&self, now: Instant) -> bool {
         match &self.expected {
-            Some(expected) => self.node.with_identity(|it| it == expected) == Some(true),
+            Some(expected) => self.node.with_identity(|it| it.matches(expected)) == Some(true),
             None => !self.node.is_avoided(now),
         }
     }

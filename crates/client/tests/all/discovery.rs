@@ -113,3 +113,16 @@ async fn a_write_on_a_connection_that_cannot_be_reopened_was_not_sent() {
     while !matches!(touch(&witness).await, Err(ClientError::NotReached { .. })) {}
     assert_eq!(touch(&client).await.unwrap_err().effect(), Effect::NotApplied);
 }
+
+#[tokio::test]
+async fn a_node_that_also_accepts_another_secret_belongs_to_the_cluster() {
+    let (endpoint, owner) = (Node::start(|_| done()).await, Node::start(|_| done()).await);
+    let members = [("us-1", endpoint.addr), ("us-2", owner.addr)];
+    endpoint.routes.set(routes("a", "us-1", &members));
+    owner.routes.set(routes("a+b", "us-2", &members));
+    let client = Client::connect(options([&endpoint.addr])).await.unwrap();
+    while owner.asked().is_empty() {
+        put(&client).await.unwrap();
+        assert_eq!(client.nodes().into_iter().find_map(|node| node.failure), None);
+    }
+}

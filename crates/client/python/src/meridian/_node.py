@@ -57,6 +57,12 @@ class Identity(NamedTuple):
     name: str
     datacenter: str
 
+    def matches(self, other: "Identity | None") -> bool:
+        if other is None or (self.name, self.datacenter) != (other.name, other.datacenter):
+            return False
+        # A cluster has two IDs while it changes its secret.
+        return not set(self.cluster_id.split("+")).isdisjoint(other.cluster_id.split("+"))
+
 
 def is_address(text: str) -> bool:
     host, _, port = text.rpartition(":")
@@ -85,7 +91,7 @@ class Node:
 
     def is_ready(self) -> bool:
         """Whether a request need not wait for a connection that may never come."""
-        return self.identity == self.expected if self.expected else not self.is_avoided()
+        return self.expected.matches(self.identity) if self.expected else not self.is_avoided()
 
     def fail(self, why: str) -> None:
         self.identity, self.failure, self.failed_at = None, why, time.monotonic()

@@ -122,7 +122,7 @@ class Router:
             else:
                 node.identifying.release()
         identity = node.identity
-        if identity is None or identity != (node.expected or identity):
+        if identity is None or not identity.matches(node.expected or identity):
             raise NotReachedError(node.failure or f"{node.address} is unusable", retryable=True)
         allowed = (self._policy.datacenter, *self._policy.failover)
         if node.expected is None and identity.datacenter not in allowed:
@@ -144,7 +144,7 @@ class Router:
         routes, _ = node.call("Operations/GetRoutes", request, GetRoutesResponse, timeout)
         identity = Identity(routes.cluster_id, routes.node, routes.datacenter)
         # Behind a tunnel or NAT, an advertised address can lead to another node or cluster.
-        if node.expected and identity != node.expected:
+        if node.expected and not identity.matches(node.expected):
             why = f"{node.address} leads to another node or cluster than {node.expected.name}"
             node.fail(why)
             raise NotReachedError(why, retryable=True)
