@@ -15,6 +15,10 @@ use protox::prost_reflect::prost_types::method_options::IdempotencyLevel;
 const CLIENT_FILES: &str = include_str!("proto/client-files.txt");
 const OPERATIONS: &str = "meridian/v1/operations.proto";
 
+/// The responses that can gain fields. Programs may build the released ones by struct expressions.
+const EXTENSIBLE: [&str; 4] =
+    ["GetStreamsResponse", "NodeStreams", "StreamStatus", "RatesResponse"];
+
 fn main() -> Result<(), Box<dyn Error>> {
     // A link to the repository's directory, which `cargo package` replaces with a copy.
     let root = Path::new("proto");
@@ -41,6 +45,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         builder = builder
             .type_attribute(&path, "#[derive(serde::Serialize, serde::Deserialize)]")
             .message_attribute(&path, "#[serde(default, deny_unknown_fields)]");
+    }
+    for name in EXTENSIBLE {
+        builder = builder.message_attribute(format!(".meridian.v1.{name}"), "#[non_exhaustive]");
     }
     builder.bytes(".").btree_map(".").emit_rerun_if_changed(false).compile_fds(generated)?;
     Ok(())

@@ -69,6 +69,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("slow-link-jitter", include_str!("../../scenarios/slow-link-jitter.toml")),
     ("split", include_str!("../../scenarios/split.toml")),
     ("split-commands", include_str!("../../scenarios/split-commands.toml")),
+    ("streams", include_str!("../../scenarios/streams.toml")),
     ("typed", include_str!("../../scenarios/typed.toml")),
     ("whole-cluster-restored", include_str!("../../scenarios/whole-cluster-restored.toml")),
     ("write-skew", include_str!("../../scenarios/write-skew.toml")),

@@ -50,6 +50,12 @@ impl Context {
     }
 }
 
+impl From<DotSet> for Context {
+    fn from(seen: DotSet) -> Self {
+        Self { seen }
+    }
+}
+
 impl FromIterator<Dot> for Context {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
         Self { seen: dots.into_iter().collect() }

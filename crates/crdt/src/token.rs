@@ -18,6 +18,8 @@ const VERSIONED: u8 = 0xf1;
 pub struct TokenKey {
     context: [u8; 32],
     session: [u8; 32],
+    /// Opens tokens too, but seals none.
+    accepted: Option<Box<Self>>,
 }
 
 impl TokenKey {
@@ -27,7 +29,19 @@ impl TokenKey {
         Self {
             context: blake3::derive_key("meridian 2026 causal context token v1", secret),
             session: blake3::derive_key("meridian 2026 session token v1", secret),
+            accepted: None,
         }
+    }
+
+    /// Also opens the tokens of another secret, while the cluster changes to or from it.
+    #[must_use]
+    pub fn accepting(self, secret: Option<&[u8]>) -> Self {
+        Self { accepted: secret.map(|it| Box::new(Self::derive(it))), ..self }
+    }
+
+    /// Whether `given` is the code that this key or the accepted one computes.
+    pub(crate) fn verifies(&self, given: &[u8], code: impl Fn(&Self) -> [u8; MAC_BYTES]) -> bool {
+        [self].into_iter().chain(self.accepted.as_deref()).any(|key| same(&code(key), given))
     }
 
     /// The key of sessions: a context is no session, and no session a context.
@@ -121,7 +135,7 @@ impl ContextToken {
         if key_hash != xxh3_64(scope.key) {
             return Err(TokenError::OtherKey);
         }
-        if !same(&mac(key, scope, signed), given_mac) {
+        if !key.verifies(given_mac, |key| mac(key, scope, signed)) {
             return Err(TokenError::Forged);
         }
         Ok(Context { seen })
@@ -167,6 +181,6 @@ fn mac(key: &TokenKey, scope: TokenScope<'_>, signed: &[u8]) -> [u8; MAC_BYTES] 
 }
 
 /// Compares without an early exit, so that the time taken does not tell where they differ.
-pub(crate) fn same(a: &[u8; MAC_BYTES], b: &[u8]) -> bool {
+fn same(a: &[u8; MAC_BYTES], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |acc, (x, y)| acc | (x ^ y)) == 0
 }

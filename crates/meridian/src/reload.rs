@@ -74,6 +74,7 @@ fn changed_keys<'a>(old: &'a Loaded, new: &'a Loaded) -> BTreeSet<&'a str> {
     let (old, new) = (&old.options, &new.options);
     let hidden = [
         ("cluster.secret", old.cluster.secret != new.cluster.secret),
+        ("cluster.accepted_secret", old.cluster.accepted_secret != new.cluster.accepted_secret),
         ("cluster.topology", old.cluster.shape != new.cluster.shape),
         ("listen.password", old.doors.password != new.doors.password),
     ];

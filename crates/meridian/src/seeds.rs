@@ -8,7 +8,8 @@ use meridian_tls::NodeTls;
 /// Finds the node's peers and, unless they are configured, its ID and the topology.
 pub(crate) async fn bootstrap(options: &mut Options, tls: Option<NodeTls>) -> Result<Bootstrap> {
     let client = DiscoveryClient::new(options.cluster.secret.expose().as_bytes(), tls);
-    let found = Bootstrap::find(settings(options), client).await?;
+    let accepted = options.cluster.accepted_secret.as_ref().map(|it| it.expose().as_bytes());
+    let found = Bootstrap::find(settings(options), client.accepting(accepted)).await?;
     options
         .enroll(found.id(), found.cluster(), found.topology())
         .context("the cluster's topology is invalid")?;

@@ -240,6 +240,8 @@ pub(crate) fn start_settings(options: &Options) -> StartSettings {
     let (mut settings, storage) = (StartSettings::default(), &options.storage);
     settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
     settings.health = options.health;
+    settings.accepted_secret =
+        options.cluster.accepted_secret.as_ref().map(|it| it.expose().into());
     settings.row_cache_bytes = Some(storage.row_cache_bytes);
     settings.request_bytes = Some(storage.request_memory_bytes());
     settings.merge_cache_bytes = Some(storage.merge_cache_bytes);

@@ -90,11 +90,6 @@ pub const VERIFICATION_PAUSE_MS: u64 = 20;
 /// How long after a start the first round begins, at most, in milliseconds.
 pub const VERIFICATION_FIRST_MS: u64 = 600_000;
 
-/// What is read to verify the vnodes that a node leads, in bytes a second, on all replicas of a
-/// vnode together. So a node reads about as much as that, over time: what it leads and what others
-/// ask it for.
-pub const VERIFICATION_BYTES_A_SECOND: u64 = 4 << 20;
-
 /// Vnodes that a node copies or hands over at once because a layout changes, besides its other pulls: a few messages'. So
 /// many at most are sealed and not pulled yet: their reads need both lists of owners.
 pub const MOVES_AT_ONCE: usize = 4 * PULL_BATCH;

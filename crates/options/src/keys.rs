@@ -171,8 +171,8 @@ pub const KEYS: &[Key] = &[
              `head -c 32 /dev/urandom | base64`",
         ),
         "Key that authenticates causal contexts, so that a forged context cannot discard writes. \
-         At least 16 characters, and identical on all nodes. Changing it invalidates the contexts \
-         that clients hold.",
+         At least 16 characters, and identical on all nodes. To change it, use \
+         `accepted_secret`.",
     ),
     key(
         "cluster.secret_file",
@@ -180,6 +180,14 @@ pub const KEYS: &[Key] = &[
         Default::Unset,
         "File that contains `secret` on one line. Use it instead of that key.",
     ),
+    key(
+        "cluster.accepted_secret",
+        Kind::Secret,
+        Default::Unset,
+        "A second secret whose nodes, contexts, sessions and watch cursors are accepted while the \
+         cluster changes to or from it.",
+    ),
+    key("cluster.accepted_secret_file", Kind::Path, Default::Unset, "File with `accepted_secret`."),
     key(
         "cluster.topology",
         Kind::Text,
@@ -508,7 +516,7 @@ pub const KEYS: &[Key] = &[
         "verification.interval_s",
         [1, 86_400, 31_536_000],
         "seconds",
-        "Interval between full comparisons. Verification reads 4 MiB/s; if a pass takes longer \
+        "Interval between full comparisons. If a pass takes longer \
          than the interval, the next one starts immediately.",
     ),
     health::WINDOW,

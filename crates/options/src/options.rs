@@ -99,6 +99,8 @@ pub struct ClusterOptions {
     pub name: String,
     /// What seals causal contexts.
     pub secret: Secret,
+    /// The next or the previous secret.
+    pub accepted_secret: Option<Secret>,
     /// Its datacenters, racks, nodes and default replication.
     pub shape: Shape,
 }

@@ -49,6 +49,8 @@ section!(Cluster {
     name: String,
     secret: String,
     secret_file: String,
+    accepted_secret: String,
+    accepted_secret_file: String,
     topology: String,
     seeds: String,
     seed_timeout_s: u64

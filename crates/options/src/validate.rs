@@ -80,6 +80,9 @@ impl<'a> Validation<'a> {
             cluster: ClusterOptions {
                 name: self.text("cluster.name", raw.cluster.name)?,
                 secret: self.secret("cluster.secret", raw.cluster.secret)?,
+                accepted_secret: (raw.cluster.accepted_secret)
+                    .map(|it| self.secret("cluster.accepted_secret", Some(it)))
+                    .transpose()?,
                 shape,
             },
             doors,

@@ -136,6 +136,8 @@ pub struct PullMany {
     pub full: bool,
     /// As [`PullRequest::held`]: the first span of a vnode. Those that are not named have none.
     pub held: Vec<(VnodeId, HeldSpan)>,
+    /// As [`PullRequest::stream`].
+    pub stream: u64,
 }
 
 /// Asks for rows of one vnode.
@@ -156,6 +158,8 @@ pub struct PullRequest {
     pub max_bytes: usize,
     /// What the puller has behind `after`, if all rows are wanted: a span that the peer has alike is not sent.
     pub held: Vec<HeldSpan>,
+    /// Unless 0, the pages of a full pull with this number should come from one snapshot.
+    pub stream: u64,
 }
 
 /// Some of a puller's rows, one after the other. A span begins where the one before it ends.

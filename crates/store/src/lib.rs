@@ -121,7 +121,7 @@ pub use store::Store;
 pub use store::stats::{StoreStats, TableStats};
 pub use store::sync::FullPull;
 pub use sync::full_sync::Swept;
-pub use sync::pull::{PULL_ROWS_EXAMINED, VnodePage};
+pub use sync::pull::{PULL_ROWS_EXAMINED, PullSource, VnodePage};
 pub use sync::span_digests::HeldSpan;
 pub use sync::verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verifying};
 pub use vnode::feed::{ChangedVnodes, NextChanges};

@@ -124,6 +124,9 @@ sampled! {
         gc_entries: Total = "Tombstones and expired values removed by garbage collection";
         gc_rows: Total = "Rows removed by garbage collection";
         rebuilding_vnodes: Amount = "Vnodes being rebuilt after possible data loss; reads on them are restricted";
+        stream_received_bytes: Amount = "Bytes that running moves and rebuilds have brought to this node";
+        stream_remaining_bytes: Amount = "Estimated bytes that they have yet to bring";
+        stream_bytes_per_second: Amount = "Their rate over the last 30 seconds";
         stuck_vnodes: Amount = "Rebuilding vnodes without an intact replica";
     }
 }

@@ -71,6 +71,12 @@ impl DiscoveryClient {
         Self { profile: NodeProfile::new(0, secret), tls }
     }
 
+    /// As [`NodeProfile::accepting`].
+    #[must_use]
+    pub fn accepting(self, secret: Option<&[u8]>) -> Self {
+        Self { profile: self.profile.accepting(secret), ..self }
+    }
+
     /// Asks every node that `host:port` resolves to, and returns at least one outcome.
     pub async fn ask(
         &self,
@@ -155,13 +161,13 @@ impl discovery_server::Discovery for Responder {
     }
 }
 
-fn code_of(profile: &NodeProfile, earlier: &[u8], body: &[u8]) -> blake3::Hash {
-    profile.hasher().update(earlier).update(body).finalize()
+fn code_of(key: &[u8; blake3::KEY_LEN], earlier: &[u8], body: &[u8]) -> blake3::Hash {
+    blake3::Hasher::new_keyed(key).update(earlier).update(body).finalize()
 }
 
 fn seal(profile: &NodeProfile, earlier: &[u8], message: &impl Message) -> DiscoveryEnvelope {
     let body = message.encode_to_vec();
-    let code = Bytes::copy_from_slice(code_of(profile, earlier, &body).as_bytes());
+    let code = Bytes::copy_from_slice(code_of(profile.key(), earlier, &body).as_bytes());
     DiscoveryEnvelope { body: body.into(), code }
 }
 
@@ -171,7 +177,8 @@ fn open<M: Message + Default>(
     earlier: &[u8],
     envelope: &DiscoveryEnvelope,
 ) -> Option<M> {
-    let is_genuine = code_of(profile, earlier, &envelope.body) == envelope.code[..];
+    let is_genuine =
+        profile.accepts(|key| code_of(key, earlier, &envelope.body) == envelope.code[..]);
     is_genuine.then(|| M::decode(envelope.body.clone()).ok())?
 }
 
@@ -187,6 +194,7 @@ mod tests {
         let opened = open::<DiscoveryResponse>;
         assert_eq!(opened(&NodeProfile::new(2, b"secret"), &[1; 32], &sealed), Some(response));
         assert_eq!(opened(&other, &[1; 32], &sealed), None);
+        assert!(opened(&other.accepting(Some(b"secret")), &[1; 32], &sealed).is_some());
         assert_eq!(opened(&profile, &[2; 32], &sealed), None);
         let unsigned = DiscoveryEnvelope { code: Bytes::new(), ..sealed };
         assert_eq!(opened(&profile, &[1; 32], &unsigned), None);

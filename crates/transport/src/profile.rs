@@ -20,6 +20,7 @@ const SHOWN_DIFFERENCES: usize = 3;
 #[derive(Clone)]
 pub struct NodeProfile {
     key: [u8; blake3::KEY_LEN],
+    accepted: Option<[u8; blake3::KEY_LEN]>,
     public: v1::LinkProfile,
 }
 
@@ -27,10 +28,11 @@ impl NodeProfile {
     /// `process` is a random number, drawn at each start. The secret is never sent.
     #[must_use]
     pub fn new(process: u64, secret: &[u8]) -> Self {
-        let key = blake3::derive_key("meridian 2026 link handshake v1", secret);
+        let key = key_of(secret);
         let secret_check = secret_check(&key, process);
         Self {
             key,
+            accepted: None,
             public: v1::LinkProfile {
                 process,
                 secret_check,
@@ -38,6 +40,12 @@ impl NodeProfile {
                 max_fragmented_bytes: MAX_FRAGMENTED_BYTES as u64,
             },
         }
+    }
+
+    /// Also admits peers that use another secret, while the cluster changes to or from it.
+    #[must_use]
+    pub fn accepting(self, secret: Option<&[u8]>) -> Self {
+        Self { accepted: secret.map(key_of), ..self }
     }
 
     /// Adds a setting. A peer with another value under the same name is refused.
@@ -49,9 +57,14 @@ impl NodeProfile {
         self
     }
 
-    /// A hasher that is keyed with the secret.
-    pub(crate) fn hasher(&self) -> blake3::Hasher {
-        blake3::Hasher::new_keyed(&self.key)
+    /// The key of this node's messages.
+    pub(crate) const fn key(&self) -> &[u8; blake3::KEY_LEN] {
+        &self.key
+    }
+
+    /// Whether a peer's message fits one of the keys that peers may use.
+    pub(crate) fn accepts(&self, fits: impl Fn(&[u8; blake3::KEY_LEN]) -> bool) -> bool {
+        fits(&self.key) || self.accepted.as_ref().is_some_and(fits)
     }
 
     pub(crate) fn write_to(&self, metadata: &mut MetadataMap) {
@@ -61,8 +74,9 @@ impl NodeProfile {
     /// Describes how a peer's configuration differs, if it does. A setting that only one side has
     /// is not a difference, so that a later version can add settings.
     pub(crate) fn difference(&self, theirs: &v1::LinkProfile) -> Option<String> {
-        let secret = (theirs.secret_check != secret_check(&self.key, theirs.process))
-            .then(|| "cluster.secret is not the same".to_owned());
+        let secret = (!self
+            .accepts(|key| theirs.secret_check == secret_check(key, theirs.process)))
+        .then(|| "cluster.secret is not the same".to_owned());
         let settings = self.public.settings.iter().filter_map(|v1::LinkSetting { name, value }| {
             let other = &theirs.settings.iter().find(|other| other.name == *name)?.value;
             (other != value).then(|| {
@@ -90,6 +104,10 @@ impl fmt::Debug for NodeProfile {
 /// The profile that a peer sent, if any.
 pub(crate) fn read_profile(metadata: &MetadataMap) -> Option<v1::LinkProfile> {
     v1::LinkProfile::decode(metadata.get_bin(METADATA_KEY)?.to_bytes().ok()?).ok()
+}
+
+fn key_of(secret: &[u8]) -> [u8; blake3::KEY_LEN] {
+    blake3::derive_key("meridian 2026 link handshake v1", secret)
 }
 
 fn secret_check(key: &[u8; blake3::KEY_LEN], process: u64) -> u64 {

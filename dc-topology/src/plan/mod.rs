@@ -70,7 +70,6 @@ pub struct Pace {
 }
 
 impl Default for Pace {
-    /// What nodes do while clients ask (`docs/reference/limits.md`).
     fn default() -> Self {
         Self { near: 8 << 20, far: 2 << 20, at_once: 8, vnodes: 32 }
     }

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use self::fold::Fold;
 use crate::codec::check_version;
 use crate::dotset::DOTS;
-use crate::token::{MAC_BYTES, TokenKey, same};
+use crate::token::{MAC_BYTES, TokenKey};
 use crate::{Actor, Context, CounterSet, Dot, DotSet, Quorums, VnodeClock};
 
 /// Ranges of one actor's counters from which on they are made one: reads of many rows of a vnode
@@ -474,7 +474,7 @@ impl SessionToken {
         let Some((body, given)) = token.split_last_chunk::<MAC_BYTES>() else {
             return Err(DecodeError::Truncated { at: token.len(), what }.into());
         };
-        if !same(&code(key, body), given) {
+        if !key.verifies(given, |key| code(key, body)) {
             return Err(SessionTokenError::Forged);
         }
         Ok(Session::decode(body)?)

@@ -31,7 +31,9 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("Flush", Permission::CLUSTER_ADMIN),
     ("GetHints", Permission::Monitor),
     ("GetOverview", Permission::Monitor),
+    ("GetRates", Permission::Monitor),
     ("GetRoutes", Permission::Login),
+    ("GetStreams", Permission::Monitor),
     ("GetTableSettings", Permission::Monitor),
     ("GetVnodes", Permission::Monitor),
     ("ImportRows", Permission::CLUSTER_ADMIN),
@@ -45,6 +47,7 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("PrepareExport", Permission::CLUSTER_ADMIN),
     ("ResumeHints", Permission::CLUSTER_ADMIN),
     ("RevokeToken", Permission::CLUSTER_ADMIN),
+    ("SetRates", Permission::CLUSTER_ADMIN),
     ("SplitVnodes", Permission::CLUSTER_ADMIN),
     ("WarmCache", Permission::CLUSTER_ADMIN),
 ];

@@ -36,6 +36,7 @@ mod meter;
 mod nodes;
 pub(crate) mod output;
 mod probe;
+mod rates;
 #[cfg(test)]
 mod reference;
 mod repair;
@@ -46,6 +47,7 @@ mod serve;
 mod session;
 pub(crate) mod show;
 mod spelling;
+mod streams;
 mod table_settings;
 mod users;
 mod verify;
@@ -170,6 +172,10 @@ enum Command {
     Hot(hot::HotArgs),
     /// Show the hints that each node holds, or pause and resume their delivery.
     Hints(hints::HintsArgs),
+    /// Show the bytes, rate and remaining time of every move and rebuild.
+    Streams(connect::ConnectArgs),
+    /// Show or set the limits on streaming, verification, compaction and stored hints.
+    Rates(rates::RatesArgs),
     /// Verify and repair replicas, or accept data loss.
     Repair(repair::RepairArgs),
     /// Write a node's memtables to SSTables.
@@ -257,6 +263,8 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Layout(args) => wait(layout::layout(args, output)),
         Command::Hot(args) => wait(hot::hot(&args, output)),
         Command::Hints(args) => wait(hints::hints(args, output)),
+        Command::Streams(args) => wait(streams::streams(args, output)),
+        Command::Rates(args) => wait(rates::rates(args, output)),
         Command::Repair(args) => wait(repair::repair(args, output)),
         Command::Flush(args) => wait(maintenance::flush(&args, output)),
         Command::Compact(args) => wait(maintenance::compact(&args, output)),

@@ -1,11 +1,12 @@
 //! Runs an admin operation on the nodes that the user selects.
 
 use clap::Args;
+use futures::future::join_all;
 use meridian_client::operations::AdminOperation;
 use serde_json::json;
 
 use super::connect::{ConnectArgs, Session};
-use super::output::{Failure, Output};
+use super::output::{Failure, Output, table};
 
 #[derive(Debug, Args)]
 pub(super) struct NodeArgs {
@@ -64,4 +65,31 @@ impl NodeArgs {
         }
         Ok(names)
     }
+}
+
+/// Prints a row for every node. One that does not answer is named, but is no failure.
+pub(super) async fn show_all<O: AdminOperation, const N: usize>(
+    (connect, output): (&ConnectArgs, Output),
+    request: &O,
+    head: [&str; N],
+    cells: impl Fn(&O::Response) -> Vec<String>,
+) -> Result<(), Failure> {
+    let session = connect.open().await?;
+    let nodes = super::cluster::view(&session).await?.nodes;
+    let asked = nodes.iter().map(|node| session.admin(Some(&node.name), request));
+    let (mut results, mut failures, mut rows) = (Vec::new(), Vec::new(), table(head));
+    for (node, answer) in nodes.iter().zip(join_all(asked).await) {
+        match answer {
+            Ok(response) => {
+                rows.add_row([node.name.clone()].into_iter().chain(cells(&response)));
+                results.push(response);
+            }
+            Err(failure) => {
+                rows.add_row([node.name.as_str(), "unknown"]);
+                output.note(format_args!("{}: {failure}", node.name));
+                failures.push(json!({ "node": node.name, "error": failure.json() }));
+            }
+        }
+    }
+    output.answer(&json!({ "results": results, "failures": failures }), rows)
 }

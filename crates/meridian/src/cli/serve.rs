@@ -78,7 +78,7 @@ pub(super) fn run(mut args: ServerArgs, output: Output) -> Result<(), Failure> {
     runtime.block_on(async {
         let reloader = Reloader::new(args.sources.clone(), loaded.clone(), log)?;
         let dev = args.dev_cluster.as_deref().map(crate::dev::connect_console).transpose()?;
-        crate::server::run(loaded, reloader, dev).await
+        Box::pin(crate::server::run(loaded, reloader, dev)).await
     })?;
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! Paces verification: one vnode after the other, of those that this node leads, in parts, with
-//! pauses as long as a part was large; then a rest until the next round is due.
+//! short pauses; then a rest until the next round is due.
 //!
 //! ```text
 //! Resting ──time──▶ Finding ──Found──▶ Comparing ⇄ Pausing ──no vnode left──▶ Finding …, Resting
@@ -19,8 +19,6 @@ pub struct VerificationOptions {
     /// From the beginning of a round to that of the next, in milliseconds. A round that takes
     /// longer is followed by the next at once.
     pub interval_ms: u64,
-    /// What is read for it in a second, on all replicas of a vnode together.
-    pub bytes_a_second: u64,
     /// Spreads the rounds of nodes that start together.
     pub seed: u64,
 }
@@ -37,8 +35,6 @@ pub enum VerificationEvent {
     },
     /// [`VerificationAction::Compare`]: a part is done, or could not be.
     Compared {
-        /// What was read for it, on all replicas together.
-        bytes: u64,
         /// Whether the vnode goes on.
         more: bool,
     },
@@ -121,14 +117,13 @@ impl Verification {
             (VerificationEvent::Found { vnodes, next }, State::Finding) => {
                 self.cursor = next;
                 self.queue.extend(vnodes);
-                self.next_vnode(0, now, out);
+                self.next_vnode(now, out);
             }
-            (VerificationEvent::Compared { bytes, more }, State::Comparing { vnode }) => {
-                let pause = bytes.saturating_mul(1_000) / self.options.bytes_a_second.max(1);
+            (VerificationEvent::Compared { more }, State::Comparing { vnode }) => {
                 if more {
-                    self.pause(pause, (vnode, false), now);
+                    self.pause((vnode, false), now);
                 } else {
-                    self.next_vnode(pause, now, out);
+                    self.next_vnode(now, out);
                 }
             }
             _ => {}
@@ -149,21 +144,21 @@ impl Verification {
         out.push(VerificationAction::Find { after: self.cursor, limit: VERIFICATION_ROUND });
     }
 
-    fn pause(&mut self, pause_ms: u64, (vnode, first): (VnodeName, bool), now: Millis) {
-        let until = now.plus(pause_ms.max(VERIFICATION_PAUSE_MS));
+    fn pause(&mut self, (vnode, first): (VnodeName, bool), now: Millis) {
+        let until = now.plus(VERIFICATION_PAUSE_MS);
         self.state = State::Pausing { until, vnode, first };
     }
 
-    fn next_vnode(&mut self, pause_ms: u64, now: Millis, out: &mut Vec<VerificationAction>) {
+    fn next_vnode(&mut self, now: Millis, out: &mut Vec<VerificationAction>) {
         if let Some(vnode) = self.queue.pop_front() {
-            return self.pause(pause_ms, (vnode, true), now);
+            return self.pause((vnode, true), now);
         }
         if self.cursor.is_some() {
             return self.find(out);
         }
         out.push(VerificationAction::EndRound);
         let next = self.began.plus(self.jitter.around(self.options.interval_ms));
-        let soonest = now.plus(pause_ms.max(VERIFICATION_PAUSE_MS));
+        let soonest = now.plus(VERIFICATION_PAUSE_MS);
         self.state = State::Resting { until: next.max(soonest) };
     }
 }

@@ -2,8 +2,7 @@ use meridian_types::{KeyspaceId, VnodeId};
 
 use super::*;
 
-const OPTIONS: VerificationOptions =
-    VerificationOptions { interval_ms: 100_000, bytes_a_second: 1_000, seed: 7 };
+const OPTIONS: VerificationOptions = VerificationOptions { interval_ms: 100_000, seed: 7 };
 
 struct Run {
     machine: Verification,
@@ -33,8 +32,8 @@ impl Run {
         self.step(VerificationEvent::Found { vnodes, next: next.map(vnode) })
     }
 
-    fn compared(&mut self, bytes: u64, more: bool) -> Vec<VerificationAction> {
-        self.step(VerificationEvent::Compared { bytes, more })
+    fn compared(&mut self, more: bool) -> Vec<VerificationAction> {
+        self.step(VerificationEvent::Compared { more })
     }
 }
 
@@ -59,11 +58,11 @@ fn goes_through_all_vnodes_in_parts_and_rests_until_the_next_round() {
     assert_eq!(run.machine.next_wakeup(), None, "an answer is waited for");
     assert_eq!(run.found(&[3, 5], Some(5)), []);
     assert_eq!(run.wait().1, compare(3, true));
-    assert_eq!(run.compared(0, true), []);
+    assert_eq!(run.compared(true), []);
     assert_eq!(run.wait().1, compare(3, false));
-    assert_eq!(run.compared(0, false), []);
+    assert_eq!(run.compared(false), []);
     assert_eq!(run.wait().1, compare(5, true));
-    assert_eq!(run.compared(0, false), find(Some(5)));
+    assert_eq!(run.compared(false), find(Some(5)));
     assert_eq!(run.found(&[], None), [VerificationAction::EndRound]);
     assert_eq!(run.wait().1, find(None));
     let round = run.now.since(began);
@@ -71,27 +70,24 @@ fn goes_through_all_vnodes_in_parts_and_rests_until_the_next_round() {
 }
 
 #[test]
-fn a_pause_is_as_long_as_a_part_was_large() {
+fn a_long_round_is_followed_by_the_next_at_once() {
     let mut run = Run::new();
     run.wait();
-    run.found(&[1, 2], None);
+    run.found(&[1], None);
     run.wait();
-    run.compared(5_000, true);
-    assert_eq!(run.wait(), (5_000, compare(1, false)));
-    run.compared(300_000, false);
-    assert_eq!(run.wait(), (300_000, compare(2, true)));
-    assert_eq!(run.compared(0, false), [VerificationAction::EndRound]);
+    run.now = run.now.plus(300_000);
+    assert_eq!(run.compared(false), [VerificationAction::EndRound]);
     assert_eq!(run.wait(), (VERIFICATION_PAUSE_MS, find(None)), "the next round is overdue");
 }
 
 #[test]
 fn what_nobody_waits_for_changes_nothing() {
     let mut run = Run::new();
-    assert_eq!(run.compared(1, true), []);
+    assert_eq!(run.compared(true), []);
     assert_eq!(run.found(&[1], None), []);
     assert_eq!(run.step(VerificationEvent::TimePassed), [], "too early");
     run.wait();
-    assert_eq!(run.compared(1, true), []);
+    assert_eq!(run.compared(true), []);
     assert_eq!(run.step(VerificationEvent::TimePassed), []);
     assert_eq!(run.found(&[1], None), []);
     assert_eq!(run.wait().1, compare(1, true));

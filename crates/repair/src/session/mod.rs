@@ -333,6 +333,12 @@ impl PullSession {
         matches!(self.state, State::Over)
     }
 
+    /// The peer's clock and state at the first page.
+    #[must_use]
+    pub fn first(&self) -> Option<&(VnodeClock, PeerStanding)> {
+        self.first.as_ref()
+    }
+
     /// What is pulled.
     #[must_use]
     pub fn options(&self) -> &PullOptions {
@@ -371,6 +377,7 @@ impl PullSession {
             full: self.options.kind == PullKind::Full,
             max_bytes,
             held: self.told.clone(),
+            stream: 0,
         }));
         self.state = State::Asking { until: now.plus(self.options.page_timeout_ms) };
     }

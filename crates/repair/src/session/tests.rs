@@ -384,6 +384,7 @@ fn page(next: Option<u8>) -> PullPage {
     let mut replica = Replica::default();
     replica.write(1, next.unwrap_or(9), false);
     let request = PullRequest {
+        stream: 0,
         keyspace: KeyspaceId(1),
         vnode: VnodeId(0),
         clock: VnodeClock::default(),

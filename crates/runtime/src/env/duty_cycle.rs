@@ -26,6 +26,10 @@ const ALL: u32 = 1_000;
 /// The minimum duty cycle, in thousandths: a node that is always busy must still repair.
 const LEAST: u32 = 10;
 
+/// The minimum during a rebuild or a move, and for how many delay samples it outlasts their last page.
+const LEAST_WHILE_STREAMING: u32 = 500;
+const STREAMING_SAMPLES: u32 = 100;
+
 /// The duty cycle when client load begins and after an idle period, in thousandths.
 const AT_FIRST: u32 = 50;
 
@@ -40,11 +44,17 @@ pub(crate) struct DutyCycle {
     part: AtomicU32,
     /// Whether a background thread was throttled since the last delay sample.
     rested: AtomicBool,
+    /// For how many more samples the higher minimum applies.
+    streaming: AtomicU32,
 }
 
 impl Default for DutyCycle {
     fn default() -> Self {
-        Self { part: AtomicU32::new(ALL), rested: AtomicBool::new(false) }
+        Self {
+            part: AtomicU32::new(ALL),
+            rested: AtomicBool::new(false),
+            streaming: AtomicU32::new(0),
+        }
     }
 }
 
@@ -72,7 +82,15 @@ impl DutyCycle {
         } else {
             part.min(AT_FIRST.max(part.saturating_sub(GROWS_BY)))
         };
-        self.part.store(part.clamp(LEAST, ALL), Ordering::Relaxed);
+        let streaming = self.streaming.load(Ordering::Relaxed);
+        self.streaming.store(streaming.saturating_sub(1), Ordering::Relaxed);
+        let least = if streaming > 0 { LEAST_WHILE_STREAMING } else { LEAST };
+        self.part.store(part.clamp(least, ALL), Ordering::Relaxed);
+    }
+
+    /// Raises the minimum for the next samples.
+    pub(crate) fn streams(&self) {
+        self.streaming.store(STREAMING_SAMPLES, Ordering::Relaxed);
     }
 
     /// Whether background threads are unthrottled.
@@ -146,5 +164,16 @@ mod tests {
         assert_eq!(duty_cycle.rest_after(WORKED), WORKED * 99);
         duty_cycle.give_all();
         assert!(duty_cycle.is_all());
+    }
+
+    #[test]
+    fn a_stream_keeps_half_of_the_time_however_late_requests_are() {
+        let (cycle, worked) = (DutyCycle::default(), Duration::from_millis(1));
+        let rest_when_late = || {
+            (0..STREAMING_SAMPLES).for_each(|_| cycle.began_late(2 * LATE));
+            cycle.rest_after(worked)
+        };
+        cycle.streams();
+        assert_eq!([rest_when_late(), rest_when_late()], [worked, 99 * worked]);
     }
 }

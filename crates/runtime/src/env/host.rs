@@ -115,6 +115,9 @@ pub trait Host: Send + Sync + 'static {
     /// a second.
     fn clients_ask(&self, _ask: bool) {}
 
+    /// Reports work on a rebuild or a move, which client load must not starve.
+    fn streams(&self) {}
+
     /// Ends after the other tasks that are ready have run. It only improves batching, so the default
     /// ends at once.
     fn yield_now(&self) -> BoxFuture<'static, ()> {

@@ -89,6 +89,7 @@ pub(crate) struct Env {
     id: NodeId,
     dc: DcId,
     options: NodeOptions,
+    accepted_secret: Option<Vec<u8>>,
     /// When the node started, on the monotonic clock.
     started: Millis,
     /// The host, whose wall clock is the checked one of `clock`.
@@ -104,7 +105,7 @@ pub(crate) struct Env {
 impl Env {
     pub(crate) fn new(
         (id, dc): (NodeId, DcId),
-        options: NodeOptions,
+        (options, accepted_secret): (NodeOptions, Option<Vec<u8>>),
         clock: Arc<Clock>,
         metrics: Arc<Metrics>,
         control: ControlSender,
@@ -114,6 +115,7 @@ impl Env {
             id,
             dc,
             options,
+            accepted_secret,
             started: clock.now(),
             host: scope.clone(),
             scope,
@@ -134,6 +136,10 @@ impl Env {
 
     pub(crate) fn options(&self) -> &NodeOptions {
         &self.options
+    }
+
+    pub(crate) fn accepted_secret(&self) -> Option<&[u8]> {
+        self.accepted_secret.as_deref()
     }
 
     pub(crate) fn started(&self) -> Millis {

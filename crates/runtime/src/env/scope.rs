@@ -89,6 +89,10 @@ impl Host for Scope {
         self.clock.in_front(begin);
     }
 
+    fn streams(&self) {
+        self.clock.streams();
+    }
+
     fn clients_ask(&self, ask: bool) {
         self.clock.clients_ask(ask);
     }

@@ -213,6 +213,10 @@ impl Host for TokioHost {
         start_on_pool(false, begin);
     }
 
+    fn streams(&self) {
+        self.duty_cycle.streams();
+    }
+
     fn clients_ask(&self, ask: bool) {
         self.clients_ask.send_if_modified(|asked| std::mem::replace(asked, ask) != ask);
     }

@@ -34,7 +34,7 @@ use repair_budget::RepairBudget;
 use shares::Shares;
 
 pub(crate) use budget::{Budget, Forwarded};
-pub(crate) use rate_limit::{FAR_BYTES_A_SECOND, NEAR_BYTES_A_SECOND};
+pub(crate) use rate_limit::Direction;
 pub(crate) use sequenced::sequences_write;
 
 /// A sample of the storage engine's load, taken with the gauges.
@@ -129,6 +129,11 @@ impl Load {
     /// The last sample of the storage load.
     pub(crate) fn storage_load(&self) -> MutexGuard<'_, StorageLoad> {
         self.storage.lock()
+    }
+
+    /// Notes that a page of a full pull was read or stored.
+    pub(crate) fn note_streaming(&self) {
+        self.env.host().streams();
     }
 
     /// Counts the bytes of a foreground message from a peer.

@@ -1,47 +1,93 @@
-//! Rate limits on rows between nodes, so that catching up after a long outage does not starve
-//! requests on the link. A node under client load pauses before it pulls or serves more rows.
-//! Within a datacenter, an idle node is unlimited.
-
-use std::collections::BTreeMap;
+//! The byte rates of pulls and verification, which an operator can change at run time.
 
 use meridian_types::{Millis, NodeId};
 use parking_lot::Mutex;
 
-/// Row bytes per second for a peer in the same datacenter.
-pub(crate) const NEAR_BYTES_A_SECOND: u64 = 8 << 20;
+use super::Load;
 
-/// Row bytes per second for a peer in another datacenter, where links are narrow and metered.
-pub(crate) const FAR_BYTES_A_SECOND: u64 = 2 << 20;
+/// The most bytes that are owed. A sender cannot hold a page back for long, so it may exceed its rate.
+const MAX_DEBT: u64 = 64 << 20;
 
-/// For each peer, the time until which its allowance is used up. All sessions with a peer share it.
+/// A waiting task notices a new rate within this time.
+const LONGEST_PAUSE_MS: u64 = 500;
+
+/// Whether this node pulls rows or serves them.
+#[derive(Clone, Copy)]
+pub(crate) enum Direction {
+    In,
+    Out,
+}
+
+/// A leaky bucket. Work is charged when its size is known, and delays the work that follows.
 #[derive(Debug, Default)]
-pub(crate) struct RateLimit(Mutex<BTreeMap<NodeId, Micros>>);
+pub(crate) struct RateLimit(Mutex<Bucket>);
 
-/// Monotonic microseconds; one row uses less than a millisecond of allowance.
-type Micros = u64;
+#[derive(Debug, Default)]
+struct Bucket {
+    /// 0 is no limit.
+    bytes_per_second: u64,
+    debt: u64,
+    at: Millis,
+}
 
-/// The limits of both directions.
+/// The limits for all peers together. Those of pulls are indexed by [`Direction`].
 #[derive(Debug, Default)]
 pub(crate) struct RateLimits {
-    /// Rows pulled from peers.
-    pub(crate) incoming: RateLimit,
-    /// Rows served to peers.
-    pub(crate) outgoing: RateLimit,
+    pub(crate) local: [RateLimit; 2],
+    pub(crate) remote: [RateLimit; 2],
+    pub(crate) verification: RateLimit,
 }
 
 impl RateLimit {
-    /// Charges transferred bytes to a peer.
-    pub(crate) fn came(&self, peer: NodeId, bytes: u64, bytes_a_second: u64, now: Millis) {
-        let takes = bytes.saturating_mul(1_000_000) / bytes_a_second.max(1);
-        let mut peers = self.0.lock();
-        let paid = peers.entry(peer).or_default();
-        *paid = (*paid).max(now.0.saturating_mul(1_000)).saturating_add(takes);
+    pub(crate) fn set(&self, bytes_per_second: u64) {
+        self.0.lock().bytes_per_second = bytes_per_second;
     }
 
-    /// The milliseconds to wait before the next transfer.
-    pub(crate) fn pause(&self, peer: NodeId, now: Millis) -> u64 {
-        let paid = self.0.lock().get(&peer).copied().unwrap_or_default();
-        paid.saturating_sub(now.0.saturating_mul(1_000)) / 1_000
+    /// The bytes per second, if they are limited.
+    pub(crate) fn get(&self) -> Option<u64> {
+        Some(self.0.lock().bytes_per_second).filter(|rate| *rate > 0)
+    }
+
+    /// Adds bytes, and returns the milliseconds until all are paid for.
+    fn charge(&self, bytes: u64, now: Millis) -> u64 {
+        let Bucket { bytes_per_second: rate, debt, at } = &mut *self.0.lock();
+        let paid = rate.saturating_mul(now.since(*at)) / 1_000;
+        let most = if *rate == 0 { 0 } else { MAX_DEBT };
+        (*debt, *at) = (debt.saturating_sub(paid).saturating_add(bytes).min(most), now.max(*at));
+        (*debt * 1_000).checked_div(*rate).unwrap_or(0)
+    }
+}
+
+impl Load {
+    /// Charges pulled rows, and returns the milliseconds until more may follow.
+    pub(crate) fn charge(&self, direction: Direction, peer: NodeId, bytes: u64) -> u64 {
+        self.limit_of(direction, peer).charge(bytes, self.env.now())
+    }
+
+    /// Waits until another page may be pulled from a peer.
+    pub(crate) async fn await_turn(&self, peer: NodeId) {
+        self.pay(self.limit_of(Direction::In, peer), 0).await;
+    }
+
+    /// Charges the bytes that all replicas have read, and waits until verification may continue.
+    pub(crate) async fn throttle_verification(&self, bytes: u64) {
+        self.pay(&self.rate_limits.verification, bytes).await;
+        self.throttle_repair(bytes).await;
+    }
+
+    fn limit_of(&self, direction: Direction, peer: NodeId) -> &RateLimit {
+        let RateLimits { local, remote, .. } = &self.rate_limits;
+        &(if self.cluster.is_near(peer) { local } else { remote })[direction as usize]
+    }
+
+    /// Waits for the present debt only, so that later work cannot starve this task.
+    async fn pay(&self, limit: &RateLimit, bytes: u64) {
+        let mut left = limit.charge(bytes, self.env.now());
+        while left > 0 {
+            let pause = left.min(LONGEST_PAUSE_MS);
+            self.env.pause(pause).await;
+            left = (left - pause).min(limit.charge(0, self.env.now()));
+        }
     }
 }
 
@@ -50,26 +96,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_came_is_waited_for_and_quiet_times_save_nothing_up() {
-        let (pace, peer) = (RateLimit::default(), NodeId(1));
-        let came = |now: u64| pace.came(peer, 1 << 20, NEAR_BYTES_A_SECOND, Millis(now));
-        assert_eq!(pace.pause(peer, Millis(1_000)), 0);
-        came(1_000);
-        assert_eq!(pace.pause(peer, Millis(1_000)), 125);
-        came(1_000);
-        assert_eq!(pace.pause(peer, Millis(1_100)), 150);
-        assert_eq!(pace.pause(peer, Millis(2_000)), 0);
-        came(60_000);
-        assert_eq!(pace.pause(peer, Millis(60_000)), 125);
-        assert_eq!(pace.pause(NodeId(2), Millis(60_000)), 0);
-    }
-
-    #[test]
-    fn many_small_pages_cost_as_much_as_a_large_one() {
-        let (pace, peer) = (RateLimit::default(), NodeId(1));
-        for _ in 0..1_024 {
-            pace.came(peer, 1_024, NEAR_BYTES_A_SECOND, Millis(5));
-        }
-        assert!((120..=125).contains(&pace.pause(peer, Millis(5))));
+    fn a_debt_is_paid_at_the_current_rate_and_idle_time_earns_nothing() {
+        let limit = RateLimit::default();
+        assert_eq!(limit.charge(1 << 30, Millis(0)), 0);
+        limit.set(1_000);
+        assert_eq!(limit.charge(5_000, Millis(60_000)), 5_000);
+        assert_eq!(limit.charge(1_000, Millis(62_000)), 4_000);
+        limit.set(8_000);
+        assert_eq!(limit.charge(0, Millis(62_000)), 500);
     }
 }

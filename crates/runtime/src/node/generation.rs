@@ -27,6 +27,8 @@ pub(super) struct Blueprint {
     pub(super) metrics: Arc<Metrics>,
     pub(super) ring: Arc<RingLinks>,
     pub(super) l2: CacheOptions,
+    pub(super) accepted_secret: Option<Vec<u8>>,
+    pub(super) compaction_limit: meridian_store::RateLimit,
 }
 
 /// The components of one ring, and their background tasks.
@@ -60,7 +62,7 @@ impl Generation {
         opened: &Opened,
         bootstrap: Option<Bootstrap>,
     ) -> Result<(Self, ControlStart), StartError> {
-        let Blueprint { options, clock, metrics, ring, l2 } = blueprint;
+        let Blueprint { options, clock, metrics, .. } = blueprint;
         let own = options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let Storage { store, hints, batches, .. } = &storage;
         hints.follow_ring(store);
@@ -68,9 +70,15 @@ impl Generation {
         let topology = options.topology.clone().with_splits(store.splits());
         let options = NodeOptions { topology, ..options.clone() };
         let (control, events) = control_queue();
-        let env = Env::new((own.id, own.dc), options, clock.clone(), metrics.clone(), control);
+        let env = Env::new(
+            (own.id, own.dc),
+            (options, blueprint.accepted_secret.clone()),
+            clock.clone(),
+            metrics.clone(),
+            control,
+        );
         let subsystems =
-            Subsystems::wire(Arc::new(env), storage.clone(), ring, opened, bootstrap.clone(), l2)?;
+            Subsystems::wire(Arc::new(env), storage.clone(), blueprint, opened, bootstrap.clone())?;
         subsystems.applier.publish_catalog();
         subsystems.merger.load_at_startup()?;
         // This precedes all requests, because a vnode that may have lost data must not serve reads.

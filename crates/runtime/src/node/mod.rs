@@ -87,7 +87,7 @@ impl Node {
     ) -> Result<Self, StartError> {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let reserve = DiskReserve::new(&options.data_dir);
-        let StartSettings { row_cache_bytes, merge_cache_bytes, compaction_limit, .. } = settings;
+        let StartSettings { row_cache_bytes, merge_cache_bytes, .. } = settings;
         let (thresholds, request_bytes) = (settings.health, settings.request_bytes);
         let start = async {
             let parts = Parts::of_process(&options, &settings)?;
@@ -97,7 +97,6 @@ impl Node {
         if let Some(bytes) = row_cache_bytes {
             node.store().set_row_cache_bytes(bytes);
         }
-        node.store().limit_compaction(compaction_limit)?;
         let host: Arc<dyn Host> = node.subsystems.env.clock().clone();
         node.tasks.lock().spawn(&*host, reserve.keep_filled(Arc::clone(&host)));
         node.subsystems.attach(move |generation| {
@@ -152,7 +151,15 @@ impl Node {
         let (vnodes, incarnation) = (options.topology.initial_vnode_count(), opened.incarnation);
         let ring = Arc::new(RingLinks::new(vnodes, store.splits(), incarnation));
         let (cluster, node) = (options.cluster.clone(), options.node);
-        let blueprint = Blueprint { options, clock, metrics, ring: ring.clone(), l2: settings.l2 };
+        let blueprint = Blueprint {
+            options,
+            clock,
+            metrics,
+            ring: ring.clone(),
+            l2: settings.l2,
+            accepted_secret: settings.accepted_secret,
+            compaction_limit: settings.compaction_limit,
+        };
         let storage = Storage { store, hints, batches, registers };
         let (first, control) = Generation::build(&blueprint, storage, &opened, settings.bootstrap)?;
         ring.begin(first.inbound());

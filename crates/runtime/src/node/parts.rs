@@ -44,6 +44,8 @@ pub struct StartSettings {
     pub bootstrap: Option<Bootstrap>,
     /// The thresholds of the health checks. By default none is set.
     pub health: meridian_health::Thresholds,
+    /// The next or the previous [`NodeOptions::secret`]. Its peers and tokens are accepted too.
+    pub accepted_secret: Option<Vec<u8>>,
     /// The L2 cache servers of the node's datacenter.
     pub l2: meridian_cache::CacheOptions,
 }

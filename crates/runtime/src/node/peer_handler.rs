@@ -79,7 +79,10 @@ impl Inbound for WeakPeerHandler {
 
     fn profile(&self) -> Option<NodeProfile> {
         let handler = self.0.upgrade()?;
-        Some(handshake_profile(handler.env.options(), handler.env.random()))
+        Some(
+            handshake_profile(handler.env.options(), handler.env.random())
+                .accepting(handler.env.accepted_secret()),
+        )
     }
 
     fn discover(&self, request: DiscoveryRequest) -> Option<DiscoveryResponse> {

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use meridian_cache::CacheOptions;
 use meridian_store::{Batches, HintLog, Opened, Registers, Store};
 
 use super::control::ControlPlane;
+use super::generation::Blueprint;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
     CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor, HintAdmin, HotSpots,
-    KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations, Overview, RepairAdmin,
-    ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, UserAdmin, UserReplica, VnodeAdmin,
+    KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations, Overview, RateAdmin,
+    RepairAdmin, ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, Streams, UserAdmin,
+    UserReplica, VnodeAdmin,
 };
 use crate::api::data::{
     AtomicBatches, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer, Planner,
@@ -31,9 +32,7 @@ use crate::load::Load;
 use crate::migration::{
     CatalogServer, ChangeApplier, ReplicationFactors, TopologyChanges, VnodeMigration,
 };
-use crate::net::{
-    Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, RingLinks, Rpc,
-};
+use crate::net::{Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, Rpc};
 use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
     TableModes,
@@ -117,10 +116,9 @@ impl Subsystems {
     pub(super) fn wire(
         env: Arc<Env>,
         storage: Storage,
-        ring: &Arc<RingLinks>,
+        Blueprint { ring, l2: cache, compaction_limit, .. }: &Blueprint,
         opened: &Opened,
         bootstrap: Option<Bootstrap>,
-        cache: &CacheOptions,
     ) -> Result<Self, StartError> {
         let Storage { store, hints, batches, registers } = storage;
         let addresses = bootstrap.as_ref().map(Bootstrap::address_book);
@@ -251,8 +249,9 @@ impl Subsystems {
             verifier);
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
         let monitor = build!(HealthMonitor: env cluster rpc l2 status survey);
+        let streams = build!(Streams: env store cluster rebuild_state anti_entropy migration);
         let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state anti_entropy
-            verifier);
+            verifier streams);
         let schema = build!(Schema: env store cluster rpc load catalog_sync acceptor proposer
             topology_changes);
         let users = UserReplica::open(env.clone(), store.clone(), cluster.clone(), rpc.clone())?;
@@ -260,7 +259,7 @@ impl Subsystems {
         let user_admin = build!(UserAdmin: env users);
         let function_admin = build!(FunctionAdmin: env store cluster rpc merger schema);
         let hot_spots = build!(HotSpots: env store cluster rpc);
-        let layout_admin = build!(LayoutAdmin: env store cluster rpc layout_chain topology_changes
+        let layout_admin = build!(LayoutAdmin: env store cluster rpc load layout_chain topology_changes
             replication migration schema hot_spots);
         let repair_admin = build!(RepairAdmin: env store cluster rpc replica rebuild_state verifier
             migration resolver);
@@ -272,13 +271,16 @@ impl Subsystems {
         let node_list = build!(NodeList: cluster discovery);
         let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
         let routes = build!(Routes: env cluster discovery);
-        let overview = build!(Overview: env store cluster rpc hints anti_entropy);
+        let overview = build!(Overview: env store cluster rpc hints anti_entropy streams);
+        let rate_admin = build!(RateAdmin: env store cluster load hints; *compaction_limit);
+        rate_admin.restore()?;
         let vnode_admin = build!(VnodeAdmin: env store cluster rpc ring load hot_spots);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
             .with(&node_list, NodeList::list)
             .with(&routes, Routes::get)
             .with(&overview, Overview::get)
+            .with(&overview, Overview::streams)
             .with(&repair_admin, RepairAdmin::inspect_key)
             .with(&user_admin, UserAdmin::create_user)
             .with(&user_admin, UserAdmin::alter_user)
@@ -294,6 +296,8 @@ impl Subsystems {
             .with(&hint_admin, HintAdmin::get)
             .with(&hint_admin, HintAdmin::pause)
             .with(&hint_admin, HintAdmin::resume)
+            .with(&rate_admin, RateAdmin::get)
+            .with(&rate_admin, RateAdmin::set)
             .with(&vnode_admin, VnodeAdmin::get)
             .with(&vnode_admin, VnodeAdmin::split)
             .with(&maintenance, Maintenance::flush)

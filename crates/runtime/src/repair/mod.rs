@@ -11,6 +11,7 @@ mod catch_up;
 mod gaps;
 mod in_order;
 mod pending_floor;
+mod progress;
 mod rebuild;
 mod rebuild_state;
 mod retirement;

@@ -138,6 +138,12 @@ impl RebuildState {
         told.filter(|(_, standing)| *standing != PeerStanding::SOUND).collect()
     }
 
+    /// Whether a migration has yet to fill the vnode.
+    pub(crate) fn is_arriving(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
+        self.store.standing(keyspace, vnode).kind().is_unproven()
+            && self.replica.is_joining(keyspace, vnode)
+    }
+
     /// Finishes a pull: joins the peer's clock, and counts the pull towards a rebuild.
     pub(super) fn pull_ended(
         &self,

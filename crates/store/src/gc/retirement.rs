@@ -321,6 +321,8 @@ impl Retirement<'_> {
         let begun = VnodeState::begun(VnodeKind::Rebuilding, self.node.actor().incarnation);
         let state = VnodeState { resetting: true, ..begun };
         let mut batch = WriteBatch::new();
+        vnode.passing.stream = None;
+        batch.delete(self.engine.records(), records::stream_key(keyspace, id));
         batch.delete(self.engine.records(), records::clock_key(keyspace, id));
         batch.put(self.engine.records(), records::state_key(keyspace, id), state.to_bytes());
         vnode.write_unseen(batch)?;

@@ -6,3 +6,4 @@ pub(crate) mod ownership;
 pub(crate) mod rebuild;
 pub(crate) mod split;
 pub(crate) mod startup;
+pub(crate) mod stream;

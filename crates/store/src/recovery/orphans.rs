@@ -17,7 +17,7 @@ use crate::engine::counters::Counters;
 use crate::error::StoreError;
 use crate::mint::Minter;
 use crate::tables::Tables;
-use crate::tables::table::{Table, has_orphans, put_stored};
+use crate::tables::table::{Table, has_orphans, proven, put_stored};
 use crate::vnode::locks::{Vnode, Vnodes};
 
 /// Rows whose loose entries are written anew under one holding of the vnode's lock, at most: some
@@ -58,6 +58,18 @@ impl Orphans<'_> {
             }
         }
         put_stored(batch, &table.tree, key, &Row::new(entries, row.context().clone()));
+        Ok(())
+    }
+
+    /// Removes the orphans of a row, as if they had never arrived.
+    pub(super) fn discard(
+        &self,
+        batch: &mut WriteBatch,
+        clock: &VnodeClock,
+        (table, key): &OrphanedRow,
+    ) -> Result<(), StoreError> {
+        let Some(table) = self.tables.view().tables.get(table).cloned() else { return Ok(()) };
+        put_stored(batch, &table.tree, key, &proven(table.row_now(key)?, clock));
         Ok(())
     }
 

@@ -109,7 +109,8 @@ impl Ownership<'_> {
         while self.drop_some(&locked, &mut after)? {}
         let used = self.minter.last_counter(&locked, locked.clock()).max(locked.minted);
         let mut batch = WriteBatch::new();
-        let delete = [records::clock_key, records::state_key, records::tenure_key];
+        let delete =
+            [records::clock_key, records::state_key, records::tenure_key, records::stream_key];
         delete.iter().for_each(|key| batch.delete(self.engine.records(), key(keyspace, vnode)));
         for node in locked.closings.fenced_nodes() {
             batch.delete(self.engine.records(), records::fence_key(keyspace, vnode, node));

@@ -1,7 +1,7 @@
 //! Tracks how a vnode that may have lost data becomes healthy again (rule 10).
 //!
 //! An improvement of the replica state shares a WAL batch with the rows that justify it. Only a start
-//! makes the state worse.
+//! or a stream makes the state worse.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use meridian_lsm::WriteBatch;
 use meridian_types::{KeyspaceId, NodeId, VnodeId};
 
 use super::orphans::Orphans;
+use super::stream;
 use crate::cache::CollectionCaches;
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -167,6 +168,16 @@ impl Rebuilds<'_> {
         others: &OtherReplicas,
     ) -> Result<Progress, StoreError> {
         let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let is_leftover = {
+            let mut locked = vnodes.lock(vnode);
+            locked.passing.stream = None;
+            locked.may_have_orphans()
+                && locked.state().found_sound
+                && stream::has_only_streamed(self.engine, &locked)?
+        };
+        if is_leftover {
+            self.discard_orphans(keyspace, vnode)?;
+        }
         let proven = self.orphans.orphaned_lww_dots(&vnodes, vnode)?;
         let mut from = None;
         loop {
@@ -260,6 +271,39 @@ impl Rebuilds<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Removes the orphans that a complete pull from an intact replica has not confirmed. Those of LWW
+    /// tables need no context, and are kept.
+    pub(crate) fn discard_orphans(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+    ) -> Result<(), StoreError> {
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let may_have_orphans = {
+            let mut locked = vnodes.lock(vnode);
+            locked.passing.stream = None;
+            locked.may_have_orphans()
+        };
+        if !may_have_orphans {
+            return Ok(());
+        }
+        let (mut clock, mut from) = (self.orphans.orphaned_lww_dots(&vnodes, vnode)?, None);
+        loop {
+            let (rows, next) = self.orphans.orphaned_rows(&vnodes, vnode, from)?;
+            let (mut locked, mut batch) = (self.writer.lock(&vnodes, vnode)?, WriteBatch::new());
+            self.caches.invalidate_vnode(&mut locked);
+            rows.iter()
+                .try_for_each(|row| self.orphans.discard(&mut batch, locked.clock(), row))?;
+            if next.is_none() {
+                batch.delete(self.engine.records(), stream::key_of(&locked));
+                clock.join(locked.clock());
+                return locked.join_clock(batch, clock, None);
+            }
+            locked.write(batch)?;
+            from = next;
+        }
     }
 }
 

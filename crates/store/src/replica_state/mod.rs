@@ -130,6 +130,12 @@ impl VnodeState {
         ReadClass::EVERY.into_iter().filter(is_good).collect()
     }
 
+    /// Whether the replica has yet to get its data from an intact one.
+    #[must_use]
+    pub fn awaits_stream(&self) -> bool {
+        self.kind.is_unproven() && !self.found_sound && !self.accepted
+    }
+
     /// The replicas that must still be pulled from: in full where it is fresh or rebuilding.
     pub fn todo(&self, others: &OtherReplicas) -> impl Iterator<Item = NodeId> {
         let is_done = |peer: &NodeId| match self.kind {

@@ -11,6 +11,22 @@ impl Store {
     /// Has no effect: the store always writes the current row formats.
     pub fn allow_current_formats(&self) {}
 
+    /// The record of the rates that an operator has set; empty if there is none.
+    ///
+    /// # Errors
+    /// The metadata cannot be read.
+    pub fn rates_record(&self) -> Result<Bytes, StoreError> {
+        Ok(self.owners.node.metadata().get(RATES_KEY)?.unwrap_or_default())
+    }
+
+    /// Replaces that record durably.
+    ///
+    /// # Errors
+    /// The metadata cannot be written.
+    pub fn record_rates(&self, record: &[u8]) -> Result<(), StoreError> {
+        self.owners.node.save(RATES_KEY, record)
+    }
+
     /// The actor of the dots that this store mints.
     #[must_use]
     pub fn actor(&self) -> Actor {
@@ -139,6 +155,8 @@ impl Store {
 const NEW_MEMBER_KEY: &[u8] = b"cluster/new-member";
 
 const HANDOFF_PAUSE_KEY: &[u8] = b"hints/paused-until";
+
+const RATES_KEY: &[u8] = b"node/rates";
 
 pub(super) const STARTS_KEY: &[u8] = b"node/starts";
 

@@ -222,6 +222,9 @@ impl Store {
         vnode: VnodeId,
         promise: Promise<'_>,
     ) -> Result<bool, StoreError> {
+        if promise.sound {
+            self.rebuilds().discard_orphans(keyspace, vnode)?;
+        }
         self.ownership().promise(keyspace, vnode, promise)
     }
 

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::{Context, LiveEntry, Row, VnodeClock};
 use meridian_lsm::Commit;
-use meridian_types::{KeyspaceId, Millis, RowKey, TableId, VnodeId};
+use meridian_types::{KeyspaceId, Millis, RowKey, TableId, VnodeId, VnodeKind};
 
 use super::Store;
 use crate::error::StoreError;
 use crate::format::key::PagePosition;
+use crate::recovery::stream::Stream;
 use crate::rows::join_batch::loss::queue_suspected;
 use crate::sync::full_sync::{Swept, sweep_page};
-use crate::sync::pull::{Search, VnodePage, Wanted};
+use crate::sync::pull::{PullSource, Search, VnodePage};
 use crate::sync::span_digests::HeldSpan;
 use crate::sync::verify::{Digested, Inspected, Verifying};
 use crate::vnode::full_sync_progress::Passed;
@@ -92,8 +93,8 @@ impl Store {
         peer: Arc<VnodeClock>,
     ) -> Result<FullPull, StoreError> {
         let vnodes = self.owners.tables.vnodes_with(keyspace, &[vnode])?;
-        let number = vnodes.lock(vnode).passing.begin(peer);
-        Ok(FullPull { store: self.clone(), keyspace, vnode, number })
+        let number = vnodes.lock(vnode).passing.begin(Arc::clone(&peer));
+        Ok(FullPull { store: self.clone(), keyspace, vnode, number, peer, streams_from: None })
     }
 
     /// As [`FullPull::sweep`], but without guarding the page's range.
@@ -128,8 +129,37 @@ impl Store {
         full: bool,
         max_bytes: usize,
     ) -> Result<VnodePage, StoreError> {
-        let wanted = Wanted { keyspace, vnode, puller, full, max_bytes, held: &[] };
-        self.pull_server().pull_page(wanted, after, Search::Known)
+        let mut source = self.pull_source((keyspace, vnode), puller, after.as_ref(), full)?;
+        self.page_of(&mut source, puller, (after, &[]), max_bytes)
+    }
+
+    /// Takes the snapshot for [`Self::page_of`].
+    ///
+    /// # Errors
+    /// There is no such keyspace or vnode.
+    pub fn pull_source(
+        &self,
+        place: (KeyspaceId, VnodeId),
+        puller: &VnodeClock,
+        after: Option<&PagePosition>,
+        full: bool,
+    ) -> Result<PullSource, StoreError> {
+        let search = if full { Search::Full } else { Search::Known };
+        self.pull_server().source(place, puller, after, search)
+    }
+
+    /// As [`Self::pull_page`] or [`Self::pull_differing`], from a snapshot.
+    ///
+    /// # Errors
+    /// As [`Self::pull_page`].
+    pub fn page_of(
+        &self,
+        source: &mut PullSource,
+        puller: &VnodeClock,
+        (after, held): (Option<PagePosition>, &[HeldSpan]),
+        max_bytes: usize,
+    ) -> Result<VnodePage, StoreError> {
+        self.pull_server().page(source, puller, (after, held), max_bytes)
     }
 
     /// A page of a full sync, without the leading spans that match the puller's digests from
@@ -146,8 +176,8 @@ impl Store {
         held: &[HeldSpan],
         max_bytes: usize,
     ) -> Result<VnodePage, StoreError> {
-        let wanted = Wanted { keyspace, vnode, puller, full: true, max_bytes, held };
-        self.pull_server().pull_page(wanted, after, Search::Known)
+        let mut source = self.pull_source((keyspace, vnode), puller, after.as_ref(), true)?;
+        self.page_of(&mut source, puller, (after, held), max_bytes)
     }
 
     /// As [`Self::pull_page`], but always by a scan.
@@ -162,8 +192,9 @@ impl Store {
         after: Option<(TableId, Bytes)>,
         max_bytes: usize,
     ) -> Result<VnodePage, StoreError> {
-        let wanted = Wanted { keyspace, vnode, puller, full: false, max_bytes, held: &[] };
-        self.pull_server().pull_page(wanted, after, Search::Scan)
+        let mut source =
+            self.pull_server().source((keyspace, vnode), puller, None, Search::Scan)?;
+        self.page_of(&mut source, puller, (after, &[]), max_bytes)
     }
 
     /// The vnode's clock, and digests of up to `most` spans of about `span_bytes` after a position.
@@ -257,9 +288,48 @@ pub struct FullPull {
     keyspace: KeyspaceId,
     vnode: VnodeId,
     number: u64,
+    peer: Arc<VnodeClock>,
+    /// The vnode's state before this pull became a stream.
+    streams_from: Option<VnodeKind>,
 }
 
 impl FullPull {
+    /// Makes this pull a stream if the vnode still awaits its data. The peer must be intact, and
+    /// [`Self::finish_stream`] must follow the last page.
+    ///
+    /// # Errors
+    /// As [`Store::join`].
+    pub fn try_stream(&mut self) -> Result<(), StoreError> {
+        self.streams_from = self.with_stream(|stream| stream.begin(&self.peer))?;
+        Ok(())
+    }
+
+    /// Whether [`Self::try_stream`] has made it one.
+    #[must_use]
+    pub const fn is_stream(&self) -> bool {
+        self.streams_from.is_some()
+    }
+
+    /// Makes the streamed rows count. If it returns false, the pull has failed and must join no clock.
+    ///
+    /// # Errors
+    /// As [`Store::join`].
+    pub fn finish_stream(&self) -> Result<bool, StoreError> {
+        let Some(before) = self.streams_from else { return Ok(true) };
+        self.store.note_copied(self.keyspace, self.vnode, &self.peer)?;
+        self.with_stream(|stream| stream.finish(before))
+    }
+
+    fn with_stream<T>(
+        &self,
+        run: impl FnOnce(Stream<'_>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let owners = &*self.store.owners;
+        let (engine, caches, writer) = (&owners.engine, &owners.caches, &owners.writer);
+        let vnodes = &owners.tables.vnodes(self.keyspace)?;
+        run(Stream { engine, caches, writer, vnodes, vnode: self.vnode, number: self.number })
+    }
+
     /// Joins the page from `after` through `until`, whose clock is `peer`. Local rows in that range
     /// that the page lacks are joined with an empty row. An error undoes nothing.
     ///

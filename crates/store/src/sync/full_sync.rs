@@ -1,6 +1,5 @@
 //! Applies the pages of a full sync, which also removes what the peer has seen deleted.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -8,7 +7,7 @@ use meridian_crdt::{Row, VnodeClock};
 use meridian_types::{KeyspaceId, RowKey, TableId, VnodeId};
 
 use crate::error::StoreError;
-use crate::format::key::{PagePosition, StoredKey};
+use crate::format::key::PagePosition;
 use crate::rows::join_batch::JoinBatch;
 use crate::rows::join_batch::loss::Source;
 use crate::rows::repair::Joiner;
@@ -87,24 +86,22 @@ pub(crate) fn sweep_page(
 ) -> Result<Swept, StoreError> {
     let vnodes = joiner.tables.vnodes_with(keyspace, &[vnode])?;
     let mut swept = Swept::default();
-    let mut shown = BTreeSet::new();
-    let mut joining = JoinBatch::begin(joiner, &vnodes, vnode, by)?;
+    let mut page = Vec::with_capacity(rows.len());
     for (table, key, row) in rows {
         let name = RowKey { keyspace, table: *table, vnode, key: key.clone() };
-        let Some(place) = joiner.tables.locate_unless_dropped(&name)? else { continue };
-        shown.insert((*table, place.key.clone()));
-        swept.add(sweep_row(&mut joining, place, row, peer)?);
+        page.extend(joiner.tables.locate_unless_dropped(&name)?.map(|place| (place, row)));
     }
-    joining.store()?;
-    drop(joining);
+    let mut shown = Vec::from_iter(page.iter().map(|(it, _)| (it.table.def.id, &it.key[..])));
+    shown.sort_unstable();
+    // The local rows come first, so that the scan does not read the page back.
     let (Bound::Included(first), end) = joiner.tables.stored_range(vnode) else { return Ok(swept) };
     let all = (first, end);
     let span = Span { after, until };
     for table in joiner.tables.of_keyspace(keyspace, None) {
         let Some(range) = span.of(table.def.id, all.clone()) else { continue };
-        for stored in table.tree.scan(range, &joiner.engine.snapshot()) {
+        for stored in table.tree.scan(range, &joiner.engine.snapshot().uncached()) {
             let (stored_key, _) = stored.map_err(|cause| table.failed(b"", cause))?;
-            if shown.contains(&(table.def.id, StoredKey::from_slice(&stored_key))) {
+            if shown.binary_search(&(table.def.id, &stored_key)).is_ok() {
                 continue;
             }
             let position = table.position(&stored_key).map_err(table.undecodable(&stored_key))?;
@@ -115,6 +112,11 @@ pub(crate) fn sweep_page(
             joining.store()?;
         }
     }
+    let mut joining = JoinBatch::begin(joiner, &vnodes, vnode, by)?;
+    for (place, row) in page {
+        swept.add(sweep_row(&mut joining, place, row, peer)?);
+    }
+    joining.store()?;
     Ok(swept)
 }
 

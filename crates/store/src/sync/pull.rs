@@ -43,9 +43,6 @@ pub struct VnodePage {
     pub rows: Vec<(TableId, Bytes, Row)>,
     /// Closed lives that the puller's clock does not name.
     pub closings: Vec<Closing>,
-    /// What every replica had when tombstones were collected, if the puller lacks some of it. Such
-    /// a puller may have deleted values, even if it is new, so only a full pull gets rows.
-    pub collected: VnodeClock,
     /// Where the next page starts; `None` after the last. Opaque: give it back as `after`.
     pub next: Option<(TableId, Bytes)>,
     /// Bytes of the rows, as far as they count against what was asked for.
@@ -59,20 +56,30 @@ pub struct VnodePage {
 
 impl VnodePage {
     fn empty(clock: Arc<VnodeClock>, standing: PeerStanding, fence: Epoch) -> Self {
-        let (rows, closings, collected) = Default::default();
+        let (rows, closings) = Default::default();
         let (bytes, rows_examined, same) = (0, 0, 0);
-        Self {
-            clock,
-            standing,
-            fence,
-            rows,
-            closings,
-            collected,
-            next: None,
-            bytes,
-            rows_examined,
-            same,
-        }
+        Self { clock, standing, fence, rows, closings, next: None, bytes, rows_examined, same }
+    }
+}
+
+/// A vnode at one moment, as the source of a page. All pages of a stream have the same one.
+#[derive(Debug)]
+pub struct PullSource {
+    place: (KeyspaceId, VnodeId),
+    full: bool,
+    /// A page without rows.
+    header: VnodePage,
+    collected: VnodeClock,
+    rows: Rows,
+    snapshot: Snapshot,
+}
+
+impl PullSource {
+    /// What every replica had when tombstones were collected, if the puller lacks some of it. Such
+    /// a puller may have deleted values, even if it is new, so only a full pull gets rows.
+    #[must_use]
+    pub const fn collected(&self) -> &VnodeClock {
+        &self.collected
     }
 }
 
@@ -86,15 +93,14 @@ pub(crate) struct PullServer<'a> {
 }
 
 impl PullServer<'_> {
-    pub(crate) fn pull_page(
+    pub(crate) fn source(
         &self,
-        wanted: Wanted<'_>,
-        after: Option<StoredRow>,
+        place @ (keyspace, vnode): (KeyspaceId, VnodeId),
+        puller: &VnodeClock,
+        after: Option<&StoredRow>,
         search: Search,
-    ) -> Result<VnodePage, StoreError> {
-        let Wanted { keyspace, vnode, puller, full, max_bytes, held } = wanted;
-        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
-        let place = (keyspace, vnode);
+    ) -> Result<PullSource, StoreError> {
+        let (vnodes, full) = (self.tables.vnodes_with(keyspace, &[vnode])?, search == Search::Full);
         let (clock, standing, fence, snapshot, rows, closings, collected) = {
             let locked = vnodes.lock(vnode);
             let closings = self.retired.closings_for(place, locked.clock(), puller)?;
@@ -103,7 +109,7 @@ impl PullServer<'_> {
             let collected = Some(locked.gc.agreed()).filter(|it| !it.is_covered_by(puller));
             let rows = if collected.is_some() && !full {
                 Rows::None
-            } else if full || !is_proven || search == Search::Scan {
+            } else if !is_proven || search != Search::Known {
                 Rows::All(None)
             } else {
                 let missing = missing_dots(locked.clock(), puller, &closings);
@@ -112,18 +118,31 @@ impl PullServer<'_> {
                 let known = || few.then(|| self.rows_for(&locked, puller, &missing)).flatten();
                 match missing.is_empty() {
                     true => Rows::None,
-                    false => known().unwrap_or_else(|| {
-                        Rows::All(self.recent.scan_begins(place, after.as_ref()))
-                    }),
+                    false => {
+                        known().unwrap_or_else(|| Rows::All(self.recent.scan_begins(place, after)))
+                    }
                 }
             };
             let fence = vnodes.gate(vnode).map_or(Epoch(0), |gate| gate.fence);
             let (clock, collected) =
                 (locked.clock().clone(), collected.cloned().unwrap_or_default());
-            (clock, standing, fence, self.engine.snapshot(), rows, closings, collected)
+            (clock, standing, fence, self.engine.snapshot().uncached(), rows, closings, collected)
         };
+        let header = VnodePage { closings, ..VnodePage::empty(clock, standing, fence) };
+        Ok(PullSource { place, full, header, collected, rows, snapshot })
+    }
+
+    pub(crate) fn page(
+        &self,
+        source: &mut PullSource,
+        puller: &VnodeClock,
+        (after, held): (Option<StoredRow>, &[HeldSpan]),
+        max_bytes: usize,
+    ) -> Result<VnodePage, StoreError> {
+        let rows = std::mem::replace(&mut source.rows, Rows::All(None));
+        let PullSource { place: place @ (keyspace, vnode), full, ref snapshot, .. } = *source;
         let mut page = Pulling {
-            page: VnodePage { closings, collected, ..VnodePage::empty(clock, standing, fence) },
+            page: source.header.clone(),
             puller,
             full,
             bytes_left: max_bytes,
@@ -131,17 +150,17 @@ impl PullServer<'_> {
             last: after,
             contexts: Vec::new(),
         };
-        if page.begin_behind(self.tables, place, &snapshot, held)? {
+        if page.begin_behind(self.tables, place, snapshot, held)? {
             return Ok(page.page);
         }
         match rows {
             Rows::None => {}
-            Rows::Some(rows) => page.look_up(self.tables, rows, &snapshot)?,
+            Rows::Some(rows) => page.look_up(self.tables, rows, snapshot)?,
             Rows::Since(since, contexts) => {
-                page.look_at_changed(self.tables, place, (since, contexts), &snapshot)?;
+                page.look_at_changed(self.tables, place, (since, contexts), snapshot)?;
             }
             Rows::All(scan) => {
-                page.scan(self.tables, keyspace, vnode, &snapshot)?;
+                page.scan(self.tables, keyspace, vnode, snapshot)?;
                 if let Some(scan) = scan {
                     let contexts = std::mem::take(&mut page.contexts);
                     self.recent.scan_saw(place, scan, contexts, page.page.next.as_ref());
@@ -163,16 +182,6 @@ impl PullServer<'_> {
     }
 }
 
-/// What a page is asked for with.
-pub(crate) struct Wanted<'a> {
-    pub(crate) keyspace: KeyspaceId,
-    pub(crate) vnode: VnodeId,
-    pub(crate) puller: &'a VnodeClock,
-    pub(crate) full: bool,
-    pub(crate) max_bytes: usize,
-    pub(crate) held: &'a [HeldSpan],
-}
-
 /// How a page's rows are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Search {
@@ -180,9 +189,12 @@ pub(crate) enum Search {
     Known,
     /// By looking at all rows.
     Scan,
+    /// All rows are sent.
+    Full,
 }
 
 /// What is to be looked at.
+#[derive(Debug)]
 pub(crate) enum Rows {
     None,
     Some(BTreeSet<StoredRow>),

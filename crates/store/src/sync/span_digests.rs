@@ -42,7 +42,7 @@ impl SpanDigests<'_> {
         let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let (clock, snapshot) = {
             let locked = vnodes.lock(vnode);
-            (locked.clock().clone(), self.engine.snapshot())
+            (locked.clock().clone(), self.engine.snapshot().uncached())
         };
         let (Bound::Included(first), end) = self.tables.stored_range(vnode) else {
             return Ok((clock, Vec::new()));

@@ -198,7 +198,10 @@ pub(crate) fn proven(row: Row, clock: &VnodeClock) -> Row {
         return row;
     }
     let entries = row.entries().iter().filter(|entry| clock.contains(entry.dot));
-    let mut proven = Row::new(entries.cloned(), row.context().clone());
+    // A context that covered a hidden entry would report it as deleted.
+    let hidden = row.entries().iter().map(|entry| entry.dot).filter(|dot| !clock.contains(*dot));
+    let context = row.context().dots().difference(&hidden.collect());
+    let mut proven = Row::new(entries.cloned(), context.into());
     proven.copy_write_contexts(&row);
     proven
 }

@@ -17,6 +17,8 @@ use crate::format::key::PagePosition;
 pub(crate) struct Passing {
     pulls: Vec<Pull>,
     last: u64,
+    /// The pull that may store orphans. Whoever else settles the vnode's orphans clears this first.
+    pub(crate) stream: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -68,6 +70,13 @@ impl Passing {
 
     pub(crate) fn end(&mut self, number: u64) {
         self.pulls.retain(|pull| pull.number != number);
+        self.stream.take_if(|stream| *stream == number);
+    }
+
+    /// The clock of the snapshot that this pull streams.
+    pub(crate) fn streamed_by(&self, number: Option<u64>) -> Option<&Arc<VnodeClock>> {
+        let number = number.filter(|_| number == self.stream)?;
+        self.pulls.iter().find(|pull| pull.number == number).map(|pull| &pull.began)
     }
 
     /// Whether a write must not come to this row now; `by` is the full pull that brings it, if one

@@ -17,13 +17,13 @@ const VNODES: [VnodeId; 2] = [VnodeId(0), VnodeId(1)];
 const TABLES: [&str; 2] = ["ks.siblings", "ks.lww"];
 const KEYS: usize = 24;
 
-fn others() -> OtherReplicas {
+pub(crate) fn others() -> OtherReplicas {
     let all = [NodeId(2), NodeId(3)];
     OtherReplicas { local: all.into_iter().collect(), all: all.into_iter().collect() }
 }
 
 /// Pulls one vnode in full, to the end of what that means.
-fn full_pull(to: &Store, from: &Store, vnode: VnodeId, at: Option<PeerStanding>) {
+pub(crate) fn full_pull(to: &Store, from: &Store, vnode: VnodeId, at: Option<PeerStanding>) {
     let round = to.state(keyspace(), vnode).round();
     let (mut after, mut first): (Option<PagePosition>, _) = (None, None);
     loop {
@@ -43,7 +43,7 @@ fn full_pull(to: &Store, from: &Store, vnode: VnodeId, at: Option<PeerStanding>)
     to.pull_ended(keyspace(), vnode, &pull, &clock, &others()).unwrap();
 }
 
-fn sound() -> PeerStanding {
+pub(crate) fn sound() -> PeerStanding {
     let goods = meridian_store::Goods::EVERY;
     PeerStanding { kind: VnodeKind::Sound, goods, loss: Incarnation(0) }
 }

@@ -26,6 +26,7 @@ mod sessions;
 mod settings;
 mod splits;
 mod states;
+mod streams;
 mod sweeps;
 mod threads;
 mod typed;

@@ -36,15 +36,7 @@ impl From<&RepairRequest> for v1::RepairRequest {
                     unsound: unsound.as_ref().map(|it| unsound_of(it).unwrap_or_default()),
                 })
             }
-            RepairRequest::Pull(pull) => Request::Pull(v1::PullRows {
-                keyspace: pull.keyspace.0,
-                vnode: pull.vnode.0,
-                clock: pull.clock.to_bytes().into(),
-                after: pull.after.as_ref().map(Into::into),
-                full: pull.full,
-                max_bytes: pull.max_bytes as u64,
-                held: pull.held.iter().map(|span| span_of(VnodeId(0), span)).collect(),
-            }),
+            RepairRequest::Pull(pull) => Request::Pull(pull.into()),
             RepairRequest::PullMany(pull) if pull.full => Request::PullManyFull(pull.into()),
             RepairRequest::PullMany(pull) => Request::PullMany(pull.into()),
             RepairRequest::Evidence { keyspace, layout, vnodes } => {
@@ -117,6 +109,7 @@ impl TryFrom<v1::RepairRequest> for RepairRequest {
                 clock: clock(&pull.clock)?,
                 after: pull.after.map(Into::into),
                 full: pull.full,
+                stream: pull.stream,
                 max_bytes: size(pull.max_bytes),
                 held: pull.held.into_iter().map(span).collect::<Result<_, _>>()?,
             }),
@@ -151,6 +144,21 @@ impl TryFrom<v1::RepairRequest> for RepairRequest {
     }
 }
 
+impl From<&PullRequest> for v1::PullRows {
+    fn from(pull: &PullRequest) -> Self {
+        Self {
+            keyspace: pull.keyspace.0,
+            vnode: pull.vnode.0,
+            clock: pull.clock.to_bytes().into(),
+            after: pull.after.as_ref().map(Into::into),
+            full: pull.full,
+            stream: pull.stream,
+            max_bytes: pull.max_bytes as u64,
+            held: pull.held.iter().map(|span| span_of(VnodeId(0), span)).collect(),
+        }
+    }
+}
+
 impl From<&PullMany> for v1::PullMany {
     fn from(pull: &PullMany) -> Self {
         Self {
@@ -159,6 +167,7 @@ impl From<&PullMany> for v1::PullMany {
             clocks: pull.vnodes.iter().map(|(_, clock)| clock.to_bytes().into()).collect(),
             max_bytes: pull.max_bytes as u64,
             all: pull.all,
+            stream: pull.stream,
             held: pull.held.iter().map(|(vnode, span)| span_of(*vnode, span)).collect(),
         }
     }
@@ -185,7 +194,15 @@ impl TryFrom<v1::PullMany> for PullMany {
         let (keyspace, max_bytes) = (KeyspaceId(pull.keyspace), size(pull.max_bytes));
         let held = pull.held.into_iter().map(|it| Ok((VnodeId(it.vnode), span(it)?)));
         let held = held.collect::<Result<_, WireFault>>()?;
-        Ok(Self { keyspace, vnodes: vnodes?, max_bytes, all: pull.all, full: false, held })
+        Ok(Self {
+            keyspace,
+            vnodes: vnodes?,
+            max_bytes,
+            all: pull.all,
+            stream: pull.stream,
+            full: false,
+            held,
+        })
     }
 }
 

@@ -262,7 +262,17 @@ async fn stands(args: StatusArgs, step: LayoutStep, output: Output) -> Result<()
     let session = args.connect.open().await?;
     let change = ChangeLayout { datacenter: args.datacenter, step, ..ChangeLayout::default() };
     let view = ask(&session, change).await?;
-    if output.json { output.line(view_json(&view)) } else { show_nodes(&view, output) }
+    if output.json {
+        output.line(view_json(&view))
+    } else {
+        show_status(&session, &view, output).await
+    }
+}
+
+async fn show_status(session: &Session, view: &LayoutView, output: Output) -> Result<(), Failure> {
+    show_nodes(view, output)?;
+    let summary = super::streams::summary(session, &view.datacenter).await;
+    summary.map_or(Ok(()), |it| output.line(format_args!("streams: {it}")))
 }
 
 /// Shows every datacenter. In JSON, the top-level fields are those of the contacted node's one.
@@ -286,7 +296,7 @@ async fn status_of_all(session: &Session, output: Output) -> Result<(), Failure>
             }
             Ok(view) => {
                 output.line(format_args!("datacenter {name}"))?;
-                show_nodes(&view, output)?;
+                show_status(session, &view, output).await?;
             }
             Err(failure) => output.line(format_args!("datacenter {name}: unknown; {failure}"))?,
         }
@@ -305,6 +315,9 @@ async fn ask(session: &Session, change: ChangeLayout) -> Result<LayoutView, Fail
     view.await
 }
 
+/// How often the bytes are requested, which involves every node.
+const MEASURE_EVERY: Duration = Duration::from_secs(2);
+
 /// Asks until nothing moves any more. What was planned stays in the view.
 async fn wait_for_end(
     session: &Session,
@@ -314,11 +327,17 @@ async fn wait_for_end(
 ) -> Result<(), Failure> {
     let (bar, mut unanswered) = (progress(output), 0);
     let (begun, mut logged, mut last_obstacles) = (Instant::now(), Instant::now(), String::new());
+    let (mut bytes, mut measured) = (String::new(), Instant::now());
     while !view.moving.is_empty() {
         let sum = |of: fn(&LayoutProgress) -> u64| view.moving.iter().map(of).sum::<u64>();
         let (moved, planned, obstacles) =
             (sum(|it| it.moved), sum(|it| it.planned), obstacles(view));
-        let state = format!("{moved} of {planned} vnodes moved{obstacles}");
+        if measured.elapsed() >= MEASURE_EVERY {
+            let summary = super::streams::summary(session, &view.datacenter).await;
+            (bytes, measured) =
+                (summary.map(|it| format!("; {it}")).unwrap_or_default(), Instant::now());
+        }
+        let state = format!("{moved} of {planned} vnodes moved{bytes}{obstacles}");
         if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
             bar.finish_and_clear();
             return Err(Failure::No(format!(
@@ -332,7 +351,7 @@ async fn wait_for_end(
         }
         bar.set_length(planned);
         bar.set_position(moved);
-        bar.set_message(obstacles.clone());
+        bar.set_message(format!("{bytes}{obstacles}"));
         last_obstacles = obstacles;
         tokio::time::sleep(LOOK_EVERY).await;
         let datacenter = Some(view.datacenter.clone());
@@ -367,8 +386,7 @@ fn progress(output: Output) -> ProgressBar {
     }
     let bar = ProgressBar::new(0);
     // The template is a constant; one that were wrong would leave the default bar.
-    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} vnodes  {eta} left{msg}")
-    {
+    if let Ok(style) = ProgressStyle::with_template("{bar:20} {pos}/{len} vnodes{msg}") {
         bar.set_style(style);
     }
     bar
@@ -423,10 +441,6 @@ fn show_nodes(view: &LayoutView, output: Output) -> Result<(), Failure> {
             keyspace.catching_up,
             keyspace.leaving
         ))?;
-        if let Some((pace, left)) = keyspace.a_minute.zip(keyspace.left()) {
-            let left = HumanDuration(Duration::from_millis(left.0));
-            output.line(format!("{name}: {pace} vnodes per minute; about {left} left"))?;
-        }
         for (node, vnodes) in &keyspace.missing {
             output
                 .line(format!("{name}: {vnodes} vnodes are waiting for unreachable node {node}"))?;
@@ -468,7 +482,7 @@ fn view_json(view: &LayoutView) -> Value {
             "wanted": of.replicas.1,
             "waits_for": of.waits_for,
             "a_minute": of.a_minute,
-            "left_ms": of.left().map(|left| left.0),
+            "left_ms": of.left().filter(|_| of.missing.is_empty()).map(|left| left.0),
         })
     });
     json!({

@@ -8,6 +8,7 @@ use meridian_telemetry::{HintFate, StorageGauge};
 use meridian_transport::ClassStats;
 use prometheus_client::metrics::counter::Counter;
 
+use super::Streams;
 use crate::cluster::{ClusterView, PeerStatus};
 use crate::env::Env;
 use crate::hints::Hints;
@@ -32,6 +33,7 @@ pub(crate) struct Gauges {
     rebuild_state: Arc<RebuildState>,
     anti_entropy: Arc<AntiEntropy>,
     verifier: Arc<Verifier>,
+    streams: Arc<Streams>,
 }
 
 impl Gauges {
@@ -46,12 +48,25 @@ impl Gauges {
         rebuild_state: Arc<RebuildState>,
         anti_entropy: Arc<AntiEntropy>,
         verifier: Arc<Verifier>,
+        streams: Arc<Streams>,
     ) -> Self {
-        Self { env, store, cluster, rpc, load, hints, rebuild_state, anti_entropy, verifier }
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            load,
+            hints,
+            rebuild_state,
+            anti_entropy,
+            verifier,
+            streams,
+        }
     }
 
     /// Updates the gauges that need a pass over all vnodes and links.
     fn sample_details(&self) {
+        self.streams.sample();
         let with_markers = self.store.collectable(None, usize::MAX).len();
         self.env.metrics().storage().set(StorageGauge::VnodesWithMarkers, with_markers as u64);
         for stats in self.rpc.links().iter().flat_map(|links| links.stats()) {

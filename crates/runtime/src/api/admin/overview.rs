@@ -1,4 +1,4 @@
-//! The counters and replication lag of all nodes, for the web console.
+//! The counters, replication lag and streams of all nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use meridian_telemetry::Operation;
 use meridian_topology::NodeInfo;
 use meridian_types::{NodeId, NodeState};
 use meridian_wire::operations::{
-    AdminOperation, DatacenterLink, GetOverviewRequest, GetOverviewResponse, NodeOverview,
-    NodeStats,
+    AdminOperation, DatacenterLink, GetOverviewRequest, GetOverviewResponse, GetStreamsRequest,
+    GetStreamsResponse, NodeOverview, NodeStats, NodeStreams,
 };
 
 use super::cache::cache_levels;
-use super::describe_failure;
+use super::{Streams, describe_failure};
 use crate::cluster::ClusterView;
 use crate::env::Env;
 use crate::hints::Hints;
@@ -29,7 +29,7 @@ const READS: [Operation; 3] = [Operation::Get, Operation::MultiGet, Operation::S
 const WRITES: [Operation; 4] =
     [Operation::Put, Operation::Delete, Operation::Touch, Operation::Batch];
 
-/// Serves `GetOverview`.
+/// Serves `GetOverview` and `GetStreams`.
 pub(crate) struct Overview {
     env: Arc<Env>,
     store: Store,
@@ -37,6 +37,7 @@ pub(crate) struct Overview {
     rpc: Arc<Rpc>,
     hints: Arc<Hints>,
     anti_entropy: Arc<AntiEntropy>,
+    streams: Arc<Streams>,
 }
 
 impl Overview {
@@ -47,16 +48,16 @@ impl Overview {
         rpc: Arc<Rpc>,
         hints: Arc<Hints>,
         anti_entropy: Arc<AntiEntropy>,
+        streams: Arc<Streams>,
     ) -> Self {
-        Self { env, store, cluster, rpc, hints, anti_entropy }
+        Self { env, store, cluster, rpc, hints, anti_entropy, streams }
     }
 
     pub(crate) async fn get(
         self: Arc<Self>,
-        mut context: CallContext,
+        context: CallContext,
         request: GetOverviewRequest,
     ) -> Result<GetOverviewResponse, RequestError> {
-        context.timeout = (context.timeout / 2).min(PEER_TIMEOUT);
         let nodes = self.cluster.topology().nodes().iter();
         let nodes = nodes.filter(|node| !request.local || node.id == self.env.id());
         let nodes: Vec<_> = nodes.map(|node| self.node(&context, node)).collect();
@@ -84,14 +85,52 @@ impl Overview {
     }
 
     async fn peer_stats(&self, context: &CallContext, node: NodeId) -> Result<NodeStats, String> {
+        let own = self.ask(context, node, GetOverviewRequest { local: true }).await?.nodes.pop();
+        own.and_then(|it| it.stats).ok_or_else(|| "unexpected reply".to_owned())
+    }
+
+    pub(crate) async fn streams(
+        self: Arc<Self>,
+        context: CallContext,
+        request: GetStreamsRequest,
+    ) -> Result<GetStreamsResponse, RequestError> {
+        let nodes = self.cluster.topology().nodes().iter().map(|node| node.id);
+        let nodes = nodes.filter(|node| !request.local || *node == self.env.id());
+        let nodes = Vec::from_iter(nodes.map(|node| self.streams_of(&context, node)));
+        let mut response = GetStreamsResponse::default();
+        response.nodes = join_all(nodes).await;
+        Ok(response)
+    }
+
+    async fn streams_of(&self, context: &CallContext, node: NodeId) -> NodeStreams {
+        let mut found = NodeStreams::default();
+        if node == self.env.id() {
+            (found.disk_free_bytes, found.disk_size_bytes) =
+                self.store.room().map_or((0, 0), |disk| (disk.free, disk.all));
+            found.streams = self.streams.list().await;
+        } else {
+            match self.ask(context, node, GetStreamsRequest { local: true }).await {
+                Ok(mut response) => found = response.nodes.pop().unwrap_or_default(),
+                Err(why) => found.error = why,
+            }
+        }
+        found.name = self.cluster.name_of(node).into();
+        found.datacenter = self.cluster.dc_name_of(node).into();
+        found
+    }
+
+    async fn ask<O: AdminOperation>(
+        &self,
+        context: &CallContext,
+        node: NodeId,
+        request: O,
+    ) -> Result<O::Response, String> {
         if !self.cluster.is_alive(node) {
             return Err(format!("unreachable from {}", self.cluster.name_of(self.env.id())));
         }
-        let call = GetOverviewRequest { local: true }.to_call(None);
-        let reply = self.rpc.forward_operation(context, node, &call, true).await;
-        let response = GetOverviewRequest::decode_response(reply.map_err(describe_failure)?);
-        let own = response.map_err(|why| why.to_string())?.nodes.pop();
-        own.and_then(|it| it.stats).ok_or_else(|| "unexpected reply".to_owned())
+        let context = CallContext { timeout: (context.timeout / 2).min(PEER_TIMEOUT), ..*context };
+        let reply = self.rpc.forward_operation(&context, node, &request.to_call(None), true).await;
+        O::decode_response(reply.map_err(describe_failure)?).map_err(|why| why.to_string())
     }
 
     fn local_stats(&self) -> NodeStats {

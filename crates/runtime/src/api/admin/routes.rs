@@ -23,9 +23,14 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>, discovery: Arc<Discovery>) -> Self {
-        let key = blake3::derive_key("meridian 2026 cluster id v1", &env.options().secret);
-        let hash = blake3::keyed_hash(&key, env.options().cluster.as_bytes());
-        Self { cluster_id: hash.to_hex()[..32].to_owned(), env, cluster, discovery }
+        let id_of = |secret: &[u8]| {
+            let key = blake3::derive_key("meridian 2026 cluster id v1", secret);
+            blake3::keyed_hash(&key, env.options().cluster.as_bytes()).to_hex()[..32].to_owned()
+        };
+        let mut ids = vec![id_of(&env.options().secret)];
+        ids.extend(env.accepted_secret().map(id_of));
+        ids.sort();
+        Self { cluster_id: ids.join("+"), env, cluster, discovery }
     }
 
     pub(crate) async fn get(

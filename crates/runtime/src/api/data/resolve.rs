@@ -29,7 +29,10 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     pub(crate) fn new(env: Arc<Env>) -> Self {
-        Self { token_key: TokenKey::derive(&env.options().secret), env }
+        Self {
+            token_key: TokenKey::derive(&env.options().secret).accepting(env.accepted_secret()),
+            env,
+        }
     }
 
     pub(crate) fn token_key(&self) -> &TokenKey {

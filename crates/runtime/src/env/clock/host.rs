@@ -40,6 +40,10 @@ impl Host for Clock {
         self.host.in_front(begin);
     }
 
+    fn streams(&self) {
+        self.host.streams();
+    }
+
     fn clients_ask(&self, ask: bool) {
         self.host.clients_ask(ask);
     }

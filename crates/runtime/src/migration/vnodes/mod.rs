@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_node::layouts::{MovesEvent, MovesReply, MovesRequest, Own};
+use meridian_repair::PullKind;
 use meridian_store::{Store, TableStats};
 use meridian_transport::Class;
 use meridian_types::{KeyspaceId, NodeId};
@@ -126,7 +127,9 @@ impl VnodeMigration {
             }
             MovesRequest::Take { keyspace, vnodes } => {
                 self.spawn(move |this| async move {
-                    let taken = this.pull_all(caller.node, keyspace, vnodes, |_| ()).await;
+                    let taken = this
+                        .pull_all(caller.node, keyspace, (vnodes, PullKind::Missing), |_| ())
+                        .await;
                     let reply = MovesReply::Taken(taken);
                     this.rpc.send_back(caller, PeerBody::MovesReply(reply));
                 });

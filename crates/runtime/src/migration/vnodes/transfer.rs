@@ -58,7 +58,15 @@ impl VnodeMigration {
                 |(vnode, source)| MovesEvent::Pulled { place: (keyspace, vnode), from, source };
             self.env.control().tell_moves(pulled.into_iter().map(event));
         };
-        self.pull_all(from, keyspace, vnodes, told).await;
+        // Only a full pull can be a stream.
+        let (new, known): (Vec<_>, Vec<_>) = vnodes
+            .into_iter()
+            .partition(|it| !sealed && self.rebuild_state.is_arriving(keyspace, *it));
+        for (vnodes, kind) in [(known, PullKind::Missing), (new, PullKind::Full)] {
+            if !vnodes.is_empty() {
+                self.pull_all(from, keyspace, (vnodes, kind), told).await;
+            }
+        }
     }
 
     /// Stores ownership records that peers will rely on, each once this node knows the vnode's
@@ -188,12 +196,11 @@ impl VnodeMigration {
         self: &Arc<Self>,
         from: NodeId,
         keyspace: KeyspaceId,
-        vnodes: Vec<VnodeId>,
+        (vnodes, kind): (Vec<VnodeId>, PullKind),
         told: impl Fn(Vec<(VnodeId, Option<Source>)>),
     ) -> bool {
         let mut all = true;
-        let mut pulls =
-            pin!(self.anti_entropy.pull_each(from, keyspace, vnodes, PullKind::Missing));
+        let mut pulls = pin!(self.anti_entropy.pull_each(from, keyspace, vnodes, kind));
         while let Some(ended) = pulls.next().await {
             let is_durable = match self.off_thread(|this| this.store.sync()).await {
                 Ok(Ok(())) => true,

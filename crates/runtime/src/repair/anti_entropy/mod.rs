@@ -7,8 +7,10 @@ mod pull;
 mod resume;
 mod serve;
 mod session;
+mod sources;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use meridian_node::limits::COMPARE_TIMEOUT_MS;
 use meridian_node::{AntiEntropyAction, AntiEntropyEvent, NodeEvent};
@@ -16,6 +18,7 @@ use meridian_store::Store;
 use meridian_types::{KeyspaceId, NodeId};
 
 use super::Gaps;
+use super::progress::StreamProgress;
 use super::rebuild_state::RebuildState;
 use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
@@ -25,6 +28,7 @@ use crate::replica::Votes;
 use clocks::DigestCache;
 use lag::Lags;
 use resume::ResumePoints;
+use sources::Sources;
 
 pub(crate) use compare::Comparison;
 
@@ -42,6 +46,9 @@ pub(crate) struct AntiEntropy {
     digests: DigestCache,
     lags: Lags,
     resume_points: ResumePoints,
+    sources: Sources,
+    progress: StreamProgress,
+    next_stream: AtomicU64,
 }
 
 impl AntiEntropy {
@@ -61,6 +68,9 @@ impl AntiEntropy {
             digests: DigestCache::default(),
             lags: Lags::default(),
             resume_points: ResumePoints::default(),
+            sources: Sources::default(),
+            progress: StreamProgress::default(),
+            next_stream: AtomicU64::new(1),
             env,
             store,
             health,
@@ -71,6 +81,15 @@ impl AntiEntropy {
             gaps,
             votes,
         }
+    }
+
+    pub(crate) fn progress(&self) -> &StreamProgress {
+        &self.progress
+    }
+
+    /// Releases the snapshots of streams that their pullers have given up.
+    pub(crate) fn expire_sources(&self) {
+        self.sources.expire(self.env.now());
     }
 
     pub(crate) fn lags(&self) -> &Lags {

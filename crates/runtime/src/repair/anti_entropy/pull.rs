@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::stream;
@@ -22,12 +23,16 @@ use meridian_wire::replica::PeerBody;
 use super::AntiEntropy;
 use super::session::{Before, Session};
 use crate::env::Spawner;
-use crate::load::{FAR_BYTES_A_SECOND, NEAR_BYTES_A_SECOND};
+use crate::load::Direction;
 use crate::net::RpcError;
 use crate::repair::PAGE_BYTES;
 
 /// How long a pull waits for one page.
 const PAGE_TIMEOUT_MS: u64 = 10_000;
+
+/// How long a stream asks again for a page before it gives up, and the pause between its requests.
+const RESUME_FOR_MS: u64 = 15_000;
+const RESUME_PAUSE_MS: u64 = 250;
 
 /// How many vnodes of a group continue concurrently after their first pages. Each holds a page in
 /// memory.
@@ -42,6 +47,8 @@ impl AntiEntropy {
         keyspace: KeyspaceId,
         vnodes: &[VnodeId],
     ) -> Result<(), PullError> {
+        let is_filled = |it: &VnodeId| !self.rebuild_state.is_arriving(keyspace, *it);
+        let vnodes = &Vec::from_iter(vnodes.iter().copied().filter(is_filled));
         for &vnode in vnodes {
             if let Some(rest) = self.take_resume_point((peer, keyspace, vnode)) {
                 let pulled = self.finish(peer, keyspace, vnode, rest).await?;
@@ -136,9 +143,11 @@ impl AntiEntropy {
             true => self.held_of(keyspace, left.keys().copied().collect()).await?,
             false => Vec::new(),
         };
-        let request = PullMany { keyspace, vnodes, max_bytes, all, full, held: held.clone() };
+        let stream = self.stream_number(full && left.values().any(|it| it.awaits_stream));
+        let request =
+            PullMany { keyspace, vnodes, max_bytes, all, full, held: held.clone(), stream };
         let body = PeerBody::Repair(RepairRequest::PullMany(request));
-        self.wait_turn(peer).await;
+        self.load.await_turn(peer).await;
         let answer = self.rpc.ask(peer, Class::Background, None, body, PAGE_TIMEOUT_MS).await;
         if full && matches!(answer, Ok(PeerBody::Reply(_))) {
             // The peer does not support this request.
@@ -162,6 +171,7 @@ impl AntiEntropy {
                     PullSession::with_page(options, own, told, page, now, out)
                 });
                 session.vote_record = (all || session.vote_record.is_some()).then_some(record);
+                session.stream = stream;
                 sessions.push(session);
             }
         }
@@ -211,7 +221,12 @@ impl AntiEntropy {
     ) -> Result<Pulled, PullError> {
         let mut session = self.start(peer, keyspace, vnode, kind);
         session.vote_record.get_or_insert_default();
+        session.stream = self.stream_number(session.is_full() && session.awaits_stream);
         self.run(session).await
+    }
+
+    fn stream_number(&self, may_stream: bool) -> u64 {
+        if may_stream { self.next_stream.fetch_add(1, Ordering::Relaxed) } else { 0 }
     }
 
     fn start(&self, peer: NodeId, keyspace: KeyspaceId, vnode: VnodeId, kind: PullKind) -> Session {
@@ -225,7 +240,14 @@ impl AntiEntropy {
     async fn run(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
         let (peer, keyspace, vnode) = session.place();
         let inherits = session.vote_record.is_some();
+        let fills = session.awaits_stream && session.is_full();
         let ended = self.run_to_end(session).await;
+        if fills {
+            self.progress.ended(
+                (keyspace, vnode),
+                ended.as_ref().is_ok_and(|it| it.from_sound || it.rows > 0),
+            );
+        }
         if !matches!(ended, Err(PullError::MustSweep)) {
             return ended;
         }
@@ -245,7 +267,7 @@ impl AntiEntropy {
             match session.actions.pop() {
                 None => return Err(PullError::PeerDown),
                 Some(PullAction::Request(request)) => {
-                    let event = self.ask_page(session.peer, session.class, request).await;
+                    let event = self.next_page(&session, request).await;
                     session.step(self, event);
                 }
                 Some(PullAction::Ended(result)) => {
@@ -272,7 +294,13 @@ impl AntiEntropy {
         self: &Arc<Self>,
         mut sessions: Vec<Session>,
     ) -> Result<Vec<Session>, PullError> {
-        if sessions.iter().all(|session| session.class == Class::Background) {
+        if sessions.iter().any(Session::is_full) {
+            self.load.note_streaming();
+            for session in sessions.iter().filter(|it| it.awaits_stream && it.bytes() > 0) {
+                let (_, keyspace, vnode) = session.place();
+                self.progress.received((keyspace, vnode), session.bytes(), self.env.now());
+            }
+        } else if sessions.iter().all(|session| session.class == Class::Background) {
             self.load.throttle_repair(sessions.iter().map(Session::bytes).sum()).await;
         }
         let join = move |this: &Arc<Self>| {
@@ -280,6 +308,29 @@ impl AntiEntropy {
         };
         let joined = self.off_thread(join).await;
         joined.unwrap_or_else(|aborted| Err(PullError::Store(aborted.to_string())))
+    }
+
+    /// A stream outlasts a short outage, because it would otherwise start its vnode over.
+    async fn next_page(self: &Arc<Self>, session: &Session, request: PullRequest) -> PullEvent {
+        let (request, mut failed) = (PullRequest { stream: session.stream, ..request }, None);
+        loop {
+            let event = self.ask_page(session.peer, session.class, request.clone()).await;
+            let now = self.env.now();
+            match &event {
+                PullEvent::PageArrived(page)
+                    if failed.is_some()
+                        && session.machine.first().is_some_and(|it| it.0 != page.clock) =>
+                {
+                    return PullEvent::Refused("the snapshot of the stream is gone".to_owned());
+                }
+                PullEvent::PeerDown | PullEvent::Refused(_)
+                    if session.is_stream()
+                        && !self.env.is_stopping()
+                        && now.since(*failed.get_or_insert(now)) < RESUME_FOR_MS => {}
+                _ => return event,
+            }
+            self.env.pause(RESUME_PAUSE_MS).await;
+        }
     }
 
     async fn ask_page(
@@ -291,7 +342,7 @@ impl AntiEntropy {
         let (place, own) = ((request.keyspace, request.vnode), request.clock.clone());
         let body = PeerBody::Repair(RepairRequest::Pull(request));
         if class == Class::Background {
-            self.wait_turn(peer).await;
+            self.load.await_turn(peer).await;
         }
         match self.rpc.ask(peer, class, None, body, PAGE_TIMEOUT_MS).await {
             Ok(PeerBody::RepairReply(RepairReply::Page(page))) => {
@@ -308,22 +359,6 @@ impl AntiEntropy {
         }
     }
 
-    /// The row bytes per second allowed to or from a peer; `None` if unlimited.
-    pub(super) fn rows_a_second(&self, peer: NodeId) -> Option<u64> {
-        match self.cluster.is_near(peer) {
-            true => self.load.shares().is_asked().then_some(NEAR_BYTES_A_SECOND),
-            false => Some(FAR_BYTES_A_SECOND),
-        }
-    }
-
-    /// Waits until the rate limit allows another page from a peer.
-    async fn wait_turn(&self, peer: NodeId) {
-        let pause = self.load.rate_limits().incoming.pause(peer, self.env.now());
-        if pause > 0 {
-            self.env.pause(pause).await;
-        }
-    }
-
     /// Charges a page to the rate limit and records the lag that it reveals.
     fn note_page(
         &self,
@@ -332,9 +367,7 @@ impl AntiEntropy {
         page: &PullPage,
         own: &VnodeClock,
     ) {
-        if let Some(rate) = self.rows_a_second(peer) {
-            self.load.rate_limits().incoming.came(peer, bytes_of(&page.rows), rate, self.env.now());
-        }
+        self.load.charge(Direction::In, peer, bytes_of(&page.rows));
         let (behind, ahead) = (page.clock.beyond(own).len(), own.beyond(&page.clock).len());
         self.lags.seen(peer, place, behind, ahead);
         let entries = page.rows.iter().flat_map(|row| row.row.entries());

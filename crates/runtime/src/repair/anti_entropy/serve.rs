@@ -18,6 +18,7 @@ use super::AntiEntropy;
 use super::clocks::OwnClocks;
 use super::pull::bytes_of;
 use crate::env::{ControlEvent, Spawner};
+use crate::load::Direction;
 use crate::net::Caller;
 use crate::repair::PAGE_BYTES;
 
@@ -35,14 +36,12 @@ impl AntiEntropy {
             }
             _ => 0,
         };
-        let (peer, now) = (caller.node, self.env.now());
+        let peer = caller.node;
         let is_throttled = bytes > 0 && caller.class != Class::Foreground;
-        // Between datacenters the puller always does the throttling.
-        let rate = self.rows_a_second(peer).filter(|_| is_throttled && self.cluster.is_near(peer));
-        let pause = rate.map_or(0, |rate| {
-            self.load.rate_limits().outgoing.came(peer, bytes, rate, now);
-            self.load.rate_limits().outgoing.pause(peer, now).min(MAX_THROTTLE_MS)
-        });
+        let pause = match is_throttled {
+            true => self.load.charge(Direction::Out, peer, bytes).min(MAX_THROTTLE_MS),
+            false => 0,
+        };
         if pause == 0 {
             return self.rpc.send_back(caller, PeerBody::RepairReply(reply));
         }
@@ -79,11 +78,12 @@ impl AntiEntropy {
     }
 
     pub(crate) fn serve_pull(&self, peer: NodeId, request: &PullRequest) -> RepairReply {
-        let PullRequest { keyspace, vnode, clock, after, full, max_bytes, held } = request;
+        let PullRequest { keyspace, vnode, clock, after, full, max_bytes, held, stream } = request;
         let (place, bytes) = ((*keyspace, *vnode), (*max_bytes).min(PAGE_BYTES));
         let votes = after.is_none().then(|| self.votes_for(peer, place)).flatten();
-        match self.page(place, clock, after.as_ref(), full.then_some(held), bytes) {
-            Ok(page) => RepairReply::Page(as_told(page, votes, *full)),
+        match self.page((peer, *stream, place), clock, after.as_ref(), full.then_some(held), bytes)
+        {
+            Ok((page, collected)) => RepairReply::Page(as_told(page, collected, votes, *full)),
             Err(error) => self.health.refuse_repair(&error),
         }
     }
@@ -107,7 +107,7 @@ impl AntiEntropy {
     /// Serves one vnode after another until the page's size or scan limit is reached. Later pages
     /// carry the rest.
     pub(crate) fn serve_pulls(&self, peer: NodeId, request: &PullMany) -> RepairReply {
-        let PullMany { keyspace, vnodes, max_bytes, all, full, held } = request;
+        let PullMany { keyspace, vnodes, max_bytes, all, full, held, stream } = request;
         let mut bytes_left = (*max_bytes).min(PAGE_BYTES);
         let mut rows_left = PULL_ROWS_EXAMINED;
         let mut told = PulledPages::default();
@@ -117,7 +117,8 @@ impl AntiEntropy {
             let votes = self.votes_for(peer, (*keyspace, *vnode));
             bytes_left =
                 bytes_left.saturating_sub(votes.as_ref().map_or(0, |it| it.1.len())).max(1);
-            let page = match self.page((*keyspace, *vnode), clock, None, held, bytes_left) {
+            let name = (peer, *stream, (*keyspace, *vnode));
+            let (page, collected) = match self.page(name, clock, None, held, bytes_left) {
                 Ok(page) => page,
                 Err(error) => return self.health.refuse_repair(&error),
             };
@@ -129,7 +130,7 @@ impl AntiEntropy {
             }
             bytes_left = bytes_left.saturating_sub(page.bytes);
             rows_left = rows_left.saturating_sub(page.rows_examined);
-            told.pages.push((*vnode, as_told(page, votes, *full)));
+            told.pages.push((*vnode, as_told(page, collected, votes, *full)));
             if bytes_left == 0 || rows_left == 0 {
                 break;
             }
@@ -153,28 +154,43 @@ impl AntiEntropy {
     }
 
     /// Reads a page of a vnode. A full pull skips the spans that the puller's `held` digests show
-    /// to be equal.
+    /// to be equal. Also returns [`meridian_store::PullSource::collected`].
     fn page<'a>(
         &self,
-        (keyspace, vnode): (KeyspaceId, VnodeId),
+        (peer, stream, place): (NodeId, u64, (KeyspaceId, VnodeId)),
         puller: &VnodeClock,
         after: Option<&PullPosition>,
         held: Option<impl IntoIterator<Item = &'a HeldSpan>>,
         max_bytes: usize,
-    ) -> Result<VnodePage, StoreError> {
+    ) -> Result<(VnodePage, VnodeClock), StoreError> {
         let stored = |position: &PullPosition| (position.table, position.at.clone());
         let after = after.map(stored);
-        let Some(held) = held else {
-            return self.store.pull_page(keyspace, vnode, puller, after, false, max_bytes);
+        let (is_full, held) = (held.is_some(), held.into_iter().flatten());
+        let held = Vec::from_iter(held.map(|span| (span.until.as_ref().map(stored), span.digest)));
+        let name = (peer, stream, place, self.store.drops(place.0, place.1));
+        let mut source = match self.sources.take(name).filter(|_| after.is_some()) {
+            Some(source) => source,
+            None => self.store.pull_source(place, puller, after.as_ref(), is_full)?,
         };
-        let held = held.into_iter().map(|span| (span.until.as_ref().map(stored), span.digest));
-        let held: Vec<_> = held.collect();
-        self.store.pull_differing(keyspace, vnode, puller, after, &held, max_bytes)
+        let page = self.store.page_of(&mut source, puller, (after, &held), max_bytes)?;
+        let collected = source.collected().clone();
+        if is_full {
+            self.load.note_streaming();
+            if stream != 0 && page.next.is_some() {
+                self.sources.keep(name, source, self.env.now());
+            }
+        }
+        Ok((page, collected))
     }
 }
 
-fn as_told(page: VnodePage, votes: Option<(Epoch, Bytes)>, is_full: bool) -> PullPage {
-    let VnodePage { clock, standing, fence, rows, closings, collected, next, same, .. } = page;
+fn as_told(
+    page: VnodePage,
+    collected: VnodeClock,
+    votes: Option<(Epoch, Bytes)>,
+    is_full: bool,
+) -> PullPage {
+    let VnodePage { clock, standing, fence, rows, closings, next, same, .. } = page;
     if !is_full && !collected.is_empty() {
         return PullPage { must_sweep: true, ..PullPage::default() };
     }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::{Row, VnodeClock};
 use meridian_repair::message::{HeldSpan, PullPosition, PulledRow};
-use meridian_repair::{PullAction, PullError, PullEvent, PullOptions, PullSession, Sweep};
+use meridian_repair::{
+    PullAction, PullError, PullEvent, PullKind, PullOptions, PullSession, Sweep,
+};
 use meridian_store::{EndedPull, FullPull, PagePosition, StoreError};
 use meridian_transport::Class;
 use meridian_types::{KeyspaceId, NodeId, TableId, VnodeId, VnodeKind};
@@ -24,6 +26,7 @@ pub(super) struct Before {
     drops: u64,
     /// Whether it may have lost votes.
     is_unsound: bool,
+    pub(super) awaits_stream: bool,
 }
 
 impl Before {
@@ -37,11 +40,12 @@ impl Before {
             round,
             drops,
             is_unsound,
+            awaits_stream: state.awaits_stream(),
         }
     }
 }
 
-/// The current duty cycle of the background threads.
+/// A running pull.
 pub(super) struct Session {
     pub(super) peer: NodeId,
     pub(super) machine: PullSession,
@@ -50,7 +54,10 @@ pub(super) struct Session {
     pub(super) class: Class,
     /// The peer's vote record, which a rebuild or a move inherits with the rows; `None` in other pulls.
     pub(super) vote_record: Option<Bytes>,
+    /// The number under which the peer keeps its snapshot, or 0 unless this pull may be a stream.
+    pub(super) stream: u64,
     /// As in [`Before`].
+    pub(super) awaits_stream: bool,
     round: usize,
     drops: u64,
     /// The clock at the time of the last span digests sent to the peer.
@@ -87,7 +94,7 @@ impl Session {
         before: Before,
         begin: impl FnOnce(VnodeClock, &mut Vec<PullAction>) -> PullSession,
     ) -> Self {
-        let Before { own, round, drops, is_unsound } = before;
+        let Before { own, round, drops, is_unsound, awaits_stream } = before;
         let (mut actions, told_at) = (Vec::new(), Arc::new(own.clone()));
         let machine = begin(own, &mut actions);
         Self {
@@ -99,8 +106,18 @@ impl Session {
             round,
             drops,
             told_at,
+            stream: 0,
+            awaits_stream,
             guard: None,
         }
+    }
+
+    pub(super) fn is_stream(&self) -> bool {
+        self.guard.as_ref().is_some_and(FullPull::is_stream)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.machine.options().kind == PullKind::Full
     }
 
     /// The peer and the vnode.
@@ -156,8 +173,15 @@ impl Session {
                     let AntiEntropy { votes, rebuild_state, .. } = anti_entropy;
                     votes
                         .inherit((keyspace, vnode), &self.vote_record.take().unwrap_or_default())
-                        .and_then(|()| rebuild_state.pull_ended(keyspace, vnode, &ended, &clock))
-                        .map(|()| PullEvent::Joined)
+                        .and_then(|()| {
+                            self.guard.as_ref().map_or(Ok(true), FullPull::finish_stream)
+                        })
+                        .and_then(|is_whole| match is_whole {
+                            true => rebuild_state
+                                .pull_ended(keyspace, vnode, &ended, &clock)
+                                .map(|()| PullEvent::Joined),
+                            false => Ok(PullEvent::JoinFailed("the stream was cancelled".into())),
+                        })
                 }
                 PullAction::Digest { after, spans } => {
                     anti_entropy.held((keyspace, vnode), after, spans).map(|(clock, held)| {
@@ -218,7 +242,13 @@ impl Session {
             Some(guard) => guard,
             none => {
                 let first = Arc::new(first.clone());
-                none.insert(anti_entropy.store.begin_full_pull(keyspace, vnode, first)?)
+                let mut pull = anti_entropy.store.begin_full_pull(keyspace, vnode, first)?;
+                let is_intact = self.machine.first().is_some_and(|it| !it.1.kind.is_unproven());
+                if self.stream != 0 && is_intact {
+                    pull.try_stream()?;
+                }
+                self.stream *= u64::from(pull.is_stream());
+                none.insert(pull)
             }
         })
     }

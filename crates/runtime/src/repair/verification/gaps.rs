@@ -102,6 +102,7 @@ impl Verifier {
             full: false,
             max_bytes: PAGE_BYTES,
             held: Vec::new(),
+            stream: 0,
         };
         let mut first = None;
         loop {
@@ -158,7 +159,7 @@ impl Verifier {
         let mut is_decided = true;
         loop {
             let mut compared = self.verify_part(&part).await;
-            self.load.throttle_repair(compared.bytes).await;
+            self.load.throttle_verification(compared.bytes).await;
             let is_absent = compared.absent.iter().any(|(node, _)| *node == self.env.id());
             if is_absent || replicas < VOTERS + compared.absent.len() {
                 return false;

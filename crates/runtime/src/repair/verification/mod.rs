@@ -14,7 +14,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use meridian_node::forgetting::VnodeName;
-use meridian_node::limits::VERIFICATION_BYTES_A_SECOND;
 use meridian_node::{Verification, VerificationAction, VerificationEvent, VerificationOptions};
 use meridian_repair::message::PullPosition;
 use meridian_store::Store;
@@ -71,11 +70,8 @@ impl Verifier {
         if !settings.enabled {
             return;
         }
-        let options = VerificationOptions {
-            interval_ms: millis(settings.every),
-            bytes_a_second: VERIFICATION_BYTES_A_SECOND,
-            seed: self.env.random(),
-        };
+        let options =
+            VerificationOptions { interval_ms: millis(settings.every), seed: self.env.random() };
         let machine = Verification::new(options, self.env.now());
         let mut round = Round { verifier: self, machine, at: None };
         let mut alarm = Alarm::new(Arc::clone(round.verifier.env.host()));
@@ -158,9 +154,9 @@ impl Round {
         let after = if first { None } else { self.at.take() };
         let part = Part { keyspace, vnode, table: None, after, mend: true };
         let compared = self.verifier.verify_part(&part).await;
-        self.verifier.load.throttle_repair(compared.bytes).await;
+        self.verifier.load.throttle_verification(compared.bytes).await;
         self.verifier.note_compared(&part, &compared);
         self.at = compared.next;
-        VerificationEvent::Compared { bytes: compared.bytes, more: self.at.is_some() }
+        VerificationEvent::Compared { more: self.at.is_some() }
     }
 }

@@ -38,6 +38,7 @@ type Insert = fn(&dyn MetadataTree, &[u8], &[u8]) -> Result<(), MetadataError>;
 pub struct Hints {
     trees: Arc<dyn MetadataTrees>,
     limits: HintLimits,
+    hint_limit: Mutex<Option<u64>>,
     memory: HintMemory,
     book: Mutex<Book>,
     locator: Locator,
@@ -179,7 +180,14 @@ impl Hints {
         };
         let undelivered = Undelivered::new();
         let book = Book { targets, intents, next: last + 1, counters, undelivered };
-        Ok(Self { trees, limits, memory, book: Mutex::new(book), locator: Locator::default() })
+        Ok(Self {
+            trees,
+            limits,
+            hint_limit: Mutex::default(),
+            memory,
+            book: Mutex::new(book),
+            locator: Locator::default(),
+        })
     }
 
     fn encode_intent(&self, intent: &Intent) -> Vec<u8> {
@@ -219,7 +227,8 @@ impl Hints {
 
     /// Drops the oldest hints of all until they fit.
     fn make_room(&self, book: &mut Book) -> Result<(), MetadataError> {
-        while book.counters.hint_bytes > self.limits.hint_bytes {
+        let limit = self.hint_limit.lock().unwrap_or(self.limits.hint_bytes);
+        while book.counters.hint_bytes > limit {
             let mut oldest = None;
             for (node, shelf) in book.targets.iter().filter(|(_, shelf)| shelf.count > 0) {
                 oldest = oldest.into_iter().chain(shelf.first()?.map(|id| (id, *node))).min();
@@ -295,6 +304,10 @@ impl Book {
 }
 
 impl HintLog for Hints {
+    fn limit_hints(&self, bytes: Option<u64>) {
+        *self.hint_limit.lock() = bytes;
+    }
+
     fn append(&self, target: NodeId, hint: &Hint) -> Result<HintId, HintError> {
         self.append_with(target, &hint.to_bytes(), |tree, key, value| tree.insert(key, value))
     }

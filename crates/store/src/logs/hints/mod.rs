@@ -263,6 +263,9 @@ pub trait HintLog: Send + Sync + Debug {
     /// been logged before a split. For hints, see [`crate::Store::locate_hint`].
     fn follow_ring(&self, _store: &crate::store::Store) {}
 
+    /// Replaces [`HintLimits::hint_bytes`] from the next hint on; `None` restores it.
+    fn limit_hints(&self, _bytes: Option<u64>) {}
+
     /// The memory budget, which the log shares with the caller's queue.
     fn memory(&self) -> HintMemory {
         HintMemory::default()

@@ -4,7 +4,7 @@ pub(crate) mod loss;
 
 use meridian_crdt::typed::{is_tombstone, may_lose_boundary};
 use meridian_crdt::{ConflictPolicy, Context, Dot, DotSet, Row, VnodeClock};
-use meridian_lsm::{Commit, WriteBatch};
+use meridian_lsm::{Commit, Snapshot, WriteBatch};
 use meridian_types::{Hlc, VnodeId};
 
 use self::loss::{Source, keep_unreplaced};
@@ -34,6 +34,8 @@ pub(crate) struct JoinBatch<'a> {
     /// The vnode's, with the dots of the rows.
     clock: VnodeClock,
     batch: WriteBatch,
+    /// Pulled rows must not displace those of clients from the row cache.
+    snapshot: Snapshot,
     bounds: HlcBounds,
     /// No entry that comes has a higher stamp.
     top: Hlc,
@@ -85,6 +87,7 @@ impl<'a> JoinBatch<'a> {
             vnode: joiner.writer.lock(vnodes, id)?,
             clock: VnodeClock::default(),
             batch: WriteBatch::new(),
+            snapshot: joiner.engine.snapshot(),
             bounds: HlcBounds::default(),
             top: Hlc::ZERO,
             rows: Vec::new(),
@@ -100,6 +103,7 @@ impl<'a> JoinBatch<'a> {
     fn look(&mut self) -> Result<(), StoreError> {
         self.vnodes.check_here(self.vnode.id().1)?;
         self.clock.clone_from(self.vnode.clock());
+        self.snapshot = self.joiner.engine.snapshot().uncached();
         // The caches need the rows of a group in storage order, which a peer may not keep.
         self.room = if self.vnode.has_caches() { 1 } else { JOINED_TOGETHER };
         Ok(())
@@ -130,9 +134,11 @@ impl<'a> JoinBatch<'a> {
         self.look()
     }
 
-    fn has(&self, place: &Place) -> bool {
-        let is_same = |of: &Place| of.table.def.id == place.table.def.id && of.key == place.key;
-        self.rows.iter().any(|row| is_same(&row.place))
+    /// Rows come in storage order. One that does not may be in the batch already.
+    fn is_out_of_order(&self, place: &Place) -> bool {
+        self.rows.last().is_some_and(|JoinedRow { place: last, .. }| {
+            (last.table.def.id, &last.key) >= (place.table.def.id, &place.key)
+        })
     }
 
     /// Joins what another replica has of a row. `theirs` is all that it covers.
@@ -161,22 +167,29 @@ impl<'a> JoinBatch<'a> {
         source: Source<'_>,
         join: impl FnOnce(ConflictPolicy, &mut Row, &mut VnodeClock),
     ) -> Result<Joined, StoreError> {
-        if self.room == 0 || self.batch.bytes() >= JOINED_BYTES || self.has(&place) {
+        if self.room == 0 || self.batch.bytes() >= JOINED_BYTES || self.is_out_of_order(&place) {
             self.make_room(place.token.slot())?;
         }
         self.restore_boundaries(&place, other)?;
         self.slot = Some(place.token.slot());
         self.room -= 1;
-        let Self { joiner, vnode, clock, batch, by, .. } = self;
-        let before = place.table.row_now(&place.key)?;
+        let Self { joiner, vnode, clock, batch, by, snapshot, .. } = self;
+        let before = place.table.row_at(&place.key, snapshot)?;
         let dots = || other.entries().iter().map(|entry| entry.dot);
         for dot in dots().filter(|dot| before.entry(*dot).is_none()) {
             if !vnode.clock().contains(dot) {
                 refuse_behind_pull(vnode, &place, dot, *by)?;
             }
         }
-        let mut after = before.clone();
-        join(place.table.policy(), &mut after, clock);
+        let stream = vnode.passing.streamed_by(*by);
+        let is_streamed = matches!((source, stream), (Source::FullPull(page), Some(first)) if page == &**first)
+            && (before.is_empty() || before == *other)
+            && other.context().is_empty()
+            && dots().all(|dot| !clock.contains(dot));
+        let mut after = if is_streamed { other.clone() } else { before.clone() };
+        if !is_streamed {
+            join(place.table.policy(), &mut after, clock);
+        }
         let owners = (joiner.engine, joiner.minter);
         keep_unreplaced(owners, (&place, &**vnode), (other, source), &before, &mut after);
         let mut known: Vec<Dot> = before.entries().iter().map(|entry| entry.dot).collect();

@@ -146,7 +146,7 @@ fn a_pull_of_several_vnodes() {
     let (keyspace, max_bytes) = (KeyspaceId(1), 256);
     let vnodes = vec![(VnodeId(3), VnodeClock::default()), (VnodeId(300), clock.clone())];
     let (all, full, held) = (false, false, Vec::new());
-    let pull = PullMany { keyspace, vnodes, max_bytes, all, full, held };
+    let pull = PullMany { keyspace, vnodes, max_bytes, all, full, held, stream: 0 };
     golden(
         PeerBody::Repair(RepairRequest::PullMany(pull.clone())),
         "08ac022a201a1e0801120303ac021a0201001a0e0101010000000000000002010000208002",

@@ -36,6 +36,7 @@ fn pull() -> impl Strategy<Value = RepairRequest> {
             .prop_map(|((keyspace, vnode, full, max_bytes), clock, after, held)| {
                 let (keyspace, vnode) = (KeyspaceId(keyspace), VnodeId(vnode));
                 RepairRequest::Pull(PullRequest {
+                    stream: !max_bytes as u64,
                     keyspace,
                     vnode,
                     clock,
@@ -52,7 +53,15 @@ fn pull() -> impl Strategy<Value = RepairRequest> {
         )
             .prop_map(|((keyspace, max_bytes, all, full), vnodes, held)| {
                 let keyspace = KeyspaceId(keyspace);
-                RepairRequest::PullMany(PullMany { keyspace, vnodes, max_bytes, all, full, held })
+                RepairRequest::PullMany(PullMany {
+                    keyspace,
+                    vnodes,
+                    max_bytes,
+                    all,
+                    full,
+                    held,
+                    stream: !max_bytes as u64,
+                })
             }),
     ]
 }

@@ -13,7 +13,7 @@ use meridian_service::{
     LayoutView, NewNode, NodeShare, Outcome, Request, RequestError,
 };
 use meridian_store::Store;
-use meridian_topology::plan::{Edit, Knowledge, Plan};
+use meridian_topology::plan::{Edit, Knowledge, Pace, Plan};
 use meridian_topology::{Capacity, DcLayouts, NodeInfo, Transition};
 use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Millis, NodeId, WriteId};
 
@@ -21,6 +21,7 @@ use super::hot::HotSpots;
 use super::schema::Schema;
 use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
 use crate::env::{Env, millis};
+use crate::load::Load;
 use crate::migration::{
     ChangeError, OwnersChange, ReplicationFactors, TopologyChanges, VnodeMigration,
 };
@@ -34,6 +35,7 @@ pub(crate) struct LayoutAdmin {
     store: Store,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
+    load: Arc<Load>,
     layout_chain: Arc<LayoutChain>,
     topology_changes: Arc<TopologyChanges>,
     replication: Arc<ReplicationFactors>,
@@ -49,6 +51,7 @@ impl LayoutAdmin {
         store: Store,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
+        load: Arc<Load>,
         layout_chain: Arc<LayoutChain>,
         topology_changes: Arc<TopologyChanges>,
         replication: Arc<ReplicationFactors>,
@@ -61,6 +64,7 @@ impl LayoutAdmin {
             store,
             cluster,
             rpc,
+            load,
             layout_chain,
             topology_changes,
             replication,
@@ -204,6 +208,10 @@ impl LayoutAdmin {
             wanted.known.gone.insert(self.node_named(name)?.id);
         }
         wanted.known.down = self.cluster.down();
+        let limits = self.load.rate_limits();
+        let [near, far] = [&limits.local[0], &limits.remote[0]]
+            .map(|limit| limit.get().unwrap_or(u64::MAX).min(STREAM_BYTES_PER_SECOND));
+        wanted.known.pace = Pace { near, far, at_once: 1, ..Pace::default() };
         Ok(wanted)
     }
 
@@ -452,6 +460,9 @@ impl LayoutAdmin {
         }
     }
 }
+
+/// What a plan expects a node under client load to receive, unless a rate is lower.
+const STREAM_BYTES_PER_SECOND: u64 = 24 << 20;
 
 fn refused(what: &'static str, why: String) -> RequestError {
     RequestError::InvalidArgument { what, why }

@@ -130,7 +130,7 @@ impl Importer {
             Effect::Unknown => error,
             // The client needs this error to find the record and skip it.
             _ if matches!(error, RequestError::Key(_)) => error,
-            _ if error == receipt_lost() => error,
+            _ if matches!(&error, RequestError::InvalidArgument { why, .. } if why == RECEIPT_LOST) => error,
             // The client's next attempt reads the types again, and leaves that key out.
             _ if error == Mistyped::OtherKind.into() => {
                 let why = "a key or map field has another type in the table and was kept";
@@ -189,10 +189,11 @@ pub(super) async fn run_all<T>(
     Ok(results.collect::<Result<Vec<_>, _>>()?.into_iter().collect())
 }
 
+const RECEIPT_LOST: &str = "a node failed during a batch, and writing that batch again could undo \
+    what clients have since done to its keys; repeat the command to accept that";
+
 fn receipt_lost() -> RequestError {
-    let why = "a node failed during a batch, and writing that batch again could undo what clients \
-               have since done to its keys; repeat the command to accept that";
-    invalid("request", why)
+    invalid("request", RECEIPT_LOST)
 }
 
 fn parse_level(text: &str) -> Result<ConsistencyLevel, RequestError> {
