@@ -132,6 +132,15 @@ test("a hundred nodes fit on the page, with the progress of a topology change", 
     const figures = (name) => page.getByRole("figure", { name }).getByRole("definition");
     await figures("Throughput").getByText("990/s").waitFor();
     assert.deepEqual(await figures("Latency").allInnerTexts(), ["1 ms", "1 ms", "1 ms", "50 ms"]);
+    assert.deepEqual(await figures("Replication lag").allInnerTexts(), ["–"], "us cannot reach sa");
+
+    await region(page, "Streams").getByRole("row", { name: "eu-12 shop move 3 GB 6 GB 50 MB/s 2 min" }).waitFor();
+    await shows(region(page, "Streams"), "waiting for ap-7");
+    const rows = region(page, "Nodes").getByRole("row");
+    for (const fullest of [rows.nth(1), rows.last()]) {
+      await button(page, "Sort by Disk used").click();
+      await fullest.filter({ hasText: /eu-12.*95%/ }).waitFor();
+    }
 
     await page.getByRole("link", { name: "Ring" }).click();
     await shows(page, "150 of 600 vnodes moved");

@@ -7,7 +7,7 @@ function stats(home, polls) {
   const link = (datacenter) => {
     const behind = home === "eu" && datacenter === "us" ? 2_500 : 0;
     const round_trip_ms = home === datacenter ? 0 : 80;
-    return { datacenter, peers: 20, reachable: 20, round_trip_ms, hints: 0, behind_writes: behind, behind_ms: behind };
+    return { datacenter, peers: 20, reachable: home === "us" && datacenter === "sa" ? 0 : 20, round_trip_ms, hints: 0, behind_writes: behind, behind_ms: behind };
   };
   return {
     uptime_ms: polls * 10_000,
@@ -38,6 +38,10 @@ export async function mockLargeCluster(page) {
     const nodes = DATACENTERS.flatMap((datacenter) => namesIn(datacenter).map((name, at) => node(datacenter, name, at)));
     return { cluster: "large", node: "us-1", nodes };
   });
+  const progress = { received_bytes: 3e9, remaining_bytes: 6e9, bytes_per_second: 5e7, remaining_ms: 120_000, vnodes_to_receive: 9 };
+  const stream = { keyspace: "shop", reason: "move", ...progress, waiting_for: [] };
+  const receiver = (name, disk_free_bytes, it) => ({ name, disk_free_bytes, disk_size_bytes: 1e12, streams: [it] });
+  await answer("streams", () => ({ nodes: [receiver("eu-12", 5e10, stream), receiver("ap-20", 6e11, { ...stream, waiting_for: ["ap-7"] })] }));
   const replicas = Array.from({ length: 4096 * 3 }, (_, at) => 20 - (at % 20));
   const rings = DATACENTERS.map((datacenter) => ({ datacenter, nodes: namesIn(datacenter), width: 3, replicas }));
   await answer("routes", () => ({ version: "1", rings }));

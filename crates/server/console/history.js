@@ -40,6 +40,7 @@ export function measure(intervals) {
     const [hits, misses] = [rate((it) => cache(it)?.hits ?? 0), rate((it) => cache(it)?.misses ?? 0)];
     return hits + misses > 0 ? hits / (hits + misses) : undefined;
   };
+  const links = intervals.flatMap(({ now }) => now.links);
   return {
     reads: rate((it) => it.reads),
     writes: rate((it) => it.writes),
@@ -50,7 +51,8 @@ export function measure(intervals) {
     l2: hitRate("l2"),
     compacted: rate((it) => it.compaction_written_bytes),
     backlog: sum(intervals, ({ now }) => now.compaction_pending_bytes),
-    lag: max(intervals, ({ now }) => max(now.links, (link) => link.behind_ms)),
+    // Nothing tells what an unreachable datacenter has written.
+    lag: links.some((link) => link.reachable === 0) ? undefined : max(links, (link) => link.behind_ms),
   };
 }
 

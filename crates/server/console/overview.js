@@ -5,6 +5,7 @@ import { charts } from "./charts.js";
 import { h } from "./dom.js";
 import { faultError, faultStatus, nodeButton } from "./faults.js";
 import { count, duration, number, size, toBytes } from "./format.js";
+import { NodeTable, streams } from "./nodes.js";
 import { keyLink } from "./route.js";
 import { linkState, nodeState, topology } from "./topology.js";
 import { badge, button, card, data, note, problem, table } from "./widgets.js";
@@ -21,12 +22,15 @@ const TONES = { ok: "good", degraded: "warn", failed: "bad", warning: "warn", fa
 export class OverviewPage {
   #cluster;
   #selected = "";
+  #nodes = new NodeTable();
   /** @type {Poll<HealthReport>} */
   #health = new Poll(SLOW_MS, () => request("health"));
   /** @type {Poll<{ findings: Finding[] }>} */
   #doctor = new Poll(SLOW_MS, () => request("v1/doctor?timeout=3s"));
   /** @type {Poll<{ keys: HotKey[] }>} */
   #hot = new Poll(SLOW_MS, () => request("v1/hot?timeout=3s"));
+  /** @type {Poll<{ nodes: NodeStreams[] }>} */
+  #streams = new Poll(SLOW_MS / 2, () => request("v1/streams?timeout=3s"));
   /** The nodes that were reachable when the findings were last requested. */
   #reachable = "";
 
@@ -45,6 +49,7 @@ export class OverviewPage {
     }
     this.#reachable = reachable;
     this.#hot.tick();
+    this.#streams.tick();
   }
 
   render() {
@@ -53,6 +58,7 @@ export class OverviewPage {
       return card("Overview", null, note(`The overview needs the role monitor, which ${cluster.caller.user} does not have.`));
     }
     const nodes = cluster.overview.value?.nodes;
+    const incoming = this.#streams.value?.nodes ?? [];
     const selected = nodes?.find((node) => node.name === this.#selected);
     const scope = selected
       ? h("div", { class: "row" }, note(selected.name), button("Show all nodes", () => (this.#selected = ""), { kind: "small" }))
@@ -63,9 +69,11 @@ export class OverviewPage {
         faultError(cluster),
         nodes ? topology(cluster, nodes, this.#selected, (name) => (this.#selected = name)) : note("Loading…"),
         selected && this.#details(selected)),
+      streams(incoming),
       h("div", { class: "split" },
         card("Activity", scope, charts(cluster.history.of(selected?.name ?? ""))),
         h("div", { class: "stack" }, this.#findings(), this.#hotKeys())),
+      nodes && this.#nodes.render(cluster, nodes, incoming),
     ];
   }
 
@@ -78,7 +86,7 @@ export class OverviewPage {
       badge(...linkState([link])),
       `${link.reachable} of ${link.peers}`,
       link.reachable > 0 ? duration(link.round_trip_ms) : "–",
-      number(link.behind_writes),
+      link.reachable > 0 ? number(link.behind_writes) : "–",
       number(link.hints),
     ];
     return h("div", { class: "details", role: "group", "aria-label": `Details of ${name}` },

@@ -39,6 +39,24 @@ interface NodeStats {
   links: DatacenterLink[];
 }
 
+interface NodeStreams {
+  name: string;
+  disk_free_bytes: number;
+  disk_size_bytes: number;
+  streams: StreamStatus[];
+}
+
+interface StreamStatus {
+  keyspace: string;
+  reason: string;
+  received_bytes: number;
+  remaining_bytes: number | null;
+  bytes_per_second: number;
+  remaining_ms: number | null;
+  vnodes_to_receive: number;
+  waiting_for: string[];
+}
+
 interface DatacenterLink {
   datacenter: string;
   peers: number;

@@ -60,10 +60,18 @@ export function select(label, options, value, change) {
   return h("label", { class: "field" }, h("span", {}, label), control("select", { "aria-label": label }, value, change, choices));
 }
 
-/** @param {string[]} head A name that starts with `>` marks a column of numbers. @param {Child[][]} rows */
-export function table(head, rows) {
+/**
+ * @param {string[]} head A name that starts with `>` marks a column of numbers. @param {Child[][]} rows
+ * @param {{ column: number, descending: boolean, choose: (column: number) => void }} [sort] makes the names buttons
+ */
+export function table(head, rows, sort) {
   const align = head.map((name) => name.startsWith(">") && "number");
-  const titles = head.map((name, at) => h("th", { scope: "col", class: align[at] }, name.replace(/^>/, "")));
+  const titles = head.map((marked, at) => {
+    const name = marked.replace(/^>/, "");
+    const order = sort?.column === at && (sort.descending ? "descending" : "ascending");
+    const title = sort ? button(name, () => sort.choose(at), { kind: "sort", label: `Sort by ${name}` }) : name;
+    return h("th", { scope: "col", class: align[at], "aria-sort": order }, title);
+  });
   const body = rows.map((row) => h("tr", {}, row.map((cell, at) => h("td", { class: align[at] }, cell))));
   return h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, titles)), h("tbody", {}, body)));
 }

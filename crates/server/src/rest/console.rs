@@ -39,8 +39,8 @@ macro_rules! files {
 /// Name, media type and content.
 const FILES: &[(&str, &str, &str)] = files! {
     SCRIPT: "api.js" "app.js" "charts.js" "cluster.js" "dom.js" "editor.js" "faults.js" "format.js"
-        "guide.js" "history.js" "key.js" "keys.js" "overview.js" "replicas.js" "ring.js" "route.js"
-        "topology.js" "widgets.js";
+        "guide.js" "history.js" "key.js" "keys.js" "nodes.js" "overview.js" "replicas.js" "ring.js"
+        "route.js" "topology.js" "widgets.js";
     STYLE: "console.css";
     IMAGE: "icon.svg";
 };
