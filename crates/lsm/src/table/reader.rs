@@ -322,7 +322,7 @@ impl Table {
         if goes_on && ahead.get(handle).is_none() {
             ahead.read(&*self.file, &self.path, index, local);
         }
-        let block = self.parse(block_at, self.raw(handle, ahead.get(handle), keep)?)?;
+        let block = self.parse(block_at, self.raw(handle, ahead.get(handle), leaf.keep)?)?;
         if keep && (!ahead.is_long() || self.cache.has_room(&block)) {
             self.cache.insert(id, offset, block.clone());
         }
