@@ -59,6 +59,14 @@ pub enum Edit {
     Rebalance,
 }
 
+impl Edit {
+    /// Whether it only evens out shares, so that an unreachable node can keep its vnodes.
+    #[must_use]
+    pub const fn spares_unreachable(&self) -> bool {
+        matches!(self, Self::Join(_) | Self::Rebalance)
+    }
+}
+
 /// The cluster as it will be.
 pub(super) struct After {
     pub(super) topology: Topology,

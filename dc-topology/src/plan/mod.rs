@@ -11,6 +11,7 @@ mod movement;
 mod risk;
 #[cfg(test)]
 mod tests;
+mod unreachable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,7 +38,7 @@ pub struct Present<'a> {
     pub vnode_bytes: u64,
 }
 
-/// What is known of the cluster beside that. It makes estimates better, not plans other.
+/// What is known of the cluster beside that.
 #[derive(Clone, Debug, Default)]
 pub struct Knowledge {
     /// How many bytes a vnode of each keyspace has on each of its replicas, on average. One that is not in it

@@ -108,6 +108,9 @@ impl DcLayouts {
             if let Some(load) = load {
                 plan = plan.cooled(present, self.dc, load, known);
             }
+            if edits.iter().any(Edit::spares_unreachable) {
+                plan = plan.sparing_unreachable(present, now, known);
+            }
             if let Some(next) = plan.layouts.get(&self.dc).and_then(|steps| steps.first()) {
                 after.set_layout(keyspace.id, Arc::new(now.aim(next, &gone)?))?;
             }
@@ -274,6 +277,34 @@ mod tests {
         let (joining, _) =
             left.set_off(&topology, &[now(&left, &keyspace)], &join, &known).unwrap();
         assert!(owners(&arrive(&joining, keyspace.id), keyspace.id).contains(&leaver.id));
+    }
+
+    #[test]
+    fn a_join_or_rebalance_does_not_wait_for_an_unreachable_node() {
+        let (topology, keyspace, initial) = three_of_four();
+        let down = topology.nodes_in(DC).next().unwrap();
+        let new =
+            NodeInfo { id: NodeId(99), name: "new".into(), rack: "new".into(), ..down.clone() };
+        let run = |from: &DcLayouts, keyspace, edit, down: &[NodeId]| {
+            let known = Knowledge { down: down.iter().copied().collect(), ..Knowledge::default() };
+            from.set_off(&topology, &[keyspace], &[edit], &known).unwrap().0
+        };
+        let waits = |layouts: &DcLayouts| {
+            let layout = &layouts.keyspaces()[&keyspace.id];
+            assert!(!layout.is_settled());
+            layout.moving().any(|(_, held, to)| held.contains(down.id) != to.contains(down.id))
+        };
+        let spared = run(&initial, keyspace.clone(), Edit::Join(new.clone()), &[down.id, new.id]);
+        assert!(!waits(&spared));
+        let joined = arrive(&spared, keyspace.id);
+        assert!(waits(&run(&joined, now(&joined, &keyspace), Edit::Rebalance, &[])));
+        // The node fails during the join.
+        let stuck = run(&initial, keyspace.clone(), Edit::Join(new), &[]);
+        assert!(waits(&stuck));
+        assert!(!waits(&run(&stuck, now(&stuck, &keyspace), Edit::Rebalance, &[down.id])));
+        // Its own decommission is not given up.
+        let leaving = run(&initial, keyspace.clone(), Edit::Leave(down.id), &[down.id]);
+        assert!(waits(&run(&leaving, now(&leaving, &keyspace), Edit::Rebalance, &[down.id])));
     }
 
     #[test]

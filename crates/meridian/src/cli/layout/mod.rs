@@ -328,7 +328,7 @@ async fn wait_for_end(
     let (bar, mut unanswered) = (progress(output), 0);
     let (begun, mut logged, mut last_obstacles) = (Instant::now(), Instant::now(), String::new());
     let (mut bytes, mut measured) = (String::new(), Instant::now());
-    while !view.moving.is_empty() {
+    while !view.moving.iter().all(|keyspace| only_keeps_copies(view, keyspace)) {
         let sum = |of: fn(&LayoutProgress) -> u64| view.moving.iter().map(of).sum::<u64>();
         let (moved, planned, obstacles) =
             (sum(|it| it.moved), sum(|it| it.planned), obstacles(view));
@@ -366,6 +366,16 @@ async fn wait_for_end(
     }
     bar.finish_and_clear();
     Ok(())
+}
+
+/// Whether a change is over but for old replicas that wait for unreachable nodes. Those must not
+/// be on a node that is to be shut down.
+fn only_keeps_copies(view: &LayoutView, keyspace: &LayoutProgress) -> bool {
+    keyspace.moved == keyspace.planned
+        && keyspace.replicas.0 == keyspace.replicas.1
+        && keyspace.waits_for.is_empty()
+        && (1..=keyspace.missing.values().sum()).contains(&keyspace.leaving)
+        && view.nodes.values().all(|node| node.keeps == 0)
 }
 
 /// What keeps a change from going on, as clauses that each start with a semicolon.
@@ -429,6 +439,14 @@ fn show_nodes(view: &LayoutView, output: Output) -> Result<(), Failure> {
         if !keyspace.waits_for.is_empty() {
             let waits_for = keyspace.waits_for.join(", ");
             output.line(format!("{name}: the next step is waiting for {waits_for}"))?;
+        }
+        if only_keeps_copies(view, keyspace) {
+            for (node, copies) in &keyspace.missing {
+                output.line(format!(
+                    "{name}: finished; {copies} old replicas stay until {node} is back"
+                ))?;
+            }
+            continue;
         }
         if keyspace.planned == 0 && keyspace.leaving == 0 {
             continue;

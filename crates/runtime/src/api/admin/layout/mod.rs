@@ -137,7 +137,25 @@ impl LayoutAdmin {
                 Vec::new()
             }
         };
-        Ok(Outcome::Layout(self.layout_view(&plans).await))
+        let mut view = self.layout_view(&plans).await;
+        self.warn_of_spared(&wanted, &mut view);
+        Ok(Outcome::Layout(view))
+    }
+
+    fn warn_of_spared(
+        &self,
+        OwnersChange { edits, known, .. }: &OwnersChange,
+        view: &mut LayoutView,
+    ) {
+        let spares = edits.iter().any(Edit::spares_unreachable);
+        for node in known.down.difference(&known.gone).filter(|_| spares) {
+            let name = self.cluster.name_of(*node);
+            if view.nodes.get(name).is_some_and(|share| share.vnodes > 0 && !share.leaves) {
+                view.risks.push(format!(
+                    "{name} is unreachable and keeps its vnodes; run `meridian layout rebalance` when it is back"
+                ));
+            }
+        }
     }
 
     /// Ensures that the layout chain has a quorum without the lost nodes. `Some` means that this
