@@ -40,6 +40,7 @@ impl Subsystems {
     fn start_throttled(&self, tasks: &mut Tasks) {
         let host = self.env.host().as_ref();
         tasks.spawn(host, Arc::clone(&self.hints).expire_hints());
+        tasks.spawn(host, Arc::clone(&self.watch_source).trim_collected_keys());
         tasks.spawn(host, Arc::clone(&self.intents).deliver());
         tasks.spawn(host, Arc::clone(&self.pending).release_unused_reservations());
         tasks.spawn(host, Arc::clone(&self.gc).run());

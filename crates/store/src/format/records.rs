@@ -32,6 +32,8 @@ const COPIED: u8 = 0x12;
 const SPLIT: u8 = 0x13;
 const VOTE: u8 = 0x14;
 const STREAM: u8 = 0x15;
+pub(crate) const COLLECTED_KEY: u8 = 0x16;
+pub(crate) const COLLECTED_DOTS: u8 = 0x17;
 
 pub(crate) const MARK_KEY: [u8; 1] = [MARK];
 pub(crate) const LIFE_KEY: [u8; 1] = [LIFE];
@@ -59,8 +61,8 @@ pub(crate) const ALL_AGREED: ([u8; 1], [u8; 1]) = ([AGREED], [AGREED + 1]);
 pub(crate) const VOTES: ([u8; 1], [u8; 1]) = ([VOTE], [VOTE + 1]);
 
 /// The kinds of records that describe a whole vnode, and that each child of a split inherits.
-pub(crate) const INHERITED: [u8; 10] =
-    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, COPIED, VOTE, STREAM];
+pub(crate) const INHERITED: [u8; 11] =
+    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, COPIED, VOTE, STREAM, COLLECTED_DOTS];
 
 /// The kind of the counter checkpoints, each of which belongs to one row.
 pub(crate) const CHECKPOINTS: u8 = CHECKPOINT;
@@ -119,6 +121,10 @@ pub(crate) fn copied_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
     key_of(COPIED, keyspace, vnode)
 }
 
+pub(crate) fn collected_dots_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
+    key_of(COLLECTED_DOTS, keyspace, vnode)
+}
+
 pub(crate) fn stream_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {
     key_of(STREAM, keyspace, vnode)
 }
@@ -140,9 +146,22 @@ pub(crate) fn closing_key(keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) ->
 }
 
 /// The key prefixes of all records about the vnodes of a keyspace.
-pub(crate) fn keyspace_prefixes(keyspace: KeyspaceId) -> [Vec<u8>; 11] {
-    [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, CHECKPOINT, COPIED, VOTE, STREAM]
-        .map(|kind| key_of(kind, keyspace, VnodeId(0))[..5].to_vec())
+pub(crate) fn keyspace_prefixes(keyspace: KeyspaceId) -> [Vec<u8>; 12] {
+    [
+        CLOCK,
+        STATE,
+        FENCE,
+        CLOSING,
+        TENURE,
+        MINTED,
+        AGREED,
+        CHECKPOINT,
+        COPIED,
+        VOTE,
+        STREAM,
+        COLLECTED_DOTS,
+    ]
+    .map(|kind| key_of(kind, keyspace, VnodeId(0))[..5].to_vec())
 }
 
 fn key_of_node(kind: u8, keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) -> [u8; 13] {

@@ -177,7 +177,6 @@ pub(crate) struct Collector<'a> {
     pub(crate) caches: &'a CollectionCaches,
     pub(crate) writer: &'a Writer,
     pub(crate) counters: &'a Counters,
-    pub(crate) collected_keys: &'a CollectedKeys,
     pub(crate) reports: &'a PeerReports,
     pub(crate) reporter: Reporter<'a>,
 }
@@ -384,10 +383,8 @@ impl Collector<'_> {
         if after == before {
             return Ok(outcome);
         }
-        if !dead.is_empty() {
-            let dots = dead.iter().map(|entry| entry.dot).collect();
-            self.collected_keys.note(&vnode, table.def.id, key, &dots);
-        }
+        let dots = dead.iter().map(|entry| entry.dot).collect();
+        CollectedKeys(self.engine.records()).note(&vnode, (table.def.id, key), &dots, part.now)?;
         vnode.replace_row((table, key), &after, (!dead.is_empty()).then_some(&judged.agreed))?;
         done.entries += dead.len() as u64;
         done.rows += u64::from(after.is_empty());

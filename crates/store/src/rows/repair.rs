@@ -14,7 +14,6 @@ use crate::error::StoreError;
 use crate::mint::Minter;
 use crate::tables::Tables;
 use crate::vnode::retired::RetiredActors;
-use crate::watch::history::CollectedKeys;
 use crate::write::Writer;
 use crate::write::boundaries::Boundaries;
 
@@ -27,7 +26,6 @@ pub(crate) struct Joiner<'a> {
     pub(crate) writer: &'a Writer,
     pub(crate) retired: &'a RetiredActors,
     pub(crate) counters: &'a Counters,
-    pub(crate) collected_keys: &'a CollectedKeys,
     pub(crate) boundaries: Boundaries<'a>,
 }
 

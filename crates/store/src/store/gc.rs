@@ -14,6 +14,7 @@ use crate::gc::peer_reports::Asked;
 use crate::gc::tombstones::{Collected, Collecting};
 use crate::gc::typed::{Reclaimed, Reclaiming};
 use crate::vnode::locks::Vnode;
+use crate::watch::history::CollectedKeys;
 
 impl Store {
     /// Starts recording the history of counters in keyspaces that span datacenters. Only
@@ -139,7 +140,7 @@ impl Store {
         vnodes.is_ok_and(|it| !it.lock(vnode).gc.agreed().is_covered_by(clock))
     }
 
-    /// Adopts a peer's [`crate::VnodePage::collected`]. Call it before the page is joined: this
+    /// Adopts a peer's [`crate::PullSource::collected`]. Call it before the page is joined: this
     /// replica gets the dots of those tombstones, but cannot pass the deletes on either.
     ///
     /// # Errors
@@ -153,7 +154,11 @@ impl Store {
         let vnodes = self.owners.tables.vnodes_with(keyspace, &[vnode])?;
         let (mut locked, mut batch) =
             (self.owners.writer.lock_owned(&vnodes, vnode)?, WriteBatch::new());
-        self.owners.collected_keys.note_unlisted(&locked, collected.dots());
+        CollectedKeys(self.owners.engine.records()).note_unlisted(
+            &mut batch,
+            &locked,
+            collected.dots(),
+        )?;
         locked.note_agreed(&mut batch, collected);
         if batch.is_empty() { Ok(()) } else { locked.write_unseen(batch) }
     }

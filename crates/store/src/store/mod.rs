@@ -30,7 +30,6 @@ use crate::tables::hot_keys::HotKeys;
 use crate::vnode::recent_dots::RecentDots;
 use crate::vnode::retired::RetiredActors;
 use crate::vnode::session_waiters::WaitingRoom;
-use crate::watch::history::CollectedKeys;
 use crate::write::Writer;
 use crate::write::counter_history::CounterHistory;
 
@@ -65,7 +64,6 @@ struct Owners {
     counters: Arc<Counters>,
     retired: RetiredActors,
     reports: PeerReports,
-    collected_keys: CollectedKeys,
     waiting: WaitingRoom,
 }
 

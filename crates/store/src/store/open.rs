@@ -36,7 +36,6 @@ use crate::tables::{Tables, TablesConfig, dropped};
 use crate::vnode::recent_dots::RecentDots;
 use crate::vnode::retired::RetiredActors;
 use crate::vnode::session_waiters::WaitingRoom;
-use crate::watch::history::CollectedKeys;
 use crate::write::counter_history::CounterHistory;
 use crate::write::{Derived, Writer};
 
@@ -234,7 +233,6 @@ impl Start<'_> {
             writer: Writer::new(storage(), minter.clone(), derived),
             retired: RetiredActors::new(clocks),
             reports: PeerReports::default(),
-            collected_keys: CollectedKeys::default(),
             waiting: WaitingRoom::default(),
             db,
             engine,

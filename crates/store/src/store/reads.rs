@@ -15,6 +15,8 @@ use crate::rows::read::{KeyPage, Read, StorePage};
 use crate::vnode::feed::NextChanges;
 use crate::vnode::session_waiters::Awaited;
 use crate::watch::changes::{Changes, ChangesSince};
+use crate::watch::history::CollectedKeys;
+use crate::watch::retention::Retention;
 
 impl Store {
     /// As [`crate::SlotTransaction::watch`], for a row of any table.
@@ -94,6 +96,21 @@ impl Store {
     /// There is no such table or vnode, or a row cannot be read.
     pub fn changes_since(&self, wanted: &ChangesSince<'_>) -> Result<Changes, StoreError> {
         self.changes().changes_since(wanted)
+    }
+
+    /// Forgets one page of the collected keys whose retention has passed, and returns the start of
+    /// the next page.
+    ///
+    /// # Errors
+    /// The list cannot be read or written. The call can be repeated.
+    pub fn trim_collected_keys(
+        &self,
+        from: Option<Bytes>,
+        now: Millis,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let super::Owners { db, engine, tables, writer, .. } = &*self.owners;
+        engine.check_open()?;
+        Retention { db, tables, writer, list: CollectedKeys(engine.records()), now }.trim(from)
     }
 
     /// Records that a pull is about to add the peer's clock to a copy of the vnode. The peer may

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use meridian_types::{Incarnation, Millis, RowKey, SplitVnode};
+use meridian_types::{Incarnation, Millis, RowKey};
 
 use super::open::{Found, Start};
 use super::{Owners, Store};
 use crate::error::StoreError;
-use crate::format::key;
 use crate::node::identity::Life;
 use crate::options::StoreOptions;
 use crate::recovery::data_loss::Losses;
@@ -75,11 +74,5 @@ impl Store {
         new.minter.write_ids().inherit(old.minter.write_ids(), |row: &RowKey| {
             Some(self.row_key(&*self.table(row.table)?, row.key.clone()))
         });
-        let parent = |vnode| SplitVnode { vnode, splits: old.node.splits() };
-        new.collected_keys.inherit(
-            &old.collected_keys,
-            |vnode| parent(vnode).in_ring(self.splits()).collect(),
-            |stored| new.tables.count().vnode_of(key::token_of(stored).unwrap_or_default()),
-        );
     }
 }

@@ -27,8 +27,8 @@ impl Store {
     }
 
     pub(super) fn changes(&self) -> ChangeFinder<'_> {
-        let Owners { engine, tables, writer, recent, retired, collected_keys, .. } = &*self.owners;
-        ChangeFinder { engine, tables, writer, recent, retired, collected_keys }
+        let Owners { engine, tables, writer, recent, retired, .. } = &*self.owners;
+        ChangeFinder { engine, tables, writer, recent, retired }
     }
 
     pub(super) fn reader(&self) -> RowReader<'_> {
@@ -62,17 +62,8 @@ impl Store {
     }
 
     pub(super) fn joiner(&self) -> Joiner<'_> {
-        let Owners {
-            engine,
-            tables,
-            minter,
-            caches,
-            writer,
-            retired,
-            counters,
-            collected_keys,
-            ..
-        } = &*self.owners;
+        let Owners { engine, tables, minter, caches, writer, retired, counters, .. } =
+            &*self.owners;
         Joiner {
             engine,
             tables,
@@ -81,7 +72,7 @@ impl Store {
             writer,
             retired,
             counters,
-            collected_keys,
+
             boundaries: self.boundaries(),
         }
     }
@@ -103,17 +94,8 @@ impl Store {
     }
 
     pub(super) fn collector(&self) -> Collector<'_> {
-        let Owners {
-            engine,
-            tables,
-            minter,
-            caches,
-            writer,
-            counters,
-            collected_keys,
-            reports,
-            ..
-        } = &*self.owners;
+        let Owners { engine, tables, minter, caches, writer, counters, reports, .. } =
+            &*self.owners;
         Collector {
             engine,
             tables,
@@ -121,7 +103,7 @@ impl Store {
             caches,
             writer,
             counters,
-            collected_keys,
+
             reports,
             reporter: self.reporter(),
         }

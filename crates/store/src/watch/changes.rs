@@ -12,11 +12,10 @@ use meridian_crdt::{DotSet, Entry, VnodeClock};
 use meridian_lsm::{Looked, Seqno, Snapshot, WriteBatch};
 use meridian_types::{KeyspaceId, TableId, VnodeId};
 
-use super::history::{CollectedKeys, head_of, overlap, up_to_highest};
+use super::history::{CollectedKeys, Missed, head_of, overlap, up_to_highest};
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::format::key::{self, end_behind};
-use crate::format::records;
 use crate::tables::Tables;
 use crate::tables::table::Table;
 use crate::vnode::recent_dots::RecentDots;
@@ -84,7 +83,6 @@ pub(crate) struct ChangeFinder<'a> {
     pub(crate) writer: &'a Writer,
     pub(crate) recent: &'a RecentDots,
     pub(crate) retired: &'a RetiredActors,
-    pub(crate) collected_keys: &'a CollectedKeys,
 }
 
 impl ChangeFinder<'_> {
@@ -101,12 +99,11 @@ impl ChangeFinder<'_> {
             wanted.seen,
             &self.retired.closings_for(place, &clock, wanted.seen)?,
         );
-        let Some(mut heads) = self.collected_keys.find(&vnode, wanted.table, &unseen) else {
-            return Ok(Changes::Expired);
-        };
-        if !unseen.is_empty() && overlap(&unseen, &self.never_stored(place)?) {
+        let missed = CollectedKeys(self.engine.records()).missed(&vnode, wanted.table, &unseen)?;
+        if missed == Missed::Forgotten {
             return Ok(Changes::Expired);
         }
+        let mut heads = Vec::new();
         let Some(from) = wanted.from else {
             return Ok(Changes::Page(ChangePage { clock, keys: Vec::new(), next: None }));
         };
@@ -122,11 +119,17 @@ impl ChangeFinder<'_> {
         let snapshot = self.engine.snapshot();
         drop(vnode);
         let mut finder = Finder { table: &table, wanted, snapshot, heads: BTreeSet::new() };
-        let next = match (search, self.watched_range(wanted, from)) {
+        let (mut range, mut listed_until) = (self.watched_range(wanted, from), None);
+        if let Some(range) = range.as_mut().filter(|_| missed == Missed::Listed) {
+            listed_until = self.collected(&finder, range.clone(), &unseen, &mut heads)?;
+            range.1 = listed_until.clone().map_or_else(|| range.1.clone(), Bound::Excluded);
+        }
+        let next = match (search, range) {
             (Search::Done, _) | (_, None) => None,
             (Search::WrittenAfter(since), Some(range)) => finder.written_after(range, since)?,
             (Search::Scan, Some(range)) => finder.scan(range)?,
         };
+        let next = next.or(listed_until);
         for head in heads {
             // A page can start or end within the rows of a key.
             let is_in_page = end_behind(&head) > from && next.as_ref().is_none_or(|it| head < it);
@@ -135,6 +138,27 @@ impl ChangeFinder<'_> {
             }
         }
         finder.into_page(clock, next).map(Changes::Page)
+    }
+
+    /// Adds the keys that may have lost an unseen entry, and returns where the page must end.
+    fn collected(
+        &self,
+        finder: &Finder<'_>,
+        range: Range,
+        unseen: &DotSet,
+        heads: &mut Vec<Bytes>,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let (list, most) = (CollectedKeys(self.engine.records()), heads.len() + PAGE_KEYS);
+        for (examined, listed) in
+            list.scan(finder.wanted.table, range, &finder.snapshot).enumerate()
+        {
+            let (head, dots) = listed?;
+            if examined >= PAGE_ROWS || heads.len() >= most {
+                return Ok(Some(head));
+            }
+            heads.extend(overlap(unseen, &dots).then_some(head));
+        }
+        Ok(None)
     }
 
     /// The stored keys of the watched rows from a position on, if any are left.
@@ -163,19 +187,10 @@ impl ChangeFinder<'_> {
         if skipped.is_empty() {
             return Ok(());
         }
-        let mut unseen = self.never_stored((keyspace, vnode))?;
-        unseen.union_with(&up_to_highest(&skipped).intersection(peer.dots()));
-        let mut batch = WriteBatch::new();
-        batch.put(self.engine.records(), records::copied_key(keyspace, vnode), unseen.to_bytes());
-        locked.write_unseen(batch)
-    }
-
-    /// Covers the dots that [`crate::Store::note_copied`] found without a row.
-    fn never_stored(&self, (keyspace, vnode): (KeyspaceId, VnodeId)) -> Result<DotSet, StoreError> {
-        let stored = self.engine.records().get_latest(&records::copied_key(keyspace, vnode))?;
-        let dots = stored.map(|bytes| DotSet::from_bytes(&bytes)).transpose();
-        let corrupt = |cause| StoreError::record(format!("copy record of vnode {vnode}"), &cause);
-        Ok(dots.map_err(corrupt)?.unwrap_or_default())
+        let (unlisted, mut batch) =
+            (up_to_highest(&skipped).intersection(peer.dots()), WriteBatch::new());
+        CollectedKeys(self.engine.records()).note_unlisted(&mut batch, &locked, &unlisted)?;
+        if batch.is_empty() { Ok(()) } else { locked.write_unseen(batch) }
     }
 }
 

@@ -1,162 +1,195 @@
 //! Writes that left no row, and that a watcher therefore cannot find by reading rows.
 //!
-//! A replica lists in memory the keys whose tombstones and expired values it collected last. A
-//! watcher that lacks a dot which was collected earlier, or before the vnode was copied here, cannot
-//! be served.
+//! A replica lists the keys whose tombstones and expired values it has collected, in the order of
+//! their rows. Three sets of dots tell whether a watcher needs that list, and whether it is enough:
+//! those listed for a vnode, those that a table's retention has removed, and those never listed.
+//! Dots are kept as each actor's highest counter, so that the sets stay small.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::{CounterSet, DotSet};
-use meridian_types::{RowName, TableId, VnodeId};
-use parking_lot::Mutex;
+use meridian_crdt::{CounterSet, DecodeError, DotSet};
+use meridian_lsm::{KeyRange, Snapshot, Tree, WriteBatch};
+use meridian_types::{Millis, RowName, TableId};
 
+use crate::error::StoreError;
+use crate::format::key::end_behind;
+use crate::format::records::{self, COLLECTED_KEY};
 use crate::vnode::locks::Vnode;
-use crate::vnode::recent_dots::Place;
+use crate::write::guard::VnodeGuard;
 
-/// The memory for collected keys: about 25,000 short ones.
-const MAX_BYTES: usize = 4 << 20;
+/// The collection time of a key until the next pass of [`super::retention`] gives it one.
+pub(crate) const UNDATED: Millis = Millis(0);
 
-/// The approximate memory of one collected key besides its bytes.
-const ENTRY_BYTES: usize = 144;
+/// Where the key of a [`Listed`] record has the stored key of its first row.
+pub(super) const HEAD_AT: usize = 5;
 
-/// The most recently collected keys of all vnodes.
-#[derive(Debug, Default)]
-pub(crate) struct CollectedKeys(Mutex<Log>);
+/// The list, in the tree of the store's records.
+#[derive(Clone, Copy)]
+pub(crate) struct CollectedKeys<'a>(pub(crate) &'a Tree);
 
-#[derive(Debug, Default)]
-struct Log {
-    vnodes: BTreeMap<Place, OfVnode>,
-    /// The vnode of each listed key, oldest first.
-    order: VecDeque<Place>,
-    bytes: usize,
+/// What a watcher has missed of the collected entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Missed {
+    Nothing,
+    Listed,
+    Forgotten,
 }
 
-/// Dots are kept as each actor's highest counter, so that the sets stay small.
-#[derive(Debug, Default)]
-struct OfVnode {
-    /// Covers what was collected before the list began.
-    earlier: DotSet,
-    /// Covers the dots of keys that the list has dropped.
-    evicted: DotSet,
-    /// Covers the dots of all listed keys.
-    listed: DotSet,
-    keys: VecDeque<CollectedKey>,
+/// The record of one key.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Listed {
+    /// When entries were last collected.
+    pub(super) at: Millis,
+    pub(super) dots: DotSet,
 }
 
-#[derive(Debug)]
-struct CollectedKey {
-    table: TableId,
-    /// The stored key of the key's first row.
-    head: Bytes,
-    dots: DotSet,
+impl Listed {
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        [&records::number_to_bytes(self.at.0)[..], &self.dots.to_bytes()].concat()
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, StoreError> {
+        let (at, dots) = bytes.split_at(bytes.len().min(1 + size_of::<u64>()));
+        let at = records::number_from_bytes("collection time", at).map_err(|it| corrupt(&it))?;
+        Ok(Self { at: Millis(at), dots: DotSet::from_bytes(dots).map_err(|it| corrupt(&it))? })
+    }
 }
 
-impl CollectedKeys {
-    /// Notes that entries left a row. Call it under the vnode's lock, before `note_agreed`.
-    pub(crate) fn note(&self, vnode: &Vnode, table: TableId, stored: &[u8], dots: &DotSet) {
-        if !dots.is_empty() {
-            let agreed = vnode.gc.agreed().dots();
-            self.0.lock().push(vnode.id(), agreed, (table, head_of(stored)), up_to_highest(dots));
+impl CollectedKeys<'_> {
+    /// Lists a row's key. Call it before the entries leave the row, and before `note_agreed`.
+    pub(crate) fn note(
+        self,
+        vnode: &VnodeGuard<'_>,
+        (table, stored): (TableId, &[u8]),
+        dots: &DotSet,
+        at: Millis,
+    ) -> Result<(), StoreError> {
+        if dots.is_empty() {
+            return Ok(());
         }
+        let (mut batch, mut record) = (WriteBatch::new(), Listed { at, dots: up_to_highest(dots) });
+        if !self.widen(&mut batch, &listed_dots_key(vnode), &record.dots)? {
+            // Earlier releases kept no list on disk.
+            self.note_unlisted(&mut batch, vnode, vnode.gc.agreed().dots())?;
+        }
+        let key = listed_key(table, &head_of(stored));
+        let before = self.get(&key)?;
+        before.iter().for_each(|before| record.dots.union_with(&before.dots));
+        if before.as_ref() != Some(&record) {
+            batch.put(self.0, key, record.to_bytes());
+        }
+        if batch.is_empty() { Ok(()) } else { vnode.write_unseen(batch) }
     }
 
-    /// Notes that another replica collected unknown keys among these dots.
-    pub(crate) fn note_unlisted(&self, vnode: &Vnode, dots: &DotSet) {
-        if let Some(list) = self.0.lock().vnodes.get_mut(&vnode.id()) {
-            list.earlier.union_with(dots);
-        }
+    /// Notes that unknown keys among these dots were collected, as on another replica.
+    pub(crate) fn note_unlisted(
+        self,
+        batch: &mut WriteBatch,
+        vnode: &Vnode,
+        dots: &DotSet,
+    ) -> Result<(), StoreError> {
+        self.widen(batch, &unlisted_dots_key(vnode), dots).map(drop)
     }
 
-    /// Takes over the list of the store that a split has replaced. `children` lists the children of
-    /// a vnode, and `vnode_of` finds that of a stored key.
-    pub(crate) fn inherit(
-        &self,
-        parent: &Self,
-        children: impl Fn(VnodeId) -> Vec<VnodeId>,
-        vnode_of: impl Fn(&[u8]) -> VnodeId,
-    ) {
-        let (mut old, mut log) = (std::mem::take(&mut *parent.0.lock()), self.0.lock());
-        for (&(keyspace, vnode), of) in &old.vnodes {
-            for child in children(vnode) {
-                let (earlier, evicted) = (of.earlier.clone(), of.evicted.clone());
-                log.vnodes
-                    .insert((keyspace, child), OfVnode { earlier, evicted, ..OfVnode::default() });
-            }
-        }
-        for place in old.order {
-            if let Some(key) = old.vnodes.get_mut(&place).and_then(|of| of.keys.pop_front()) {
-                let child = (place.0, vnode_of(&key.head));
-                log.push(child, &DotSet::default(), (key.table, key.head), key.dots);
-            }
-        }
+    /// Notes that `batch` removes a key with these dots from the list.
+    pub(super) fn note_removed(
+        self,
+        batch: &mut WriteBatch,
+        (vnode, table): (&Vnode, TableId),
+        dots: &DotSet,
+    ) -> Result<(), StoreError> {
+        self.widen(batch, &removed_dots_key(vnode, table), dots).map(drop)
     }
 
-    /// The first rows of a table's keys that may have lost one of the `missing` dots, or `None` if
-    /// the list does not reach back that far. Call it under the vnode's lock.
-    pub(super) fn find(
-        &self,
+    /// Judges a watcher of a table by the dots that it lacks. Call it under the vnode's lock.
+    pub(super) fn missed(
+        self,
         vnode: &Vnode,
         table: TableId,
-        missing: &DotSet,
-    ) -> Option<Vec<Bytes>> {
-        self.0.lock().find(vnode.id(), vnode.gc.agreed().dots(), table, missing)
+        unseen: &DotSet,
+    ) -> Result<Missed, StoreError> {
+        if unseen.is_empty() {
+            return Ok(Missed::Nothing);
+        }
+        let (agreed, listed) = (vnode.gc.agreed().dots(), self.dots(&listed_dots_key(vnode))?);
+        if overlap(unseen, &self.dots(&unlisted_dots_key(vnode))?.unwrap_or_default())
+            || listed.is_none() && overlap(unseen, agreed)
+        {
+            return Ok(Missed::Forgotten);
+        }
+        if !overlap(unseen, &listed.unwrap_or_default()) {
+            return Ok(Missed::Nothing);
+        }
+        // A dot that arrived late is below the highest removed one, but is not agreed yet.
+        let removed = self.dots(&removed_dots_key(vnode, table))?.unwrap_or_default();
+        let is_removed = overlap(&unseen.intersection(&removed), agreed);
+        Ok(if is_removed { Missed::Forgotten } else { Missed::Listed })
+    }
+
+    /// The listed keys that have rows in a range: the stored key of the first row, and the dots.
+    pub(super) fn scan(
+        self,
+        table: TableId,
+        (start, end): KeyRange,
+        snapshot: &Snapshot,
+    ) -> impl Iterator<Item = Result<(Bytes, DotSet), StoreError>> + use<> {
+        let start = start.map(|stored| listed_key(table, &head_of(&stored)));
+        let end = match end {
+            Bound::Unbounded => Bound::Excluded(end_behind(&listed_key(table, b""))),
+            end => end.map(|stored| listed_key(table, &stored)),
+        };
+        self.0.scan((start, end), snapshot).map(|stored| {
+            let (key, value) = stored?;
+            Ok((key.slice(HEAD_AT..), Listed::from_bytes(&value)?.dots))
+        })
+    }
+
+    pub(super) fn get(self, key: &[u8]) -> Result<Option<Listed>, StoreError> {
+        self.0.get_latest(key)?.map(|bytes| Listed::from_bytes(&bytes)).transpose()
+    }
+
+    fn dots(self, key: &[u8]) -> Result<Option<DotSet>, StoreError> {
+        let stored = self.0.get_latest(key)?;
+        stored.map(|bytes| DotSet::from_bytes(&bytes).map_err(|it| corrupt(&it))).transpose()
+    }
+
+    /// Adds dots to a stored set, and returns whether that existed.
+    fn widen(self, batch: &mut WriteBatch, key: &[u8], more: &DotSet) -> Result<bool, StoreError> {
+        let stored = self.dots(key)?;
+        let (existed, mut dots) = (stored.is_some(), stored.unwrap_or_default());
+        if !more.is_subset(&dots) {
+            dots.union_with(more);
+            batch.put(self.0, key, dots.to_bytes());
+        }
+        Ok(existed)
     }
 }
 
-impl Log {
-    fn push(
-        &mut self,
-        place: Place,
-        agreed: &DotSet,
-        (table, head): (TableId, Bytes),
-        dots: DotSet,
-    ) {
-        let begin = || OfVnode { earlier: agreed.clone(), ..OfVnode::default() };
-        let vnode = self.vnodes.entry(place).or_insert_with(begin);
-        vnode.listed.union_with(&dots);
-        // The rows of a collection are collected one after the other.
-        if let Some(last) = vnode.keys.back_mut().filter(|it| it.table == table && it.head == head)
-        {
-            return last.dots.union_with(&dots);
-        }
-        self.bytes += ENTRY_BYTES + head.len();
-        vnode.keys.push_back(CollectedKey { table, head, dots });
-        self.order.push_back(place);
-        while self.bytes > MAX_BYTES
-            && let Some(oldest) = self.order.pop_front()
-            && let Some(vnode) = self.vnodes.get_mut(&oldest)
-            && let Some(key) = vnode.keys.pop_front()
-        {
-            self.bytes -= ENTRY_BYTES + key.head.len();
-            vnode.evicted.union_with(&key.dots);
-            if vnode.keys.len() < vnode.keys.capacity() / 4 {
-                vnode.keys.shrink_to_fit();
-            }
-        }
-    }
+fn listed_key(table: TableId, head: &[u8]) -> Bytes {
+    [&[COLLECTED_KEY][..], &table.0.to_be_bytes(), head].concat().into()
+}
 
-    fn find(
-        &self,
-        place: Place,
-        agreed: &DotSet,
-        table: TableId,
-        missing: &DotSet,
-    ) -> Option<Vec<Bytes>> {
-        let Some(vnode) = self.vnodes.get(&place) else {
-            return (!overlap(missing, agreed)).then(Vec::new);
-        };
-        // A dot that arrived late is below the highest evicted one, but is not agreed yet.
-        let is_evicted = overlap(&missing.intersection(&vnode.evicted), agreed);
-        if is_evicted || overlap(missing, &vnode.earlier) {
-            return None;
-        }
-        if !overlap(missing, &vnode.listed) {
-            return Some(Vec::new());
-        }
-        let keys = vnode.keys.iter().filter(|it| it.table == table && overlap(missing, &it.dots));
-        Some(keys.map(|key| key.head.clone()).collect())
-    }
+fn listed_dots_key(vnode: &Vnode) -> [u8; 9] {
+    records::collected_dots_key(vnode.id().0, vnode.id().1)
+}
+
+fn removed_dots_key(vnode: &Vnode, table: TableId) -> Vec<u8> {
+    [&listed_dots_key(vnode)[..], &table.0.to_be_bytes()].concat()
+}
+
+fn unlisted_dots_key(vnode: &Vnode) -> [u8; 9] {
+    records::copied_key(vnode.id().0, vnode.id().1)
+}
+
+/// The table of a listed key or of a set of removed dots.
+pub(super) fn table_of(key: &[u8]) -> Option<TableId> {
+    let id = key.get(if key.starts_with(&[COLLECTED_KEY]) { 1.. } else { 9.. })?;
+    Some(TableId(u32::from_be_bytes(*id.first_chunk()?)))
+}
+
+fn corrupt(cause: &DecodeError) -> StoreError {
+    StoreError::record("list of collected keys", cause)
 }
 
 /// Whether `other` has one of the dots of `counted`, which names no retired incarnation.
@@ -188,34 +221,18 @@ pub(super) fn up_to_highest(dots: &DotSet) -> DotSet {
 #[cfg(test)]
 mod tests {
     use meridian_crdt::{Actor, Dot};
-    use meridian_types::{Incarnation, KeyspaceId, NodeId};
+    use meridian_types::{Incarnation, NodeId};
 
     use super::*;
 
-    const PLACE: Place = (KeyspaceId(1), VnodeId(2));
-    const TABLE: TableId = TableId(3);
-
-    fn dots(counters: impl IntoIterator<Item = u64>) -> DotSet {
-        let actor = Actor { node: NodeId(1), incarnation: Incarnation(1) };
-        counters.into_iter().map(|counter| Dot::new(actor, counter)).collect()
-    }
-
     #[test]
-    fn a_watcher_is_refused_if_it_lacks_a_dot_that_is_no_longer_listed() {
-        let mut log = Log::default();
-        assert_eq!(log.find(PLACE, &dots(1..=2), TABLE, &dots([2])), None);
-        log.push(PLACE, &dots(1..=2), (TABLE, "a".into()), dots(1..=4));
-        // Dot 3 arrives late.
-        let agreed = dots([1, 2, 4, 5]);
-        let find = |log: &Log, table, dot| log.find(PLACE, &agreed, table, &dots([dot]));
-        assert_eq!(find(&log, TABLE, 2), None);
-        assert_eq!(find(&log, TABLE, 4), Some(vec!["a".into()]));
-        assert_eq!(find(&log, TableId(4), 4), Some(vec![]));
-        assert_eq!(find(&log, TABLE, 5), Some(vec![]));
-        let large = Bytes::from(vec![0; MAX_BYTES - ENTRY_BYTES]);
-        log.push((KeyspaceId(1), VnodeId(7)), &agreed, (TABLE, large), dots([1]));
-        assert_eq!((log.bytes, log.order.len()), (MAX_BYTES, 1));
-        assert_eq!(find(&log, TABLE, 4), None);
-        assert_eq!(find(&log, TABLE, 3), Some(vec![]));
+    fn a_record_keeps_its_format_and_a_damaged_one_is_refused() {
+        let dot = Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(2) }, 1);
+        let record = Listed { at: Millis(258), dots: DotSet::from_iter([dot]) };
+        let bytes = [&[1, 0, 0, 0, 0, 0, 0, 1, 2][..], &record.dots.to_bytes()].concat();
+        assert_eq!(record.to_bytes(), bytes);
+        assert_eq!(Listed::from_bytes(&bytes).unwrap(), record);
+        assert!((0..bytes.len()).all(|len| Listed::from_bytes(&bytes[..len]).is_err()));
+        assert_eq!(listed_key(TableId(3), b"k"), b"\x16\0\0\0\x03k"[..]);
     }
 }

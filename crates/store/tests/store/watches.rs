@@ -6,6 +6,7 @@ use meridian_crdt::VnodeClock;
 use meridian_store::{Changes, ChangesSince};
 use meridian_types::VnodeId;
 
+use super::forgetting::{Cluster, SIBLINGS, at};
 use super::*;
 
 const TABLE: &str = "ks.lww";
@@ -72,4 +73,57 @@ fn a_copy_refuses_for_good_a_watcher_that_lacks_writes_whose_rows_it_never_got()
     let own = write_keys(&copy, "c-", 10);
     assert_eq!(ask(&copy, &early, "", &Bytes::new()), Changes::Expired);
     assert_eq!(changed(&copy, &late, "").0, own);
+}
+
+#[test]
+fn collected_keys_outlast_a_restart_and_end_with_their_own_tables_retention() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut cluster = Cluster::new();
+    let (keyspace, vnode) = cluster.place();
+    let keys = (0..2_300).map(|n| format!("key-{n}"));
+    let keys = Vec::from_iter(keys.filter(|key| cluster.nodes[0].row(TABLE, key).vnode == vnode));
+    let delete = |table, key: &String| {
+        let row = cluster.nodes[0].row(table, key);
+        let delta = cluster.nodes[0].store.mint(&row, LocalWrite::default(), NOW).unwrap().delta;
+        cluster.nodes.iter().for_each(|it| _ = it.store.apply(&row, &delta, None, NOW).unwrap());
+    };
+    delete(SIBLINGS, &keys[0]);
+    let seen = cluster.nodes[0].store.clock(keyspace, vnode);
+    keys[1..].iter().for_each(|key| delete(SIBLINGS, key));
+    delete(TABLE, &keys[0]);
+    cluster.settle(at(5_000));
+    let collect = || Some(cluster.collect(0, at(9_000)).rows).filter(|rows| *rows > 0);
+    assert_eq!(std::iter::from_fn(collect).sum::<u64>(), keys.len() as u64 + 1);
+
+    let (node, mut catalog) = (cluster.nodes.remove(0).restarted(7), catalog());
+    let set = [("watch_retention".to_owned(), "1m".to_owned())].into();
+    catalog.alter_table_settings(&TABLE.parse().unwrap(), &set, &[], Version::default());
+    node.store.join_catalog(&catalog).unwrap();
+    let missed = |name| {
+        let (mut count, mut next, table) = (0, Some(Bytes::new()), table(name));
+        while let from @ Some(_) = next.as_ref() {
+            let wanted = ChangesSince {
+                table,
+                vnode,
+                seen: &seen,
+                prefix: b"",
+                is_key: false,
+                initial: false,
+                from,
+            };
+            let Changes::Page(page) = node.store.changes_since(&wanted).unwrap() else {
+                return None;
+            };
+            (count, next) = (count + page.keys.len(), page.next);
+        }
+        Some(count)
+    };
+    let all = Some(keys.len() - 1);
+    assert!(all > Some(1_000));
+    for (age, expected) in
+        [(60_000, [Some(1), all]), (DAY_MS, [None, all]), (DAY_MS + 1, [None, None])]
+    {
+        assert_eq!(node.store.trim_collected_keys(None, at(9_000 + age)).unwrap(), None);
+        assert_eq!([TABLE, SIBLINGS].map(missed), expected, "{age}");
+    }
 }

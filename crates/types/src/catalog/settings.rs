@@ -27,6 +27,7 @@ const KNOWN: &[(&str, Check)] = &[
     }),
     (TableSettings::L2_TTL, check_cache_time),
     (TableSettings::MEMTABLE_SIZE, |value| check_size(value, 1 << 20..=1 << 30)),
+    (TableSettings::WATCH_RETENTION, check_cache_time),
 ];
 
 const MAX_VALUE_BYTES: usize = 1 << 10;
@@ -62,6 +63,8 @@ impl TableSettings {
     pub const L2_TTL: &'static str = "l2_ttl";
     /// The size at which the table's memtable is flushed.
     pub const MEMTABLE_SIZE: &'static str = "memtable_size";
+    /// How long replicas remember collected keys for the cursors of watches.
+    pub const WATCH_RETENTION: &'static str = "watch_retention";
 
     /// Settings as another catalog holds them.
     #[must_use]

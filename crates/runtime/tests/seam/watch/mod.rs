@@ -270,7 +270,7 @@ fn a_slow_watcher_gets_the_latest_state_and_not_every_write() {
 }
 
 #[test]
-fn collected_deletes_are_delivered_until_the_replicas_forget_them() {
+fn collected_deletes_are_delivered_also_after_a_restart() {
     for policy in [ConflictPolicy::Siblings, ConflictPolicy::Lww] {
         let mut watched = Watched::of(3, 3, policy);
         let mut mirrors = [1, 2].map(|node| Mirror::of_table(&watched.cluster, node));
@@ -290,7 +290,8 @@ fn collected_deletes_are_delivered_until_the_replicas_forget_them() {
         assert_eq!(mirrors[0].keys(&watched.cluster), [""; 0]);
         mirrors[0].stream = None;
         watched.restart_all();
-        assert!(mirrors[1].connect(&watched.cluster, 3).unwrap_err().is_cursor_expired());
+        mirrors[1].connect(&watched.cluster, 3).unwrap();
+        assert_eq!(mirrors[1].keys(&watched.cluster), [""; 0]);
         mirrors[0].connect(&watched.cluster, 3).unwrap();
     }
 }

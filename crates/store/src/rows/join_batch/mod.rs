@@ -15,7 +15,7 @@ use crate::mint::hlc::HlcBounds;
 use crate::tables::table::Place;
 use crate::vnode::gc_state::passes;
 use crate::vnode::locks::Vnodes;
-use crate::watch::history::CollectedKeys;
+use crate::watch::history::{CollectedKeys, UNDATED};
 use crate::write::ChangeSource;
 use crate::write::guard::{Group, NewClock, VnodeGuard, refuse_behind_pull};
 
@@ -215,7 +215,7 @@ impl<'a> JoinBatch<'a> {
                     // Unlike a write, a join can shrink a mask.
                     joiner.caches.dead_ranges().take(place.vnode, place.table.def.id, &place.key);
                 }
-                note_collected(joiner.collected_keys, batch, vnode, &place, (&before, &after));
+                note_collected(joiner, batch, vnode, &place, (&before, &after))?;
             }
             for stamp in other.entries().iter().map(|entry| entry.stamp) {
                 self.bounds = self.bounds.max(joiner.minter.hlc().follow(stamp));
@@ -262,18 +262,23 @@ impl<'a> JoinBatch<'a> {
 /// Records the tombstones that a join removed because the peer had collected them, as if they
 /// had been collected here.
 fn note_collected(
-    collected_keys: &CollectedKeys,
+    joiner: &Joiner<'_>,
     batch: &mut WriteBatch,
     vnode: &mut VnodeGuard<'_>,
     place: &Place,
     (before, after): (&Row, &Row),
-) {
+) -> Result<(), StoreError> {
     let went = before.entries().iter().filter(|entry| after.entry(entry.dot).is_none());
     let went: DotSet = went.filter(|entry| passes(entry)).map(|entry| entry.dot).collect();
-    collected_keys.note(vnode, place.table.def.id, &place.key, &went);
+    CollectedKeys(joiner.engine.records()).note(
+        vnode,
+        (place.table.def.id, &place.key),
+        &went,
+        UNDATED,
+    )?;
     // What was overwritten is covered by what came.
-    if after.entries().iter().any(|entry| before.entry(entry.dot).is_none()) {
-        return;
+    if after.entries().iter().all(|entry| before.entry(entry.dot).is_some()) {
+        vnode.note_agreed(batch, &went.into());
     }
-    vnode.note_agreed(batch, &went.into());
+    Ok(())
 }

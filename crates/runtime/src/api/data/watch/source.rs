@@ -46,6 +46,10 @@ const RESPONSE_MS: u64 = 100;
 /// The approximate size of a change besides its key and values.
 const CHANGE_BYTES: usize = 64;
 
+/// The pause after a pass over the collected keys: at least this long, and this multiple of its time.
+const TRIM_EVERY_MS: u64 = 60_000;
+const TRIM_PAUSE_FACTOR: u64 = 20;
+
 /// The answer for one vnode, with siblings that are not merged yet.
 type Unmerged = (Answer, Vec<KeyChange>);
 
@@ -99,6 +103,28 @@ impl WatchSource {
             reading: Semaphore::new(MAX_READING),
             parked: Mutex::default(),
             start: std::sync::OnceLock::new(),
+        }
+    }
+
+    /// Forgets the collected keys that no cursor may ask for any more.
+    pub(crate) async fn trim_collected_keys(self: Arc<Self>) {
+        let mut took = 0;
+        loop {
+            self.env.pause(TRIM_EVERY_MS.max(TRIM_PAUSE_FACTOR * took)).await;
+            let (start, mut from) = (self.env.now(), None);
+            while let Ok(page) = self
+                .off_thread(move |this| this.store.trim_collected_keys(from, this.env.wall()))
+                .await
+            {
+                from = page.unwrap_or_else(|error| {
+                    tracing::warn!(error = %self.unreadable(&error), "cannot trim the collected keys");
+                    None
+                });
+                if from.is_none() {
+                    break;
+                }
+            }
+            took = self.env.now().since(start);
         }
     }
 
