@@ -6,39 +6,68 @@ use meridian_service::{DcShortfall, DcTally, RequestError};
 use meridian_topology::{DcInfo, Topology};
 use meridian_types::{ConsistencyLevel, DcId, NodeId};
 
-/// A catalog change needs a majority of the nodes in every datacenter.
+/// The level that the errors of catalog changes name.
 pub const CATALOG_LEVEL: ConsistencyLevel = ConsistencyLevel::EachQuorum;
 
-/// Checks that a catalog change can start. `removed` is a datacenter that the change removes; its
-/// nodes need not be alive.
+/// The datacenters in which a catalog change needs a majority of the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Datacenters {
+    /// Every one, because one that missed the change could acknowledge writes that it discards.
+    All,
+    /// All but one that the change removes, and that does not vote.
+    Except(DcId),
+    /// More than half of them, and more than half of all nodes.
+    Most,
+}
+
+impl Datacenters {
+    /// The datacenter that does not vote.
+    #[must_use]
+    pub const fn removed(self) -> Option<DcId> {
+        if let Self::Except(dc) = self { Some(dc) } else { None }
+    }
+
+    fn are_met(self, tallies: &[DcTally]) -> bool {
+        let sum = |of: fn(&DcTally) -> usize| tallies.iter().map(of).sum::<usize>();
+        let short = sum(|dc| (dc.acked < dc.required).into());
+        let has_nodes = 2 * sum(|dc| dc.acked) > sum(|dc| dc.replicas);
+        short == 0 || self == Self::Most && 2 * short < tallies.len() && has_nodes
+    }
+}
+
+/// Checks that a catalog change can start.
 ///
 /// # Errors
 /// [`RequestError::Unavailable`], with each datacenter that lacks a live majority.
 pub fn check_catalog_available(
     topology: &Topology,
-    removed: Option<DcId>,
+    needs: Datacenters,
     is_alive: impl Fn(NodeId) -> bool,
 ) -> Result<(), RequestError> {
-    let missing = topology.dcs().iter().filter_map(|dc| {
-        shortfall(tally_dc(topology, dc, |node| removed == Some(dc.id) || is_alive(node)))
-    });
-    available(CATALOG_LEVEL, missing.collect())
+    let counted = topology.dcs().iter().filter(|dc| needs.removed() != Some(dc.id));
+    let alive: Vec<_> = counted.map(|dc| tally_dc(topology, dc, &is_alive)).collect();
+    if needs.are_met(&alive) {
+        return Ok(());
+    }
+    available(CATALOG_LEVEL, alive.into_iter().filter_map(shortfall).collect())
 }
 
 /// Checks that a catalog change is published. `dcs` names the datacenters that existed before the
 /// change; one that the change adds need not acknowledge it.
 ///
 /// # Errors
-/// [`RequestError::Timeout`], if one of those datacenters lacks a majority of acknowledgements.
+/// [`RequestError::Timeout`], if too few of those datacenters have a majority of acknowledgements.
 pub fn check_catalog_published(
     topology: &Topology,
+    needs: Datacenters,
     dcs: &BTreeSet<String>,
     acked: &BTreeSet<NodeId>,
 ) -> Result<(), RequestError> {
     let counted = topology.dcs().iter().filter(|dc| dcs.contains(&dc.name));
     let acks: Vec<_> =
         counted.map(|dc| tally_dc(topology, dc, |node| acked.contains(&node))).collect();
-    if acks.iter().all(|dc| dc.acked >= dc.required) {
+    if needs.are_met(&acks) {
         return Ok(());
     }
     Err(RequestError::Timeout { level: CATALOG_LEVEL, acks, write: true })
@@ -139,10 +168,21 @@ mod tests {
                     missing,
                     rebuilding: vec![],
                 });
-                let result = check_catalog_available(topology, removed, |n| alive.contains(&n));
+                let needs = removed.map_or(Datacenters::All, Datacenters::Except);
+                let result = check_catalog_available(topology, needs, |n| alive.contains(&n));
                 assert_eq!(result.err(), expected, "{alive:?} without {removed:?}");
             }
         });
+    }
+
+    #[test]
+    fn most_datacenters_must_also_have_most_nodes() {
+        for (sizes, passes) in [(&[3, 3, 3][..], true), (&[1, 5], false), (&[6, 3, 3], false)] {
+            let cluster = Cluster::new(sizes);
+            let is_alive = |node| cluster.dc_of(node) != DcId(0);
+            let result = check_catalog_available(&cluster.topology, Datacenters::Most, is_alive);
+            assert_eq!(result.is_ok(), passes, "{sizes:?}");
+        }
     }
 
     #[test]
@@ -154,7 +194,10 @@ mod tests {
                 let is_short = earlier.iter().any(|dc| 2 * dc.acked <= dc.replicas);
                 let expected =
                     is_short.then_some(RequestError::Timeout { level, acks, write: true });
-                assert_eq!(check_catalog_published(topology, &dcs, acked).err(), expected);
+                assert_eq!(
+                    check_catalog_published(topology, Datacenters::All, &dcs, acked).err(),
+                    expected
+                );
             }
         });
     }

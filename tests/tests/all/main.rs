@@ -34,6 +34,7 @@ mod merge_limits;
 mod merge_upgrade;
 mod old_copies;
 mod operations;
+mod outages;
 mod pipelines;
 mod process_kills;
 mod redis;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use meridian_coordinator::majority::Datacenters;
 use meridian_merge::laws::{Effort, Golden, Samples, check};
 use meridian_merge::{MergeFault, MergeFn, builtin};
 use meridian_merge_wasm::{Budget, Limits, MergeModule, Package};
@@ -113,7 +114,7 @@ impl FunctionAdmin {
             return Err(refused("name", format!("`{name}` is the name of a built-in function")));
         }
         // Checked before any work is done or anything is sent.
-        self.schema.refuse_without_majorities(None)?;
+        self.schema.refuse_without_majorities(Datacenters::All)?;
         let register = self.off_thread(|this| this.inherit_budget(register)).await;
         let register = register.map_err(stopping)??;
         let (bytes, strength) = (register.module.len(), register.strength);
@@ -136,7 +137,7 @@ impl FunctionAdmin {
             let module = ModuleDef { id, bytes, strength, registered };
             catalog.register_module(&name, module).map(|()| None)
         };
-        self.schema.define(context, false, None, register).await.map(drop)
+        self.schema.define(context, false, Datacenters::All, register).await.map(drop)
     }
 
     /// Gives a new version the fuel and memory settings of the active one, except those that it sets.
@@ -180,7 +181,7 @@ impl FunctionAdmin {
             catalog.promote_module(&function.name, module.clone(), version);
             Ok(None)
         };
-        self.schema.define(context, false, None, promote).await?;
+        self.schema.define(context, false, Datacenters::All, promote).await?;
         self.wait_until_active(&function.name).await;
         Ok(())
     }

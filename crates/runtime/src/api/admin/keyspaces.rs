@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use meridian_coordinator::majority::Datacenters;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_types::catalog::Version;
@@ -60,7 +61,7 @@ impl KeyspaceAdmin {
             }
             Ok(None)
         };
-        self.schema.define(&context, false, None, define).await?;
+        self.schema.define(&context, false, Datacenters::All, define).await?;
         if self.store.catalog().keyspace(&name).is_some() {
             return Err(invalid(format!(
                 "`{name}` was dropped and created again by another request; the new one is unchanged"

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use meridian_coordinator::majority::{
-    CATALOG_LEVEL, check_catalog_available, check_catalog_published,
+    CATALOG_LEVEL, Datacenters, check_catalog_available, check_catalog_published,
 };
 use meridian_merge::{builtin, builtins};
 use meridian_service::{
@@ -17,8 +17,8 @@ use meridian_topology::KeyspaceMap;
 use meridian_transport::Class;
 use meridian_types::catalog::Version;
 use meridian_types::{
-    Catalog, CatalogError, ConflictPolicy, DcId, Hlc, KeyspaceDef, KeyspaceId, Millis, NodeId,
-    TableEdit, TableId, TableMerge, TableName,
+    Catalog, CatalogError, ConflictPolicy, Hlc, KeyspaceDef, KeyspaceId, Millis, NodeId, TableEdit,
+    TableId, TableMerge, TableName,
 };
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
@@ -90,7 +90,7 @@ impl Schema {
             let created = catalog.create_keyspace(&name, replication.clone(), version)?;
             Ok(Some(created.id))
         };
-        let outcome = self.define(context, if_not_exists, None, define).await?;
+        let outcome = self.define(context, if_not_exists, Datacenters::All, define).await?;
         if matches!(outcome, Outcome::Created { new: true }) {
             self.warn_of_single_replicas(&name, &replication);
         }
@@ -125,7 +125,7 @@ impl Schema {
         let define = |catalog: &mut Catalog, version| {
             catalog.create_table(&name, options.clone(), version).map(|_| None)
         };
-        self.define(context, if_not_exists, None, define).await
+        self.define(context, if_not_exists, Datacenters::Most, define).await
     }
 
     pub(crate) async fn change_table(
@@ -160,15 +160,21 @@ impl Schema {
             }
             Ok(None)
         };
-        self.define(context, false, None, define).await
+        // A datacenter that missed a new merge function would go on folding with the old one.
+        let is_merge = |edit: &TableEdit| matches!(edit, TableEdit::Merge(_));
+        let needs = match &change {
+            TableChange::Alter(edits) if !edits.iter().any(is_merge) => Datacenters::Most,
+            _ => Datacenters::All,
+        };
+        self.define(context, false, needs, define).await
     }
 
-    /// Commits a catalog change. `removed` is a datacenter that the change removes; it does not vote.
+    /// Commits a catalog change.
     pub(super) async fn define(
         self: &Arc<Self>,
         context: &CallContext,
         if_not_exists: bool,
-        removed: Option<DcId>,
+        needs: Datacenters,
         define: impl Fn(&mut Catalog, Version) -> Result<Option<KeyspaceId>, CatalogError> + Send + Sync,
     ) -> Result<Outcome, RequestError> {
         let budget = Budget::new(context, self.env.now());
@@ -187,7 +193,7 @@ impl Schema {
             if let Some(def) = catalog.keyspaces().find(|def| Some(def.id) == created) {
                 self.check_placeable(def)?;
             }
-            self.await_majorities(&left(), removed).await?;
+            self.await_majorities(&left(), needs).await?;
             self.load.await_clock(&left(), Forwarded::No).await?;
             self.load.check_time(&left(), CATALOG_LEVEL)?;
             let version = version();
@@ -195,7 +201,7 @@ impl Schema {
             let change = |catalog: &mut Catalog| {
                 self.unknown_keyspace(catalog).is_none() && define(catalog, version).is_ok()
             };
-            if self.commit_catalog(&budget, removed, change).await? {
+            if self.commit_catalog(&budget, needs, change).await? {
                 return Ok(Outcome::Created { new: true });
             }
         }
@@ -205,15 +211,16 @@ impl Schema {
     async fn commit_catalog(
         self: &Arc<Self>,
         budget: &Budget,
-        removed: Option<DcId>,
+        needs: Datacenters,
         change: impl Fn(&mut Catalog) -> bool + Send + Sync,
     ) -> Result<bool, RequestError> {
         let proposer =
-            CatalogProposer::new(&self.proposer, budget.left(self.env.now()), removed).await;
+            CatalogProposer::new(&self.proposer, budget.left(self.env.now()), needs.removed())
+                .await;
         let Decision { catalog, applied } = proposer.propose(change).await?;
         let mut created = None;
         if let Some(mut def) = self.unknown_keyspace(&catalog).cloned() {
-            def.replication.retain(|dc, _| self.cluster.topology().dc_id(dc) != removed);
+            def.replication.retain(|dc, _| self.cluster.topology().dc_id(dc) != needs.removed());
             self.topology_changes.begin_layouts_of(&def).await.map_err(|mut error| {
                 if let RequestError::Failed { write, .. } = &mut error {
                     *write = applied;
@@ -224,7 +231,7 @@ impl Schema {
             created = (applied || proposer.caught_up).then_some(def.id);
         }
         if applied || catalog != *self.store.catalog() {
-            self.publish(&budget.left(self.env.now()), catalog, created).await?;
+            self.publish(&budget.left(self.env.now()), needs, catalog, created).await?;
         }
         Ok(applied)
     }
@@ -238,11 +245,12 @@ impl Schema {
             let vote = self.off_thread(|this| this.acceptor.last_vote()).await.ok().flatten();
             let unpublished = vote.filter(|vote| Catalog::clone(&self.store.catalog()).join(vote));
             let is_stuck = unpublished.is_some() && unpublished == before;
-            if is_stuck && self.refuse_without_majorities(None).is_ok() {
+            if is_stuck && self.refuse_without_majorities(Datacenters::Most).is_ok() {
                 let (id, timeout) =
                     (self.env.fresh_request_id(), self.env.options().request_timeout);
                 let budget = Budget::new(&CallContext { id, timeout }, self.env.now());
-                if let Err(error) = self.commit_catalog(&budget, None, |_| false).await {
+                if let Err(error) = self.commit_catalog(&budget, Datacenters::Most, |_| false).await
+                {
                     tracing::warn!(%error, "cannot finish an interrupted catalog change; retrying");
                 }
             }
@@ -276,29 +284,25 @@ impl Schema {
     async fn await_majorities(
         &self,
         context: &CallContext,
-        removed: Option<DcId>,
+        needs: Datacenters,
     ) -> Result<(), RequestError> {
         let patience = MAJORITIES_WITHIN_MS.min(millis(context.timeout) / 2);
         let until = self.env.now().plus(patience);
-        while self.refuse_without_majorities(removed).is_err() && self.env.now() < until {
+        while self.refuse_without_majorities(needs).is_err() && self.env.now() < until {
             self.env.pause(LOOK_MS).await;
         }
-        self.refuse_without_majorities(removed)
+        self.refuse_without_majorities(needs)
     }
 
-    /// Refuses a catalog change, before anything is written, if a datacenter lacks a live majority.
-    pub(super) fn refuse_without_majorities(
-        &self,
-        removed: Option<DcId>,
-    ) -> Result<(), RequestError> {
-        check_catalog_available(self.cluster.topology(), removed, |node| {
-            self.cluster.is_alive(node)
-        })
+    /// Refuses a catalog change, before anything is written, if too few datacenters are alive.
+    pub(super) fn refuse_without_majorities(&self, needs: Datacenters) -> Result<(), RequestError> {
+        check_catalog_available(self.cluster.topology(), needs, |node| self.cluster.is_alive(node))
     }
 
     async fn publish(
         self: &Arc<Self>,
         context: &CallContext,
+        needs: Datacenters,
         catalog: Catalog,
         created: Option<KeyspaceId>,
     ) -> Result<(), RequestError> {
@@ -334,7 +338,7 @@ impl Schema {
         let mut acked: BTreeSet<NodeId> =
             join_all(asked).await.into_iter().filter(|(_, ok)| *ok).map(|(node, _)| node).collect();
         acked.insert(self.env.id());
-        check_catalog_published(self.cluster.topology(), &dcs, &acked)
+        check_catalog_published(self.cluster.topology(), needs, &dcs, &acked)
     }
 
     /// Refuses a merge function that does not exist or does not fit the conflict policy.

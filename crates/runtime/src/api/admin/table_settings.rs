@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use meridian_cache::Policy;
+use meridian_coordinator::majority::Datacenters;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_types::catalog::Version;
@@ -59,7 +60,10 @@ impl SettingsAdmin {
             alter(catalog, version);
             Ok(None)
         };
-        self.schema.define(&context, false, None, define).await?;
+        // An invalidation promises that no datacenter serves the old entries.
+        let invalidates = set.contains_key(TableSettings::L2_GENERATION);
+        let needs = if invalidates { Datacenters::All } else { Datacenters::Most };
+        self.schema.define(&context, false, needs, define).await?;
         self.response(&name, changed)
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_coordinator::majority::Datacenters;
 use meridian_service::{
     CallContext, ChangeLayout, LayoutEdit, LayoutStep, LayoutView, NewNode, Outcome, Request,
     RequestError,
@@ -91,7 +92,7 @@ impl LayoutAdmin {
             let replicate = |catalog: &mut Catalog, version| {
                 catalog.replicate(name, dc, replicas, version).map(|()| None)
             };
-            self.schema.define(context, false, None, replicate).await?;
+            self.schema.define(context, false, Datacenters::All, replicate).await?;
         }
         Ok(self.layout_view(&[(keyspace.def.id, plan)]).await)
     }
@@ -123,7 +124,7 @@ impl LayoutAdmin {
             }
             Ok(None)
         };
-        self.schema.define(context, false, None, replicate).await.map(drop)
+        self.schema.define(context, false, Datacenters::All, replicate).await.map(drop)
     }
 
     fn plan_replicas(&self, keyspace: &KeyspaceView, replicas: u8) -> Result<Plan, ChangeError> {
@@ -165,7 +166,7 @@ impl LayoutAdmin {
             let found = |catalog: &mut Catalog, version| {
                 catalog.add_datacenter(name, first.clone(), version).map(|()| None)
             };
-            self.schema.define(context, false, None, found).await?;
+            self.schema.define(context, false, Datacenters::All, found).await?;
         }
         let knows = self.tell_first_node(context, first.id).await;
         let mut view = self.layout_view(&[]).await;
@@ -244,7 +245,7 @@ impl LayoutAdmin {
                 catalog.remove_datacenter(name, version);
                 Ok(None)
             };
-            self.schema.define(context, false, Some(dc), remove).await?;
+            self.schema.define(context, false, Datacenters::Except(dc), remove).await?;
         }
         Ok(LayoutView { risks, ..self.layout_view(&[]).await })
     }

@@ -139,7 +139,7 @@ impl Exporter {
         }
     }
 
-    /// An acknowledged schema change has reached a majority of the nodes in every datacenter.
+    /// An acknowledged schema change has reached a majority of the nodes in every datacenter that was not cut off.
     async fn update_catalog(&self) -> Result<(), RequestError> {
         let nodes = self.cluster.topology().nodes_in(self.env.dc());
         let nodes: Vec<NodeId> = nodes.map(|node| node.id).collect();
