@@ -382,13 +382,11 @@ mod tests {
     #[test]
     fn an_upload_is_not_stalled_while_it_waits_for_the_scheduler() {
         let (pool, held) = holders([7 * MIB, 3 * MIB, 2 * MIB]);
-        for _ in 0..2 * PAUSED_TICKS {
-            let running = pool.run(MIB);
-            assert!(!held.each_ref().map(may_read)[2]);
-            drop(running);
-            pool.tick();
-        }
-        assert!(may_wait(&held[2]));
+        let running = pool.run(MIB);
+        assert!(!held.iter().any(may_read));
+        drop(running);
+        (0..STALLED_TICKS).for_each(|_| pool.tick());
+        assert!(held.iter().all(may_wait));
     }
 
     #[test]
