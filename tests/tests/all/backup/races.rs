@@ -241,6 +241,6 @@ async fn a_retried_batch_writes_only_what_is_missing() -> Result<()> {
     }
     let retry = crate::operations::connect(node).await?.admin(&request).await;
     assert_eq!(delete_all()?, [":0"]);
-    assert!(retry.is_err_and(|it| it.to_string().contains("could undo")));
+    assert!(retry.is_err_and(|it| it.to_string().contains("writes some keys again")));
     Ok(())
 }

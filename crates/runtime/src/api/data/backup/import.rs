@@ -189,8 +189,8 @@ pub(super) async fn run_all<T>(
     Ok(results.collect::<Result<Vec<_>, _>>()?.into_iter().collect())
 }
 
-const RECEIPT_LOST: &str = "a node failed during a batch, and writing that batch again could undo \
-    what clients have since done to its keys; repeat the command to accept that";
+const RECEIPT_LOST: &str = "a node failed during a batch, so a repeated command writes some keys \
+    again, and undoes what clients have since done to them";
 
 fn receipt_lost() -> RequestError {
     invalid("request", RECEIPT_LOST)
