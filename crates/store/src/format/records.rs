@@ -146,22 +146,9 @@ pub(crate) fn closing_key(keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) ->
 }
 
 /// The key prefixes of all records about the vnodes of a keyspace.
-pub(crate) fn keyspace_prefixes(keyspace: KeyspaceId) -> [Vec<u8>; 12] {
-    [
-        CLOCK,
-        STATE,
-        FENCE,
-        CLOSING,
-        TENURE,
-        MINTED,
-        AGREED,
-        CHECKPOINT,
-        COPIED,
-        VOTE,
-        STREAM,
-        COLLECTED_DOTS,
-    ]
-    .map(|kind| key_of(kind, keyspace, VnodeId(0))[..5].to_vec())
+pub(crate) fn keyspace_prefixes(keyspace: KeyspaceId) -> impl Iterator<Item = Vec<u8>> {
+    let kinds = INHERITED.into_iter().chain([CHECKPOINT]);
+    kinds.map(move |kind| key_of(kind, keyspace, VnodeId(0))[..5].to_vec())
 }
 
 fn key_of_node(kind: u8, keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) -> [u8; 13] {

@@ -72,7 +72,6 @@ impl Store {
             writer,
             retired,
             counters,
-
             boundaries: self.boundaries(),
         }
     }
@@ -103,7 +102,6 @@ impl Store {
             caches,
             writer,
             counters,
-
             reports,
             reporter: self.reporter(),
         }

@@ -17,7 +17,7 @@ use crate::format::key::PagePosition;
 pub(crate) struct Passing {
     pulls: Vec<Pull>,
     last: u64,
-    /// The pull that may store orphans. Whoever else settles the vnode's orphans clears this first.
+    /// The pull that may store orphans. A rebuild, takeover or reset clears it before handling them.
     pub(crate) stream: Option<u64>,
 }
 
