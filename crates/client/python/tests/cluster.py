@@ -43,15 +43,19 @@ class Cluster:
             return bool(status["ready"])
         return False
 
-    def client(self, *names: str, **options: Any) -> meridian.Client:
+    def client(self, *names: str, api: Any = meridian, **options: Any) -> Any:
         endpoints = [self.nodes[name]["grpc"] for name in names]
-        return meridian.Client(endpoints, timeout=PATIENCE, connect_timeout=10, **options)
+        return api.Client(endpoints, timeout=PATIENCE, connect_timeout=10, **options)
+
+    def http_get(self, name: str, path: str) -> str:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        opener.addheaders = [("Accept", "application/json")]
+        with opener.open(f"http://{self.nodes[name]['rest']}{path}") as response:
+            return response.read().decode()
 
     def puts(self, name: str) -> int:
         """The number of puts that clients have sent to a node."""
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(f"http://{self.nodes[name]['rest']}/metrics") as response:
-            lines = response.read().decode().splitlines()
+        lines = self.http_get(name, "/metrics").splitlines()
         prefix = 'meridian_request_duration_seconds_count{operation="put"'
         return sum(int(line.split()[-1]) for line in lines if line.startswith(prefix))
 

@@ -1,5 +1,6 @@
 """Reads, writes, updates, sessions and routing on a healthy cluster."""
 
+import json
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -7,7 +8,7 @@ import pytest
 from cluster import Cluster, eventually
 
 import meridian
-from meridian import Action, Client, Consistency, Effect
+from meridian import Action, Client, Consistency, Effect, Put
 
 
 def increment(values: list[bytes]) -> str:
@@ -38,6 +39,50 @@ def test_scans_and_values_above_the_default_grpc_limit(client: Client) -> None:
         table.put(f"small/{number}", str(number))
     rows = {row.key: row.value for row in table.scan("small/", page_rows=2)}
     assert rows == {b"small/%d" % number: b"%d" % number for number in range(7)}
+
+
+def test_a_table_gets_all_its_options(client: Client, cluster: Cluster) -> None:
+    client.create_table(
+        "app.tuned",
+        default_ttl=60,
+        compression="zstd",
+        compaction="size_tiered",
+        merge="union-json",
+        on_merge_fault="error",
+        settings={"block_size": "16KiB"},
+    )
+    assert json.loads(cluster.http_get("us-1", "/v1/tables/app.tuned"))["options"] == {
+        "policy": "siblings",
+        "default_ttl_ms": 60000,
+        "compression": "zstd",
+        "compaction": "size_tiered",
+        "merge": {"function": "union-json", "on_fault": "error"},
+    }
+    assert cluster.run("table", "describe", "app.tuned")["settings"] == {"block_size": "16KiB"}
+
+
+def test_only_an_atomic_batch_spans_tables(client: Client) -> None:
+    orders, stock = client.create_table("app.orders"), client.create_table("app.stock")
+    writes = [Put("1", "tea", ttl=1000), Put("tea", "9", table=stock.name)]
+    with pytest.raises(ValueError, match="atomic"):
+        orders.batch(writes)
+    orders.atomic_batch(writes)
+    assert orders.get("1").values[0].expires_ms is not None
+    assert stock.get("tea").value == b"9"
+
+
+def test_large_collections(client: Client, cluster: Cluster) -> None:
+    table = client.create_table("app.large", policy="typed")
+    scores = {b"%d" % number: number for number in range(1500)}
+    table.sorted_set("m", field="z").add(scores)
+    assert table.sorted_set("m", field="z").scores() == scores
+    table.list("l").push(*scores, "7")
+    assert [table.list("l").find("7", side=it) for it in ("left", "right")] == [7, 1500]
+    with pytest.raises(meridian.WrongTypeError):
+        table.register("l").get()
+    table.hyperloglog("h").add(*map(str, range(9000)))
+    of_server = json.loads(cluster.http_get("us-1", "/v1/kv/app/large/h"))["estimate"]
+    assert table.hyperloglog("h").estimate() == of_server
 
 
 def test_counters_and_sets(client: Client) -> None:
@@ -119,5 +164,5 @@ def test_a_session_is_never_served_older_data(client: Client, cluster: Cluster) 
                 resumed.get("ann")
             assert raised.value.code == "MER-2006"
     finally:
-        cluster.run("dev", "heal")
+        cluster.run("dev", "heal", "--wait")
     assert session.table("app.profiles").at(Consistency.ONE).get("ann").value == b"tea"

@@ -1,5 +1,6 @@
 """Dead nodes, failover, TLS and logins."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -17,12 +18,14 @@ def error_of(client: Client) -> meridian.MeridianError | None:
     return None
 
 
-def test_a_client_leaves_its_datacenter_only_by_choice(client: Client, cluster: Cluster) -> None:
-    client.create_table("app.kv", policy="lww")
+def test_a_client_leaves_its_datacenter_only_by_choice(own_cluster: Cluster) -> None:
+    cluster = own_cluster
     with (
+        cluster.client("us-1") as client,
         cluster.client("us-1", "eu-1", datacenter="us") as strict,
         cluster.client("us-1", failover=["eu"]) as flexible,
     ):
+        client.create_table("app.kv", policy="lww")
         cluster.run("dev", "kill", "us-1")
         assert [error_of(it) for it in (client, strict, flexible)] == [None] * 3
         assert cluster.puts("eu-1") == 0
@@ -49,6 +52,12 @@ def test_tls_and_logins_also_apply_to_discovered_nodes(tmp_path: Path) -> None:
         role = ["--role", "write:app.kv", "--new-password-file", str(tmp_path / "ann")]
         cluster.run("user", "create", "ann", *role, "--password", "bootstrap-secret")
 
+        async def put() -> bool:
+            login = {"user": "ann", "password": "correct hörse"}
+            async with cluster.client(first, api=meridian.aio, tls=tls, **login) as ann:
+                return await ann.table("app.kv").put("key", "value")
+
+        assert asyncio.run(put())
         with pytest.raises(meridian.AuthenticationError):
             cluster.client(first, tls=tls, user="ann", password="wrong")
         with pytest.raises(meridian.NotReachedError):

@@ -19,6 +19,6 @@ def test_every_read_reports_a_failed_merge(cluster: Cluster, client: meridian.Cl
         assert table.get(key).merge_fault == fault
     with pytest.warns(meridian.MergeFaultWarning) as caught:
         assert len(list(table.scan())) == 2
-    assert caught[0].message.fault == fault
+    assert (caught[0].message.fault, caught[0].filename) == (fault, __file__)
     with table.watch(key=key, initial=True) as watch:
         assert next(it for it in watch if isinstance(it, meridian.Change)).merge_fault == fault

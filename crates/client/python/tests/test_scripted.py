@@ -1,12 +1,15 @@
 """Outcomes and addresses that a real cluster does not produce on demand."""
 
+import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import grpc
 import pytest
 from cluster import PATIENCE, eventually
+from either import done
 from google.protobuf.message import Message
 
 import meridian
@@ -61,8 +64,8 @@ def start() -> Iterator[Start]:
         yield start
 
 
-def table(node: ScriptedNode) -> meridian.Table:
-    return Client(node.address, timeout=PATIENCE, connect_timeout=10).table("app.kv")
+def table(node: ScriptedNode, api: Any = meridian) -> Any:
+    return api.Client(node.address, timeout=PATIENCE, connect_timeout=10).table("app.kv")
 
 
 def read(*values: bytes) -> VersionsResponse:
@@ -97,6 +100,62 @@ def test_a_put_is_repeated_and_an_increment_is_not(start: Start) -> None:
         table(node).increment("k")
     assert node.requests[0] == node.requests[1]
     assert (raised.value.effect, len(node.requests)) == (Effect.UNKNOWN, 3)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda it: it.list("k").push("v"),
+        lambda it: it.set("k").pop(),
+        lambda it: it.put("k", "v", if_absent=True),
+        lambda it: it.touch("k", 1),
+    ],
+)
+def test_a_write_that_depends_on_the_key_is_sent_once(start: Start, api: Any, write: Any) -> None:
+    node = start(LOST)
+
+    async def run() -> None:
+        await done(write(table(node, api)))
+
+    with pytest.raises(meridian.NoAnswerError) as raised:
+        asyncio.run(run())
+    assert (raised.value.effect, len(node.requests)) == (Effect.UNKNOWN, 1)
+
+
+def test_an_item_that_fails_in_a_repeated_batch_may_have_been_applied(start: Start) -> None:
+    error = pb.ErrorDetail(code="MER-2001", effect=pb.EFFECT_NOT_APPLIED)
+    refused = pb.BatchResponse(results=[pb.WriteResult(error=error)])
+    node = start(refused, LOST, refused)
+    effects = [table(node).batch([meridian.Put("k", "v")])[0].effect for _ in range(2)]
+    assert effects == [Effect.NOT_APPLIED, Effect.UNKNOWN]
+    assert node.requests[1] == node.requests[2]
+
+
+def test_a_multi_get_asks_again_for_keys_that_did_not_fit(start: Start) -> None:
+    a, b = (pb.GetResult(ok=read(it).result) for it in (b"1", b"2"))
+    full = pb.GetResult(error=pb.ErrorDetail(code="MER-2007"))
+    node = start(pb.MultiGetResponse(results=[a, full]), pb.MultiGetResponse(results=[b]))
+    assert [row.value for row in table(node).multi_get(["a", "b"])] == [b"1", b"2"]
+    assert pb.MultiGetRequest.FromString(node.requests[1]).keys == [b"b"]
+
+
+def test_bad_arguments_send_nothing(start: Start) -> None:
+    node = start()
+    kv = table(node)
+    for call in [
+        lambda: kv.batch([meridian.Put("k", None)]),
+        lambda: kv.atomic_batch([("k", "v")]),
+        lambda: kv.multi_get("key"),
+        lambda: kv.touch("k", float("nan")),
+        lambda: kv.list("k").remove("v", count=0),
+        lambda: kv.list("k").pop(side="top"),
+        lambda: kv.set("k", field="f").pop(),
+        lambda: kv.grow_only_counter("k").increment(-1),
+        lambda: kv.sorted_set("k").add({"a": None}),
+    ]:
+        with pytest.raises((TypeError, ValueError)):
+            call()
+    assert node.requests == []
 
 
 def test_an_advertised_address_of_another_cluster_gets_no_request(start: Start) -> None:

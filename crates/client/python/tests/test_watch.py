@@ -1,5 +1,6 @@
 """Watches, also across the death of their node."""
 
+import asyncio
 import threading
 from collections.abc import Iterator
 
@@ -48,9 +49,19 @@ def test_a_watch_delivers_existing_keys_and_resumes_elsewhere(
         client.table("app.none").watch()
 
 
-def test_a_watch_survives_its_node(client: Client, cluster: Cluster) -> None:
-    table = client.create_table("app.survivor", policy="lww")
-    with table.watch() as watch:
-        cluster.run("dev", "kill", "us-1")
-        table.put("key", "value")
-        assert [it.data for it in change_of(b"key", watch).values] == [b"value"]
+def test_a_watch_survives_its_node(own_cluster: Cluster) -> None:
+    async def kill_and_put() -> Change:
+        async with (
+            asyncio.timeout(PATIENCE),
+            own_cluster.client("us-1", api=meridian.aio) as other,
+            other.table(table.name).watch() as watch,
+        ):
+            own_cluster.run("dev", "kill", "us-1")
+            await other.table(table.name).put("key", "value")
+            return await anext(it async for it in watch if isinstance(it, Change))
+
+    with own_cluster.client("us-1") as client:
+        table = client.create_table("app.survivor", policy="lww")
+        with table.watch() as watch:
+            for change in (asyncio.run(kill_and_put()), change_of(b"key", watch)):
+                assert [it.data for it in change.values] == [b"value"]

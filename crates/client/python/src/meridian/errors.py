@@ -57,6 +57,10 @@ class SiblingsError(MeridianError):
     """The key has siblings where one value is needed, or too many to add another."""
 
 
+class WrongTypeError(MeridianError):
+    """The key or field holds another data type."""
+
+
 class AuthenticationError(MeridianError):
     """The login is missing, wrong or throttled."""
 
@@ -102,6 +106,7 @@ _BY_CODE: dict[str, type[MeridianError]] = {
     "MER-1006": InvalidRequestError,
     "MER-1007": SiblingsError,
     "MER-1008": InvalidRequestError,
+    "MER-1010": WrongTypeError,
     "MER-1012": CursorExpiredError,
     "MER-2001": UnavailableError,
     "MER-2002": RequestTimeoutError,
@@ -120,14 +125,7 @@ def _from_rpc(error: grpc.RpcError, address: str, *, writes: bool) -> MeridianEr
     status, message = error.code(), error.details() or ""
     detail = _detail(error)
     if detail is not None:
-        is_clean = detail.effect == client_pb2.EFFECT_NOT_APPLIED
-        effect = Effect.NOT_APPLIED if is_clean else Effect.UNKNOWN
-        return _BY_CODE.get(detail.code, MeridianError)(
-            f"{detail.code} {effect.value}: {detail.message}",
-            effect=effect,
-            code=detail.code,
-            retryable=detail.retryable,
-        )
+        return _from_detail(detail)
     if refusal := _REFUSAL.match(message):
         return _BY_CODE.get(refusal[1], MeridianError)(message, code=refusal[1])
     if status == grpc.StatusCode.UNIMPLEMENTED:
@@ -140,6 +138,20 @@ def _from_rpc(error: grpc.RpcError, address: str, *, writes: bool) -> MeridianEr
         f"{address} did not answer: {message}" + ("; the write may have been applied" * writes),
         effect=Effect.UNKNOWN if writes else Effect.NOT_APPLIED,
         retryable=status not in (grpc.StatusCode.OUT_OF_RANGE, grpc.StatusCode.RESOURCE_EXHAUSTED),
+    )
+
+
+def _from_detail(
+    detail: client_pb2.ErrorDetail, earlier: Effect = Effect.NOT_APPLIED
+) -> MeridianError:
+    """`earlier` is the effect of previous attempts, which the node knows nothing about."""
+    is_clean = detail.effect == client_pb2.EFFECT_NOT_APPLIED and earlier is Effect.NOT_APPLIED
+    effect = Effect.NOT_APPLIED if is_clean else Effect.UNKNOWN
+    return _BY_CODE.get(detail.code, MeridianError)(
+        f"{detail.code} {effect.value}: {detail.message}",
+        effect=effect,
+        code=detail.code,
+        retryable=detail.retryable,
     )
 
 

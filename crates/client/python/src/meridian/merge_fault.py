@@ -1,5 +1,7 @@
 """Reports that a table's merge function failed on a read."""
 
+import inspect
+import warnings
 from dataclasses import dataclass
 from urllib.parse import unquote, unquote_to_bytes
 
@@ -17,7 +19,7 @@ class MergeFault:
 
 
 class MergeFaultWarning(UserWarning):
-    """Issued by `Table.get`, `update` and `scan` when the table's merge function has failed."""
+    """Issued by a read when the table's merge function has failed."""
 
     def __init__(self, fault: MergeFault) -> None:
         # Python remembers each distinct text, so it must not vary with the data.
@@ -31,3 +33,11 @@ def _parse(header: str) -> MergeFault:
     function, reason, key = (parts.get(name, "") for name in ("function", "reason", "key"))
     keys = int(parts.get("keys", "1"))
     return MergeFault(unquote(function), unquote(reason), unquote_to_bytes(key), keys)
+
+
+def _warn(fault: MergeFault) -> None:
+    """Attributes the warning to the first caller outside this package."""
+    frame, level = inspect.currentframe(), 1
+    while frame is not None and frame.f_globals.get("__name__", "").startswith("meridian."):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(MergeFaultWarning(fault), stacklevel=level)

@@ -1,8 +1,10 @@
 """The arguments and results of calls."""
 
 import enum
+import math
+import uuid
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 
 from meridian.errors import SiblingsError
 from meridian.merge_fault import MergeFault
@@ -66,6 +68,30 @@ class Row:
 
 
 @dataclass(frozen=True)
+class Put:
+    """A write in a batch, with the arguments of `Table.put`."""
+
+    key: Data
+    value: Data
+    _: KW_ONLY
+    context: bytes | None = None
+    ttl: float | None = None
+    table: str | None = None
+    """In an atomic batch, another `keyspace.table` of the same keyspace."""
+
+
+@dataclass(frozen=True)
+class Delete:
+    """A delete in a batch, with the arguments of `Table.delete`."""
+
+    key: Data
+    _: KW_ONLY
+    context: bytes | None = None
+    table: str | None = None
+    """In an atomic batch, another `keyspace.table` of the same keyspace."""
+
+
+@dataclass(frozen=True)
 class KnownNode:
     """A discovered node."""
 
@@ -90,3 +116,30 @@ def _values(values: Iterable[client_pb2.Value]) -> tuple[Value, ...]:
         Value(it.value, it.stamp, it.expires_ms if it.HasField("expires_ms") else None)
         for it in values
     )
+
+
+def _row(key: bytes, got: client_pb2.GetResponse, fault: MergeFault | None = None) -> Row:
+    return Row(key, _values(got.values), got.context if got.HasField("context") else None, fault)
+
+
+def _millis(ttl: float) -> int:
+    if not 0 < ttl < math.inf:
+        raise ValueError("ttl must be positive and finite")
+    return math.ceil(ttl * 1000)
+
+
+def _after(ttl: float) -> client_pb2.Expiry:
+    return client_pb2.Expiry(kind=client_pb2.Expiry.KIND_AFTER, millis=_millis(ttl))
+
+
+def _write(write: Put | Delete) -> client_pb2.Write:
+    if not isinstance(write, Put | Delete):
+        raise TypeError(f"expected Put or Delete, not {type(write).__name__}")
+    item = client_pb2.Write(
+        key=_encode(write.key), context=write.context, write_id=uuid.uuid4().bytes
+    )
+    if isinstance(write, Put):
+        item.value = _encode(write.value)
+        if write.ttl is not None:
+            item.expiry.CopyFrom(_after(write.ttl))
+    return item

@@ -3,15 +3,16 @@
 import threading
 import time
 import uuid
-import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from meridian._node import Metadata, Node, Response
-from meridian._router import Router
+from meridian import _async_io as io
+from meridian._dialer import Metadata, Response
+from meridian.aio._node import Node
+from meridian.aio._router import Router
 from meridian.errors import (
     Effect,
     MeridianError,
@@ -19,7 +20,7 @@ from meridian.errors import (
     NotReachedError,
     UnavailableError,
 )
-from meridian.merge_fault import MergeFault, MergeFaultWarning, _parse
+from meridian.merge_fault import MergeFault, _parse, _warn
 
 Result = TypeVar("Result")
 
@@ -36,12 +37,21 @@ class SessionState:
 
     def __init__(self, tokens: Iterable[bytes]) -> None:
         self.tokens = list(tokens)
-        self.room = threading.Semaphore(_MAX_SESSION_TOKENS)
+        self.room = io.Semaphore(_MAX_SESSION_TOKENS)
         self._lock = threading.Lock()
 
     def answered(self, sent: list[bytes], token: bytes) -> None:
         with self._lock:
             self.tokens = [*(it for it in self.tokens if it not in sent), token]
+
+
+@dataclass
+class Report:
+    """What a call found out besides its response."""
+
+    merge_fault: MergeFault | None = None
+    earlier_effect: Effect = Effect.NOT_APPLIED
+    """The effect of the attempts that failed."""
 
 
 @dataclass(frozen=True)
@@ -51,7 +61,7 @@ class Caller:
     attempts: int
     session: SessionState | None = None
 
-    def call(
+    async def call(
         self,
         method: str,
         request: Message,
@@ -61,43 +71,42 @@ class Caller:
         key: bytes | None = None,
         writes: bool = False,
         repeatable: bool = True,
-        faults: list[MergeFault] | None = None,
+        report: Report | None = None,
     ) -> Response:
-        """`repeatable` says that a second attempt is harmless even if the first took effect.
-
-        The report of a failed merge is appended to `faults`.
-        """
+        """`repeatable` says that a second attempt is harmless even if the first took effect."""
         request_id, session = ("meridian-request-id", str(uuid.uuid4())), self.session
 
-        def attempt(node: Node, timeout: float) -> Response:
+        async def attempt(node: Node, timeout: float) -> Response:
             sent = [] if session is None else session.tokens or [b""]
             metadata: Metadata = [request_id, *((_SESSION, token) for token in sent)]
-            result, call = node.call(
+            result, headers = await node.call(
                 method, request, response, timeout, writes=writes, metadata=metadata
             )
-            for name, value in call.initial_metadata() or ():
+            for name, value in headers:
                 if session is not None and name == _SESSION and isinstance(value, bytes):
                     session.answered(sent, value)
                 elif name == _MERGE_FAULT and isinstance(value, str):
                     fault = _parse(value)
-                    warnings.warn(MergeFaultWarning(fault), stacklevel=5)
-                    if faults is not None:
-                        faults.append(fault)
+                    _warn(fault)
+                    if report is not None:
+                        report.merge_fault = fault
             return result
 
         if session is None:
-            return self.retry(attempt, table, key, repeatable=repeatable)
-        with session.room:
-            return self.retry(attempt, table, key, repeatable=repeatable)
+            return await self.retry(attempt, table, key, repeatable=repeatable, report=report)
+        async with session.room:
+            return await self.retry(attempt, table, key, repeatable=repeatable, report=report)
 
-    def retry(
+    async def retry(
         self,
-        attempt: Callable[[Node, float], Result],
+        attempt: io.Function[Node, float, Result],
         table: str,
         key: bytes | None,
         *,
         repeatable: bool,
+        report: Report | None = None,
     ) -> Result:
+        await self.router.connect()
         keyspace = "" if key is None else table.partition(".")[0]
         deadline, pause, attempts = time.monotonic() + self.timeout, PAUSE_SECONDS, 0
         tried: dict[Node, MeridianError] = {}
@@ -118,11 +127,13 @@ class Caller:
             raise NotReachedError(why, retryable=True)
         while True:
             try:
-                self.router.verify(node)
-                return attempt(node, max(deadline - time.monotonic(), 0.001))
+                await self.router.verify(node)
+                return await attempt(node, max(deadline - time.monotonic(), 0.001))
             except MeridianError as error:
                 errors.append(error)
             last, other = errors[-1], None
+            if report is not None and last.effect is Effect.UNKNOWN:
+                report.earlier_effect = Effect.UNKNOWN
             if isinstance(last, NotReachedError | NoAnswerError):
                 self.router.failed()
             if not last.retryable or (last.effect is Effect.UNKNOWN and not repeatable):
@@ -137,7 +148,7 @@ class Caller:
                 break
             if other is None:
                 tried.clear()
-                time.sleep(pause)
+                await io.sleep(pause)
                 pause *= 2
                 other = node if last.code in _SAME_NODE else choose()
             node = other or node

@@ -6,7 +6,8 @@ import time
 import uuid
 from collections.abc import Callable
 
-from meridian._caller import PAUSE_SECONDS, Caller
+from meridian import _async_io as io
+from meridian.aio._caller import PAUSE_SECONDS, Caller
 from meridian.errors import ConflictError, Effect, MeridianError, SiblingsError
 from meridian.v1 import client_pb2 as pb
 from meridian.v1.conditional_pb2 import PutIfRequest, VersionsResponse
@@ -15,28 +16,28 @@ from meridian.values import Action, Data, _encode
 _MAX_PAUSE_SECONDS = 0.25
 
 
-def update(
+async def update(
     caller: Caller, get: pb.GetRequest, change: Callable[[list[bytes]], Data | Action]
 ) -> bytes | Action:
     deadline, pause = time.monotonic() + caller.timeout, PAUSE_SECONDS
     while True:
-        read = caller.call(
+        read = await caller.call(
             "Conditional/GetVersions", get, VersionsResponse, table=get.table, key=get.key
         )
         result = change([it.value for it in read.result.values])
         if result is Action.KEEP or (result is Action.DELETE and not read.versions):
             return result
         value = None if result is Action.DELETE else _encode(result)
-        if _replace(caller, get, read, value):
+        if await _replace(caller, get, read, value):
             return Action.DELETE if value is None else value
         jittered = random.uniform(0, pause)
         if time.monotonic() + jittered >= deadline:
             raise ConflictError("other writers kept changing the key", retryable=True)
-        time.sleep(jittered)
+        await io.sleep(jittered)
         pause = min(2 * pause, _MAX_PAUSE_SECONDS)
 
 
-def _replace(
+async def _replace(
     caller: Caller, get: pb.GetRequest, read: VersionsResponse, value: bytes | None
 ) -> bool:
     """Returns false if the key has changed and nothing was written."""
@@ -45,27 +46,27 @@ def _replace(
     request, values = PutIfRequest(put=put), read.result.values
     if not values:
         request.if_none_match.any = True
-        return _put_once(caller, request)
+        return await _put_once(caller, request)
     request.if_match.versions.extend(read.versions)
     expiry = request.put.item.expiry
     if len(values) == 1:
         expiry.kind = pb.Expiry.KIND_KEEP
         # A merge function can show several stored values as one.
         with contextlib.suppress(SiblingsError):
-            return _put_once(caller, request)
+            return await _put_once(caller, request)
     if all(it.HasField("expires_ms") for it in values):
         expiry.kind, expiry.millis = pb.Expiry.KIND_AT, max(it.expires_ms for it in values)
     else:
         expiry.kind = pb.Expiry.KIND_NEVER
-    return _put_once(caller, request)
+    return await _put_once(caller, request)
 
 
-def _put_once(caller: Caller, request: PutIfRequest) -> bool:
+async def _put_once(caller: Caller, request: PutIfRequest) -> bool:
     """Repeats the write with its write id while its outcome is unknown. Returns false only if no
     attempt can have taken effect."""
 
-    def send() -> bool:
-        return caller.call(
+    async def send() -> bool:
+        done = await caller.call(
             "Conditional/PutIf",
             request,
             pb.WriteResponse,
@@ -73,18 +74,19 @@ def _put_once(caller: Caller, request: PutIfRequest) -> bool:
             key=request.put.item.key,
             writes=True,
             repeatable=False,
-        ).applied
+        )
+        return done.applied
 
     try:
-        return send()
+        return await send()
     except MeridianError as error:
         # A replaced version never returns, but a created key can be absent again. Only a condition
         # on versions is therefore safe to repeat at a replica that does not know the write id.
         if error.effect is Effect.UNKNOWN and request.HasField("if_match"):
             for _ in range(1, caller.attempts):
-                time.sleep(PAUSE_SECONDS)
+                await io.sleep(PAUSE_SECONDS)
                 with contextlib.suppress(MeridianError):
-                    if send():
+                    if await send():
                         return True
                     # The first attempt may be the write that changed the key.
                     break

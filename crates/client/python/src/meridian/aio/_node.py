@@ -1,53 +1,17 @@
 """The connection to one address, and whether it works."""
 
-import threading
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import grpc
 from google.protobuf.message import Message
 
+from meridian import _async_io as io
+from meridian._dialer import Dialer, Metadata, Response
 from meridian.errors import MeridianError, NoAnswerError, NotReachedError, _from_rpc
-
-Response = TypeVar("Response", bound=Message)
-Metadata = Sequence[tuple[str, str | bytes]]
 
 AVOID_SECONDS = 10.0
 _STOPPING = "MER-2005"
-
-
-@dataclass(frozen=True)
-class Dialer:
-    """What all connections of a client have in common."""
-
-    credentials: grpc.ChannelCredentials | None
-    server_name: str | None
-    connect_timeout: float
-    login: Metadata = field(repr=False)
-
-    def open(self, address: str) -> grpc.Channel:
-        options: list[tuple[str, int | str]] = [
-            # A client must read all siblings of a key to resolve them.
-            ("grpc.max_receive_message_length", 1 << 30),
-            # Despite its name, this is the time limit of a connection attempt.
-            ("grpc.min_reconnect_backoff_ms", max(100, round(self.connect_timeout * 1000))),
-            ("grpc.max_reconnect_backoff_ms", 1000),
-            ("grpc.keepalive_time_ms", 5000),
-            ("grpc.keepalive_timeout_ms", 5000),
-            ("grpc.http2.ping_timeout_ms", 5000),
-            ("grpc.http2.max_pings_without_data", 0),
-            ("grpc.use_local_subchannel_pool", 1),
-            ("grpc.enable_http_proxy", 0),
-        ]
-        # The scheme keeps an advertised address such as `unix:1` from choosing another resolver.
-        target = f"dns:///{address}"
-        if self.credentials is None:
-            return grpc.insecure_channel(target, options)
-        if self.server_name is not None:
-            options.append(("grpc.ssl_target_name_override", self.server_name))
-        return grpc.secure_channel(target, self.credentials, options)
 
 
 class Identity(NamedTuple):
@@ -81,10 +45,10 @@ class Node:
         self.is_up = True
         self.failure: str | None = None
         self.failed_at = -AVOID_SECONDS - 1
-        self.identifying = threading.Lock()
+        self.identifying: io.Job | None = None
         self.login = dialer.login
         # The channel connects on its first call.
-        self.channel = dialer.open(address)
+        self.channel = io.Channel(address, dialer)
 
     def is_avoided(self) -> bool:
         return self.failure is not None and time.monotonic() < self.failed_at + AVOID_SECONDS
@@ -103,7 +67,7 @@ class Node:
             self.fail(str(error))
         return error
 
-    def call(
+    async def call(
         self,
         method: str,
         request: Message,
@@ -112,11 +76,9 @@ class Node:
         *,
         writes: bool = False,
         metadata: Metadata = (),
-    ) -> tuple[Response, grpc.Call]:
-        stub: grpc.UnaryUnaryMultiCallable[Message, Response] = self.channel.unary_unary(
-            f"/meridian.v1.{method}", type(request).SerializeToString, response.FromString
-        )
+    ) -> tuple[Response, Metadata]:
+        path, metadata = f"/meridian.v1.{method}", (*self.login, *metadata)
         try:
-            return stub.with_call(request, timeout, metadata=(*self.login, *metadata))
+            return await self.channel.call(path, request, response, timeout, metadata)
         except grpc.RpcError as cause:
             raise self.error(cause, writes=writes) from None

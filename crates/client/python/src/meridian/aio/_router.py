@@ -3,11 +3,13 @@
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
+from meridian import _async_io as io
 from meridian import _ring
-from meridian._node import Dialer, Identity, Node, is_address
+from meridian._dialer import Dialer
+from meridian.aio._node import Identity, Node, is_address
 from meridian.errors import InvalidRequestError, MeridianError, NotReachedError, UnsupportedError
 from meridian.v1.operations_pb2 import GetRoutesRequest, GetRoutesResponse
 from meridian.values import KnownNode
@@ -32,7 +34,7 @@ class _Keyspace:
 
 
 class Router:
-    """Calls start all background work, so an idle client has no thread."""
+    """Calls start all background work, so an idle client has no thread or task."""
 
     def __init__(self, endpoints: Sequence[str], dialer: Dialer, policy: Policy) -> None:
         self._dialer = dialer
@@ -44,23 +46,27 @@ class Router:
         self._keyspaces: dict[str, _Keyspace] = {}
         self._cluster_id = ""
         self._failed_at = float("-inf")
+        self._background = io.Background()
+        self._is_connected = not policy.discovers
         self.is_closed = False
         self.datacenter: str | None = None
 
-    def connect(self) -> None:
-        if not self._policy.discovers:
+    async def connect(self) -> None:
+        if self._is_connected or self.is_closed:
             return
-        names = {node.datacenter for node in self._refresh("").nodes}
+        names = {node.datacenter for node in (await self._refresh("")).nodes}
         for name in filter(None, (self._policy.datacenter, *self._policy.failover)):
             if names and name not in names:
                 known = ", ".join(sorted(names))
                 raise InvalidRequestError(f"the cluster has no datacenter `{name}`; it has {known}")
+        self._is_connected = True
 
-    def close(self) -> None:
+    async def close(self) -> None:
         with self._lock:
             self.is_closed = True
         for node in (*self._given, *self._members.values()):
-            node.channel.close()
+            await node.channel.close()
+        await self._background.close()
 
     def nodes(self) -> list[KnownNode]:
         return [
@@ -105,22 +111,17 @@ class Router:
         for node in nodes:
             if node.is_ready():
                 yield node
-            elif node.expected and not node.is_avoided() and node.identifying.acquire(False):
-                _in_background(self._identify, node)
+            elif node.expected and not node.is_avoided():
+                self._identify(node)
         yield from (node for node in nodes if node.expected and node.failure is None)
 
-    def verify(self, node: Node) -> None:
+    async def verify(self, node: Node) -> None:
         """Raises `NotReachedError` unless the address leads to a node that calls may use."""
         is_restricted = self._policy.datacenter is not None and self.datacenter is not None
         if node.expected is None and not is_restricted:
             return
         if node.identity is None:
-            start = time.monotonic()
-            node.identifying.acquire()
-            if node.identity is None and node.failed_at < start:
-                self._identify(node)
-            else:
-                node.identifying.release()
+            await self._identify(node).wait()
         identity = node.identity
         if identity is None or not identity.matches(node.expected or identity):
             raise NotReachedError(node.failure or f"{node.address} is unusable", retryable=True)
@@ -129,19 +130,32 @@ class Router:
             why = f"{node.address}: the client may not fail over to `{identity.datacenter}`"
             raise NotReachedError(why, retryable=True)
 
-    def _identify(self, node: Node) -> None:
-        """Asks a node who it is, and releases its `identifying` lock."""
-        try:
-            self._ask(node, GetRoutesRequest())
-        except MeridianError as error:
-            node.fail(str(error))
-        finally:
-            node.identifying.release()
+    def _identify(self, node: Node) -> io.Job:
+        """Asks a node who it is. Concurrent calls share one request."""
 
-    def _ask(self, node: Node, request: GetRoutesRequest) -> GetRoutesResponse:
+        async def identify() -> None:
+            try:
+                await self._ask(node, GetRoutesRequest())
+            except MeridianError as error:
+                node.fail(str(error))
+
+        with self._lock:
+            if node.identifying is None or node.identifying.is_done():
+                node.identifying = self._start(identify)
+            return node.identifying
+
+    def _start(self, work: io.Work) -> io.Job:
+        async def run() -> None:
+            # Calls report the failures that affect them. A closed channel raises ValueError.
+            with contextlib.suppress(MeridianError, ValueError):
+                await work()
+
+        return self._background.start(run)
+
+    async def _ask(self, node: Node, request: GetRoutesRequest) -> GetRoutesResponse:
         # A hung node must leave time for the next.
         timeout = self._policy.timeout / 3
-        routes, _ = node.call("Operations/GetRoutes", request, GetRoutesResponse, timeout)
+        routes, _ = await node.call("Operations/GetRoutes", request, GetRoutesResponse, timeout)
         identity = Identity(routes.cluster_id, routes.node, routes.datacenter)
         # Behind a tunnel or NAT, an advertised address can lead to another node or cluster.
         if node.expected and not identity.matches(node.expected):
@@ -167,16 +181,16 @@ class Router:
                 interval = min(interval, _REFRESH_AFTER_FAILURE)
             if now >= keyspace.asked_at + interval:
                 keyspace.asked_at = now
-                _in_background(self._refresh, name)
+                self._start(lambda: self._refresh(name))
             return keyspace.routes
 
-    def _refresh(self, name: str) -> GetRoutesResponse:
+    async def _refresh(self, name: str) -> GetRoutesResponse:
         keyspace = self._keyspaces.get(name) or _Keyspace(0)
         request = GetRoutesRequest(keyspace=name, known_version=keyspace.routes.version)
         reasons = []
         for node in self._sources():
             try:
-                routes = self._ask(node, request)
+                routes = await self._ask(node, request)
             except MeridianError as error:
                 if isinstance(error, UnsupportedError) and self.datacenter is None:
                     return GetRoutesResponse()
@@ -222,12 +236,3 @@ class Router:
             self._members, self._cluster_id = members, routes.cluster_id
             of_endpoints = next(filter(None, (node.datacenter for node in self._given)), None)
             self.datacenter = self._policy.datacenter or of_endpoints or routes.datacenter
-
-
-def _in_background(work: Callable[..., object], argument: object) -> None:
-    def run() -> None:
-        # Calls report the failures that affect them. A closed channel raises ValueError.
-        with contextlib.suppress(MeridianError, ValueError):
-            work(argument)
-
-    threading.Thread(target=run, name="meridian-discovery", daemon=True).start()

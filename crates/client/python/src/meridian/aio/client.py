@@ -1,0 +1,182 @@
+"""The client and its sessions."""
+
+import dataclasses
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Literal, Self
+
+from meridian import _async_io as io
+from meridian._dialer import Dialer
+from meridian.aio._caller import Caller, SessionState
+from meridian.aio._node import is_address
+from meridian.aio._router import Policy, Router
+from meridian.aio.table import Table
+from meridian.security import Tls, _authorization, _credentials
+from meridian.v1 import client_pb2, operations_pb2
+from meridian.values import Consistency, KnownNode, _millis
+
+
+class Client:
+    """A connection to a cluster. Forked processes cannot share it.
+
+    Threads can share a `meridian.Client`. Its constructor discovers the nodes and checks the login,
+    unless `discover` is false. A `meridian.aio.Client` does so in `async with` or at its first
+    call, and belongs to that event loop.
+
+    Args:
+        endpoints: gRPC addresses of some nodes, as `host:port`.
+        datacenter: The only datacenter that gets requests, apart from `failover`. By default the
+            client prefers that of the first endpoint, and also fails over to the other endpoints.
+        failover: Datacenters to use, in order, when the preferred one cannot serve a call.
+        discover: If false, every call goes to the first endpoint that works.
+        user: Logs in with `password`.
+        password: The password of `user`, or else the node's `listen.password`.
+        token: Logs in with a token instead.
+        consistency: The default level of tables.
+        timeout: The time limit of a call with its retries, in seconds.
+        connect_timeout: The time limit of one connection attempt.
+        attempts: The maximum number of attempts per call.
+        refresh_interval: The age at which a call fetches the routes again, in the background.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str],
+        *,
+        datacenter: str | None = None,
+        failover: str | Sequence[str] = (),
+        discover: bool = True,
+        tls: Tls | None = None,
+        user: str | None = None,
+        password: str | None = None,
+        token: str | None = None,
+        consistency: Consistency = Consistency.LOCAL_QUORUM,
+        timeout: float = 5.0,
+        connect_timeout: float = 1.0,
+        attempts: int = 3,
+        refresh_interval: float = 10.0,
+    ) -> None:
+        addresses = _strings(endpoints)
+        if not addresses or not all(map(is_address, addresses)):
+            raise ValueError(f"invalid endpoints {endpoints!r}; use one or more host:port")
+        if not discover and (datacenter is not None or failover):
+            raise ValueError("datacenter and failover need discovery")
+        if min(timeout, connect_timeout, attempts, refresh_interval) <= 0:
+            raise ValueError("timeouts, attempts and refresh_interval must be positive")
+        authorization = _authorization(user, password, token)
+        dialer = Dialer(
+            credentials=None if tls is None else _credentials(tls),
+            server_name=None if tls is None else tls.server_name,
+            connect_timeout=connect_timeout,
+            login=() if authorization is None else (("authorization", authorization),),
+        )
+        policy = Policy(discover, datacenter, _strings(failover), refresh_interval, timeout)
+        self._router = Router(addresses, dialer, policy)
+        self._caller = Caller(self._router, timeout, attempts)
+        self._consistency = consistency
+        io.run_if_blocking(self.__aenter__)
+
+    @property
+    def datacenter(self) -> str | None:
+        """The preferred datacenter, or None without discovery."""
+        return self._router.datacenter
+
+    def nodes(self) -> list[KnownNode]:
+        """The discovered nodes that advertise a gRPC address, in all datacenters."""
+        return self._router.nodes()
+
+    def table(self, name: str) -> Table:
+        """A handle for `keyspace.table`. This does not check that the table exists."""
+        return Table(self._caller, name, self._consistency)
+
+    async def create_table(
+        self,
+        name: str,
+        *,
+        policy: Literal["siblings", "lww", "typed"] = "siblings",
+        replication: Mapping[str, int] | None = None,
+        if_not_exists: bool = False,
+        default_ttl: float | None = None,
+        compression: Literal["none", "lz4", "snappy", "zstd"] | None = None,
+        compaction: Literal["leveled", "size_tiered", "time_window", "hybrid"] | None = None,
+        merge: str | None = None,
+        on_merge_fault: Literal["siblings", "lww", "error"] | None = None,
+        settings: Mapping[str, str] | None = None,
+    ) -> Table:
+        """Creates `keyspace.table`, and with `replication` its keyspace if that is missing.
+
+        Args:
+            default_ttl: The lifetime of values that are written without one, in seconds.
+            merge: The name of the merge function that resolves siblings.
+            on_merge_fault: What a read returns if that function fails.
+            settings: Such as `{"block_size": "16KiB"}`. A second request sets them, also on an
+                existing table. If that fails, the table remains.
+        """
+        options = client_pb2.TableOptions(
+            policy=f"CONFLICT_POLICY_{policy.upper()}",
+            default_ttl_ms=None if default_ttl is None else _millis(default_ttl),
+            compression=compression and f"COMPRESSION_{compression.upper()}",
+            compaction=compaction and f"COMPACTION_{compaction.upper()}",
+        )
+        if merge is not None:
+            on_fault = on_merge_fault and f"ON_MERGE_FAULT_{on_merge_fault.upper()}"
+            options.merge.CopyFrom(client_pb2.TableMerge(function=merge, on_fault=on_fault))
+        elif on_merge_fault is not None:
+            raise ValueError("on_merge_fault needs a merge function")
+        alter = operations_pb2.AlterTableSettingsRequest(table=name, set=settings)
+        keyspace, dot, _ = name.partition(".")
+        if not dot:
+            raise ValueError(f"invalid table name {name!r}; use keyspace.table")
+        created = client_pb2.CreatedResponse
+        new_keyspace = client_pb2.CreateKeyspaceRequest(
+            name=keyspace, replication=replication, if_not_exists=True
+        )
+        await self._caller.call("Admin/CreateKeyspace", new_keyspace, created, writes=True)
+        new = client_pb2.CreateTableRequest(name=name, options=options, if_not_exists=if_not_exists)
+        await self._caller.call(
+            "Admin/CreateTable", new, created, writes=True, repeatable=if_not_exists
+        )
+        if settings:
+            altered = operations_pb2.TableSettingsResponse
+            await self._caller.call("Operations/AlterTableSettings", alter, altered, writes=True)
+        return self.table(name)
+
+    def session(self, tokens: Iterable[bytes] = ()) -> "Session":
+        """Starts a session, or resumes one from its `tokens`."""
+        return Session(self._caller, tokens, self._consistency)
+
+    async def close(self) -> None:
+        """Closes all connections, which also ends the watches."""
+        await self._router.close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self._router.connect()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+class Session:
+    """Its reads reflect its earlier reads and writes, on any node and at any consistency level."""
+
+    def __init__(self, caller: Caller, tokens: Iterable[bytes], consistency: Consistency) -> None:
+        self._state = SessionState(tokens)
+        self._caller = dataclasses.replace(caller, session=self._state)
+        self._consistency = consistency
+
+    @property
+    def tokens(self) -> list[bytes]:
+        """The state of the session, for `Client.session`."""
+        return list(self._state.tokens)
+
+    def table(self, name: str) -> Table:
+        """A handle whose calls are part of the session."""
+        return Table(self._caller, name, self._consistency)
+
+
+def _strings(given: str | Sequence[str]) -> tuple[str, ...]:
+    return (given,) if isinstance(given, str) else tuple(given)

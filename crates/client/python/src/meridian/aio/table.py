@@ -1,0 +1,287 @@
+"""Reads and writes of one table."""
+
+import builtins
+import uuid
+from collections.abc import AsyncIterator, Callable, Iterable
+from dataclasses import dataclass, field, replace
+from typing import Self
+
+from meridian.aio import _update, datatypes
+from meridian.aio._caller import Caller, Report
+from meridian.aio._key import Key
+from meridian.aio.lists import List
+from meridian.aio.watch import Watch
+from meridian.errors import MeridianError, _from_detail
+from meridian.v1 import client_pb2 as pb
+from meridian.values import (
+    Action,
+    Consistency,
+    Data,
+    Delete,
+    Put,
+    Row,
+    _after,
+    _encode,
+    _row,
+    _values,
+    _write,
+)
+
+_ANSWER_FULL = "MER-2007"
+
+
+@dataclass(frozen=True)
+class Table:
+    """A handle for a table at a consistency level. Its calls raise `MeridianError`."""
+
+    _caller: Caller = field(repr=False)
+    name: str
+    consistency: Consistency
+
+    def at(self, consistency: Consistency) -> Self:
+        """The same table at another level."""
+        return replace(self, consistency=consistency)
+
+    async def get(self, key: Data) -> Row:
+        """Reads a key's values and the causal context that replaces them."""
+        key = _encode(key)
+        request = pb.GetRequest(
+            table=self.name, key=key, consistency=self.consistency.value, with_context=True
+        )
+        report = Report()
+        got = await self._caller.call(
+            "Kv/Get", request, pb.GetResponse, table=self.name, key=key, report=report
+        )
+        return _row(key, got, report.merge_fault)
+
+    async def put(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        context: bytes | None = None,
+        ttl: float | None = None,
+        if_absent: bool = False,
+    ) -> bool:
+        """Writes a key, to expire after `ttl` seconds or else by the table's default.
+
+        In a siblings table, values that `context` does not cover remain as siblings. Returns false
+        if a condition fails: `if_absent`, or at a serial level the context.
+        """
+        item = _write(Put(key, value, context=context, ttl=ttl))
+        request = pb.PutRequest(table=self.name, item=item, consistency=self.consistency.value)
+        if if_absent:
+            request.condition = pb.CONDITION_ABSENT
+        done = await self._caller.call(
+            "Kv/Put",
+            request,
+            pb.WriteResponse,
+            table=self.name,
+            key=item.key,
+            writes=True,
+            repeatable=not if_absent,
+        )
+        return done.applied
+
+    async def delete(self, key: Data, *, context: bytes | None = None) -> bool:
+        """Deletes the values that `context` covers, or else those that a read would return.
+
+        The result is that of `put`.
+        """
+        request = pb.DeleteRequest(
+            table=self.name,
+            key=_encode(key),
+            context=context,
+            write_id=uuid.uuid4().bytes,
+            consistency=self.consistency.value,
+        )
+        done = await self._caller.call(
+            "Kv/Delete", request, pb.WriteResponse, table=self.name, key=request.key, writes=True
+        )
+        return done.applied
+
+    async def update(
+        self, key: Data, change: Callable[[builtins.list[bytes]], Data | Action]
+    ) -> bytes | Action:
+        """Reads a key, passes its values to `change`, and stores the result in their place.
+
+        `change` gets no value for a missing key, and several for siblings. It runs again if the key
+        changed meanwhile, so it should have no side effects. The key keeps its expiry. Returns the
+        result that took effect.
+
+        After an error with `Effect.UNKNOWN`, the change was applied once or not at all.
+        """
+        target = pb.GetRequest(
+            table=self.name, key=_encode(key), consistency=self.consistency.value
+        )
+        return await _update.update(self._caller, target, change)
+
+    async def scan(self, prefix: Data = b"", *, page_rows: int = 1000) -> AsyncIterator[Row]:
+        """All rows whose key has the prefix, in token order, fetched page by page."""
+        request = pb.ScanRequest(
+            table=self.name,
+            prefix=_encode(prefix),
+            limit=page_rows,
+            with_values=True,
+            consistency=self.consistency.value,
+        )
+        while True:
+            page = await self._caller.call("Kv/Scan", request, pb.ScanResponse)
+            for row in page.rows:
+                yield Row(row.key, _values(row.values))
+            if not page.HasField("next"):
+                return
+            request.cursor = page.next
+
+    async def touch(self, key: Data, ttl: float | None) -> bool:
+        """Expires a key of any type after `ttl` seconds, or never. Returns whether it exists."""
+        expiry = pb.Expiry(kind=pb.Expiry.KIND_NEVER) if ttl is None else _after(ttl)
+        request = pb.TouchRequest(
+            table=self.name, key=_encode(key), expiry=expiry, consistency=self.consistency.value
+        )
+        done = await self._caller.call(
+            "Kv/Touch",
+            request,
+            pb.TouchResponse,
+            table=self.name,
+            key=request.key,
+            writes=True,
+            repeatable=False,
+        )
+        return done.existed
+
+    async def multi_get(self, keys: Iterable[Data]) -> builtins.list[Row | MeridianError]:
+        """Reads several keys. Returns the row or the error of each, in order."""
+        if isinstance(keys, str | bytes):
+            raise TypeError("expected several keys, not one")
+        names = [_encode(it) for it in keys]
+        results: dict[bytes, Row | MeridianError] = {}
+        pending = names
+        while pending:
+            request = pb.MultiGetRequest(
+                table=self.name, keys=pending, consistency=self.consistency.value, with_context=True
+            )
+            got = await self._caller.call(
+                "Kv/MultiGet", request, pb.MultiGetResponse, table=self.name, key=pending[0]
+            )
+            unread = []
+            for key, it in zip(pending, got.results, strict=True):
+                results[key] = _row(key, it.ok) if it.HasField("ok") else _from_detail(it.error)
+                if it.error.code == _ANSWER_FULL:
+                    unread.append(key)
+            pending = unread if len(unread) < len(pending) else []
+        return [results[it] for it in names]
+
+    async def batch(self, writes: Iterable[Put | Delete]) -> builtins.list[bool | MeridianError]:
+        """Applies each write on its own. Returns the result of `put` or the error of each."""
+        request = pb.BatchRequest(table=self.name, consistency=self.consistency.value)
+        for write in writes:
+            request.items.append(_write(write))
+            if write.table not in (None, self.name):
+                raise ValueError("only an atomic batch can write to another table")
+        if not request.items:
+            return []
+        report = Report()
+        done = await self._caller.call(
+            "Kv/Batch",
+            request,
+            pb.BatchResponse,
+            table=self.name,
+            key=request.items[0].key,
+            writes=True,
+            report=report,
+        )
+        return [
+            it.ok.applied if it.HasField("ok") else _from_detail(it.error, report.earlier_effect)
+            for it in done.results
+        ]
+
+    async def atomic_batch(self, writes: Iterable[Put | Delete]) -> None:
+        """Applies all writes or none. Readers may see some before the others."""
+        items = [pb.TableWrite(item=_write(it), table=it.table or self.name) for it in writes]
+        if items:
+            request = pb.AtomicBatchRequest(writes=items, consistency=self.consistency.value)
+            await self._caller.call(
+                "Kv/AtomicBatch",
+                request,
+                pb.BatchResponse,
+                table=self.name,
+                key=items[0].item.key,
+                writes=True,
+            )
+
+    def counter(self, key: Data, *, field: Data | None = None) -> datatypes.Counter:
+        """The counter at a key of a typed table, or in a field of its map."""
+        return datatypes.Counter(self._key(key, field))
+
+    def grow_only_counter(
+        self, key: Data, *, field: Data | None = None
+    ) -> datatypes.GrowOnlyCounter:
+        """The grow-only counter at a key of a typed table, or in a field of its map."""
+        return datatypes.GrowOnlyCounter(self._key(key, field))
+
+    def register(self, key: Data, *, field: Data | None = None) -> datatypes.Register:
+        """The multi-value register at a key of a typed table, or in a field of its map."""
+        return datatypes.Register(self._key(key, field))
+
+    def flag(self, key: Data, *, field: Data | None = None) -> datatypes.Flag:
+        """The flag at a key of a typed table, or in a field of its map."""
+        return datatypes.Flag(self._key(key, field))
+
+    def set(self, key: Data, *, field: Data | None = None) -> datatypes.Set:
+        """The set at a key of a typed table, or in a field of its map."""
+        return datatypes.Set(self._key(key, field))
+
+    def grow_only_set(self, key: Data, *, field: Data | None = None) -> datatypes.GrowOnlySet:
+        """The grow-only set at a key of a typed table, or in a field of its map."""
+        return datatypes.GrowOnlySet(self._key(key, field))
+
+    def sorted_set(self, key: Data, *, field: Data | None = None) -> datatypes.SortedSet:
+        """The sorted set at a key of a typed table, or in a field of its map."""
+        return datatypes.SortedSet(self._key(key, field))
+
+    def hyperloglog(self, key: Data, *, field: Data | None = None) -> datatypes.HyperLogLog:
+        """The HyperLogLog at a key of a typed table, or in a field of its map."""
+        return datatypes.HyperLogLog(self._key(key, field))
+
+    def map(self, key: Data) -> datatypes.Map:
+        """The map at a key of a typed table."""
+        return datatypes.Map(self._key(key, None))
+
+    def list(self, key: Data) -> List:
+        """The list at a key of a typed table."""
+        return List(self._key(key, None))
+
+    def _key(self, key: Data, field: Data | None) -> Key:
+        name = None if field is None else _encode(field)
+        return Key(self._caller, self.name, self.consistency, _encode(key), name)
+
+    async def increment(self, key: Data, amount: int = 1) -> int:
+        """Short for `counter(key).increment(amount)`."""
+        return await self.counter(key).increment(amount)
+
+    async def add_members(self, key: Data, *members: Data) -> int:
+        """Short for `set(key).add(*members)`."""
+        return await self.set(key).add(*members)
+
+    async def remove_members(self, key: Data, *members: Data) -> int:
+        """Short for `set(key).remove(*members)`."""
+        return await self.set(key).remove(*members)
+
+    async def members(self, key: Data) -> builtins.set[bytes]:
+        """Short for `set(key).members()`."""
+        return await self.set(key).members()
+
+    def watch(
+        self,
+        *,
+        key: Data | None = None,
+        prefix: Data | None = None,
+        cursor: bytes | None = None,
+        initial: bool = False,
+    ) -> Watch:
+        """Watches a key, a prefix or the whole table, from now or from a `Checkpoint.cursor`.
+
+        With `initial`, the existing keys are delivered too.
+        """
+        return Watch(self._caller, self.name, key, prefix, cursor, initial)

@@ -1,0 +1,122 @@
+"""Streams the changes of a key, a prefix or a table."""
+
+from typing import Self
+
+import grpc
+
+from meridian import _async_io as io
+from meridian.aio._caller import PAUSE_SECONDS, Caller
+from meridian.aio._node import Node
+from meridian.errors import MeridianError, NoAnswerError
+from meridian.events import Change, Checkpoint, _change
+from meridian.v1.watch_pb2 import WatchEvent, WatchRequest
+from meridian.values import Data, _encode
+
+
+class Watch:
+    """An iterator that delivers the latest state of each changed key at least once.
+
+    It resumes on another node by itself. If none is available it raises, and can be iterated again.
+    """
+
+    def __init__(
+        self,
+        caller: Caller,
+        table: str,
+        key: Data | None,
+        prefix: Data | None,
+        cursor: bytes | None,
+        initial: bool,
+    ) -> None:
+        self._request = WatchRequest(table=table, cursor=cursor, initial=initial)
+        if key is not None and prefix is not None:
+            raise ValueError("give a key or a prefix, not both")
+        if key is not None:
+            self._request.key = _encode(key)
+        if prefix is not None:
+            self._request.prefix = _encode(prefix)
+        self._caller = caller
+        self._is_closed = False
+        self._stream: tuple[Node, io.Stream[WatchEvent]] | None = None
+        self._is_started = False
+        self._first: WatchEvent | None = None
+        io.run_if_blocking(self._start)
+
+    async def _start(self) -> None:
+        if not (self._is_started or self._is_closed):
+            # The first event shows that the node accepted the watch and reports all later writes.
+            self._first = await self._open()
+            self._is_started = True
+
+    async def _open(self) -> WatchEvent:
+        async def attempt(node: Node, _timeout: float) -> WatchEvent:
+            self._cancel()
+            path = "/meridian.v1.Watcher/Watch"
+            self._stream = node, node.channel.stream(path, self._request, WatchEvent, node.login)
+            return await self._receive(*self._stream)
+
+        key = self._request.key if self._request.HasField("key") else None
+        return await self._caller.retry(attempt, self._request.table, key, repeatable=True)
+
+    async def _receive(self, node: Node, stream: io.Stream[WatchEvent]) -> WatchEvent:
+        try:
+            if self._is_closed:
+                stream.cancel()
+            event = await stream.read()
+        except grpc.RpcError as cause:
+            self._stream = None
+            if self._is_closed or self._caller.router.is_closed:
+                self._is_closed = True
+                return WatchEvent()
+            raise node.error(cause, writes=False) from None
+        if event is None:
+            self._stream = None
+            raise NoAnswerError(f"{node.address} ended the watch", retryable=True)
+        return event
+
+    async def _next_event(self) -> WatchEvent:
+        if self._first is not None:
+            event, self._first = self._first, None
+            return event
+        if self._stream is not None:
+            try:
+                return await self._receive(*self._stream)
+            except MeridianError as error:
+                if not error.retryable:
+                    raise
+            await io.sleep(PAUSE_SECONDS)
+        return await self._open()
+
+    async def __anext__(self) -> Change | Checkpoint:
+        await self._start()
+        while not self._is_closed:
+            event = await self._next_event()
+            if event.HasField("change"):
+                return _change(event.change)
+            if event.HasField("checkpoint"):
+                self._request.cursor = event.checkpoint.cursor
+                return Checkpoint(event.checkpoint.cursor, event.checkpoint.initial_done)
+        raise StopAsyncIteration
+
+    def close(self) -> None:
+        """Ends the iteration. Another thread (with asyncio, another task) may call this."""
+        self._is_closed = True
+        self._cancel()
+
+    def _cancel(self) -> None:
+        if (stream := self._stream) is not None:
+            stream[1].cancel()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self._start()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
