@@ -1,0 +1,53 @@
+import { type Schemas, splitName } from "./encoding.js";
+import type { ClientOptions, Consistency } from "./options.js";
+import { Scope } from "./scope.js";
+import { Table } from "./table.js";
+import { json, post, Transport } from "./transport.js";
+
+export interface TableOptions extends Pick<Schemas["TableOptions"], "policy" | "compression" | "compaction"> {
+  ifNotExists?: boolean;
+  /** The replicas per datacenter, if the keyspace is missing. */
+  replication?: Record<string, number>;
+  /** The lifetime of values that are written without one. */
+  defaultTtlMs?: number;
+  /** The name of the merge function that resolves siblings. */
+  merge?: string;
+  /** What a read returns if that function fails. */
+  onMergeFault?: Schemas["OnMergeFault"];
+  /** A second request sets these, also on an existing table. If that fails, the table remains. */
+  settings?: Record<string, string>;
+}
+
+/** A client of the REST API. It uses one endpoint until that fails, and needs no closing. */
+export class Client {
+  readonly #transport: Transport;
+  readonly #consistency: Consistency;
+
+  /** @param endpoints The URLs of nodes or proxies, such as `http://127.0.0.1:8001`. */
+  constructor(endpoints: string | readonly string[], options: ClientOptions = {}) {
+    this.#transport = new Transport([endpoints].flat(), options);
+    this.#consistency = options.consistency ?? "LOCAL_QUORUM";
+  }
+
+  /** A handle for `keyspace.table`. This does not check that the table exists. */
+  table(name: string): Table {
+    return new Table(new Scope(this.#transport, name, this.#consistency));
+  }
+
+  /** Creates `keyspace.table`, and its keyspace if that is missing. */
+  async createTable(name: string, given: TableOptions = {}): Promise<Table> {
+    const { ifNotExists, replication, defaultTtlMs, merge, onMergeFault, settings, ...rest } = given;
+    const options: Schemas["TableOptions"] = { ...rest, default_ttl_ms: defaultTtlMs };
+    if (merge !== undefined) options.merge = { function: merge, on_fault: onMergeFault };
+    else if (onMergeFault !== undefined) throw new RangeError("onMergeFault needs a merge function");
+    const keyspace = post<"NewKeyspace">("keyspaces", { name: splitName(name)[0], replication, if_not_exists: true });
+    const table = post<"NewTable">("tables", { name, options, if_not_exists: ifNotExists });
+    await this.#transport.call({ ...keyspace, write: "repeatable" }, json);
+    await this.#transport.call({ ...table, write: ifNotExists ? "repeatable" : "once" }, json);
+    if (Object.keys(settings ?? {}).length > 0) {
+      const alter = post<"v1.AlterTableSettingsRequest">("table-settings/alter", { table: name, set: settings });
+      await this.#transport.call({ ...alter, write: "repeatable" }, json);
+    }
+    return this.table(name);
+  }
+}

@@ -1,0 +1,61 @@
+import type { Schemas } from "./encoding.js";
+
+/** What a failed call did: nothing, or a write that may have been applied or may still be. */
+export type Effect = "not_applied" | "unknown";
+
+interface Details extends ErrorOptions {
+  code?: string;
+  effect?: Effect;
+  retryable?: boolean;
+}
+
+/** A failed call. */
+export class MeridianError extends Error {
+  override readonly name = "MeridianError";
+  /** The `MER-nnnn` of docs/reference/errors.md, if a node sent one. */
+  readonly code: string | undefined;
+  readonly effect: Effect;
+  /** Whether the same request may succeed later. Check `effect` before repeating a write. */
+  readonly retryable: boolean;
+
+  constructor(
+    /** The name of the code, or else `not_reached`, `no_answer`, `bad_response` or `conflict`. */
+    readonly reason: string,
+    message: string,
+    details: Details = {},
+  ) {
+    super(message, details);
+    this.code = details.code;
+    this.effect = details.effect ?? "not_applied";
+    this.retryable = details.retryable ?? false;
+  }
+}
+
+/** `isRepeat` says that an earlier attempt, which the node may not know of, had an unknown effect. */
+export function fromProblem(problem: Schemas["Problem"], isRepeat = false): MeridianError {
+  const { code, title, detail, retryable } = problem;
+  const effect = problem.effect === "not_applied" && !isRepeat ? "not_applied" : "unknown";
+  return new MeridianError(title, `${code} ${effect}: ${detail}`, { code, effect, retryable });
+}
+
+export function hasReason(error: unknown, reason: string): boolean {
+  return error instanceof MeridianError && error.reason === reason;
+}
+
+/** Only Node tells that a connection was never made. Every other failure has the effect `ifSent`. */
+export function fromFailure(cause: unknown, endpoint: string, ifSent: Effect): MeridianError {
+  if (cause instanceof MeridianError) return cause;
+  const inner = cause instanceof Error ? (cause.cause ?? cause) : cause;
+  if (isUnconnected(inner)) {
+    return new MeridianError("not_reached", `cannot connect to ${endpoint}: ${String(inner)}`, { cause, retryable: true });
+  }
+  const consequence = ifSent === "unknown" ? "; the write may have been applied" : "";
+  const message = `${endpoint} did not answer: ${String(inner)}${consequence}`;
+  return new MeridianError("no_answer", message, { cause, effect: ifSent, retryable: true });
+}
+
+function isUnconnected(error: unknown): boolean {
+  if (error instanceof AggregateError) return error.errors.every(isUnconnected);
+  const { syscall, code } = (error ?? {}) as { syscall?: string; code?: string };
+  return syscall === "connect" || syscall === "getaddrinfo" || code === "UND_ERR_CONNECT_TIMEOUT";
+}

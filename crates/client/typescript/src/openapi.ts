@@ -1,0 +1,331 @@
+// Generated from /openapi.json by `npm run generate -- URL`. Do not edit.
+
+export type paths = Record<string, never>;
+export type webhooks = Record<string, never>;
+export interface components {
+    schemas: {
+        Base64: {
+            base64: string;
+        };
+        Batch: {
+            atomic?: boolean;
+            items: components["schemas"]["BatchItem"][];
+        };
+        BatchItem: {
+            context?: string | null;
+            expires?: number | null;
+            key: components["schemas"]["Bytes"];
+            table?: string | null;
+            ttl_ms?: number | null;
+            value?: components["schemas"]["Bytes"] | null;
+            write_id?: string | null;
+        };
+        ByName_Bytes: {
+            [key: string]: components["schemas"]["Bytes"];
+        } | components["schemas"]["Named_Bytes"][];
+        ByName_int64: {
+            [key: string]: number | bigint;
+        } | components["schemas"]["Named_int64"][];
+        ByName_Score: {
+            [key: string]: components["schemas"]["Score"];
+        } | components["schemas"]["Named_Score"][];
+        Bytes: string | components["schemas"]["Base64"];
+        Compaction: "leveled" | "size_tiered" | "time_window" | "hybrid";
+        Compression: "none" | "lz4" | "snappy" | "zstd";
+        Counter: {
+            expires?: number | null;
+            value: number;
+        };
+        CounterUpdate: {
+            increment: number | bigint;
+        } | {
+            increment_float: number;
+        };
+        Created: {
+            new: boolean;
+        };
+        DataType: "string" | "register" | "flag" | "grow_only_counter" | "set" | "grow_only_set" | "map" | "sorted_set" | "hyperloglog" | "list";
+        Envelope: {
+            context?: string | null;
+            values: components["schemas"]["Value"][];
+        };
+        EnvelopeResult: {
+            ok: components["schemas"]["Envelope"];
+        } | {
+            error: components["schemas"]["Problem"];
+        };
+        EnvelopeResults: {
+            results: components["schemas"]["EnvelopeResult"][];
+        };
+        Field: {
+            elements?: components["schemas"]["Bytes"][] | null;
+            estimate?: number | null;
+            field: components["schemas"]["Bytes"];
+            fields?: components["schemas"]["Field"][] | null;
+            members?: components["schemas"]["Bytes"][] | null;
+            scores?: components["schemas"]["Scored"][] | null;
+            type: components["schemas"]["DataType"];
+            value?: components["schemas"]["Bytes"] | null;
+            versions?: components["schemas"]["Bytes"][] | null;
+        };
+        Found: components["schemas"]["Envelope"] | components["schemas"]["KeyPage"];
+        Infinity: "inf" | "-inf";
+        KeyContents: {
+            elements?: components["schemas"]["Bytes"][] | null;
+            estimate?: number | null;
+            fields?: components["schemas"]["Field"][] | null;
+            members?: components["schemas"]["Bytes"][] | null;
+            scores?: components["schemas"]["Scored"][] | null;
+            type: components["schemas"]["DataType"];
+            value?: components["schemas"]["Bytes"] | null;
+            versions?: components["schemas"]["Bytes"][] | null;
+        };
+        KeyPage: {
+            elements?: components["schemas"]["Bytes"][] | null;
+            estimate?: number | null;
+            expires?: number | null;
+            fields?: components["schemas"]["Field"][] | null;
+            members?: components["schemas"]["Bytes"][] | null;
+            next?: string | null;
+            scores?: components["schemas"]["Scored"][] | null;
+            type: components["schemas"]["DataType"];
+            value?: components["schemas"]["Bytes"] | null;
+            versions?: components["schemas"]["Bytes"][] | null;
+        };
+        Keyspace: {
+            name: string;
+            replication: {
+                [key: string]: number;
+            };
+        };
+        Keyspaces: {
+            keyspaces: components["schemas"]["Keyspace"][];
+        };
+        ListResult: {
+            changed?: number | null;
+            length: number;
+            values: components["schemas"]["Bytes"][];
+        };
+        ListSide: "left" | "right";
+        ListUpdate: {
+            push: {
+                side?: components["schemas"]["ListSide"] | null;
+                values: components["schemas"]["Bytes"][];
+            };
+        } | {
+            pop: {
+                count?: number | null;
+                side?: components["schemas"]["ListSide"] | null;
+            };
+        } | {
+            move: {
+                destination: components["schemas"]["Bytes"];
+                from?: components["schemas"]["ListSide"] | null;
+                to?: components["schemas"]["ListSide"] | null;
+            };
+        } | {
+            set: {
+                index: number | bigint;
+                value: components["schemas"]["Bytes"];
+            };
+        } | {
+            insert: {
+                pivot: components["schemas"]["Bytes"];
+                side?: components["schemas"]["ListSide"] | null;
+                value: components["schemas"]["Bytes"];
+            };
+        } | {
+            remove: {
+                count?: number | null;
+                from?: components["schemas"]["ListSide"] | null;
+                value: components["schemas"]["Bytes"];
+            };
+        } | {
+            trim: {
+                start: number | bigint;
+                stop: number | bigint;
+            };
+        };
+        MapUpdate: {
+            increment?: components["schemas"]["ByName_int64"] | null;
+            remove?: components["schemas"]["Bytes"][];
+            set?: components["schemas"]["ByName_Bytes"] | null;
+        };
+        MultiGet: {
+            keys: components["schemas"]["Bytes"][];
+        };
+        Named_Bytes: {
+            name: components["schemas"]["Bytes"];
+            value: components["schemas"]["Bytes"];
+        };
+        Named_int64: {
+            name: components["schemas"]["Bytes"];
+            value: number | bigint;
+        };
+        Named_Score: {
+            name: components["schemas"]["Bytes"];
+            value: components["schemas"]["Score"];
+        };
+        NewKeyspace: {
+            if_not_exists?: boolean;
+            name: string;
+            replication?: {
+                [key: string]: number;
+            };
+        };
+        NewTable: {
+            if_not_exists?: boolean;
+            name: string;
+            options?: components["schemas"]["TableOptions"];
+        };
+        OnMergeFault: "siblings" | "lww" | "error";
+        PageOrCount: components["schemas"]["KeyPage"] | {
+            count: number;
+        };
+        Policy: "siblings" | "lww" | "typed";
+        Preview: {
+            elements?: components["schemas"]["Bytes"][] | null;
+            estimate?: number | null;
+            expires?: number | null;
+            fields?: components["schemas"]["Field"][] | null;
+            members?: components["schemas"]["Bytes"][] | null;
+            scores?: components["schemas"]["Scored"][] | null;
+            truncated: boolean;
+            type: components["schemas"]["DataType"];
+            value?: components["schemas"]["Bytes"] | null;
+            versions?: components["schemas"]["Bytes"][] | null;
+        };
+        Problem: {
+            acks?: components["schemas"]["Tally"][];
+            code: string;
+            detail: string;
+            effect: string;
+            level?: string | null;
+            missing?: components["schemas"]["Shortfall"][];
+            rebuilding?: string[];
+            retryable: boolean;
+            status: number;
+            title: string;
+            type: string;
+        };
+        ScanPage: {
+            next?: string | null;
+            rows: components["schemas"]["ScanRow"][];
+        };
+        ScanRow: {
+            contents?: components["schemas"]["Preview"] | null;
+            key: components["schemas"]["Bytes"];
+            values?: components["schemas"]["Value"][] | null;
+        };
+        Score: number | components["schemas"]["Infinity"];
+        Scored: {
+            member: components["schemas"]["Bytes"];
+            score: components["schemas"]["Score"];
+        };
+        ScoredPop: {
+            lowest: number;
+        } | {
+            highest: number;
+        };
+        SetUpdate: {
+            add?: components["schemas"]["Bytes"][];
+            pop?: number | null;
+            remove?: components["schemas"]["Bytes"][];
+        };
+        Shortfall: {
+            alive: number;
+            datacenter: string;
+            replicas: number;
+            required: number;
+        };
+        SortedSetUpdate: {
+            add?: components["schemas"]["ByName_Score"] | null;
+            increment?: components["schemas"]["ByName_Score"] | null;
+            pop?: components["schemas"]["ScoredPop"] | null;
+            remove?: components["schemas"]["Bytes"][];
+        };
+        Table: {
+            disk_bytes?: number | null;
+            estimated_rows?: number | null;
+            id: number;
+            name: string;
+            options: components["schemas"]["TableOptions"];
+            replication?: {
+                [key: string]: number;
+            } | null;
+        };
+        TableMerge: {
+            function: string;
+            on_fault?: components["schemas"]["OnMergeFault"];
+        };
+        TableOptions: {
+            compaction?: components["schemas"]["Compaction"];
+            compression?: components["schemas"]["Compression"];
+            default_ttl_ms?: number | null;
+            merge?: components["schemas"]["TableMerge"] | null;
+            policy?: components["schemas"]["Policy"];
+        };
+        Tables: {
+            tables: components["schemas"]["Table"][];
+        };
+        Tally: {
+            acked: number;
+            datacenter: string;
+            replicas: number;
+            required: number;
+        };
+        Touch: {
+            expires?: number | null;
+            key: components["schemas"]["Bytes"];
+            ttl_ms?: number | null;
+        };
+        TouchResult: {
+            changed: boolean;
+            existed: boolean;
+        };
+        Updated: {
+            added: number;
+            incremented?: components["schemas"]["KeyContents"] | null;
+            popped?: components["schemas"]["KeyContents"] | null;
+            removed: number;
+        };
+        "v1.AlterTableSettingsRequest": {
+            reset?: string[];
+            set?: {
+                [key: string]: string;
+            };
+            table: string;
+        };
+        "v1.TableSettingsResponse": {
+            changed: boolean;
+            settings: {
+                [key: string]: string;
+            };
+        };
+        Value: {
+            expires?: number | null;
+            stamp: string;
+            value: components["schemas"]["Bytes"];
+        };
+        Written: {
+            applied: boolean;
+            context?: string | null;
+            stamp: string;
+        };
+        WrittenResult: {
+            ok: components["schemas"]["Written"];
+        } | {
+            error: components["schemas"]["Problem"];
+        };
+        WrittenResults: {
+            results: components["schemas"]["WrittenResult"][];
+        };
+    };
+    responses: never;
+    parameters: never;
+    requestBodies: never;
+    headers: never;
+    pathItems: never;
+}
+export type $defs = Record<string, never>;
+export type operations = Record<string, never>;

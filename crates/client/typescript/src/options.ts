@@ -1,0 +1,31 @@
+/** How many replicas a request waits for. See docs/consistency.md. */
+export type Consistency =
+  | "ANY" | "ONE" | "LOCAL_ONE" | "TWO" | "THREE" | "QUORUM" | "LOCAL_QUORUM" | "EACH_QUORUM" | "ALL"
+  | "SERIAL" | "LOCAL_SERIAL";
+
+/** A table's merge function failed, so that a read returned the table's fallback. */
+export interface MergeFault {
+  function: string;
+  reason: string;
+}
+
+export interface ClientOptions {
+  /** Logs in with `password`. */
+  user?: string;
+  /** The password of `user`, or else the node's `listen.password`. */
+  password?: string;
+  /** Logs in with a token instead. */
+  token?: string;
+  /** The default level of tables. Default: `LOCAL_QUORUM`. */
+  consistency?: Consistency;
+  /** The time limit of a request with its retries. Default: 5,000. */
+  timeoutMs?: number;
+  /** The maximum number of attempts per request. Default: 3. */
+  attempts?: number;
+  /** The size limit of a response or a watch event. Default: 256 MiB. */
+  maxResponseBytes?: number;
+  /** Called for each read on which a merge function failed. Default: a warning on the console. */
+  onMergeFault?: (fault: MergeFault) => void;
+  /** Replaces the global `fetch`, for example to add a client certificate. It must not retry. */
+  fetch?: typeof fetch;
+}

@@ -1,0 +1,38 @@
+import { type Data, keySegment, splitName } from "./encoding.js";
+import type { Consistency } from "./options.js";
+import type { Reply, Request, Transport } from "./transport.js";
+
+/** Addresses requests to one table at one consistency level. */
+export class Scope {
+  readonly keyspace: string;
+  readonly #table: string;
+
+  constructor(
+    readonly transport: Transport,
+    readonly name: string,
+    readonly consistency: Consistency,
+  ) {
+    [this.keyspace, this.#table] = splitName(name);
+  }
+
+  path(route: string): string {
+    return `${route}/${this.keyspace}/${this.#table}`;
+  }
+
+  keyPath(route: string, key: Data): string {
+    return `${this.path(route)}/${keySegment(key)}`;
+  }
+
+  call<T>(request: Request, decode: (reply: Reply) => T): Promise<T> {
+    return this.transport.call({ ...request, query: { ...request.query, consistency: this.consistency } }, decode);
+  }
+
+  async *pages<T extends { next?: string | null }>(request: Request, decode: (reply: Reply) => T): AsyncGenerator<T> {
+    let cursor: string | undefined;
+    do {
+      const page = await this.call({ ...request, query: { limit: 1000, ...request.query, cursor } }, decode);
+      yield page;
+      cursor = page.next ?? undefined;
+    } while (cursor !== undefined);
+  }
+}

@@ -1,0 +1,173 @@
+// Reads and writes of one table.
+
+import { v4 as uuid } from "uuid";
+import { Counter, FieldMap, List, MemberSet, SortedSet } from "./datatypes.js";
+import { bytes, type Data, fromJson, isDotSegment, positive, type Schemas, splitName, toJson } from "./encoding.js";
+import { fromProblem, hasReason, MeridianError } from "./errors.js";
+import { Key } from "./key.js";
+import type { Consistency } from "./options.js";
+import { Row, valuesOf, versioned } from "./row.js";
+import { Scope } from "./scope.js";
+import { json, post } from "./transport.js";
+import { DELETE, type Update, update, write } from "./update.js";
+import { Watch, type WatchOptions } from "./watch.js";
+
+export interface PutOptions {
+  /** In a siblings table, values that this `Row.context` does not cover remain as siblings. */
+  context?: string;
+  /** Default: the table's TTL. */
+  ttlMs?: number;
+  ifAbsent?: boolean;
+}
+
+/** An item of a batch. */
+export interface Write extends Omit<PutOptions, "ifAbsent"> {
+  key: Data;
+  /** Null deletes the key. */
+  value: Data | null;
+  /** In an atomic batch, another `keyspace.table` of the same keyspace. */
+  table?: string;
+}
+
+/** A handle for a table at a consistency level. */
+export class Table {
+  readonly #scope: Scope;
+
+  constructor(scope: Scope) {
+    this.#scope = scope;
+  }
+
+  get name(): string {
+    return this.#scope.name;
+  }
+
+  /** The same table at another level. */
+  at(consistency: Consistency): Table {
+    return new Table(new Scope(this.#scope.transport, this.name, consistency));
+  }
+
+  /** Reads a key's values and the causal context that replaces them. */
+  async get(key: Data): Promise<Row> {
+    if (isDotSegment(key)) return only(await this.multiGet([key]));
+    const { values, context } = await this.#scope.call({ method: "GET", path: this.#scope.keyPath("kv", key) }, versioned);
+    return new Row(bytes(key), values, context);
+  }
+
+  /** Returns false if a condition fails: `ifAbsent`, or at a serial level the context. */
+  async put(key: Data, value: Data, { context, ttlMs, ifAbsent }: PutOptions = {}): Promise<boolean> {
+    if (isDotSegment(key) && !ifAbsent) return only(await this.batch([{ key, value: bytes(value), context, ttlMs }]));
+    return write(this.#scope, key, value, {
+      headers: { "meridian-context": context, "if-none-match": ifAbsent ? "*" : undefined },
+      query: ttlMs === undefined ? {} : { ttl: `${positive("ttlMs", ttlMs)}ms` },
+    });
+  }
+
+  /** Deletes the values that `context` covers, or else those that a read would return. */
+  async delete(key: Data, { context }: Pick<PutOptions, "context"> = {}): Promise<boolean> {
+    if (isDotSegment(key)) return only(await this.batch([{ key, value: null, context }]));
+    return write(this.#scope, key, DELETE, { headers: { "meridian-context": context } });
+  }
+
+  /**
+   * Reads a key, passes its values to `change`, and stores the result in their place. `change` runs
+   * again if the key changed meanwhile, so it should have no side effects. The key keeps its expiry.
+   * After an error with an `unknown` effect, the change was applied once or not at all.
+   */
+  async update<T extends Update>(key: Data, change: (siblings: Uint8Array[]) => T | Promise<T>): Promise<T> {
+    return update(this.#scope, bytes(key), change);
+  }
+
+  /** Expires a key of any type after `ttlMs`, or never. Returns whether it exists. */
+  async touch(key: Data, ttlMs: number | null): Promise<boolean> {
+    const body = { key: toJson(key), ttl_ms: ttlMs === null ? undefined : positive("ttlMs", ttlMs) };
+    const request = post<"Touch">(`${this.#scope.path("kv")}:touch`, body);
+    return (await this.#scope.call({ ...request, write: "once" }, json<"TouchResult">)).existed;
+  }
+
+  /** Reads several keys. Returns the row or the error of each, in order. */
+  async multiGet(keys: readonly Data[]): Promise<(Row | MeridianError)[]> {
+    if (keys.length === 0) return [];
+    const names = keys.map(bytes);
+    const request = post<"MultiGet">(`${this.#scope.path("kv")}:mget`, { keys: keys.map(toJson) });
+    const rows = (await this.#scope.call(request, json<"EnvelopeResults">)).results.map((it, index) =>
+      "ok" in it ? new Row(names[index]!, valuesOf(it.ok.values), it.ok.context ?? undefined) : fromProblem(it.error),
+    );
+    const unread = names.filter((_, index) => hasReason(rows[index], "answer_full"));
+    if (unread.length === names.length) return rows;
+    const rest = await this.multiGet(unread);
+    return rows.map((row) => (hasReason(row, "answer_full") ? rest.shift()! : row));
+  }
+
+  /** Applies each write on its own. Returns the result of `put` or the error of each. */
+  batch(writes: readonly Write[]): Promise<(boolean | MeridianError)[]> {
+    return this.#batch(writes, false);
+  }
+
+  /** Applies all writes or none. Readers may see some before the others. */
+  async atomicBatch(writes: readonly Write[]): Promise<void> {
+    await this.#batch(writes, true);
+  }
+
+  async #batch(writes: readonly Write[], atomic: boolean): Promise<(boolean | MeridianError)[]> {
+    if (writes.length === 0) return [];
+    const items = writes.map(({ key, value, context, ttlMs, table = this.name }): Schemas["BatchItem"] => {
+      const [keyspace, name] = splitName(table);
+      if (keyspace !== this.#scope.keyspace) throw new RangeError("a batch cannot span keyspaces");
+      return {
+        table: table === this.name ? undefined : name,
+        key: toJson(key),
+        value: value === null ? null : toJson(value),
+        context,
+        ttl_ms: ttlMs === undefined ? undefined : positive("ttlMs", ttlMs),
+        write_id: uuid(),
+      };
+    });
+    const request = post<"Batch">(`${this.#scope.path("kv")}:batch`, { items, atomic });
+    return this.#scope.call({ ...request, write: "repeatable" }, (reply) =>
+      json<"WrittenResults">(reply).results.map((it) => ("ok" in it ? it.ok.applied : fromProblem(it.error, reply.isRepeat))),
+    );
+  }
+
+  /** All rows whose key has the prefix, in token order, fetched page by page. */
+  async *scan(prefix: Data = "", { pageRows = 1000 } = {}): AsyncGenerator<Row> {
+    const query = { prefix: bytes(prefix), limit: pageRows, values: true };
+    for await (const page of this.#scope.pages({ method: "GET", path: this.#scope.path("kv"), query }, json<"ScanPage">)) {
+      for (const it of page.rows) yield new Row(fromJson(it.key), valuesOf(it.values), undefined, it.contents ?? undefined);
+    }
+  }
+
+  /** Watches a key, a prefix or the whole table. Every write after this call resolves is reported. */
+  watch(options: WatchOptions = {}): Promise<Watch> {
+    return Watch.open(this.#scope, options);
+  }
+
+  /** The counter at a key of a typed table, or in a field of its map. */
+  counter(key: Data, field?: Data): Counter {
+    return new Counter(new Key(this.#scope, "counters", key, field));
+  }
+
+  /** The set at a key of a typed table, or in a field of its map. */
+  set(key: Data, field?: Data): MemberSet {
+    return new MemberSet(new Key(this.#scope, "sets", key, field));
+  }
+
+  /** The sorted set at a key of a typed table, or in a field of its map. */
+  sortedSet(key: Data, field?: Data): SortedSet {
+    return new SortedSet(new Key(this.#scope, "sorted-sets", key, field));
+  }
+
+  /** The map at a key of a typed table. */
+  map(key: Data): FieldMap {
+    return new FieldMap(new Key(this.#scope, "maps", key));
+  }
+
+  /** The list at a key of a typed table. */
+  list(key: Data): List {
+    return new List(new Key(this.#scope, "lists", key));
+  }
+}
+
+function only<T>([result]: (T | MeridianError)[]): T {
+  if (result instanceof MeridianError) throw result;
+  return result!;
+}

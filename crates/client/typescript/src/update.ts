@@ -1,0 +1,75 @@
+// Writes of one key, and read-modify-write on top of them (ADR 0057).
+
+import { v4 as uuid } from "uuid";
+import { bytes, type Data } from "./encoding.js";
+import { hasReason, MeridianError } from "./errors.js";
+import { type Versioned, versioned } from "./row.js";
+import type { Scope } from "./scope.js";
+import { PAUSE_MS, type Request, sleep } from "./transport.js";
+
+const MAX_PAUSE_MS = 250;
+
+/** Returned by the function of `Table.update` to delete the key. */
+export const DELETE: unique symbol = Symbol("delete");
+/** Returned by the function of `Table.update` to write nothing. */
+export const KEEP: unique symbol = Symbol("keep");
+export type Update = Data | typeof DELETE | typeof KEEP;
+
+/** Returns false only if a condition failed and no attempt can have taken effect. */
+export async function write(
+  scope: Scope,
+  key: Data,
+  value: Data | typeof DELETE,
+  { headers, query }: Pick<Request, "headers" | "query">,
+): Promise<boolean> {
+  const request: Request = {
+    ...(value === DELETE ? { method: "DELETE" } : { method: "PUT", body: bytes(value), query }),
+    path: scope.keyPath("kv", key),
+    headers: { ...headers, "idempotency-key": uuid() },
+    // A replaced version never returns, but a created key can be absent again.
+    write: headers?.["if-none-match"] ? "once" : "repeatable",
+  };
+  try {
+    return await scope.call(request, ({ status }) => {
+      if (status === 204) return true;
+      throw new MeridianError("bad_response", `a write was answered with HTTP ${status}`, { effect: "unknown" });
+    });
+  } catch (error) {
+    if (hasReason(error, "condition_failed")) return false;
+    throw error;
+  }
+}
+
+export async function update<T extends Update>(
+  scope: Scope,
+  key: Data,
+  change: (siblings: Uint8Array[]) => T | Promise<T>,
+): Promise<T> {
+  const deadline = performance.now() + scope.transport.timeoutMs;
+  for (let pause = PAUSE_MS; ; pause = Math.min(2 * pause, MAX_PAUSE_MS)) {
+    const read = await scope.call({ method: "GET", path: scope.keyPath("kv", key) }, versioned);
+    const result = await change(read.values.map((it) => it.data));
+    if (await replace(scope, key, read, result)) return result;
+    const jittered = Math.random() * pause;
+    if (performance.now() + jittered >= deadline) {
+      throw new MeridianError("conflict", "other writers kept changing the key", { retryable: true });
+    }
+    await sleep(jittered);
+  }
+}
+
+async function replace(scope: Scope, key: Data, { values, etags }: Versioned, value: Update): Promise<boolean> {
+  if (value === KEEP) return true;
+  if (values.length === 0) return value === DELETE || write(scope, key, value, { headers: { "if-none-match": "*" } });
+  const headers = { "if-match": etags.join(",") };
+  if (values.length === 1) {
+    try {
+      return await write(scope, key, value, { headers, query: { ttl: "keep" } });
+    } catch (error) {
+      // A merge function can show several stored values as one.
+      if (!hasReason(error, "siblings")) throw error;
+    }
+  }
+  const expires = Math.max(...values.map((it) => it.expiresMs ?? Infinity));
+  return write(scope, key, value, { headers, query: Number.isSafeInteger(expires) ? { expires } : { ttl: "never" } });
+}

@@ -1,0 +1,191 @@
+// Streams changes as server-sent events. `EventSource` could neither log in nor change nodes.
+
+import { createParser, type EventSourceMessage } from "eventsource-parser";
+import { type Data, fromJson, type Schemas } from "./encoding.js";
+import { fromFailure, fromProblem, MeridianError } from "./errors.js";
+import type { MergeFault } from "./options.js";
+import { type Value, valuesOf } from "./row.js";
+import type { Scope } from "./scope.js";
+import { PAUSE_MS, type Request, sleep, type Transport } from "./transport.js";
+
+/** Several missed heartbeats. */
+const SILENCE_MS = 15_000;
+
+export interface WatchOptions {
+  key?: Data;
+  prefix?: Data;
+  /** Resumes after this `Checkpoint.cursor`. */
+  cursor?: string;
+  /** Delivers the existing keys too. */
+  initial?: boolean;
+}
+
+/** The state of a key after one or more writes. */
+export interface Change {
+  type: "change";
+  key: Uint8Array;
+  deleted: boolean;
+  /** Its value or siblings, in a table that is not typed. */
+  values: Value[];
+  /** Its first 1,000 elements, in a typed table. */
+  contents?: Schemas["KeyPage"];
+  mergeFault?: MergeFault;
+}
+
+/** A position from which a watch can resume, on any node. */
+export interface Checkpoint {
+  type: "checkpoint";
+  cursor: string;
+  /** False until all existing keys that `initial` asked for have been delivered. */
+  initialDone: boolean;
+}
+
+export type WatchEvent = Change | Checkpoint;
+
+/** The OpenAPI document does not describe the data of events. */
+interface ChangeJson {
+  key: Schemas["Bytes"];
+  deleted: boolean;
+  values?: Schemas["Value"][];
+  contents?: Schemas["KeyPage"];
+  merge_fault?: MergeFault;
+}
+
+/** One response. It is read only on demand, so a slow consumer holds the node back. */
+class Connection {
+  readonly messages: EventSourceMessage[] = [];
+  readonly #decoder = new TextDecoder();
+  readonly #parser;
+  readonly #reader;
+
+  constructor(response: Response, readonly endpoint: string, maxBufferSize: number) {
+    if (!response.body || !response.headers.get("content-type")?.startsWith("text/event-stream")) {
+      throw new MeridianError("bad_response", `${endpoint} sent no event stream`);
+    }
+    this.#reader = response.body.getReader();
+    this.#parser = createParser({
+      maxBufferSize,
+      onEvent: (message) => this.messages.push(message),
+      onError: (cause) => {
+        if (cause.type !== "max-buffer-size-exceeded") return;
+        throw new MeridianError("bad_response", "an event exceeds maxResponseBytes", { cause });
+      },
+    });
+  }
+
+  async read(): Promise<void> {
+    const timer = setTimeout(() => this.close(), SILENCE_MS);
+    const { done, value } = await this.#reader.read().finally(() => clearTimeout(timer));
+    if (done) throw new Error("the stream ended or fell silent");
+    this.#parser.feed(this.#decoder.decode(value, { stream: true }));
+  }
+
+  close(): void {
+    // Cancelling a broken stream only repeats its error.
+    this.#reader.cancel().catch(() => undefined);
+  }
+}
+
+/**
+ * Delivers the latest state of each changed key at least once, and resumes on another endpoint by
+ * itself. If none is available it throws, and can be iterated again. Leaving the loop closes it.
+ */
+export class Watch implements AsyncIterableIterator<WatchEvent> {
+  readonly #closed = new AbortController();
+  readonly #transport: Transport;
+  readonly #request: Request;
+  #cursor: string | undefined;
+  #connection: Connection | undefined;
+  #previous: Promise<unknown> = Promise.resolve();
+
+  private constructor(scope: Scope, { key, prefix, cursor, initial }: WatchOptions) {
+    if (key !== undefined && prefix !== undefined) throw new RangeError("give a key or a prefix, not both");
+    const path = key === undefined ? scope.path("watch") : scope.keyPath("watch", key);
+    this.#transport = scope.transport;
+    this.#request = { method: "GET", path, query: { prefix, initial } };
+    this.#cursor = cursor;
+  }
+
+  static async open(scope: Scope, options: WatchOptions): Promise<Watch> {
+    const watch = new Watch(scope, options);
+    await watch.#connect();
+    return watch;
+  }
+
+  #connect(): Promise<Connection> {
+    return this.#transport.retry(
+      { ...this.#request, headers: { "last-event-id": this.#cursor } },
+      async (response, { endpoint }) => {
+        const connection = new Connection(response, endpoint, this.#transport.maxResponseBytes);
+        // A new watch reports the writes after its first checkpoint.
+        while (this.#cursor === undefined && connection.messages.length === 0) await connection.read();
+        this.#connection = connection;
+        return connection;
+      },
+      this.#closed.signal,
+    );
+  }
+
+  next(): Promise<IteratorResult<WatchEvent, undefined>> {
+    // Overlapping calls take turns, as in a generator.
+    const result = this.#previous.then(async () => {
+      try {
+        return { value: await this.#receive() };
+      } catch (error) {
+        if (this.#closed.signal.aborted) return this.return();
+        throw error;
+      }
+    });
+    this.#previous = result.catch(() => undefined);
+    return result;
+  }
+
+  async #receive(): Promise<WatchEvent> {
+    for (let failures = 0; ; ) {
+      const connection = this.#connection ?? (await this.#connect());
+      this.#closed.signal.throwIfAborted();
+      try {
+        const message = connection.messages.shift();
+        const event = message && decode(message);
+        if (event?.type === "checkpoint") this.#cursor = event.cursor;
+        if (event) return event;
+        if (!message) await connection.read();
+        // A heartbeat shows that the connection works.
+        if (connection.messages.length === 0) failures = 0;
+      } catch (cause) {
+        connection.close();
+        this.#connection = undefined;
+        const error = fromFailure(cause, connection.endpoint, "not_applied");
+        if (!error.retryable || this.#closed.signal.aborted) throw error;
+        this.#transport.avoid(connection.endpoint);
+        if (++failures > this.#transport.attempts) throw error;
+        await sleep(PAUSE_MS * failures);
+      }
+    }
+  }
+
+  /** Ends the iteration, even while it waits for an event. */
+  close(): void {
+    this.#closed.abort();
+    this.#connection?.close();
+  }
+
+  return(): Promise<IteratorReturnResult<undefined>> {
+    this.close();
+    return Promise.resolve({ done: true, value: undefined });
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+}
+
+function decode({ event, id, data }: EventSourceMessage): WatchEvent | undefined {
+  if (event === "failure") throw fromProblem(JSON.parse(data) as Schemas["Problem"]);
+  if (event === "checkpoint" && id !== undefined) {
+    return { type: event, cursor: id, initialDone: (JSON.parse(data) as { initial_done: boolean }).initial_done };
+  }
+  if (event !== "change") return undefined;
+  const { key, deleted, values, contents, merge_fault } = JSON.parse(data) as ChangeJson;
+  return { type: event, key: fromJson(key), deleted, values: valuesOf(values), contents, mergeFault: merge_fault };
+}

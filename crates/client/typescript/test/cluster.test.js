@@ -1,0 +1,123 @@
+// The client against a real node, which all these tests share.
+
+import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
+import { after, test } from "node:test";
+import { build } from "esbuild";
+import { chromium } from "playwright-core";
+import { startCluster } from "../../../../tests/console/cluster.js";
+import { generateTypes, TYPES_FILE } from "../scripts/types.js";
+import { CASES, runCase } from "./conformance.js";
+import { Client, ENTRY, KEEP, PATIENCE_MS, text } from "./installed.js";
+import { forwardTo, serve } from "./servers.js";
+
+const cluster = await startCluster("one-node");
+after(() => cluster.stop());
+const endpoint = new URL(cluster.url).origin;
+const connect = (endpoints, options) => new Client(endpoints, { timeoutMs: PATIENCE_MS, ...options });
+const client = connect(endpoint);
+const increment = (siblings) => String(siblings.reduce((sum, it) => sum + Number(text(it)), 1));
+
+for (const it of CASES) test(`conformance: ${it.name}`, () => runCase(client, it));
+
+test("src/openapi.ts is current; if not, run `npm run generate`", async () => {
+  assert.equal(await readFile(TYPES_FILE, "utf8"), await generateTypes(endpoint));
+});
+
+test("concurrent updates each count once", async () => {
+  for (const policy of ["siblings", "lww", "typed"]) {
+    const table = await client.createTable(`app.${policy}`, { policy });
+    const results = await Promise.all(Array.from({ length: 6 }, () => table.update("n", increment)));
+    assert.deepEqual(results.sort(), ["1", "2", "3", "4", "5", "6"]);
+  }
+});
+
+test("an update of large siblings keeps their latest expiry", async () => {
+  const table = await client.createTable("app.expiring");
+  await table.put("n", "10".padEnd(3 << 20), { ttlMs: 1e6 });
+  await table.put("n", "20", { ttlMs: 2e6 });
+  assert.equal(await table.update("n", async () => KEEP), KEEP);
+  await assert.rejects(table.update("n", () => undefined), TypeError);
+  const row = await table.get("n");
+  assert.throws(() => row.value, { reason: "siblings" });
+  await table.update("n", increment);
+  const values = (await table.get("n")).values.map((it) => [text(it.data), it.expiresMs]);
+  assert.deepEqual(values, [["31", Math.max(...row.values.map((it) => it.expiresMs))]]);
+});
+
+test("a table gets its options, and a failed merge is reported", async () => {
+  const faults = [];
+  const options = { merge: "union-json", onMergeFault: "lww", defaultTtlMs: 1e6, settings: { block_size: "16KiB" } };
+  const table = await connect(endpoint, { onMergeFault: (it) => faults.push(it) }).createTable("app.merged", options);
+  assert.match(await cluster.meridian("table", "describe", table.name), /16KiB/);
+  for (const value of ["[1]", "[2]"]) await table.put("k", value);
+  assert.equal(await table.update("k", ([merged]) => text(merged)), "[1,2]");
+  await table.put("k", "{}");
+  const row = await table.get("k");
+  assert.deepEqual([row.text, typeof row.values[0].expiresMs], ["{}", "number"]);
+  assert.deepEqual(faults, [{ function: "union-json", reason: "the function rejected the values: not a JSON array" }]);
+});
+
+test("collections span pages, and scores can be infinite", async () => {
+  const table = await client.createTable("app.large", { policy: "typed" });
+  await table.set("m", "s").add(...Array.from({ length: 1100 }, (_, number) => String(number)));
+  assert.equal((await table.set("m", "s").members()).length, 1100);
+  assert.equal((await table.map("m").fields()).length, 1);
+  await table.sortedSet("z").add({ top: Infinity, bottom: -Infinity });
+  assert.deepEqual((await table.sortedSet("z").range({ min: -Infinity })).map((it) => it[1]), [-Infinity, Infinity]);
+  await table.list("l").push(["a", "b"]);
+  assert.equal(await table.list("l").count(), 2);
+});
+
+test("a write whose response is lost applies once", async (t) => {
+  let writes = 0;
+  const proxy = await serve(t, forwardTo(endpoint, ({ method }) => method !== "GET" && writes++ % 2 === 0));
+  await client.createTable("app.lossy");
+  const typed = await client.createTable("app.lossy-typed", { policy: "typed" });
+  const table = connect(proxy.url).table("app.lossy");
+  await table.put("n", "10");
+  await table.batch([{ key: "n", value: "20" }]);
+  await table.atomicBatch([{ key: "n", value: "40" }, { key: "n", value: "5", table: typed.name }]);
+  await table.update("n", increment);
+  assert.deepEqual([(await table.get("n")).text, writes], ["71", 8]);
+  await assert.rejects(connect(proxy.url).table(typed.name).counter("n").increment(), { effect: "unknown" });
+  assert.deepEqual([await typed.counter("n").get(), writes], [6n, 9]);
+});
+
+test("a watch resumes at the next endpoint without a gap", async (t) => {
+  const proxy = await serve(t, forwardTo(endpoint));
+  const table = await client.createTable("app.watched");
+  const watch = await connect([proxy.url, endpoint]).table(table.name).watch({ key: "a/b" });
+  proxy.stop();
+  await table.put("a/b", "missed");
+  const seen = [];
+  for await (const event of watch) {
+    if (event.type !== "change") continue;
+    seen.push(text(event.values[0].data));
+    setImmediate(() => watch.close());
+  }
+  assert.equal(seen[0], "missed");
+  await assert.rejects(client.table("app.none").watch(), { reason: "unknown_table" });
+});
+
+test("the package works in a browser", async (t) => {
+  const bundle = await build({ entryPoints: [ENTRY], bundle: true, format: "esm", platform: "browser", write: false });
+  const site = await serve(t, (request, response) => {
+    if (request.url.startsWith("/v1/")) forwardTo(endpoint)(request, response);
+    else if (request.url === "/") response.setHeader("content-type", "text/html").end("<!doctype html>");
+    else response.setHeader("content-type", "text/javascript").end(bundle.outputFiles[0].text);
+  });
+  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM });
+  t.after(() => browser.close());
+  const page = await browser.newPage();
+  await page.goto(site.url, { timeout: PATIENCE_MS });
+  const seen = await page.evaluate(async ([url, timeoutMs]) => {
+    const { Client, text } = await import("/client.js");
+    const table = await new Client(url, { timeoutMs }).createTable("app.browser");
+    for (const value of ["a", "b"]) await table.put("é/../k", value);
+    const watch = await table.watch();
+    await table.update("é/../k", (siblings) => siblings.map(text).sort().join());
+    for await (const { key, values } of watch) if (values?.length === 1) return [key, values[0].data].map(text);
+  }, [site.url, PATIENCE_MS]);
+  assert.deepEqual(seen, ["é/../k", "a,b"]);
+});

@@ -1,0 +1,12 @@
+// The package, as `check` has installed it into an empty application.
+
+import assert from "node:assert/strict";
+import { createRequire } from "node:module";
+
+const application = process.env.MERIDIAN_APPLICATION ?? assert.fail("run the tests through `check`");
+
+export const ENTRY = createRequire(`${application}/`).resolve("meridian-client");
+export const { Client, DELETE, KEEP, Row, text } = await import(ENTRY);
+
+/** Fails a test that hangs; no result depends on it. */
+export const PATIENCE_MS = 60_000;

@@ -1,0 +1,101 @@
+// Outcomes that a real cluster does not produce on demand.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Client, PATIENCE_MS } from "./installed.js";
+import { serve } from "./servers.js";
+
+const problem = (title, effect = "not_applied", retryable = true) => ({ code: "MER-9999", title, effect, retryable });
+const answer = (body, status = 200, headers = {}) => (response) => response.writeHead(status, headers).end(JSON.stringify(body));
+const refuse = (...args) => answer(problem(...args), 500, { "meridian-error": "MER-9999" });
+const stream = (events) => (response) => response.setHeader("content-type", "text/event-stream").end(events);
+const LOST = (response) => response.destroy();
+const FOUND = answer(1, 200, { etag: '"1"', "meridian-stamp": "1.0" });
+const MISSING = answer({}, 404, { "meridian-error": "MER-0006" });
+const STORED = answer(undefined, 204);
+
+async function start(t, ...script) {
+  const requests = [];
+  const server = await serve(t, (request, response) => (script[requests.push(request) - 1] ?? STORED)(response));
+  return { ...server, requests };
+}
+
+const table = (nodes, options) => new Client(nodes.map((it) => it.url), { timeoutMs: PATIENCE_MS, ...options }).table("app.kv");
+
+test("an update that may have been applied is not run again", async (t) => {
+  for (const script of [[FOUND, LOST, refuse("condition_failed", "not_applied", false)], [MISSING, LOST]]) {
+    const node = await start(t, ...script);
+    await assert.rejects(table([node]).update("k", () => "v"), { effect: "unknown" });
+    assert.equal(node.requests.length, script.length);
+  }
+});
+
+test("an increment moves on only while nothing can have been applied", async (t) => {
+  const nodes = [await start(t), await start(t, refuse("stopping")), await start(t, answer("", 502)), await start(t)];
+  nodes[0].stop();
+  await assert.rejects(table(nodes).counter("n").increment(), { reason: "bad_response", effect: "unknown" });
+  assert.deepEqual(nodes.map((it) => it.requests.length), [0, 1, 1, 0]);
+});
+
+test("after a timeout the same node gets the same write id and login", async (t) => {
+  const nodes = [await start(t, refuse("timeout", "unknown")), await start(t)];
+  await table(nodes, { user: "ann", password: "hörse" }).put("k", "v");
+  const [first, second] = nodes[0].requests.map((it) => it.headers);
+  assert.deepEqual(second, first);
+  assert.ok(first["idempotency-key"]);
+  assert.equal(first.authorization, `Basic ${Buffer.from("ann:hörse").toString("base64")}`);
+});
+
+test("an item that fails in a repeated batch may have been applied", async (t) => {
+  const failed = answer({ results: [{ error: problem("unavailable") }] });
+  const kv = table([await start(t, failed, LOST, failed)]);
+  for (const effect of ["not_applied", "unknown"]) assert.equal((await kv.batch([{ key: "k", value: "v" }]))[0].effect, effect);
+});
+
+test("a multi-get asks again for keys that did not fit", async (t) => {
+  const ok = (value) => ({ ok: { values: [{ value }] } });
+  const node = await start(t, answer({ results: [ok("1"), { error: problem("answer_full") }] }), answer({ results: [ok("2")] }));
+  assert.deepEqual((await table([node]).multiGet(["a", "b"])).map((it) => it.text), ["1", "2"]);
+});
+
+test("responses are limited in size and time", async (t) => {
+  const large = "x".repeat(200);
+  const kv = table([await start(t, answer(large), stream(`data: ${large}`))], { maxResponseBytes: 100 });
+  await assert.rejects(kv.get("k"), /maxResponseBytes/);
+  await assert.rejects(kv.watch(), /maxResponseBytes/);
+  const hung = await serve(t, (_, response) => response.write("x"));
+  await assert.rejects(table([hung], { timeoutMs: 50 }).get("k"), { reason: "no_answer", effect: "not_applied" });
+});
+
+test("a watch throws when its streams keep breaking, and can go on from its cursor", async (t) => {
+  const expired = stream(`event: failure\ndata: ${JSON.stringify(problem("cursor_expired", "not_applied", false))}\n\n`);
+  const node = await start(t, stream("event: other\ndata: ?\n\nid: c1\nevent: checkpoint\ndata: {}\n\n"), stream(""), expired);
+  const watch = await table([node], { attempts: 1 }).watch();
+  assert.equal((await watch.next()).value.cursor, "c1");
+  await assert.rejects(watch.next(), { reason: "no_answer" });
+  await assert.rejects(watch.next(), { reason: "cursor_expired" });
+  assert.deepEqual(node.requests.map((it) => it.headers["last-event-id"]), [undefined, "c1", "c1"]);
+});
+
+test("bad arguments send nothing", async (t) => {
+  const node = await start(t);
+  const kv = table([node]);
+  for (const call of [
+    () => new Client("localhost:8001"),
+    () => new Client(node.url).table("app.kv/.."),
+    () => kv.get(""),
+    () => kv.get("\ud800"),
+    () => kv.put(".", null),
+    () => kv.put("k", "v", { context: "a\nb" }),
+    () => kv.update("..", () => "v"),
+    () => kv.touch("k"),
+    () => kv.batch([{ key: "k" }]),
+    () => kv.atomicBatch([{ key: "k", value: "v", table: "other.kv" }]),
+    () => kv.counter("n").increment(2 ** 53),
+    () => kv.counter("n").increment(2n ** 63n),
+    () => kv.list("l").remove("v", NaN),
+  ]) {
+    await assert.rejects(async () => call(), { name: /^(Type|Range)Error$/ }, String(call));
+  }
+  assert.equal(node.requests.length, 0);
+});
