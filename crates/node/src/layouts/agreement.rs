@@ -5,10 +5,10 @@
 //! 2. Every replica has synced with the others since then. A write that an earlier quorum
 //!    acknowledged is then on all replicas.
 //!
-//! An unreachable node may hold older layouts, so the change waits for it. A partitioned
-//! datacenter therefore cannot change a replication factor.
+//! An unreachable node may hold older layouts, so the change waits for it unless
+//! [`Agreement::is_needed`] says that those are harmless.
 
-use meridian_topology::Placement;
+use meridian_topology::{Placement, Transition};
 use meridian_types::{DcId, Epoch, KeyspaceId, NodeId};
 
 use super::message::MovesRequest;
@@ -26,6 +26,17 @@ impl Agreement {
     #[must_use]
     pub fn new(keyspace: KeyspaceId, layouts: Vec<(DcId, Epoch)>, nodes: Vec<NodeId>) -> Self {
         Self { keyspace, request: MovesRequest::Knows { keyspace, layouts }, pending: nodes }
+    }
+
+    /// Whether a step of `own` could leave two majorities that do not meet. Seals order the steps
+    /// within a datacenter, and majorities across datacenters meet if they are one step apart.
+    #[must_use]
+    pub fn is_needed<'a>(
+        own: &Transition,
+        mut others: impl Iterator<Item = &'a Transition>,
+    ) -> bool {
+        let has_stepped = |layout: &Transition| layout.resized() > Epoch(0);
+        others.any(|other| has_stepped(other) || has_stepped(own) && other.replicas() != Some(0))
     }
 
     /// The request to send to the pending nodes.

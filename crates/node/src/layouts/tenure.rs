@@ -120,11 +120,13 @@ impl Tenure {
         self.lost &= self.lacks(scene).is_some();
     }
 
-    /// Whether others may rely on it as soon as the vnode has moved.
+    /// Whether the vnode may move. A replica that still rebuilds refuses the reads that it cannot
+    /// serve, as after a lost disk, so waiting for its rebuild only keeps the vnode available.
     #[must_use]
     pub fn is_ready(&self, scene: Scene<'_>) -> bool {
         let target = scene.ownership.target;
-        !self.lost && target.is_some_and(|target| self.gate.complete >= target.since)
+        (!self.lost || !scene.ownership.held.contains(scene.me))
+            && target.is_some_and(|target| self.gate.complete >= target.since)
     }
 
     /// The target as a member of which it still lacks what was there before; `None` if it lacks nothing,
@@ -158,7 +160,8 @@ impl Tenure {
             self.pulled |= bit(place);
         }
         if scene.is_enough(self.pulled) {
-            (self.gate.complete, self.lost) = (target, scene.must_be_proven());
+            // A dead node may have acknowledged writes together with other datacenters, so its heir rebuilds.
+            (self.gate.complete, self.lost) = (target, scene.inherits_from_the_gone());
         }
     }
 }
@@ -175,25 +178,33 @@ impl Scene<'_> {
         self.ownership.leaving().any(|node| self.gone.contains(&node))
     }
 
-    /// Whether what it has pulled may lack what was acknowledged with the help of other datacenters: it is
-    /// then as a replica whose disk was replaced, and rule 10 says when it has everything. Otherwise it has
-    /// the place of one that had it.
-    fn must_be_proven(&self) -> bool {
-        let joins = !self.ownership.held.contains(self.me);
-        self.inherits_from_the_gone() || joins && self.ownership.is_resized()
-    }
-
     /// Whether it is enough to have pulled from these places. What was acknowledged without the target is
     /// at one of them, and nothing more will be.
     fn is_enough(&self, pulled: u16) -> bool {
         let held = self.ownership.held.nodes;
         let is_open = |place: usize, node| pulled & bit(place) == 0 && !self.gone.contains(node);
         let leaving = |node: &NodeId| self.ownership.leaving().any(|leaving| leaving == *node);
-        let waits = (0..).zip(held).any(|(place, node)| leaving(node) && is_open(place, node));
+        // A position that ends needs no handover.
+        let is_taken = self.ownership.arriving().any(|node| !self.ownership.held.contains(node));
+        let waits =
+            is_taken && (0..).zip(held).any(|(place, node)| leaving(node) && is_open(place, node));
         // The others must not be a majority by themselves.
         let others = held.len() - pulled.count_ones() as usize;
         !waits && (!self.needs_majority() || 2 * others <= held.len())
     }
+}
+
+/// Whether a vnode may move although these arriving replicas are not ready. When the replication
+/// factor changes, a minority of those that stay may be left behind, like any replica that is down.
+pub(super) fn may_move_without(ownership: Ownership<'_>, unready: &[NodeId]) -> bool {
+    let width = ownership.target.map_or(0, |target| target.nodes.len());
+    2 * unready.len() < width && unready.iter().all(|node| ownership.held.contains(*node))
+}
+
+/// Whether an old copy may be dropped although this many owners have not pulled it. Repair brings
+/// them its last writes from the others.
+pub(super) fn may_drop_without(ownership: Ownership<'_>, owners: usize) -> bool {
+    owners == 0 || 2 * owners < ownership.held.nodes.len()
 }
 
 /// A list has at most 16 nodes (`KeyspaceMap::MAX_REPLICAS`).

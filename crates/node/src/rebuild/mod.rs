@@ -231,6 +231,14 @@ impl Rebuild {
         self.lacking.get(&(keyspace, vnode)).is_some_and(|lack| lack.todo.contains(&peer))
     }
 
+    /// Whether every peer that a vnode must still be pulled from is unreachable.
+    #[must_use]
+    pub fn is_blocked(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
+        self.lacking
+            .get(&(keyspace, vnode))
+            .is_some_and(|lack| !lack.todo.is_empty() && lack.todo.is_disjoint(&self.up))
+    }
+
     /// How many vnodes lack something.
     #[must_use]
     pub fn lacking(&self) -> usize {

@@ -9,7 +9,7 @@ use meridian_node::{
     Node, NodeAction, NodeEvent, RebuildEvent,
 };
 use meridian_store::{GroupHint, HintId, Store};
-use meridian_types::{KeyspaceId, Millis, NodeId};
+use meridian_types::{KeyspaceId, Millis, NodeId, ReadClass};
 
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Host, Spawner, millis};
@@ -173,7 +173,16 @@ impl ControlLoop {
         let watched = self.node.steward().progress(keyspace);
         let a_minute = watched.and_then(|progress| progress.a_minute);
         let own = Own { a_minute, ..self.plane.migration.own_part(keyspace) };
-        Report { own, ..self.node.moves().report(keyspace) }
+        Report { own, ..self.moves_report(keyspace) }
+    }
+
+    fn moves_report(&self, keyspace: KeyspaceId) -> Report {
+        self.node.moves().report(keyspace, &|vnode| {
+            let standing = self.plane.store.standing(keyspace, vnode);
+            self.node.rebuild().is_blocked(keyspace, vnode)
+                && standing.answers(ReadClass::Local)
+                && standing.answers(ReadClass::Global)
+        })
     }
 
     fn take(&mut self, event: ControlEvent) {
@@ -253,7 +262,7 @@ impl ControlLoop {
                 NodeAction::Steward(StewardAction::Ask { node, keyspace })
                     if node == self.plane.env.id() =>
                 {
-                    let report = self.node.moves().report(keyspace);
+                    let report = self.moves_report(keyspace);
                     self.plane.env.control().tell_steward(StewardEvent::Reported {
                         node,
                         keyspace,

@@ -315,6 +315,60 @@ fn replicas_compare_before_the_others_go() {
     assert!(acked.iter().all(|key| cluster.copies(key) == 3));
 }
 
+#[test]
+fn the_factor_changes_while_a_node_is_down() {
+    let dcs = [(DcId(1), "dc", 6), (DcId(2), "far", 3)];
+    let level = ConsistencyLevel::Quorum;
+    for (far, down, factors) in [(0, 2, &[5, 2, 3][..]), (3, 2, &[4]), (3, 8, &[2])] {
+        let replication = &[("dc", 3), ("far", far)][..1 + usize::from(far > 0)];
+        let mut cluster = Cluster::replicated(&dcs, replication, SyncPolicy::default());
+        cluster.world.pass(5_000);
+        cluster.stop(NodeId(down));
+        cluster.world.pass(5_000);
+        keys().for_each(|key| cluster.put(1, &key, "value", level));
+        let mut clients = Checked::new(1, ConsistencyLevel::LocalQuorum);
+        for factor in factors {
+            cluster.replicate(1, "dc", *factor);
+            (0..8).for_each(|_| clients.work(&cluster, far > 0));
+            cluster.arrive(1, "dc");
+            assert!(keys().all(|key| cluster.get(3, &key, level) == ["value"]), "{factor}");
+        }
+        cluster.start(NodeId(down), 1);
+        cluster.world.pass(1_000);
+        assert!(keys().all(|key| cluster.get(down, &key, level) == ["value"]));
+        cluster.world.pass(60_000);
+        let copies = usize::from(far + factors[factors.len() - 1]);
+        assert!(keys().all(|key| cluster.copies(&key) == copies), "{factors:?}");
+    }
+}
+
+#[test]
+fn a_node_is_emptied_while_another_is_down() {
+    use meridian_topology::plan::{Edit, Knowledge};
+    let dcs = [(DcId(1), "dc", 3), (DcId(2), "far", 3)];
+    let level = ConsistencyLevel::Quorum;
+    for (is_dead, down) in [(false, 2), (true, 5)] {
+        let mut cluster =
+            Cluster::replicated(&dcs, &[("dc", 3), ("far", 3)], SyncPolicy::default());
+        cluster.world.pass(5_000);
+        cluster.stop(NodeId(down));
+        keys().for_each(|key| cluster.put(1, &key, "value", level));
+        let mut known = Knowledge::default();
+        if is_dead {
+            cluster.stop(NodeId(3));
+            known.gone.insert(NodeId(3));
+        }
+        cluster.disks.insert(NodeId(7), Default::default());
+        cluster.start(NodeId(7), 0);
+        cluster.change(1, 1, &[Edit::Join(newcomer(NodeId(7))), Edit::Leave(NodeId(3))], &known);
+        cluster.arrive(1, "dc");
+        assert!(is_dead || cluster.vnodes_with_data(3) == 0);
+        assert!(keys().all(
+            |key| cluster.entries_at(7, &key) == 1 && cluster.get(7, &key, level) == ["value"]
+        ));
+    }
+}
+
 /// One history: replicas come and go in both datacenters while clients work, and the power of a node fails.
 fn history(seed: u64) -> u32 {
     let replication = [("dc", 1), ("far", 1)];

@@ -120,6 +120,20 @@ const SCENARIOS: &[&Scenario] = &[
 
 const COMING_AND_GOING: &[&Scenario] = &[&TWO_DCS_FEWER, &NEW_DC, &DC_GOES];
 
+/// Steps in which a replica that stays can be left behind.
+const WITHOUT_ONE: &[&Scenario] = &[
+    &Scenario { name: "from two to four", held: 0b11, targets: &[0b111, 0b1111], ..QUICK },
+    &Scenario { name: "from four to two", held: 0b1111, targets: &[0b111, 0b11], ..QUICK },
+    &Scenario { name: "a third, and a disk", held: 0b11, targets: &[0b111], losses: 1, ..QUICK },
+    &Scenario {
+        name: "a third, three more elsewhere",
+        held: 0b11,
+        targets: &[0b111],
+        remote: 0b11_1000,
+        ..QUICK
+    },
+];
+
 /// A rule that is left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
@@ -257,6 +271,11 @@ fn no_change_of_owners_loses_anything_or_goes_back() {
 #[test]
 fn a_datacenter_comes_and_goes_replica_by_replica() {
     check(COMING_AND_GOING);
+}
+
+#[test]
+fn the_replication_factor_changes_without_a_minority() {
+    check(WITHOUT_ONE);
 }
 
 #[test]

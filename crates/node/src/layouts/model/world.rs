@@ -5,7 +5,7 @@ use meridian_types::Epoch;
 
 use super::epochs::{Epochs, NODES, Nodes, bit, id};
 use super::{Rule, Scenario};
-use crate::layouts::tenure::{Scene, Tenure};
+use crate::layouts::tenure::{Scene, Tenure, may_drop_without, may_move_without};
 
 /// The most epochs of a scenario: each target may be set and reached.
 const EPOCHS: usize = 8;
@@ -105,7 +105,7 @@ pub(super) enum Step {
 pub(super) enum Violation {
     /// A quorum read does not show what was acknowledged, or shown, before it began.
     WentBack,
-    /// A copy was dropped, and an owner lacks what was in it.
+    /// A copy was dropped, and no majority of the owners has what was in it.
     Vanished,
     /// An owner refuses those that know everything.
     Stuck,
@@ -320,7 +320,7 @@ impl World {
     /// next one: nobody plans as before it any more, and no request is left from then. And the replicas must
     /// have compared what they have since.
     fn note_resizing(&mut self, before: &Self, laws: &Laws<'_>) {
-        if laws.scenario.remote == 0 {
+        if laws.scenario.remote == 0 || self.resized == 0 {
             return;
         }
         if !laws.lacks(Rule::KnowBeforeResizing) {
@@ -341,9 +341,9 @@ impl World {
         let ownership = self.ownership(laws);
         let Some(target) = ownership.target else { return false };
         let is_ready = |node: meridian_types::NodeId| self.ready >> node.0 & 1 == 1;
-        let waits = ownership.arriving().filter(|&node| !is_ready(node)).count();
-        let may = waits == 0
-            || laws.lacks(Rule::MoveWhenAllAreReady) && 2 * waits < target.nodes.len()
+        let unready = Vec::from_iter(ownership.arriving().filter(|&node| !is_ready(node)));
+        let may = may_move_without(ownership, &unready)
+            || laws.lacks(Rule::MoveWhenAllAreReady) && 2 * unready.len() < target.nodes.len()
             || laws.lacks(Rule::MoveWhenReady);
         if may {
             let is_resized = ownership.is_resized();
@@ -455,11 +455,19 @@ impl World {
         let (ownership, copy) = (self.ownership(laws), self.replicas[node]);
         let owners = || (0..NODES).filter(|&owner| self.is_owner(owner, laws));
         let is_left = !ownership.contains(id(node)) && copy.leaves;
-        let is_pulled = owners().all(|owner| copy.others & bit(owner) != 0);
+        let is_pulled = may_drop_without(
+            ownership,
+            owners().filter(|owner| copy.others & bit(*owner) == 0).count(),
+        );
         if !is_left || !is_pulled && !laws.lacks(Rule::PullBeforeDrop) {
             return Ok(false);
         }
-        if copy.has && owners().any(|owner| !self.replicas[owner].has) {
+        if copy.has
+            && !may_drop_without(
+                ownership,
+                owners().filter(|owner| !self.replicas[*owner].has).count(),
+            )
+        {
             return Err(Violation::Vanished);
         }
         let tenure = Tenure::new(Gate::of_stranger(Epoch(1 + u64::from(self.now))), false);

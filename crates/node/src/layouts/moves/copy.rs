@@ -156,7 +156,7 @@ impl Copy {
         match &self.work {
             Work::None => None,
             Work::Joining(joining) => joining.takes(),
-            Work::Leaving(leaving) => leaving.is_running().then_some(Takes::ToItsEnd),
+            Work::Leaving(leaving) => leaving.takes_room().then_some(Takes::ToItsEnd),
         }
     }
 
@@ -174,6 +174,7 @@ impl Copy {
         &self,
         vnode: VnodeId,
         scene: Scene<'_>,
+        serves_early: &dyn Fn(VnodeId) -> bool,
         report: &mut Report,
     ) -> Vec<NodeId> {
         match (&self.work, scene.ownership.target) {
@@ -183,7 +184,8 @@ impl Copy {
             }
             (Work::Joining(joining), Some(target)) => {
                 let waits_for: Vec<NodeId> = self.tenure.must_pull_from(scene).collect();
-                let is_ready = |it: Tenure| it.is_ready(scene);
+                let is_ready =
+                    |it: Tenure| it.is_ready(scene) && (it.source().sound || serves_early(vnode));
                 match () {
                     () if self.stored.is_some_and(is_ready) => {
                         if report.ready.len() < READY_AT_ONCE {

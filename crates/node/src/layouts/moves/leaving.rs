@@ -3,7 +3,7 @@
 use meridian_types::NodeId;
 
 use super::Hands;
-use crate::layouts::tenure::Scene;
+use crate::layouts::tenure::{Scene, may_drop_without};
 
 /// How far it is. What was said is forgotten with a restart, and asked again.
 #[derive(Clone, Debug)]
@@ -14,6 +14,8 @@ pub(super) struct Leaving {
     taken: Vec<NodeId>,
     offers: bool,
     drops: bool,
+    /// Whether it is dropped without an owner, for which its Paxos state may still wait.
+    is_early: bool,
 }
 
 /// What is to be begun for it.
@@ -25,11 +27,11 @@ pub(super) enum End {
 impl Leaving {
     /// `counted`: others may have relied on the copy. If not, nobody needs what is in it.
     pub(super) fn new(counted: bool) -> Self {
-        Self { counted, taken: Vec::new(), offers: false, drops: false }
+        Self { counted, taken: Vec::new(), offers: false, drops: false, is_early: false }
     }
 
-    pub(super) fn is_running(&self) -> bool {
-        self.offers || self.drops
+    pub(super) fn takes_room(&self) -> bool {
+        self.offers || self.drops && !self.is_early
     }
 
     /// Whether it is too late to come back to it.
@@ -55,12 +57,17 @@ impl Leaving {
 
     /// What to do next, if anything can be done.
     pub(super) fn begin(&mut self, scene: Scene<'_>, hands: &Hands<'_>) -> Option<End> {
-        if self.is_running() {
+        if self.offers || self.drops {
             return None;
         }
         let waits_for = self.waits_for(scene);
-        if waits_for.is_empty() {
-            self.drops = true;
+        let gone =
+            scene.ownership.held.nodes.iter().filter(|node| scene.gone.contains(node)).count();
+        let are_down = !waits_for.iter().any(|node| hands.peers.is_up(*node));
+        if waits_for.is_empty()
+            || are_down && may_drop_without(scene.ownership, waits_for.len() + gone)
+        {
+            (self.drops, self.is_early) = (true, !waits_for.is_empty());
             return Some(End::Drop);
         }
         let to = waits_for.into_iter().find(|node| hands.peers.is_ready(*node, hands.now))?;

@@ -289,7 +289,10 @@ impl Moves {
                 self.peers.rose(node);
                 self.look_at_all();
             }
-            MovesEvent::PeerDown { node } => self.peers.fell(node),
+            MovesEvent::PeerDown { node } => {
+                self.peers.fell(node);
+                self.look_at_all();
+            }
             MovesEvent::Stored { place } => self.change(place, out, |copy, _| copy.stored()),
             MovesEvent::SealAsked { by, keyspace, vnodes } => {
                 self.seal_asked(by, keyspace, &vnodes, out);
@@ -333,16 +336,17 @@ impl Moves {
         self.copies.get(&place)?.stored
     }
 
-    /// What this node has to say of a keyspace's change.
+    /// What this node has to say of a keyspace's change. `serves_early` tells whether a rebuilding
+    /// vnode serves quorum reads, and waits only for nodes that are down.
     #[must_use]
-    pub fn report(&self, keyspace: KeyspaceId) -> Report {
+    pub fn report(&self, keyspace: KeyspaceId, serves_early: &dyn Fn(VnodeId) -> bool) -> Report {
         let mut report = Report::default();
         let all = (keyspace, VnodeId(0))..=(keyspace, VnodeId(u32::MAX));
         for &place in self.busy.range(all) {
             let (Some(copy), Some(scene)) = (self.copies.get(&place), self.scene(place)) else {
                 continue;
             };
-            for node in copy.report(place.1, scene, &mut report) {
+            for node in copy.report(place.1, scene, serves_early, &mut report) {
                 if node != self.me && !self.peers.is_up(node) {
                     *report.missing.entry(node).or_default() += 1;
                 }
@@ -479,7 +483,7 @@ impl Moves {
                 Some(Begun::Leaving(End::Drop)) => out.push(MovesAction::Drop { place }),
             }
             self.under_way.note(place, copy.takes());
-            room -= 1;
+            room -= usize::from(copy.takes().is_some());
         }
         out.extend(seals.into_iter().map(|((node, keyspace), vnodes)| MovesAction::AskSeal {
             node,

@@ -262,7 +262,7 @@ impl Cluster {
                 self.messages.push((from, Message::Moves(taken)));
             }
             Message::Report { to: steward } => {
-                let report = node.moves.report(KEYSPACE);
+                let report = node.moves.report(KEYSPACE, &|_| false);
                 let reported = StewardEvent::Reported { node: to, keyspace: KEYSPACE, report };
                 self.messages.push((steward, Message::Steward(reported)));
             }
@@ -443,7 +443,7 @@ fn changes_end_and_nothing_acknowledged_is_lost_on_the_way() {
         }
         let newest = Arc::clone(cluster.newest());
         let reports: Vec<Report> =
-            cluster.nodes.iter().map(|node| node.moves.report(KEYSPACE)).collect();
+            cluster.nodes.iter().map(|node| node.moves.report(KEYSPACE, &|_| false)).collect();
         assert!(cluster.is_over(), "seed {seed}: {newest:?}\n{reports:#?}");
         moved += newest.epoch().0;
         for (vnode, acked) in &cluster.acked {

@@ -12,6 +12,7 @@ use meridian_topology::Transition;
 use meridian_types::{Epoch, KeyspaceId, Millis, NodeId, VnodeId};
 
 use super::moves::{Report, Targets};
+use super::tenure::may_move_without;
 use crate::limits::{DECIDE_AGAIN_MS, PACE_SAMPLES, REPORTS_EVERY_MS, REPORTS_SOON_MS};
 
 /// What happened.
@@ -207,7 +208,7 @@ impl Steward {
                 continue;
             }
             change.note_pace(now);
-            let arrived = change.arrived();
+            let arrived = change.arrived(&self.up);
             let is_due = match change.decided {
                 Some(at) => at.plus(DECIDE_AGAIN_MS) <= now,
                 None => change.learned.plus(REPORTS_EVERY_MS) <= now || !change.is_copying(),
@@ -235,22 +236,20 @@ impl Change {
         self.reports.values().any(|report| report.copying + report.catching_up > 0)
     }
 
-    /// Vnodes whose new owners are all ready.
-    fn arrived(&self) -> Targets {
-        let mut ready: BTreeMap<(VnodeId, Epoch), usize> = BTreeMap::new();
-        for vnode in self.reports.values().flat_map(|report| &report.ready) {
-            *ready.entry(*vnode).or_default() += 1;
+    /// Vnodes whose new owners are ready, or are down and not needed.
+    fn arrived(&self, up: &BTreeSet<NodeId>) -> Targets {
+        let mut ready: BTreeMap<(VnodeId, Epoch), Vec<NodeId>> = BTreeMap::new();
+        for (node, report) in &self.reports {
+            report.ready.iter().for_each(|vnode| ready.entry(*vnode).or_default().push(*node));
         }
-        let has_arrived = |&(vnode, since): &(VnodeId, Epoch), count| {
+        ready.retain(|&(vnode, since), nodes| {
             let ownership = self.layout.ownership(vnode);
-            let is_target = ownership.target.is_some_and(|target| target.since == since);
-            is_target && count == ownership.arriving().count()
-        };
-        ready
-            .into_iter()
-            .filter(|(vnode, count)| has_arrived(vnode, *count))
-            .map(|it| it.0)
-            .collect()
+            let unready = Vec::from_iter(ownership.arriving().filter(|node| !nodes.contains(node)));
+            ownership.target.is_some_and(|target| target.since == since)
+                && !unready.iter().any(|node| up.contains(node))
+                && may_move_without(ownership, &unready)
+        });
+        ready.into_keys().collect()
     }
 
     fn note_pace(&mut self, now: Millis) {

@@ -26,6 +26,9 @@ impl ReplicationFactors {
     pub(super) async fn is_agreed(self: &Arc<Self>, keyspace: &KeyspaceView) -> bool {
         let mut agreement = self.ask_who_knows(keyspace).await;
         if !agreement.pending().is_empty() {
+            if self.may_do_without(keyspace, agreement.pending()) {
+                return true;
+            }
             let nodes: Vec<&str> =
                 agreement.pending().iter().map(|node| self.cluster.name_of(*node)).collect();
             tracing::debug!(
@@ -48,7 +51,21 @@ impl ReplicationFactors {
 
     /// The nodes that do not know the keyspace's current layouts yet, or do not respond.
     pub(crate) async fn who_lacks(self: &Arc<Self>, keyspace: &KeyspaceView) -> Vec<NodeId> {
-        self.ask_who_knows(keyspace).await.pending().to_vec()
+        let pending = self.ask_who_knows(keyspace).await.pending().to_vec();
+        if self.may_do_without(keyspace, &pending) { Vec::new() } else { pending }
+    }
+
+    /// Whether these nodes are one that is down, and the next step is safe without it.
+    fn may_do_without(&self, keyspace: &KeyspaceView, nodes: &[NodeId]) -> bool {
+        let latest = self.cluster.own_layouts().1;
+        let layout = |dc: DcId| self.cluster.layout_by(&latest, keyspace, dc).ok();
+        let others =
+            self.cluster.topology().dcs().iter().map(|dc| dc.id).filter(|dc| *dc != self.env.dc());
+        let layouts = layout(self.env.dc()).zip(others.map(layout).collect::<Option<Vec<_>>>());
+        matches!(nodes, [only] if !self.cluster.is_alive(*only))
+            && layouts.is_some_and(|(own, others)| {
+                !Agreement::is_needed(&own, others.iter().map(|it| &**it))
+            })
     }
 
     async fn ask_who_knows(self: &Arc<Self>, keyspace: &KeyspaceView) -> Agreement {

@@ -117,12 +117,13 @@ impl ReplicationFactors {
     }
 
     /// Whether this datacenter can take that replication factor now: nothing is migrating, and it
-    /// has enough nodes.
+    /// has enough live nodes.
     pub(crate) fn may_step(&self, keyspace: &KeyspaceView, replicas: u8) -> bool {
         let latest = self.cluster.own_layouts().1;
         let now = self.cluster.layout_by(&latest, keyspace, self.env.dc());
         now.is_ok_and(|now| {
-            now.is_settled() && latest.resized(keyspace.def.id, &now, replicas).is_ok()
+            now.is_settled()
+                && latest.resized(keyspace.def.id, &now, replicas, &self.cluster.down()).is_ok()
         })
     }
 
@@ -153,7 +154,7 @@ impl ReplicationFactors {
                     Ok(after)
                 }
                 (Turn::Step(replicas), _) if now.is_settled() => {
-                    Ok(latest.resized(keyspace.def.id, &now, replicas)?)
+                    Ok(latest.resized(keyspace.def.id, &now, replicas, &self.cluster.down())?)
                 }
                 _ => Err(StepPostponed::OtherTurn),
             }
