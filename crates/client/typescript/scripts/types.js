@@ -4,7 +4,7 @@ import openapiTS, { astToString } from "openapi-typescript";
 import ts from "typescript";
 
 /** The routes that the client calls. */
-const USED = /^\/v1\/(kv|counters|sets|maps|sorted-sets|lists)\/|^\/v1\/(keyspaces|tables|table-settings\/alter)$/;
+const USED = /^\/v1\/(kv|counters|sets|maps|sorted-sets|lists|registers|flags|grow-only-\w+|hyperloglogs)\/|^\/v1\/(keyspaces|tables|table-settings\/alter)$/;
 
 export const TYPES_FILE = new URL("../src/openapi.ts", import.meta.url);
 

@@ -54,6 +54,54 @@ export class Counter extends Handle {
   }
 }
 
+/** A counter that cannot be lowered. */
+export class GrowOnlyCounter extends Handle {
+  /** Returns the new value in this datacenter. */
+  async increment(amount = 1): Promise<bigint> {
+    return BigInt(await this.key.change({ increment: amount }, digits));
+  }
+
+  async get(): Promise<bigint> {
+    return BigInt(await this.key.read({}, digits));
+  }
+}
+
+/** A value that keeps all concurrent writes until the next one. */
+export class Register extends Handle {
+  async set(value: Data): Promise<void> {
+    await this.key.change({ set: toJson(value) }, json<"Applied">);
+  }
+
+  async get(): Promise<Uint8Array[]> {
+    return (await this.key.read({}, json<"Register">)).versions.map(fromJson);
+  }
+}
+
+/** A switch in which on wins over a concurrent off. */
+export class Flag extends Handle {
+  async set(on: boolean): Promise<void> {
+    await this.key.change({ on }, json<"Applied">);
+  }
+
+  async get(): Promise<boolean> {
+    return (await this.key.read({}, json<"Flag">)).on;
+  }
+}
+
+/** An approximate count of distinct items. */
+export class HyperLogLog extends Handle {
+  async add(...items: Data[]): Promise<void> {
+    if (items.length > 0) await this.key.change({ add: items.map(toJson) }, json<"Applied">);
+  }
+
+  async estimate(): Promise<number> {
+    return (await this.key.read({}, json<"Estimate">)).estimate;
+  }
+}
+
+/** A set whose members cannot be removed. */
+export type GrowOnlySet = Omit<MemberSet, "remove" | "pop">;
+
 class Collection extends Handle {
   /** Removes members or fields. Returns how many existed. */
   async remove(...names: Data[]): Promise<number> {

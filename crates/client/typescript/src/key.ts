@@ -30,7 +30,7 @@ export class Key {
     return found;
   }
 
-  change<T>(body: Schemas[keyof Schemas & `${string}Update`], decode: (reply: Reply) => T): Promise<T> {
+  change<T>(body: Schemas[(keyof Schemas & `${string}Update`) | "Flag"], decode: (reply: Reply) => T): Promise<T> {
     // A browser itself resends a request if a reused connection breaks, which the write id makes
     // harmless. A move between slots refuses one.
     const headers = { "idempotency-key": "move" in body ? undefined : uuid() };

@@ -4,6 +4,7 @@ export type paths = Record<string, never>;
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
+        Applied: Record<string, never>;
         Base64: {
             base64: string;
         };
@@ -57,6 +58,9 @@ export interface components {
         EnvelopeResults: {
             results: components["schemas"]["EnvelopeResult"][];
         };
+        Estimate: {
+            estimate: number;
+        };
         Field: {
             elements?: components["schemas"]["Bytes"][] | null;
             estimate?: number | null;
@@ -68,7 +72,19 @@ export interface components {
             value?: components["schemas"]["Bytes"] | null;
             versions?: components["schemas"]["Bytes"][] | null;
         };
+        Flag: {
+            on: boolean;
+        };
         Found: components["schemas"]["Envelope"] | components["schemas"]["KeyPage"];
+        GrowOnlyCounterUpdate: {
+            increment: number;
+        };
+        GrowOnlySetUpdate: {
+            add: components["schemas"]["Bytes"][];
+        };
+        HyperLogLogUpdate: {
+            add: components["schemas"]["Bytes"][];
+        };
         Infinity: "inf" | "-inf";
         KeyContents: {
             elements?: components["schemas"]["Bytes"][] | null;
@@ -207,6 +223,12 @@ export interface components {
             status: number;
             title: string;
             type: string;
+        };
+        Register: {
+            versions: components["schemas"]["Bytes"][];
+        };
+        RegisterUpdate: {
+            set: components["schemas"]["Bytes"];
         };
         ScanPage: {
             next?: string | null;

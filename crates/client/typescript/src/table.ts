@@ -1,7 +1,7 @@
 // Reads and writes of one table.
 
 import { v4 as uuid } from "uuid";
-import { Counter, FieldMap, List, MemberSet, SortedSet } from "./datatypes.js";
+import { Counter, FieldMap, Flag, GrowOnlyCounter, type GrowOnlySet, HyperLogLog, List, MemberSet, Register, SortedSet } from "./datatypes.js";
 import { bytes, type Data, fromJson, isDotSegment, positive, type Schemas, splitName, toJson } from "./encoding.js";
 import { fromProblem, hasReason, MeridianError } from "./errors.js";
 import { Key } from "./key.js";
@@ -144,6 +144,31 @@ export class Table {
   /** The counter at a key of a typed table, or in a field of its map. */
   counter(key: Data, field?: Data): Counter {
     return new Counter(new Key(this.#scope, "counters", key, field));
+  }
+
+  /** The register at a key of a typed table, or in a field of its map. */
+  register(key: Data, field?: Data): Register {
+    return new Register(new Key(this.#scope, "registers", key, field));
+  }
+
+  /** The flag at a key of a typed table, or in a field of its map. */
+  flag(key: Data, field?: Data): Flag {
+    return new Flag(new Key(this.#scope, "flags", key, field));
+  }
+
+  /** The grow-only counter at a key of a typed table, or in a field of its map. */
+  growOnlyCounter(key: Data, field?: Data): GrowOnlyCounter {
+    return new GrowOnlyCounter(new Key(this.#scope, "grow-only-counters", key, field));
+  }
+
+  /** The grow-only set at a key of a typed table, or in a field of its map. */
+  growOnlySet(key: Data, field?: Data): GrowOnlySet {
+    return new MemberSet(new Key(this.#scope, "grow-only-sets", key, field));
+  }
+
+  /** The HyperLogLog at a key of a typed table, or in a field of its map. */
+  hyperloglog(key: Data, field?: Data): HyperLogLog {
+    return new HyperLogLog(new Key(this.#scope, "hyperloglogs", key, field));
   }
 
   /** The set at a key of a typed table, or in a field of its map. */

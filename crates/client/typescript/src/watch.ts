@@ -18,6 +18,8 @@ export interface WatchOptions {
   cursor?: string;
   /** Delivers the existing keys too. */
   initial?: boolean;
+  /** Deliver a key again when it expires. */
+  expiries?: boolean;
 }
 
 /** The state of a key after one or more writes. */
@@ -98,11 +100,11 @@ export class Watch implements AsyncIterableIterator<WatchEvent> {
   #connection: Connection | undefined;
   #previous: Promise<unknown> = Promise.resolve();
 
-  private constructor(scope: Scope, { key, prefix, cursor, initial }: WatchOptions) {
+  private constructor(scope: Scope, { key, prefix, cursor, initial, expiries }: WatchOptions) {
     if (key !== undefined && prefix !== undefined) throw new RangeError("give a key or a prefix, not both");
     const path = key === undefined ? scope.path("watch") : scope.keyPath("watch", key);
     this.#transport = scope.transport;
-    this.#request = { method: "GET", path, query: { prefix, initial } };
+    this.#request = { method: "GET", path, query: { prefix, initial, expiries } };
     this.#cursor = cursor;
   }
 

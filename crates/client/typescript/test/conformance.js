@@ -8,8 +8,7 @@ const FOLDER = new URL("../../conformance/", import.meta.url);
 
 export const CASES = readdirSync(FOLDER)
   .filter((name) => name.endsWith(".json"))
-  .flatMap((name) => JSON.parse(readFileSync(new URL(name, FOLDER))))
-  .filter((it) => !it.grpc_only);
+  .flatMap((name) => JSON.parse(readFileSync(new URL(name, FOLDER))));
 assert.ok(CASES.length > 0);
 
 function fromJson(value) {

@@ -115,6 +115,8 @@ enum Command {
     /// Read and change the lists of a typed table.
     #[command(subcommand)]
     List(collections::ListCommand),
+    #[command(flatten)]
+    SmallType(collections::SmallType),
     /// Write several keys of one keyspace as an atomic batch.
     Batch(batch::BatchArgs),
     /// List the rows of a table in token order.
@@ -241,6 +243,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Put(args) => wait(kv::put(&args, output)),
         Command::Del(args) => wait(kv::del(&args, output)),
         Command::Counter(command) => wait(collections::counter(command, output)),
+        Command::SmallType(command) => wait(collections::small_type(command, output)),
         Command::Set(command) => wait(collections::set(command, output)),
         Command::Map(command) => wait(collections::map(command, output)),
         Command::SortedSet(command) => wait(collections::sorted_set(command, output)),

@@ -2,6 +2,7 @@
 
 mod list;
 mod read;
+mod small;
 mod update;
 
 use std::ops::Bound;
@@ -17,6 +18,7 @@ use super::output::{Failure, Output};
 use super::session::SessionArgs;
 pub(super) use list::{ListCommand, list};
 pub(super) use read::{describe, preview, print_any};
+pub(super) use small::{SmallType, small_type};
 
 /// The arguments of a command on one key.
 #[derive(Debug, Args)]

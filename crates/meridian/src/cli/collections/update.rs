@@ -36,6 +36,12 @@ impl<A: Args> OnUpdate<A> {
         output.answer(&json!({ "added": added }), format_args!("{added} added, {existed} existed"))
     }
 
+    /// Runs steps that have no result.
+    pub(super) async fn apply(&self, steps: Vec<Step>, output: Output) -> Result<(), Failure> {
+        self.run(steps, Shows::Nothing).await?;
+        output.answer(&json!({}), "ok")
+    }
+
     /// Runs steps that remove elements, and prints how many existed.
     pub(super) async fn remove(&self, steps: Vec<Step>, output: Output) -> Result<(), Failure> {
         let done = self.run(steps, Shows::Nothing).await?;

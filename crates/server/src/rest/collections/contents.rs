@@ -121,7 +121,7 @@ pub struct KeyContents {
     value: Option<JsonBytes>,
     /// The concurrent values of a register.
     #[serde(skip_serializing_if = "Option::is_none")]
-    versions: Option<Vec<JsonBytes>>,
+    pub(super) versions: Option<Vec<JsonBytes>>,
     /// The elements of a list, from left to right.
     #[serde(skip_serializing_if = "Option::is_none")]
     elements: Option<Vec<JsonBytes>>,
@@ -136,7 +136,7 @@ pub struct KeyContents {
     fields: Option<Vec<Field>>,
     /// The number of distinct items in a HyperLogLog key that was read in one page.
     #[serde(skip_serializing_if = "Option::is_none")]
-    estimate: Option<u64>,
+    pub(super) estimate: Option<u64>,
 }
 
 impl KeyContents {

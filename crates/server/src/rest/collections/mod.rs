@@ -1,9 +1,11 @@
-//! Counters, sets, maps, sorted sets and lists. Each request is one step of the evaluator, which
+//! The data types of typed tables. Each request is one step of the evaluator, which
 //! gives them the same guarantees as the Redis commands.
 
 mod contents;
 mod list;
 mod read;
+mod score_cursor;
+mod small;
 mod update;
 
 use axum::http::Method;
@@ -34,13 +36,15 @@ const COUNTER: &str = "/v1/counters/{keyspace}/{table}/{*key}";
 const SET: &str = "/v1/sets/{keyspace}/{table}/{*key}";
 const MAP: &str = "/v1/maps/{keyspace}/{table}/{*key}";
 const SORTED_SET: &str = "/v1/sorted-sets/{keyspace}/{table}/{*key}";
+const REGISTER: &str = "/v1/registers/{keyspace}/{table}/{*key}";
+const FLAG: &str = "/v1/flags/{keyspace}/{table}/{*key}";
+const GROW_ONLY_COUNTER: &str = "/v1/grow-only-counters/{keyspace}/{table}/{*key}";
+const GROW_ONLY_SET: &str = "/v1/grow-only-sets/{keyspace}/{table}/{*key}";
+const HYPERLOGLOG: &str = "/v1/hyperloglogs/{keyspace}/{table}/{*key}";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(Method::GET, COUNTER, read::counter, "GetCounter", "Reads a counter.")
-            .of_data()
-            .with(&[IN_FIELD])
-            .returns::<read::Counter>(),
+        counting(COUNTER, "GetCounter"),
         updating::<CounterUpdate>(COUNTER, "UpdateCounter", "Adds to a counter.").with(&[IN_FIELD]),
         reading(Kind::Set, SET, "GetSet", "Reads a set in byte order.").with(&[IN_FIELD, MEMBERS]),
         updating::<SetUpdate>(SET, "UpdateSet", "Removes and adds members.").with(&[IN_FIELD]),
@@ -59,7 +63,40 @@ pub(super) fn routes() -> Vec<Route> {
             .with(&[TTL, EXPIRES, WRITE_ID])
             .takes::<list::ListUpdate>()
             .returns::<list::ListResult>(),
+        whole::<small::Register>(REGISTER, "GetRegister", "Reads a multi-value register."),
+        updating::<small::RegisterUpdate>(REGISTER, "UpdateRegister", "Sets a register.")
+            .with(&[IN_FIELD]),
+        whole::<small::Flag>(FLAG, "GetFlag", "Reads a flag."),
+        updating::<small::Flag>(FLAG, "UpdateFlag", "Switches a flag.").with(&[IN_FIELD]),
+        counting(GROW_ONLY_COUNTER, "GetGrowOnlyCounter"),
+        updating::<small::GrowOnlyCounterUpdate>(
+            GROW_ONLY_COUNTER,
+            "UpdateGrowOnlyCounter",
+            "Adds to a grow-only counter.",
+        )
+        .with(&[IN_FIELD]),
+        reading(Kind::GSet, GROW_ONLY_SET, "GetGrowOnlySet", "Reads a grow-only set.")
+            .with(&[IN_FIELD, MEMBERS]),
+        updating::<small::GrowOnlySetUpdate>(GROW_ONLY_SET, "UpdateGrowOnlySet", "Adds members.")
+            .with(&[IN_FIELD]),
+        whole::<small::Estimate>(HYPERLOGLOG, "GetHyperLogLog", "Estimates the distinct items."),
+        updating::<small::HyperLogLogUpdate>(HYPERLOGLOG, "UpdateHyperLogLog", "Counts items.")
+            .with(&[IN_FIELD]),
     ]
+}
+
+fn counting(path: &'static str, name: &'static str) -> Route {
+    Route::new(Method::GET, path, read::counter, name, "Reads a counter.")
+        .of_data()
+        .with(&[IN_FIELD])
+        .returns::<read::Counter>()
+}
+
+fn whole<W: small::Whole>(path: &'static str, name: &'static str, summary: &'static str) -> Route {
+    Route::new(Method::GET, path, small::read::<W>, name, summary)
+        .of_data()
+        .with(&[IN_FIELD])
+        .returns::<W>()
 }
 
 fn reading(kind: Kind, path: &'static str, name: &'static str, summary: &'static str) -> Route {

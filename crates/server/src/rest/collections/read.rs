@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use super::score_cursor::{ScoreCursor, turn_page};
 use super::{COUNT, FIELDS, IN_FIELD, KeyContents, MAX, MEMBERS, MIN, OFFSET, REVERSE};
 use crate::codes;
 use crate::front::{apart, in_session};
@@ -82,7 +83,11 @@ pub(super) enum Read {
     Count { count: u64 },
 }
 
-fn read_of(call: &Call, field: Option<Bytes>, part: KeyPart) -> Result<ReadKey, Refusal> {
+pub(super) fn read_of(
+    call: &Call,
+    field: Option<Bytes>,
+    part: KeyPart,
+) -> Result<ReadKey, Refusal> {
     Ok(ReadKey {
         table: call.table()?,
         key: call.key()?,
@@ -92,7 +97,7 @@ fn read_of(call: &Call, field: Option<Bytes>, part: KeyPart) -> Result<ReadKey, 
     })
 }
 
-fn refuse(why: Mistyped) -> Response {
+pub(super) fn refuse(why: Mistyped) -> Response {
     Problem::from(&RequestError::from(why)).into_response()
 }
 
@@ -116,19 +121,19 @@ pub(super) async fn counter(State(desk): State<Desk>, call: Call) -> Response {
 
 pub(super) async fn collection(State(desk): State<Desk>, call: Call, kind: Kind) -> Response {
     let plan = plan(&desk, &call, kind);
-    let (counts, skip) = match &plan {
-        Ok((ReadKey { part: KeyPart::Selected(_, it), .. }, counts)) => (*counts, Some(it.skip)),
+    let (counts, selection) = match &plan {
+        Ok((ReadKey { part: KeyPart::Selected(_, it), .. }, counts)) => (*counts, Some(it.clone())),
         Ok((_, counts)) => (*counts, None),
         Err(_) => (false, None),
     };
+    let after = call.cursor().ok().flatten().and_then(ScoreCursor::decode);
     answer(&desk, &call, plan.map(|(read, _)| Request::ReadKey(read)), |outcome| {
         let Outcome::Key(mut read) = outcome else { return None };
         if read.kind.is_some_and(|found| found != kind) {
             return Some(refuse(Mistyped::OtherKind));
         }
-        if let Some(skip) = skip {
-            let reached = skip.saturating_add(read.elements.len() as u64);
-            read.next = (reached < read.count).then(|| reached.to_be_bytes().to_vec().into());
+        if let Some(selection) = &selection {
+            turn_page(&mut read, selection, after.as_ref());
         }
         let body = match counts {
             true => Read::Count { count: read.count },
@@ -172,7 +177,7 @@ fn plan(desk: &Desk, call: &Call, kind: Kind) -> Result<(ReadKey, bool), Refusal
     Ok((read_of(call, field, part)?, counts))
 }
 
-/// A range of a sorted set. Its cursor is the number of members to skip.
+/// A range of a sorted set.
 fn selection(call: &Call, cursor: Option<Bytes>, count: u64) -> Result<Selection, RequestError> {
     let bound = |parameter| match call.own_parsed::<f64>(parameter)? {
         Some(score) if score.is_nan() => Err(invalid("query", "a score cannot be NaN".to_owned())),
@@ -182,12 +187,16 @@ fn selection(call: &Call, cursor: Option<Bytes>, count: u64) -> Result<Selection
         (Bound::Unbounded, Bound::Unbounded) => Span::All,
         (min, max) => Span::Scores(min, max),
     };
-    let skip = match cursor.as_deref().map(<[u8; 8]>::try_from) {
-        Some(Ok(bytes)) => u64::from_be_bytes(bytes),
-        Some(Err(_)) => return Err(invalid("cursor", "not from this sorted set".to_owned())),
-        None => call.own_parsed(&OFFSET)?.unwrap_or(0),
-    };
-    Ok(Selection { span, reversed: call.own_parsed(&REVERSE)?.unwrap_or(false), skip, count })
+    let (reversed, skip) =
+        (call.own_parsed(&REVERSE)?.unwrap_or(false), call.own_parsed(&OFFSET)?.unwrap_or(0));
+    let first = Selection { span, reversed, skip, count };
+    let Some(cursor) = cursor else { return Ok(first) };
+    // The cursor of an older node is an offset.
+    if let Ok(offset) = cursor[..].try_into() {
+        return Ok(Selection { skip: u64::from_be_bytes(offset), ..first });
+    }
+    let after = ScoreCursor::decode(cursor).map(|after| after.narrow(first));
+    after.ok_or_else(|| invalid("cursor", "not from this sorted set".to_owned()))
 }
 
 /// Reads a page of a key of any type. It passes over pages that hold only tombstones, so the result

@@ -30,7 +30,7 @@ use crate::rest::problem::invalid;
 use crate::rest::text::JsonBytes;
 
 /// A step with its result.
-type Done = (Step, StepOutcome);
+pub(super) type Done = (Step, StepOutcome);
 
 /// The body of an update.
 pub(super) trait Update: DeserializeOwned + JsonSchema + Send + 'static {
@@ -112,7 +112,10 @@ fn change(call: &Call, mut steps: Vec<Step>, pop: Option<Pop>) -> Result<Change,
 }
 
 fn is_increment(step: &Step) -> bool {
-    matches!(step.operation, Operation::Add(_) | Operation::AddFloat(_) | Operation::Raise(..))
+    matches!(
+        step.operation,
+        Operation::Add(_) | Operation::Grow(_) | Operation::AddFloat(_) | Operation::Raise(..)
+    )
 }
 
 /// Values by name: an object, or a list if some names are not UTF-8.
@@ -167,7 +170,10 @@ fn pairs<V>(entries: Option<ByName<V>>) -> Result<Vec<(Bytes, V)>, RequestError>
     }
 }
 
-fn each(names: Vec<JsonBytes>, step: impl Fn(Bytes) -> Step) -> Result<Vec<Step>, RequestError> {
+pub(super) fn each(
+    names: Vec<JsonBytes>,
+    step: impl Fn(Bytes) -> Step,
+) -> Result<Vec<Step>, RequestError> {
     names.into_iter().map(|name| name.into_bytes("name").map(&step)).collect()
 }
 
@@ -321,7 +327,7 @@ impl Updated {
         Self { added: 0, removed: members.len(), incremented: None, popped }
     }
 
-    fn new(kind: Kind, done: Vec<Done>) -> Self {
+    pub(super) fn new(kind: Kind, done: Vec<Done>) -> Self {
         let (mut added, mut removed, mut sums) = (0, 0, Vec::new());
         for (step, StepOutcome { existed, element, .. }) in done {
             match step.operation {
