@@ -16,8 +16,19 @@ const CLIENT_FILES: &str = include_str!("proto/client-files.txt");
 const OPERATIONS: &str = "meridian/v1/operations.proto";
 
 /// The responses that can gain fields. Programs may build the released ones by struct expressions.
-const EXTENSIBLE: [&str; 4] =
-    ["GetStreamsResponse", "NodeStreams", "StreamStatus", "RatesResponse"];
+const EXTENSIBLE: &[&str] = &[
+    "GetStreamsResponse",
+    "NodeStreams",
+    "StreamStatus",
+    "RatesResponse",
+    "BackupStatus",
+    "ReportBackupResponse",
+    "RangeMark",
+    "ListChangesResponse",
+    "ChangedRange",
+    "GetTableActivityResponse",
+    "RunBackupTaskResponse",
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     // A link to the repository's directory, which `cargo package` replaces with a copy.

@@ -136,6 +136,7 @@ test("a hundred nodes fit on the page, with the progress of a topology change", 
 
     await region(page, "Streams").getByRole("row", { name: "eu-12 shop move 3 GB 6 GB 50 MB/s 2 min" }).waitFor();
     await shows(region(page, "Streams"), "waiting for ap-7");
+    await region(page, "Backups").getByRole("row", { name: "follow <b>s3</b> no longer reporting" }).waitFor();
     const rows = region(page, "Nodes").getByRole("row");
     for (const fullest of [rows.nth(1), rows.last()]) {
       await button(page, "Sort by Disk used").click();

@@ -40,7 +40,8 @@ export async function mockLargeCluster(page) {
   });
   const progress = { received_bytes: 3e9, remaining_bytes: 6e9, bytes_per_second: 5e7, remaining_ms: 120_000, vnodes_to_receive: 9 };
   const stream = { keyspace: "shop", reason: "move", ...progress, waiting_for: [] };
-  const receiver = (name, disk_free_bytes, it) => ({ name, disk_free_bytes, disk_size_bytes: 1e12, streams: [it] });
+  const backups = [{ command: "follow", location: "<b>s3</b>", state: "running", detail: "", age_ms: 9e4 }];
+  const receiver = (name, disk_free_bytes, it) => ({ name, disk_free_bytes, disk_size_bytes: 1e12, streams: [it], backups });
   await answer("streams", () => ({ nodes: [receiver("eu-12", 5e10, stream), receiver("ap-20", 6e11, { ...stream, waiting_for: ["ap-7"] })] }));
   const replicas = Array.from({ length: 4096 * 3 }, (_, at) => 20 - (at % 20));
   const rings = DATACENTERS.map((datacenter) => ({ datacenter, nodes: namesIn(datacenter), width: 3, replicas }));

@@ -272,6 +272,15 @@ impl Tree {
         Changed::new(self, range, since, at.seqno())
     }
 
+    /// A value that every write batch changes, and that does not recur while the database is open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn write_mark(&self) -> [usize; 3] {
+        let view = self.view();
+        let sealed: usize = view.sealed.iter().map(|memtable| memtable.entries()).sum();
+        [view.active.number, view.sealed.len(), sealed + view.active.entries()]
+    }
+
     fn get_at(&self, view: &View, key: &[u8], at: Seqno) -> Result<Option<Bytes>, Error> {
         let mut lookup = Lookup::new(key);
         view.lookup(key, at, &mut lookup)?;

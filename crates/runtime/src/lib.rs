@@ -46,7 +46,7 @@ mod paxos;
 mod repair;
 mod replica;
 
-pub use api::admin::{Condition, Lost};
+pub use api::admin::{BackupWorker, Condition, Lost};
 pub use cluster::KnownLayouts;
 pub use env::{
     ClockBehind, ForgettingSettings, Host, Linker, Network, NodeOptions, OwnFunctions,

@@ -1,6 +1,6 @@
-// The sortable table of nodes, and the table of their streams.
+// The sortable table of nodes, and the tables of their streams and backups.
 
-import { duration, naturalOrder, number, percent, size, sum } from "./format.js";
+import { duration, groupBy, naturalOrder, number, percent, size, sum } from "./format.js";
 import { nodeState } from "./topology.js";
 import { badge, card, table } from "./widgets.js";
 
@@ -70,4 +70,21 @@ export function streams(nodes) {
     outlook(it),
   ]));
   return rows.length > 0 && card("Streams", null, table(["Node", "Keyspace", "Reason", ">Received", ">Remaining", ">Rate", "Time left"], rows));
+}
+
+/** A running command reports every two seconds. */
+const SILENT_MS = 30_000;
+
+/** @param {BackupStatus} status */
+function backupState({ state, age_ms }) {
+  if (state === "running" && age_ms > SILENT_MS) return badge("warn", "no longer reporting");
+  return state === "failed" ? badge("warn", state) : state;
+}
+
+/** @param {NodeStreams[]} nodes */
+export function backups(nodes) {
+  const reports = nodes.flatMap((node) => node.backups).sort((a, b) => a.age_ms - b.age_ms);
+  const latest = [...groupBy(reports, (it) => `${it.command} ${it.location}`).values()].flatMap((it) => it.slice(0, 1));
+  const rows = latest.map((it) => [it.command, it.location, backupState(it), it.detail, `${duration(it.age_ms)} ago`]);
+  return rows.length > 0 && card("Backups", null, table(["Command", "Location", "State", "Detail", ">Reported"], rows));
 }

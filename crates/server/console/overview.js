@@ -5,7 +5,7 @@ import { charts } from "./charts.js";
 import { h } from "./dom.js";
 import { faultError, faultStatus, nodeButton } from "./faults.js";
 import { count, duration, number, size, toBytes } from "./format.js";
-import { NodeTable, streams } from "./nodes.js";
+import { NodeTable, backups, streams } from "./nodes.js";
 import { keyLink } from "./route.js";
 import { linkState, nodeState, topology } from "./topology.js";
 import { badge, button, card, data, note, problem, table } from "./widgets.js";
@@ -70,6 +70,7 @@ export class OverviewPage {
         nodes ? topology(cluster, nodes, this.#selected, (name) => (this.#selected = name)) : note("Loading…"),
         selected && this.#details(selected)),
       streams(incoming),
+      backups(incoming),
       h("div", { class: "split" },
         card("Activity", scope, charts(cluster.history.of(selected?.name ?? ""))),
         h("div", { class: "stack" }, this.#findings(), this.#hotKeys())),

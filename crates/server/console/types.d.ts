@@ -44,6 +44,15 @@ interface NodeStreams {
   disk_free_bytes: number;
   disk_size_bytes: number;
   streams: StreamStatus[];
+  backups: BackupStatus[];
+}
+
+interface BackupStatus {
+  command: string;
+  location: string;
+  state: string;
+  detail: string;
+  age_ms: number;
 }
 
 interface StreamStatus {

@@ -20,6 +20,8 @@ pub struct Watch {
     pub cursor: Option<Bytes>,
     /// Whether a watch without a cursor delivers the existing keys too.
     pub initial: bool,
+    /// Whether a key is delivered again when it expires. A cursor keeps this choice.
+    pub expiries: bool,
     /// Whether cursors must fit in an HTTP header. The nodes then keep long ones in memory, and the
     /// client gets a reference.
     pub short_cursors: bool,
@@ -29,7 +31,7 @@ impl Watch {
     /// Creates a watch that starts now.
     #[must_use]
     pub const fn new(table: TableName, keys: WatchedKeys) -> Self {
-        Self { table, keys, cursor: None, initial: false, short_cursors: false }
+        Self { table, keys, cursor: None, initial: false, expiries: false, short_cursors: false }
     }
 }
 

@@ -127,7 +127,7 @@ pub use sync::verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verif
 pub use vnode::feed::{ChangedVnodes, NextChanges};
 pub use vnode::heat::{COUNTED_KEYS, Heat, VnodeLoad};
 pub use vnode::session_waiters::{Awaited, MAX_WAITING};
-pub use watch::changes::{ChangePage, Changes, ChangesSince};
+pub use watch::changes::{ChangePage, Changes, ChangesSince, Listing};
 pub use write::{ChangeSource, RowObserver};
 
 pub use meridian_lsm::{Commit, LogDriver, RateLimit, SyncPolicy, Unsynced};

@@ -9,6 +9,9 @@ use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 /// The maximum number of records in one `ImportRows` request.
 pub const MAX_IMPORTED: usize = 10_000;
 
+/// The maximum number of keys in one `ExportRows` request.
+pub const MAX_EXPORTED_KEYS: usize = 1_000;
+
 /// One sibling of a key, or one element of a typed key. It holds no dot, clock or timestamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
 use meridian_client::{Watch, WatchEvent, WatchedKeys, WatchedState};
-use meridian_tests::sockets::{http, resp};
+use meridian_tests::sockets::{Resp, http, resp};
 use meridian_tests::{Cluster, Node, PATIENCE, eventually};
 use serde_json::{Value, json};
 
@@ -162,5 +162,42 @@ async fn a_watch_needs_the_read_role_for_as_long_as_it_runs() -> Result<()> {
     assert_eq!(second.next_of("change")?["contents"]["value"], "one\n\nevent:forged");
     root("user drop ann")?;
     assert_eq!(second.next_of("failure")?["code"], "MER-0010");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expiries_are_delivered_also_after_their_rows_were_collected() -> Result<()> {
+    let cluster = Cluster::start_with("one-node", &["gc.max_skew_s=1", "gc.interval_s=1"]).await?;
+    let node = &cluster.nodes()?[0];
+    cluster.meridian(&["table", "create", "app.kv", "--policy", "lww"])?;
+    let mut away = Vec::new();
+    for table in ["app/kv", "redis/db0"] {
+        let (mut redis, path) = (Resp::connect(&node.resp)?, format!("{table}?expiries=true"));
+        redis.tell(&["SELECT", &table.replace('/', ".")])?;
+        // The key must still live when the watch starts.
+        let mut events = loop {
+            redis.tell(&["SET", "brief", "v", "PX", "1500"])?;
+            let events = Events::open(node, &path, "")?;
+            if redis.tell(&["EXISTS", "brief"])? == ":1" {
+                break events;
+            }
+        };
+        assert_eq!(events.next()?.0, "checkpoint");
+        away.push((path, format!("Last-Event-ID: {}\r\n", events.last_id)));
+        while events.next_of("change")? != json!({ "key": "brief", "deleted": true }) {}
+        assert_eq!(redis.tell(&["EXISTS", "brief"])?, ":0");
+    }
+    let inspect = r#"{"table": "app.kv", "key_base64": "YnJpZWY="}"#;
+    eventually("the row is collected", async || {
+        http(&node.rest, "POST /v1/inspect-key", inspect)
+            .is_ok_and(|it| it.2.contains(r#""entry_count":0"#))
+    })
+    .await?;
+    for (path, cursor) in away {
+        assert_eq!(
+            Events::open(node, &path, &cursor)?.next_of("change")?,
+            json!({ "key": "brief", "deleted": true })
+        );
+    }
     Ok(())
 }

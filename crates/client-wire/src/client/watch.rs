@@ -18,7 +18,13 @@ impl From<Watch> for v1::WatchRequest {
             WatchedKeys::Key(key) => Keys::Key(key),
             WatchedKeys::Prefix(prefix) => Keys::Prefix(prefix),
         });
-        Self { table: watch.table.into(), keys, cursor: watch.cursor, initial: watch.initial }
+        Self {
+            table: watch.table.into(),
+            keys,
+            cursor: watch.cursor,
+            initial: watch.initial,
+            expiries: watch.expiries,
+        }
     }
 }
 
@@ -36,6 +42,7 @@ impl TryFrom<v1::WatchRequest> for Watch {
         };
         let mut watch = Self::new(table, keys);
         (watch.cursor, watch.initial) = (request.cursor, request.initial);
+        watch.expiries = request.expiries;
         Ok(watch)
     }
 }

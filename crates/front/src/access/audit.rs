@@ -17,7 +17,14 @@ use super::principal::{Identity, Principal};
 const MAX_DETAIL_BYTES: usize = 1 << 10;
 
 /// Backups and restores call these once per page, so only their failures are logged.
-const PAGED_OPERATIONS: [&str; 2] = ["ExportRows", "ImportRows"];
+const PAGED_OPERATIONS: [&str; 6] = [
+    "ExportRows",
+    "GetTableActivity",
+    "ImportRows",
+    "ListChanges",
+    "ReportBackup",
+    "RunBackupTask",
+];
 
 /// An admin action in progress. It is logged when dropped, so that a client cannot avoid the entry
 /// by disconnecting.

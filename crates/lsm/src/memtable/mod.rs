@@ -31,6 +31,8 @@ const MIN_FILTERED_ENTRIES: usize = 1_024;
 pub(crate) struct Memtable {
     list: SkipList,
     filter: Option<KeyFilter>,
+    /// The number of its predecessors.
+    pub(crate) number: usize,
     entries: AtomicUsize,
     deletes: AtomicU64,
     /// The oldest WAL segment that may hold an entry of it.
@@ -45,6 +47,7 @@ impl Memtable {
         Self {
             list: SkipList::new(supply),
             filter: None,
+            number: 0,
             entries: AtomicUsize::new(0),
             deletes: AtomicU64::new(0),
             wal_floor: AtomicU64::new(NO_SEGMENT),
@@ -57,7 +60,7 @@ impl Memtable {
     pub(crate) fn successor(&self, supply: Arc<Supply>) -> Self {
         let entries = self.entries();
         let filter = (entries >= MIN_FILTERED_ENTRIES).then(|| KeyFilter::new(entries));
-        Self { filter, ..Self::new(supply) }
+        Self { filter, number: self.number + 1, ..Self::new(supply) }
     }
 
     /// Real bytes: what was taken from the allocator.

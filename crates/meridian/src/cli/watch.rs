@@ -31,6 +31,9 @@ pub(super) struct WatchArgs {
     /// Print the existing keys too. Ignored when resuming.
     #[arg(long)]
     initial: bool,
+    /// Print a key as deleted when it expires.
+    #[arg(long)]
+    expiries: bool,
     /// Resume from the cursor in this file if it exists, and keep it up to date.
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
@@ -47,7 +50,7 @@ pub(super) async fn watch(args: &WatchArgs, output: Output) -> Result<(), Failur
         None => WatchedKeys::Prefix(args.prefix.clone().unwrap_or_default().into()),
     };
     let mut watch = Watch::new(args.table.clone(), keys);
-    watch.initial = args.initial;
+    (watch.initial, watch.expiries) = (args.initial, args.expiries);
     watch.cursor = args.cursor_file.as_deref().map(load).transpose()?.flatten();
     let session = args.connect.open().await?;
     let mut watcher = session.watch(watch).await?;

@@ -18,6 +18,9 @@ const VOTING_PROTOCOL: u32 = 4;
 /// The protocol from which a node reads the records of folded values.
 const FOLD_PROTOCOL: u32 = 4;
 
+/// The protocol from which a replica lists changed keys for backups, and expired ones for watches.
+const LISTING_PROTOCOL: u32 = 4;
+
 /// What this node knows about the protocol versions of the others.
 #[derive(Default)]
 pub(super) struct Upgrade {
@@ -48,6 +51,11 @@ impl ClusterView {
     /// Whether every node hides a superseded folded value.
     pub(crate) fn supports_fold_records(&self) -> bool {
         !self.has_peer_before(FOLD_PROTOCOL)
+    }
+
+    /// Whether every node lists changed and expired keys.
+    pub(crate) fn supports_listings(&self) -> bool {
+        !self.has_peer_before(LISTING_PROTOCOL)
     }
 
     fn has_peer_before(&self, protocol: u32) -> bool {

@@ -31,6 +31,7 @@ use meridian_vfs::Fs;
 use meridian_wire::replica::{OLDEST_PROTOCOL, PROTOCOL};
 use parking_lot::Mutex;
 
+use crate::api::admin::BackupWorker;
 use crate::env::{Clock, DiskReserve, Host, NodeOptions, Spawner, StartError, StopError, Tasks};
 use crate::net::RingLinks;
 use crate::paxos::split_registers;
@@ -172,6 +173,12 @@ impl Node {
         let mut tasks = Tasks::default();
         tasks.spawn(subsystems.host(), Arc::clone(&subsystems).follow_splits());
         Ok(Self { subsystems, tasks: Mutex::new(tasks) })
+    }
+
+    /// Lets backup commands run their ranges on this node.
+    #[doc(hidden)]
+    pub fn serve_backups(&self, worker: BackupWorker) {
+        self.subsystems.attach(move |generation| generation.backups.install(&worker));
     }
 
     /// What was found in the data directory.

@@ -8,15 +8,16 @@ use super::control::ControlPlane;
 use super::generation::Blueprint;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
-    CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor, HintAdmin, HotSpots,
-    KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations, Overview, RateAdmin,
-    RepairAdmin, ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, Streams, UserAdmin,
-    UserReplica, VnodeAdmin,
+    BackupAdmin, CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor,
+    HintAdmin, HotSpots, KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations, Overview,
+    RateAdmin, RepairAdmin, ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, Streams,
+    UserAdmin, UserReplica, VnodeAdmin,
 };
 use crate::api::data::{
-    AtomicBatches, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer, Planner,
-    Reads, RequestPath, Resolver, RowEvaluator, RowReader, Scans, SerialBatches, SerialOps,
-    SerialUpkeep, SiblingCaps, TypedReads, WaitLineHost, WaitLines, WatchSource, Watches,
+    AtomicBatches, ChangeLister, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer,
+    Planner, Reads, RequestPath, Resolver, RowEvaluator, RowReader, Scans, SerialBatches,
+    SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, WaitLineHost, WaitLines,
+    WatchSource, Watches,
 };
 use crate::api::{ListMoves, Router};
 use crate::cache::L2;
@@ -102,6 +103,7 @@ pub(super) struct Subsystems {
     pub(super) watch_source: Arc<WatchSource>,
     pub(super) operations: Arc<Operations>,
     pub(super) router: Arc<Router>,
+    pub(super) backups: Arc<BackupAdmin>,
     pub(super) drain: Arc<Drain>,
     pub(super) path: Arc<RequestPath>,
     pub(super) lists: Arc<ListMoves>,
@@ -246,6 +248,12 @@ impl Subsystems {
             read_coordinator);
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
             path evaluator leadership);
+        let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
+            row_reader merger);
+        let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
+        let changes = build!(ChangeLister: cluster exporter watches);
+        let activity = build!(TableActivity: env store cluster rpc exporter);
+        let backups = build!(BackupAdmin: env cluster);
         let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
             verifier);
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
@@ -272,7 +280,7 @@ impl Subsystems {
         let node_list = build!(NodeList: cluster discovery);
         let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
         let routes = build!(Routes: env cluster discovery);
-        let overview = build!(Overview: env store cluster rpc hints anti_entropy streams);
+        let overview = build!(Overview: env store cluster rpc hints anti_entropy streams backups);
         let rate_admin = build!(RateAdmin: env store cluster load hints; *compaction_limit);
         rate_admin.restore()?;
         let vnode_admin = build!(VnodeAdmin: env store cluster rpc ring load hot_spots);
@@ -307,7 +315,11 @@ impl Subsystems {
             .with_bulk(&cache_admin, CacheAdmin::invalidate)
             .with_bulk(&cache_admin, CacheAdmin::warm)
             .with(&exporter, Exporter::prepare)
-            .with(&exporter, Exporter::rows)
+            .with_bulk(&exporter, Exporter::rows)
+            .with_bulk(&changes, ChangeLister::list)
+            .with(&activity, TableActivity::get)
+            .with_bulk(&backups, BackupAdmin::run_task)
+            .with_bulk(&backups, BackupAdmin::report)
             .with(&exporter, Exporter::module)
             .with_bulk(&importer, Importer::rows)
             .with(&serial_upkeep, SerialUpkeep::convert);
@@ -315,9 +327,6 @@ impl Subsystems {
         let router = build!(Router: path status schema function_admin hot_spots layout_admin
             repair_admin diagnostics);
         let lists = build!(ListMoves: env store path);
-        let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
-            row_reader merger);
-        let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
         let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
         let wait_lines = build!(WaitLines: env store cluster rpc leaders wait_line_host);
 
@@ -371,6 +380,7 @@ impl Subsystems {
             watch_source,
             operations,
             router,
+            backups,
             drain,
             path,
             lists,

@@ -25,6 +25,8 @@ const EVENT_STREAM: &str = "text/event-stream";
 
 const PREFIX: Parameter = Parameter::own::<String>("prefix", "Watch only keys with this prefix.");
 const INITIAL: Parameter = Parameter::own::<bool>("initial", "Deliver the existing keys too.");
+const EXPIRIES: Parameter =
+    Parameter::own::<bool>("expiries", "Deliver a key again when it expires.");
 const CURSOR: Parameter = Parameter::query::<String>("cursor", "Resume after this checkpoint.");
 const LAST_EVENT_ID: Parameter =
     Parameter::header("Last-Event-ID", "As `cursor`, which it overrides.");
@@ -38,7 +40,7 @@ pub(super) fn routes() -> Vec<Route> {
     ];
     let (events, content) = ("`change`, `checkpoint` and `failure`", Content::opaque(EVENT_STREAM));
     let describe = |route: Route| {
-        route.with(&[INITIAL, CURSOR, LAST_EVENT_ID]).reply(200, events, Some(content))
+        route.with(&[INITIAL, EXPIRIES, CURSOR, LAST_EVENT_ID]).reply(200, events, Some(content))
     };
     routes.map(describe).into()
 }
@@ -100,6 +102,7 @@ fn request(call: &Call) -> Result<Watch, RequestError> {
         None => call.cursor()?,
     };
     watch.initial = call.own_parsed(&INITIAL)?.unwrap_or(false);
+    watch.expiries = call.own_parsed(&EXPIRIES)?.unwrap_or(false);
     watch.short_cursors = true;
     Ok(watch)
 }

@@ -150,15 +150,16 @@ impl Store {
         keyspace: KeyspaceId,
         vnode: VnodeId,
         collected: &VnodeClock,
+        now: Millis,
     ) -> Result<(), StoreError> {
         let vnodes = self.owners.tables.vnodes_with(keyspace, &[vnode])?;
         let (mut locked, mut batch) =
             (self.owners.writer.lock_owned(&vnodes, vnode)?, WriteBatch::new());
-        CollectedKeys(self.owners.engine.records()).note_unlisted(
-            &mut batch,
-            &locked,
-            collected.dots(),
-        )?;
+        let list = CollectedKeys(self.owners.engine.records());
+        list.note_unlisted(&mut batch, &locked, collected.dots())?;
+        if !collected.is_covered_by(locked.gc.agreed()) {
+            list.note_inherited(&mut batch, &locked, now);
+        }
         locked.note_agreed(&mut batch, collected);
         if batch.is_empty() { Ok(()) } else { locked.write_unseen(batch) }
     }

@@ -14,7 +14,7 @@ use crate::error::StoreError;
 use crate::rows::read::{KeyPage, Read, StorePage};
 use crate::vnode::feed::NextChanges;
 use crate::vnode::session_waiters::Awaited;
-use crate::watch::changes::{Changes, ChangesSince};
+use crate::watch::changes::{Changes, ChangesSince, Listing};
 use crate::watch::history::CollectedKeys;
 use crate::watch::retention::Retention;
 
@@ -95,7 +95,25 @@ impl Store {
     /// # Errors
     /// There is no such table or vnode, or a row cannot be read.
     pub fn changes_since(&self, wanted: &ChangesSince<'_>) -> Result<Changes, StoreError> {
-        self.changes().changes_since(wanted)
+        self.changes().changes_since(wanted, Listing::Watch)
+    }
+
+    /// As [`Self::changes_since`], for any purpose.
+    ///
+    /// # Errors
+    /// There is no such table or vnode, or a row cannot be read.
+    pub fn list_changes(
+        &self,
+        wanted: &ChangesSince<'_>,
+        listing: Listing,
+    ) -> Result<Changes, StoreError> {
+        self.changes().changes_since(wanted, listing)
+    }
+
+    /// A value that every write to a table changes, and that does not recur while the store is open.
+    #[must_use]
+    pub fn write_mark(&self, table: TableId) -> Option<[usize; 3]> {
+        Some(self.owners.tables.get(table).ok()?.tree.write_mark())
     }
 
     /// Forgets one page of the collected keys whose retention has passed, and returns the start of

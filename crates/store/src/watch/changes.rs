@@ -8,11 +8,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{DotSet, Entry, VnodeClock};
+use meridian_crdt::{Entry, VnodeClock};
 use meridian_lsm::{Looked, Seqno, Snapshot, WriteBatch};
-use meridian_types::{KeyspaceId, TableId, VnodeId};
+use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
 
-use super::history::{CollectedKeys, Missed, head_of, overlap, up_to_highest};
+use super::history::{CollectedKeys, Listed, Missed, UNDATED, head_of, overlap, up_to_highest};
+use super::retention::{has_passed, retention_of};
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::format::key::{self, end_behind};
@@ -44,6 +45,23 @@ pub struct ChangesSince<'a> {
     pub initial: bool,
     /// Where the page starts; empty for the first one. `None` only checks `seen` and lists no keys.
     pub from: Option<&'a Bytes>,
+}
+
+/// What the keys are listed for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Listing {
+    /// Their states are read from this replica, which must not be behind.
+    Watch,
+    /// As `Watch`, and with the keys that have been collected between these times.
+    Expiries {
+        /// The earliest deadline that the watcher may have missed.
+        since: Millis,
+        /// The wall clock.
+        now: Millis,
+    },
+    /// Their states are read from all replicas.
+    Backup,
 }
 
 /// The answer to [`ChangesSince`].
@@ -86,12 +104,16 @@ pub(crate) struct ChangeFinder<'a> {
 }
 
 impl ChangeFinder<'_> {
-    pub(crate) fn changes_since(&self, wanted: &ChangesSince<'_>) -> Result<Changes, StoreError> {
+    pub(crate) fn changes_since(
+        &self,
+        wanted: &ChangesSince<'_>,
+        listing: Listing,
+    ) -> Result<Changes, StoreError> {
         let table = self.tables.get(wanted.table)?;
         table.vnodes.check(wanted.vnode)?;
         let vnode = table.vnodes.lock(wanted.vnode);
         let (place, clock) = (vnode.id(), Arc::clone(vnode.clock()));
-        if !wanted.seen.is_covered_by(&clock) {
+        if listing != Listing::Backup && !wanted.seen.is_covered_by(&clock) {
             return Ok(Changes::Behind(clock));
         }
         let unseen = missing_dots(
@@ -99,9 +121,19 @@ impl ChangeFinder<'_> {
             wanted.seen,
             &self.retired.closings_for(place, &clock, wanted.seen)?,
         );
-        let missed = CollectedKeys(self.engine.records()).missed(&vnode, wanted.table, &unseen)?;
+        let list = CollectedKeys(self.engine.records());
+        let missed = list.missed(&vnode, wanted.table, &unseen)?;
         if missed == Missed::Forgotten {
             return Ok(Changes::Expired);
+        }
+        let mut collected_since = None;
+        if let Listing::Expiries { since, now } = listing {
+            let retention =
+                retention_of(&self.tables.view().catalog.table_settings(&table.def.name));
+            if has_passed(retention, since, now) || list.has_gap_since(&vnode, since)? {
+                return Ok(Changes::Expired);
+            }
+            collected_since = Some(since);
         }
         let mut heads = Vec::new();
         let Some(from) = wanted.from else {
@@ -120,8 +152,15 @@ impl ChangeFinder<'_> {
         drop(vnode);
         let mut finder = Finder { table: &table, wanted, snapshot, heads: BTreeSet::new() };
         let (mut range, mut listed_until) = (self.watched_range(wanted, from), None);
-        if let Some(range) = range.as_mut().filter(|_| missed == Missed::Listed) {
-            listed_until = self.collected(&finder, range.clone(), &unseen, &mut heads)?;
+        if let Some(range) =
+            range.as_mut().filter(|_| missed == Missed::Listed || collected_since.is_some())
+        {
+            let is_news = |listed: &Listed| {
+                overlap(&unseen, &listed.dots)
+                    || collected_since
+                        .is_some_and(|since| listed.at == UNDATED || listed.at >= since)
+            };
+            listed_until = self.collected(&finder, range.clone(), &is_news, &mut heads)?;
             range.1 = listed_until.clone().map_or_else(|| range.1.clone(), Bound::Excluded);
         }
         let next = match (search, range) {
@@ -140,23 +179,23 @@ impl ChangeFinder<'_> {
         finder.into_page(clock, next).map(Changes::Page)
     }
 
-    /// Adds the keys that may have lost an unseen entry, and returns where the page must end.
+    /// Adds the collected keys that are news, and returns where the page must end.
     fn collected(
         &self,
         finder: &Finder<'_>,
         range: Range,
-        unseen: &DotSet,
+        is_news: &dyn Fn(&Listed) -> bool,
         heads: &mut Vec<Bytes>,
     ) -> Result<Option<Bytes>, StoreError> {
         let (list, most) = (CollectedKeys(self.engine.records()), heads.len() + PAGE_KEYS);
         for (examined, listed) in
             list.scan(finder.wanted.table, range, &finder.snapshot).enumerate()
         {
-            let (head, dots) = listed?;
+            let (head, listed) = listed?;
             if examined >= PAGE_ROWS || heads.len() >= most {
                 return Ok(Some(head));
             }
-            heads.extend(overlap(unseen, &dots).then_some(head));
+            heads.extend(is_news(&listed).then_some(head));
         }
         Ok(None)
     }

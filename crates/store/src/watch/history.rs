@@ -92,6 +92,17 @@ impl CollectedKeys<'_> {
         self.widen(batch, &unlisted_dots_key(vnode), dots).map(drop)
     }
 
+    /// Notes that another replica had collected unknown keys by `now`.
+    pub(crate) fn note_inherited(self, batch: &mut WriteBatch, vnode: &Vnode, now: Millis) {
+        batch.put(self.0, inherited_key(vnode), records::number_to_bytes(now.0));
+    }
+
+    /// Whether the list may lack keys that have been collected since a time.
+    pub(super) fn has_gap_since(self, vnode: &Vnode, since: Millis) -> Result<bool, StoreError> {
+        let Some(bytes) = self.0.get_latest(&inherited_key(vnode))? else { return Ok(false) };
+        Ok(records::number_from_bytes("copy time", &bytes).map_err(|it| corrupt(&it))? >= since.0)
+    }
+
     /// Notes that `batch` removes a key with these dots from the list.
     pub(super) fn note_removed(
         self,
@@ -127,13 +138,13 @@ impl CollectedKeys<'_> {
         Ok(if is_removed { Missed::Forgotten } else { Missed::Listed })
     }
 
-    /// The listed keys that have rows in a range: the stored key of the first row, and the dots.
+    /// The listed keys that have rows in a range: the stored key of the first row, and the record.
     pub(super) fn scan(
         self,
         table: TableId,
         (start, end): KeyRange,
         snapshot: &Snapshot,
-    ) -> impl Iterator<Item = Result<(Bytes, DotSet), StoreError>> + use<> {
+    ) -> impl Iterator<Item = Result<(Bytes, Listed), StoreError>> + use<> {
         let start = start.map(|stored| listed_key(table, &head_of(&stored)));
         let end = match end {
             Bound::Unbounded => Bound::Excluded(end_behind(&listed_key(table, b""))),
@@ -141,7 +152,7 @@ impl CollectedKeys<'_> {
         };
         self.0.scan((start, end), snapshot).map(|stored| {
             let (key, value) = stored?;
-            Ok((key.slice(HEAD_AT..), Listed::from_bytes(&value)?.dots))
+            Ok((key.slice(HEAD_AT..), Listed::from_bytes(&value)?))
         })
     }
 
@@ -176,6 +187,10 @@ fn listed_dots_key(vnode: &Vnode) -> [u8; 9] {
 
 fn removed_dots_key(vnode: &Vnode, table: TableId) -> Vec<u8> {
     [&listed_dots_key(vnode)[..], &table.0.to_be_bytes()].concat()
+}
+
+fn inherited_key(vnode: &Vnode) -> Vec<u8> {
+    [&listed_dots_key(vnode)[..], &[0]].concat()
 }
 
 fn unlisted_dots_key(vnode: &Vnode) -> [u8; 9] {

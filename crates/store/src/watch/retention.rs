@@ -52,8 +52,7 @@ impl Retention<'_> {
             let read = || (id, retention_of(&view.catalog.table_settings(&table.def.name)));
             let (listed, (_, retention)) =
                 (Listed::from_bytes(&value)?, setting.get_or_insert_with(read));
-            if listed.at == UNDATED || Duration::from_millis(self.now.since(listed.at)) > *retention
-            {
+            if listed.at == UNDATED || has_passed(*retention, listed.at, self.now) {
                 self.date_or_remove(table, &key, listed)?;
             }
         }
@@ -79,7 +78,11 @@ impl Retention<'_> {
     }
 }
 
-fn retention_of(settings: &TableSettings) -> Duration {
+pub(super) fn has_passed(retention: Duration, since: Millis, now: Millis) -> bool {
+    Duration::from_millis(now.since(since)) > retention
+}
+
+pub(super) fn retention_of(settings: &TableSettings) -> Duration {
     let set = settings.get(TableSettings::WATCH_RETENTION);
     set.and_then(|text| duration::parse(text).ok()).unwrap_or(DEFAULT_RETENTION)
 }

@@ -5,6 +5,7 @@
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `repair`, `paxos`, `coordinate`,
 //! `migration` and `api::data`.
 
+mod backups;
 mod cache;
 mod diagnose;
 mod functions;
@@ -30,6 +31,8 @@ mod vnodes;
 
 use meridian_service::RequestError;
 
+pub(crate) use backups::BackupAdmin;
+pub use backups::BackupWorker;
 pub(crate) use cache::CacheAdmin;
 pub(crate) use diagnose::Diagnostics;
 pub(crate) use functions::FunctionAdmin;

@@ -15,7 +15,7 @@ use meridian_wire::operations::{
 };
 
 use super::cache::cache_levels;
-use super::{Streams, describe_failure};
+use super::{BackupAdmin, Streams, describe_failure};
 use crate::cluster::ClusterView;
 use crate::env::Env;
 use crate::hints::Hints;
@@ -38,9 +38,11 @@ pub(crate) struct Overview {
     hints: Arc<Hints>,
     anti_entropy: Arc<AntiEntropy>,
     streams: Arc<Streams>,
+    backups: Arc<BackupAdmin>,
 }
 
 impl Overview {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
@@ -49,8 +51,9 @@ impl Overview {
         hints: Arc<Hints>,
         anti_entropy: Arc<AntiEntropy>,
         streams: Arc<Streams>,
+        backups: Arc<BackupAdmin>,
     ) -> Self {
-        Self { env, store, cluster, rpc, hints, anti_entropy, streams }
+        Self { env, store, cluster, rpc, hints, anti_entropy, streams, backups }
     }
 
     pub(crate) async fn get(
@@ -108,6 +111,7 @@ impl Overview {
             (found.disk_free_bytes, found.disk_size_bytes) =
                 self.store.room().map_or((0, 0), |disk| (disk.free, disk.all));
             found.streams = self.streams.list().await;
+            found.backups = self.backups.reports();
         } else {
             match self.ask(context, node, GetStreamsRequest { local: true }).await {
                 Ok(mut response) => found = response.nodes.pop().unwrap_or_default(),

@@ -5,6 +5,7 @@
 //! Calls `env`, `cluster`, `net`, `load`, `replica`, `hints`, `paxos` and `coordinate`.
 
 mod backup;
+mod changes;
 mod command;
 mod folding;
 mod many;
@@ -22,6 +23,7 @@ mod wait_line;
 mod watch;
 
 pub(crate) use backup::{Exporter, Importer};
+pub(crate) use changes::{ChangeLister, TableActivity};
 pub(crate) use command::{Action, Command, Reply, ValueCommand, ValueReply};
 pub(crate) use folding::Folder;
 pub(crate) use path::{

@@ -395,7 +395,9 @@ impl AntiEntropy {
         let met = self.off_thread(move |this| {
             this.store
                 .meet(keyspace, vnode, &clock, &closings)
-                .and_then(|()| this.store.inherit_collected(keyspace, vnode, &collected))
+                .and_then(|()| {
+                    this.store.inherit_collected(keyspace, vnode, &collected, this.env.wall())
+                })
                 .map_err(|error| error.to_string())
         });
         met.await.unwrap_or_else(|aborted| Err(aborted.to_string()))

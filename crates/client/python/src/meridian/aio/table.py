@@ -279,9 +279,11 @@ class Table:
         prefix: Data | None = None,
         cursor: bytes | None = None,
         initial: bool = False,
+        expiries: bool = False,
     ) -> Watch:
         """Watches a key, a prefix or the whole table, from now or from a `Checkpoint.cursor`.
 
-        With `initial`, the existing keys are delivered too.
+        With `initial`, the existing keys are delivered too. With `expiries`, a key is delivered
+        again when it expires.
         """
-        return Watch(self._caller, self.name, key, prefix, cursor, initial)
+        return Watch(self._caller, self.name, key, prefix, cursor, initial, expiries)

@@ -27,8 +27,9 @@ class Watch:
         prefix: Data | None,
         cursor: bytes | None,
         initial: bool,
+        expiries: bool = False,
     ) -> None:
-        self._request = WatchRequest(table=table, cursor=cursor, initial=initial)
+        self._request = WatchRequest(table=table, cursor=cursor, initial=initial, expiries=expiries)
         if key is not None and prefix is not None:
             raise ValueError("give a key or a prefix, not both")
         if key is not None:

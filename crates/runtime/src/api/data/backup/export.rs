@@ -15,10 +15,11 @@ use meridian_wire::operations::{
 use meridian_wire::records::to_base64;
 
 use super::cursor::Cursor;
+use super::export_keys::export_keys;
 use super::range::RangeReader;
 use super::sources::Sources;
 use super::{check_converted, invalid, same_table};
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Batchlog, ReadCoordinator};
 use crate::env::{Env, Host, Spawner, millis};
 use crate::hints::Hints;
@@ -159,11 +160,11 @@ impl Exporter {
         Err(operation_failed(why, false))
     }
 
-    pub(crate) async fn rows(
-        self: Arc<Self>,
-        context: CallContext,
-        request: ExportRowsRequest,
-    ) -> Result<ExportRowsResponse, RequestError> {
+    /// The table and the replicas of a request.
+    pub(in crate::api::data) fn resolve(
+        &self,
+        request: &ExportRowsRequest,
+    ) -> Result<(Arc<TableRef>, Sources), RequestError> {
         let sources = self.sources(&request.replicas, &request.skipped)?;
         let (here, wanted) = (self.cluster.dc_name_of(self.env.id()), &request.datacenter);
         if here != wanted {
@@ -171,7 +172,25 @@ impl Exporter {
             return Err(invalid("datacenter", why));
         }
         let table = same_table(&self.cluster, &request.table, request.table_id)?;
-        check_converted(&self.modes, &table)?;
+        check_converted(&self.modes, &table).map(|()| (table, sources))
+    }
+
+    pub(crate) async fn rows(
+        self: Arc<Self>,
+        context: CallContext,
+        request: ExportRowsRequest,
+    ) -> Result<ExportRowsResponse, RequestError> {
+        let (table, sources) = self.resolve(&request)?;
+        let budget = Budget::new(&context, self.env.now());
+        let pause_at = self.env.now().plus(millis(context.timeout) / 4);
+        let is_full =
+            |records: &[u8]| records.len() >= RESPONSE_BYTES || self.env.now() >= pause_at;
+        let (last_token, prefix) = (request.last_token, Bytes::new());
+        let reader =
+            RangeReader { exporter: &self, table, sources: &sources, last_token, prefix, budget };
+        if !request.keys_base64.is_empty() {
+            return Box::pin(export_keys(&reader, &request, &is_full)).await;
+        }
         let start = match request.cursor.as_str() {
             "" => Some(Cursor::at(RingPosition { token: request.first_token, key: Bytes::new() })),
             text => Cursor::decode(text),
@@ -181,14 +200,10 @@ impl Exporter {
         if cursor.is_none() {
             return Err(invalid("cursor", "use a valid range and the previous response's cursor"));
         }
-        let budget = Budget::new(&context, self.env.now());
-        let pause_at = self.env.now().plus(millis(context.timeout) / 4);
-        let last_token = request.last_token;
-        let reader = RangeReader { exporter: &self, table, sources, last_token, budget };
         let mut records = Vec::new();
         while let Some(at) = cursor {
             cursor = Box::pin(reader.export_page(at, &mut records)).await?;
-            if records.len() >= RESPONSE_BYTES || self.env.now() >= pause_at {
+            if is_full(&records) {
                 break;
             }
         }

@@ -2,6 +2,7 @@
 
 mod cursor;
 mod export;
+mod export_keys;
 mod export_typed;
 mod import;
 mod import_local;
@@ -25,7 +26,7 @@ pub(crate) use export::Exporter;
 pub(crate) use import::Importer;
 pub(super) use lifetimes::{Lifetimes, RowError};
 
-fn invalid(what: &'static str, why: impl ToString) -> RequestError {
+pub(super) fn invalid(what: &'static str, why: impl ToString) -> RequestError {
     RequestError::InvalidArgument { what, why: why.to_string() }
 }
 

@@ -23,7 +23,7 @@ use crate::load::Budget;
 const PAGE_ROWS: usize = 2_048;
 
 /// The number of differing rows, and of typed keys, that are read at once.
-const AT_ONCE: usize = 16;
+pub(super) const AT_ONCE: usize = 16;
 
 /// How often a typed key whose replicas differed is reread to get one state of it.
 const REREADS: usize = 3;
@@ -32,11 +32,14 @@ const REREADS: usize = 3;
 type Rows = Vec<(Bytes, Row)>;
 
 /// The reads of one `ExportRows` request.
+#[derive(Clone)]
 pub(super) struct RangeReader<'a> {
     pub(super) exporter: &'a Exporter,
     pub(super) table: Arc<TableRef>,
-    pub(super) sources: Sources,
+    pub(super) sources: &'a Sources,
     pub(super) last_token: u64,
+    /// The start of the names of all rows.
+    pub(super) prefix: Bytes,
     pub(super) budget: Budget,
 }
 
@@ -47,7 +50,7 @@ impl RangeReader<'_> {
         cursor: Cursor,
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, RequestError> {
-        let page = self.page(cursor.after.clone(), self.last_token, Bytes::new()).await?;
+        let page = self.page(cursor.after.clone(), self.last_token, self.prefix.clone()).await?;
         if self.table.is_typed() {
             return self.export_typed(cursor, page, out).await;
         }
@@ -56,6 +59,26 @@ impl RangeReader<'_> {
             encode_siblings(key, &row, now, out);
         }
         Ok(page.next.map(Cursor::at))
+    }
+
+    /// The records of one page of a key, and the position of its next page.
+    pub(super) async fn export_key(
+        &self,
+        key: Bytes,
+        cursor: Option<Cursor>,
+    ) -> Result<(Vec<u8>, Option<Cursor>), RequestError> {
+        let mut records = Vec::new();
+        if !self.table.is_typed() {
+            let row = self.row(key.clone()).await?;
+            encode_siblings(key, &row, self.exporter.env.wall(), &mut records);
+            return Ok((records, None));
+        }
+        let token = self.exporter.cluster.topology().partitioner().token(&key).high();
+        let reader = Self { last_token: token, prefix: RowName::join(&key, b""), ..self.clone() };
+        let cursor = cursor.filter(|cursor| cursor.after.token == token);
+        let cursor = cursor.unwrap_or_else(|| Cursor::at(before(&RingPosition { token, key })));
+        let next = Box::pin(reader.export_page(cursor, &mut records)).await?;
+        Ok((records, next))
     }
 
     async fn export_typed(
@@ -151,7 +174,7 @@ impl RangeReader<'_> {
             let why = format!("no vnode has the token {}", after.token);
             RequestError::Storage { why, effect: Effect::NotApplied }
         })?;
-        let plan = self.exporter.plan(table, segment.vnode, &self.sources)?;
+        let plan = self.exporter.plan(table, segment.vnode, self.sources)?;
         let until = segment.last.min(last_token);
         let request = PageRequest {
             keyspace: table.keyspace.def.id,
@@ -196,7 +219,7 @@ impl RangeReader<'_> {
     async fn row(&self, name: Bytes) -> Result<Row, RequestError> {
         let (Exporter { env, store, read_coordinator, .. }, table) = (self.exporter, &self.table);
         let row = store.row_key(&table.def, name);
-        let plan = self.exporter.plan(table, row.vnode, &self.sources)?;
+        let plan = self.exporter.plan(table, row.vnode, self.sources)?;
         let left = self.budget.left(env.now());
         let read = read_coordinator.get_by_plan(&left, table, row, &plan, false, None)?;
         Ok(read.answer().await?.row)

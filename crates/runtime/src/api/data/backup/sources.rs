@@ -29,7 +29,7 @@ const ELIGIBLE_AT: ConsistencyLevel = ConsistencyLevel::EachQuorum;
 
 /// The replicas that must answer an export.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Sources {
+pub(in crate::api::data) enum Sources {
     /// All but those on these nodes.
     Reachable(BTreeSet<NodeId>),
     All,
@@ -55,7 +55,7 @@ impl Exporter {
     }
 
     /// Plans a read of a vnode. One without local replicas is read from the other datacenters.
-    pub(super) fn plan(
+    pub(in crate::api::data) fn plan(
         &self,
         table: &TableRef,
         vnode: VnodeId,
@@ -105,12 +105,15 @@ impl Exporter {
         }
     }
 
-    pub(super) fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
+    pub(in crate::api::data) fn names(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) -> Vec<String> {
         nodes.into_iter().map(|node| self.cluster.name_of(node).to_owned()).collect()
     }
 
     /// Adds the nodes with a replica of the table's keyspace that are down, or refuse reads.
-    pub(super) fn survey(
+    pub(in crate::api::data) fn survey(
         &self,
         table: &TableRef,
         (down, refusing): (&mut BTreeSet<NodeId>, &mut BTreeSet<NodeId>),

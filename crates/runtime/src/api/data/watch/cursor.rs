@@ -44,6 +44,7 @@ pub(super) struct CursorScope<'a> {
     pub(super) secret: &'a TokenKey,
     pub(super) table: &'a TableName,
     pub(super) keys: &'a WatchedKeys,
+    pub(super) expiries: bool,
 }
 
 impl CursorScope<'_> {
@@ -53,7 +54,8 @@ impl CursorScope<'_> {
             WatchedKeys::Key(key) => ("key", key),
             WatchedKeys::Prefix(prefix) => ("prefix", prefix),
         };
-        let mut message = format!("watch {} {kind} ", self.table).into_bytes();
+        let events = if self.expiries { "expiries" } else { "watch" };
+        let mut message = format!("{events} {} {kind} ", self.table).into_bytes();
         put_bytes(&mut message, keys);
         message.extend_from_slice(body);
         message
@@ -175,7 +177,11 @@ impl Cursor {
         scope: &CursorScope<'_>,
     ) -> Result<(Origin, Self), RequestError> {
         let invalid = |why: &str| RequestError::InvalidArgument { what: "cursor", why: why.into() };
-        let foreign = || invalid("damaged, or from a watch of other keys or another cluster");
+        let foreign = || {
+            invalid(
+                "damaged, or from a watch of other keys or another cluster, or with another `expiries`",
+            )
+        };
         let mut reader = Reader::new(sealed);
         if reader.u8("version") != Ok(VERSION) {
             return Err(invalid("not a watch cursor, or one of a newer release"));
@@ -336,11 +342,13 @@ mod tests {
     #[test]
     fn a_cursor_opens_only_unchanged_and_for_its_own_watch() {
         let (secret, table) = (&TokenKey::derive(b"one"), &"a.b".parse().unwrap());
-        let scope = CursorScope { secret, table, keys: &WatchedKeys::Prefix("k".into()) };
+        let scope =
+            CursorScope { secret, table, keys: &WatchedKeys::Prefix("k".into()), expiries: false };
         let sealed = seal(&ORIGIN, vnodes(&example()), &scope);
         assert_eq!(Cursor::open(&sealed, &scope), Ok((ORIGIN, example())));
         for other in [
             CursorScope { keys: &WatchedKeys::ALL, ..scope },
+            CursorScope { expiries: true, ..scope },
             CursorScope { keys: &WatchedKeys::Key("k".into()), ..scope },
             CursorScope { table: &"a.c".parse().unwrap(), ..scope },
             CursorScope { secret: &TokenKey::derive(b"two"), ..scope },

@@ -23,12 +23,14 @@ pub(super) struct PartialExpiry {
 }
 
 impl PartialExpiry {
-    /// Evaluates a stored key at the time `at`, which is not after `now`.
+    /// Evaluates a stored key at the time `at`, which is not after `now`. With `expiries`, its
+    /// announced deadlines count too.
     pub(super) fn of(
         store: &Store,
         table: &TableRef,
         key: &Bytes,
         (at, now): (Millis, Millis),
+        expiries: bool,
     ) -> Result<Option<Self>, RowError> {
         if table.is_typed() {
             return store.with_slot((table.def.id, store.vnode_of(key)), None, now, |slot| {
@@ -37,32 +39,32 @@ impl PartialExpiry {
                 // Otherwise only a string matters, and whether it hides an element.
                 let limit = if lifetimes.has_deadlines() { ELEMENTS + 1 } else { 2 };
                 let rows = lifetimes.first(slot, &key, limit)?;
-                Ok(Self::of_elements(&rows.concat(), rows.len() == limit))
+                Ok(Self::of_elements(&rows.concat(), rows.len() == limit, expiries))
             })?;
         }
         // Siblings that are not merged each show their own deadline.
-        if table.def.options.merge.is_none() {
+        if table.def.options.merge.is_none() && !expiries {
             return Ok(None);
         }
         let row = store.read(&store.row_key(&table.def, key.clone()))?.row;
         let deadlines = Vec::from_iter(row.renewed().live(at).map(|entry| entry.expires));
-        Ok(first_if_uneven(&deadlines).map(|next| Self { next, end: None }))
+        Ok(first_event(&deadlines, expiries).map(|next| Self { next, end: None }))
     }
 
-    fn of_elements(timelines: &[Timeline], has_more: bool) -> Option<Self> {
+    fn of_elements(timelines: &[Timeline], has_more: bool, expiries: bool) -> Option<Self> {
         // Elements that were not read may never end.
         let unread = has_more.then_some(None);
         let stages = timelines.iter().flat_map(|it| &it.stages).map(|stage| stage.until);
         let mut deadlines = Vec::from_iter(stages.chain(unread));
         let end = deadlines.iter().copied().reduce(later_deadline)?;
         deadlines.push(timelines.first()?.key_deadline);
-        first_if_uneven(&deadlines).map(|next| Self { next, end })
+        first_event(&deadlines, expiries).map(|next| Self { next, end })
     }
 }
 
-fn first_if_uneven(deadlines: &[Option<Millis>]) -> Option<Millis> {
+fn first_event(deadlines: &[Option<Millis>], expiries: bool) -> Option<Millis> {
     let first = deadlines.iter().copied().flatten().min();
-    first.filter(|_| deadlines.iter().any(|deadline| *deadline != first))
+    first.filter(|_| expiries || deadlines.iter().any(|deadline| *deadline != first))
 }
 
 /// The earlier of two times, of which `None` never comes.

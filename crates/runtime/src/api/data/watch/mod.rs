@@ -34,6 +34,7 @@ use tokio::sync::Semaphore;
 use self::cursor::{Annex, Cursor, CursorScope};
 use self::merging::merge_digest;
 use self::parked::Reference;
+pub(super) use self::seen::common;
 pub(crate) use self::source::WatchSource;
 use self::stream::Stream;
 use super::backup::check_converted;
@@ -106,6 +107,10 @@ impl Watches {
     ) -> Result<Box<dyn WatchStream>, RequestError> {
         let table = self.cluster.table(&watch.table)?;
         check_converted(&self.modes, &table)?;
+        if watch.expiries && !self.cluster.supports_listings() {
+            let why = "every node must be upgraded first".to_owned();
+            return Err(RequestError::InvalidArgument { what: "expiries", why });
+        }
         let vnodes = self.vnodes_of(&watch.keys)?;
         let weight = (vnodes.end - vnodes.start).div_ceil(VNODES_PER_WATCH);
         let Ok(permit) = Arc::clone(&self.open).try_acquire_many_owned(weight) else {
@@ -117,7 +122,12 @@ impl Watches {
                 let (cursor, annex) = self.read_cursor(&context, &table, &watch, sealed).await?;
                 (progress::Progress::resume(vnodes, cursor), annex)
             }
-            None => (progress::Progress::start(vnodes, watch.initial), None),
+            None => {
+                // A first scan finds the deadlines of the existing keys.
+                let next_expiry = (watch.expiries && !watch.initial).then(|| self.env.wall());
+                let seen = seen::Seen { initial: watch.initial, next_expiry, ..<_>::default() };
+                (progress::Progress::start(vnodes, &seen), None)
+            }
         };
         let annex = annex.unwrap_or_else(|| {
             let (issued, starts) = (self.env.wall(), BTreeMap::new());
@@ -156,7 +166,12 @@ impl Watches {
     }
 
     fn scope<'a>(&'a self, watch: &'a Watch) -> CursorScope<'a> {
-        CursorScope { secret: self.resolver.token_key(), table: &watch.table, keys: &watch.keys }
+        CursorScope {
+            secret: self.resolver.token_key(),
+            table: &watch.table,
+            keys: &watch.keys,
+            expiries: watch.expiries,
+        }
     }
 
     async fn read_cursor(
@@ -247,7 +262,7 @@ impl Watches {
     }
 
     /// Sends a request to a replica, which may be this node.
-    async fn ask<R: Message + Default>(
+    pub(super) async fn ask<R: Message + Default>(
         &self,
         context: &CallContext,
         node: NodeId,

@@ -45,3 +45,11 @@ pub(super) fn latest_writes(applied: &DotSet, clock: &VnodeClock) -> DotSet {
     }
     latest
 }
+
+/// The writes that two clocks have in common.
+pub(in crate::api::data) fn common(one: &VnodeClock, other: &VnodeClock) -> VnodeClock {
+    // Each order loses the incarnations that only its first operand has retired.
+    let mut common = one.dots().intersection(other.dots());
+    common.union_with(&other.dots().intersection(one.dots()));
+    common.into()
+}

@@ -7,7 +7,7 @@ use meridian_crdt::VnodeClock;
 use meridian_service::{
     KeyChange, KeyPart, ReadKey, RequestError, Watch, WatchedKeys, WatchedState,
 };
-use meridian_store::{ChangePage, Changes, ChangesSince, Store, StoreError};
+use meridian_store::{ChangePage, Changes, ChangesSince, Listing, Store, StoreError};
 use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, Millis, ReadClass, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_fetched::{Status, Vnode as Answer};
@@ -208,10 +208,11 @@ impl WatchSource {
         if table.def.id.0 != fetch.table_id {
             return Err(failed("the nodes have different versions of the table"));
         }
-        let expected = fetch.merge_digest;
-        self.check_merge(&table, expected)?;
+        let (expected, keys_only) = (fetch.merge_digest, fetch.keys_only);
+        let check_merge = || if keys_only { Ok(()) } else { self.check_merge(&table, expected) };
+        check_merge()?;
         let (permit, of) = (self.reading.acquire().await, Arc::clone(&table));
-        let read = self.off_thread(move |this| this.read_vnodes(&of, &watch.keys, &fetch)).await;
+        let read = self.off_thread(move |this| this.read_vnodes(&of, &watch, &fetch)).await;
         drop(permit);
         let read = read.map_err(|_aborted| RequestError::Stopping)?;
         // A crash of this process must not expire a cursor.
@@ -234,8 +235,8 @@ impl WatchSource {
             }
             vnodes.push(answer);
         }
-        self.check_merge(&table, expected)?;
-        Ok(v1::WatchFetched { vnodes })
+        check_merge()?;
+        Ok(v1::WatchFetched { vnodes, started_ms: self.starts.current() })
     }
 
     /// Refuses to merge differently than the watcher expects, because no later event would correct
@@ -255,7 +256,7 @@ impl WatchSource {
     fn read_vnodes(
         &self,
         table: &TableRef,
-        keys: &WatchedKeys,
+        watch: &Watch,
         fetch: &v1::WatchFetch,
     ) -> Vec<Unmerged> {
         let (until, mut bytes, mut answers) = (self.env.now().plus(RESPONSE_MS), 0, Vec::new());
@@ -265,7 +266,7 @@ impl WatchSource {
                 self.replica.check_read(keyspace, vnode, Epoch(0), ReadClass::One).map_err(failed)
             };
             let read = check()
-                .and_then(|()| self.read_vnode(table, keys, (asked, fetch.check_only), &mut bytes))
+                .and_then(|()| self.read_vnode(table, watch, (asked, fetch), &mut bytes))
                 // Rows that a departing vnode has dropped meanwhile must not pass for deletes.
                 .and_then(|answer| check().map(|()| answer));
             answers.push(read.unwrap_or_else(|error| {
@@ -282,8 +283,8 @@ impl WatchSource {
     fn read_vnode(
         &self,
         table: &TableRef,
-        keys: &WatchedKeys,
-        (asked, check_only): (&v1::watch_fetch::Vnode, bool),
+        watch: &Watch,
+        (asked, fetch): (&v1::watch_fetch::Vnode, &v1::WatchFetch),
         bytes: &mut usize,
     ) -> Result<Unmerged, RequestError> {
         let vnode = VnodeId(asked.vnode);
@@ -292,24 +293,43 @@ impl WatchSource {
             let clock = self.store.clock(table.keyspace.def.id, vnode);
             return Ok((self.accepted(table, vnode, &clock)?, Vec::new()));
         };
-        let (WatchedKeys::Key(prefix) | WatchedKeys::Prefix(prefix)) = keys;
-        let found = self.store.changes_since(&ChangesSince {
+        let expired =
+            || without_keys(Status::Expired, &self.store.clock(table.keyspace.def.id, vnode));
+        if self.starts.has_undone(asked.known_start_ms)
+            || self.starts.began_after(asked.known_start_ms)
+        {
+            return expired();
+        }
+        let (WatchedKeys::Key(prefix) | WatchedKeys::Prefix(prefix)) = &watch.keys;
+        let wanted = ChangesSince {
             table: table.def.id,
             vnode,
             seen: &VnodeClock::from_bytes(seen).map_err(failed)?,
             prefix,
-            is_key: matches!(keys, WatchedKeys::Key(_)),
+            is_key: matches!(watch.keys, WatchedKeys::Key(_)),
             initial: asked.initial,
-            from: (!check_only).then_some(&asked.from),
-        });
+            from: (!fetch.check_only).then_some(&asked.from),
+        };
+        // Collection keeps expired parts for three times the skew, and then only their keys.
+        let (now, kept_ms) = (self.env.wall(), 2 * millis(self.env.options().forgetting.max_skew));
+        let mut expired_since = asked.expired_since_ms.map(Millis);
+        let listing = match expired_since.take_if(|since| now >= since.plus(kept_ms)) {
+            Some(since) if watch.expiries => Listing::Expiries { since, now },
+            _ if fetch.keys_only => Listing::Backup,
+            _ => Listing::Watch,
+        };
+        let found = self.store.list_changes(&wanted, listing);
         let ChangePage { clock, keys, mut next } = match found.map_err(|it| self.unreadable(&it))? {
             Changes::Page(page) => page,
             Changes::Behind(clock) => return without_keys(Status::Behind, &clock),
-            Changes::Expired => return without_keys(Status::Expired, &VnodeClock::default()),
+            Changes::Expired => return expired(),
         };
         let (count, mut changes, mut next_expiry) = (keys.len(), Vec::new(), None);
         for (at, (key, after)) in keys.into_iter().enumerate() {
-            let (state, expiry) = self.examine(table, &key, asked.expired_since_ms.map(Millis))?;
+            let (state, expiry) = match fetch.keys_only {
+                true => (Some(WatchedState::Deleted), None),
+                false => self.examine(table, &key, expired_since, watch.expiries)?,
+            };
             next_expiry = earlier(next_expiry, expiry);
             let Some(state) = state else { continue };
             *bytes += CHANGE_BYTES + key.len() + size_of_state(&state);
@@ -343,12 +363,12 @@ impl WatchSource {
         table: &TableRef,
         key: &Bytes,
         expired_since: Option<Millis>,
+        expiries: bool,
     ) -> Result<(Option<WatchedState>, Option<Millis>), RequestError> {
         let now = self.env.wall();
-        let expiry_at = |at| PartialExpiry::of(&self.store, table, key, (at, now)).map_err(failed);
-        // Collection keeps expired parts for three times the skew, and then leaves no trace of them.
-        let kept_ms = 2 * millis(self.env.options().forgetting.max_skew);
-        if let Some(since) = expired_since.filter(|since| now < since.plus(kept_ms)) {
+        let expiry_at =
+            |at| PartialExpiry::of(&self.store, table, key, (at, now), expiries).map_err(failed);
+        if let Some(since) = expired_since {
             let next = expiry_at(now.min(Millis(since.0.saturating_sub(1))))?.map(|it| it.next);
             if next.is_none_or(|next| next > now) {
                 return Ok((None, next));

@@ -239,6 +239,7 @@ impl Stream {
                 table_id: self.table.0,
                 merge_digest: Some(self.annex.merge_digest),
                 check_only: !self.progress.is_open(),
+                keys_only: false,
                 vnodes: wanted.into_iter().map(encode_wanted).collect(),
             }),
         };
@@ -391,7 +392,14 @@ fn encode_wanted(wanted: Wanted) -> v1::watch_fetch::Vnode {
     let Wanted { vnode, clock, initial, from, expired_since } = wanted;
     let expired_since_ms = expired_since.map(|at| at.0);
     let clock = clock.map(|clock| clock.to_bytes().into());
-    v1::watch_fetch::Vnode { vnode: vnode.0, clock, initial, from, expired_since_ms }
+    v1::watch_fetch::Vnode {
+        vnode: vnode.0,
+        clock,
+        initial,
+        from,
+        expired_since_ms,
+        known_start_ms: 0,
+    }
 }
 
 /// Appends the answer's changes to `changes`.

@@ -19,7 +19,7 @@ use meridian_wire::v1::{WatchPolled, WatchPosition};
 
 use super::cursor::Cursor;
 use super::expiry::earlier;
-use super::seen::{Seen, latest_writes};
+use super::seen::{Seen, common, latest_writes};
 
 /// The number of vnodes in one fetch.
 const FETCH_VNODES: usize = 256;
@@ -36,7 +36,7 @@ const AVOID_MS: u64 = 10_000;
 const MISSING_MS: u64 = 60_000;
 
 /// The number of vnodes in one round of rescans.
-const RESCAN_VNODES: usize = 64;
+const RESCAN_VNODES: usize = FETCH_VNODES;
 
 /// The pause after a round of rescans as a multiple of its duration, and its maximum.
 const RESCAN_PAUSE: (u64, u64) = (4, 60_000);
@@ -161,8 +161,8 @@ pub(super) struct Progress {
 
 impl Progress {
     /// A watch that starts at the replicas' present clocks.
-    pub(super) fn start(vnodes: impl Iterator<Item = VnodeId>, initial: bool) -> Self {
-        Self::of(vnodes.map(|vnode| (vnode, Seen { initial, ..Seen::default() })), false)
+    pub(super) fn start(vnodes: impl Iterator<Item = VnodeId>, seen: &Seen) -> Self {
+        Self::of(vnodes.map(|vnode| (vnode, seen.clone())), false)
     }
 
     pub(super) fn resume(vnodes: impl Iterator<Item = VnodeId>, mut cursor: Cursor) -> Self {
@@ -484,12 +484,8 @@ impl Slot {
     fn lower(&mut self) -> Option<NodeId> {
         let at = self.refusals.iter().position(|(.., why)| matches!(why, Refusal::Behind(_)))?;
         let (node, _, Refusal::Behind(theirs)) = self.refusals.remove(at) else { return None };
-        let (ours, theirs) = (self.seen.clock.dots(), theirs.dots());
-        // Each order loses the incarnations that only its first operand has retired.
-        let mut common = ours.intersection(theirs);
-        common.union_with(&theirs.intersection(ours));
         let shown = self.seen.shown();
-        self.seen.clock = common.into();
+        self.seen.clock = common(&self.seen.clock, &theirs);
         self.seen.set_shown(&shown);
         Some(node)
     }

@@ -1,0 +1,86 @@
+//! This node's part in backup commands: their reports, and the ranges that it copies for them.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+
+use futures::future::BoxFuture;
+use meridian_service::{CallContext, RequestError};
+use meridian_types::Millis;
+use meridian_wire::operations::{
+    BackupStatus, ReportBackupRequest, ReportBackupResponse, RunBackupTaskRequest,
+    RunBackupTaskResponse,
+};
+use parking_lot::Mutex;
+
+use crate::cluster::ClusterView;
+use crate::env::Env;
+
+const MAX_REPORTS: usize = 16;
+const MAX_TEXT_CHARS: usize = 400;
+
+/// Serves `RunBackupTask`. The program supplies it, so that the runtime needs no S3 client.
+#[doc(hidden)]
+pub type BackupWorker = Arc<
+    dyn Fn(RunBackupTaskRequest) -> BoxFuture<'static, Result<RunBackupTaskResponse, RequestError>>
+        + Send
+        + Sync,
+>;
+
+/// Serves `ReportBackup` and `RunBackupTask`.
+pub(crate) struct BackupAdmin {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    worker: OnceLock<BackupWorker>,
+    /// The latest first.
+    reports: Mutex<VecDeque<(Millis, BackupStatus)>>,
+}
+
+impl BackupAdmin {
+    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>) -> Self {
+        Self { env, cluster, worker: OnceLock::new(), reports: Mutex::default() }
+    }
+
+    pub(crate) fn install(&self, worker: &BackupWorker) {
+        self.worker.get_or_init(|| Arc::clone(worker));
+    }
+
+    pub(crate) async fn run_task(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: RunBackupTaskRequest,
+    ) -> Result<RunBackupTaskResponse, RequestError> {
+        let Some(worker) = self.worker.get() else {
+            let why = format!("set `backup.location` on {}", self.cluster.name_of(self.env.id()));
+            return Err(RequestError::InvalidArgument { what: "operation", why });
+        };
+        worker(request).await
+    }
+
+    pub(crate) async fn report(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: ReportBackupRequest,
+    ) -> Result<ReportBackupResponse, RequestError> {
+        let missing =
+            || RequestError::InvalidArgument { what: "status", why: "it is missing".to_owned() };
+        let mut status = request.status.ok_or_else(missing)?;
+        for text in
+            [&mut status.command, &mut status.location, &mut status.state, &mut status.detail]
+        {
+            *text = text.chars().take(MAX_TEXT_CHARS).collect();
+        }
+        let mut reports = self.reports.lock();
+        reports.retain(|(_, it)| it.command != status.command || it.location != status.location);
+        reports.push_front((self.env.now(), status));
+        reports.truncate(MAX_REPORTS);
+        Ok(ReportBackupResponse::default())
+    }
+
+    pub(super) fn reports(&self) -> Vec<BackupStatus> {
+        let aged = |(at, mut status): (Millis, BackupStatus)| {
+            status.age_ms = self.env.now().since(at);
+            status
+        };
+        self.reports.lock().iter().cloned().map(aged).collect()
+    }
+}

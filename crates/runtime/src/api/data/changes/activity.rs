@@ -1,0 +1,84 @@
+//! Tells a continuous backup which tables have had writes, with one message per node.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::join_all;
+use meridian_service::{CallContext, RequestError};
+use meridian_store::Store;
+use meridian_types::NodeId;
+use meridian_wire::operations::{
+    AdminOperation, GetTableActivityRequest, GetTableActivityResponse,
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::api::data::backup::Exporter;
+use crate::cluster::ClusterView;
+use crate::env::Env;
+use crate::net::Rpc;
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Serves `GetTableActivity`.
+pub(crate) struct TableActivity {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    exporter: Arc<Exporter>,
+    /// Tells this store's write marks from those before a restart. It is drawn on first use.
+    start: OnceLock<u64>,
+}
+
+impl TableActivity {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        exporter: Arc<Exporter>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, exporter, start: OnceLock::new() }
+    }
+
+    pub(crate) async fn get(
+        self: Arc<Self>,
+        context: CallContext,
+        request: GetTableActivityRequest,
+    ) -> Result<GetTableActivityResponse, RequestError> {
+        let peers =
+            Vec::from_iter(self.cluster.others().map(|it| it.id).filter(|_| !request.local));
+        let answers =
+            join_all(Vec::from_iter(peers.iter().map(|node| self.ask(&context, *node)))).await;
+        let (mut response, start) =
+            (GetTableActivityResponse::default(), self.start.get_or_init(|| self.env.random()));
+        let (mut refusing, mut surveyed) = (BTreeSet::new(), None);
+        for def in self.store.catalog().tables() {
+            let theirs = Vec::from_iter(
+                answers.iter().map(|it| it.as_ref()?.digests.get(def.name.as_str())),
+            );
+            let all =
+                format!("{start} {} {:?} {theirs:?}", def.id.0, self.store.write_mark(def.id));
+            response.digests.insert(def.name.to_string(), format!("{:x}", xxh3_64(all.as_bytes())));
+            if !request.local && surveyed.replace(def.keyspace) != Some(def.keyspace) {
+                self.exporter.survey(
+                    &*self.cluster.table(&def.name)?,
+                    (&mut BTreeSet::new(), &mut refusing),
+                );
+            }
+        }
+        let silent = peers.into_iter().zip(answers).filter(|it| it.1.is_none()).map(|it| it.0);
+        (response.silent, response.refusing) =
+            (self.exporter.names(silent), self.exporter.names(refusing));
+        Ok(response)
+    }
+
+    async fn ask(&self, context: &CallContext, node: NodeId) -> Option<GetTableActivityResponse> {
+        self.cluster.is_alive(node).then_some(())?;
+        let context = CallContext { timeout: PEER_TIMEOUT, ..*context };
+        let call = GetTableActivityRequest { local: true }.to_call(None);
+        let reply = self.rpc.forward_operation(&context, node, &call, true).await.ok()?;
+        GetTableActivityRequest::decode_response(reply).ok()
+    }
+}
