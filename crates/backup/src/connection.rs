@@ -30,6 +30,16 @@ pub trait Connection {
         &self,
         request: &O,
     ) -> impl Future<Output = Result<O::Response, CallError>>;
+
+    /// Runs an admin operation on a given node. Only direct backups and restores need it.
+    fn admin_on<O: AdminOperation>(
+        &self,
+        node: &str,
+        _request: &O,
+    ) -> impl Future<Output = Result<O::Response, CallError>> {
+        let message = format!("this connection cannot choose the node {node}");
+        std::future::ready(Err(CallError { message, is_retryable: false }))
+    }
 }
 
 pub(crate) async fn describe_cluster(cluster: &impl Connection) -> Result<ClusterView, CallError> {

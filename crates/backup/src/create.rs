@@ -1,37 +1,33 @@
 //! Takes a backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::stream::{self, StreamExt};
 use meridian_service::{MergeFunctions, ModuleState, Outcome, Request};
 use meridian_types::{KeyspaceDef, TableDef, TableName};
 use meridian_wire::operations::{
-    ExportModuleRequest, ExportRowsRequest, ExportRowsResponse, ExportUsersRequest,
-    GetTableSettingsRequest, PrepareExportRequest, PrepareExportResponse,
+    ExportModuleRequest, ExportUsersRequest, GetTableSettingsRequest, PrepareExportRequest,
+    PrepareExportResponse,
 };
-use meridian_wire::records::{Records, from_base64};
-use parking_lot::Mutex;
+use meridian_wire::records::from_base64;
 
-use crate::chunk::{PartWriter, undamaged};
+use crate::chunk::undamaged;
 use crate::connection::{describe_cluster, list_tables};
 use crate::error::Result;
-use crate::identity::{Incarnations, identity_of};
-use crate::job::{RETRY_FOR, compute, retry, retry_for};
+use crate::identity::{Incarnations, identity_of, is_same_table};
+use crate::job::retry;
 use crate::lease::{Holder, Lease};
-use crate::manifest::{Folder, Function, Manifest, Part, Source, Table, new_id, unix_millis};
+use crate::manifest::{
+    Folder, Function, Manifest, PARTS, Part, Source, Table, new_id, unix_millis,
+};
 use crate::object::Object;
+use crate::save::is_intact;
+use crate::task::{Runner, Task};
 use crate::{BackupError, CallError, Connection, Job, Listed, Repository};
-
-/// A table is saved as this many equal ranges, which are the units of concurrency and resumption.
-const PARTS: usize = 16;
-const PART_TOKENS: u64 = u64::MAX / PARTS as u64 + 1;
 
 /// The shortest time between two saves of the incomplete manifest.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
-
-/// How long a page is retried before the backup goes on without the replicas that have failed.
-const WAIT_FOR_REPLICA: Duration = Duration::from_secs(10);
 
 /// What to back up, and how.
 #[derive(Clone, Debug)]
@@ -41,15 +37,23 @@ pub struct CreateOptions {
     pub keyspace: Option<String>,
     /// The replicas that must answer: `reachable`, `all`, `local` or `local-quorum`.
     pub replicas: String,
-    /// Whether to write every file again instead of building on earlier backups.
+    /// Whether to read and write everything instead of building on earlier backups.
     pub full: bool,
     /// Whether to continue the newest interrupted backup of the same source, if there is one.
     pub resume: bool,
+    /// Whether the nodes write to the location themselves.
+    pub direct: bool,
 }
 
 impl Default for CreateOptions {
     fn default() -> Self {
-        Self { keyspace: None, replicas: "reachable".to_owned(), full: false, resume: false }
+        Self {
+            keyspace: None,
+            replicas: "reachable".to_owned(),
+            full: false,
+            resume: false,
+            direct: false,
+        }
     }
 }
 
@@ -64,9 +68,19 @@ pub async fn create(
     options: &CreateOptions,
     job: &Job,
 ) -> Result<Listed> {
+    Ok(take_backup(cluster, repository, options, job, false).await?.0.listed(Folder::Complete))
+}
+
+/// Also returns the tables as they were at the start.
+pub(crate) async fn take_backup(
+    cluster: &impl Connection,
+    repository: &Repository,
+    options: &CreateOptions,
+    job: &Job,
+    followed: bool,
+) -> Result<(Manifest, Vec<TableDef>)> {
     let lease = Lease::acquire(repository, Holder::Backup, job).await?;
-    let backup =
-        Backup { cluster, repository, options, job, lease: &lease, skipped: Mutex::default() };
+    let backup = Backup { cluster, repository, options, job, lease: &lease, followed };
     lease.hold(Box::pin(backup.run())).await
 }
 
@@ -76,8 +90,7 @@ struct Backup<'a, C> {
     options: &'a CreateOptions,
     job: &'a Job,
     lease: &'a Lease<'a>,
-    /// The nodes whose replicas are no longer read.
-    skipped: Mutex<BTreeSet<String>>,
+    followed: bool,
 }
 
 /// How a table lost its rows during the backup.
@@ -97,11 +110,13 @@ struct Schema {
 }
 
 impl<C: Connection> Backup<'_, C> {
-    async fn run(&self) -> Result<Listed> {
+    async fn run(&self) -> Result<(Manifest, Vec<TableDef>)> {
+        self.check_key().await?;
         let (mut manifest, tables) = self.job.unless_stopped(self.prepare()).await?;
         self.save(Folder::Incomplete, &manifest).await?;
         let mut result = self.job.unless_stopped(self.copy(&mut manifest, &tables)).await;
         if result.is_ok() {
+            manifest.finished_ms = Some(unix_millis(SystemTime::now()));
             result = self.save(Folder::Complete, &manifest).await;
         }
         if let Err(error) = result {
@@ -112,7 +127,17 @@ impl<C: Connection> Backup<'_, C> {
         }
         // Readers ignore it now, and a prune deletes it.
         drop(self.repository.delete(&Folder::Incomplete.file(&manifest.id)).await);
-        Ok(manifest.listed(Folder::Complete))
+        Ok((manifest, tables))
+    }
+
+    /// All backups of a location have the same key, because a prune must read them all.
+    async fn check_key(&self) -> Result<()> {
+        for (id, folder) in self.repository.backups().await? {
+            if undamaged(self.repository.read_manifest(folder, &id).await)?.is_some() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     async fn save(&self, folder: Folder, manifest: &Manifest) -> Result<()> {
@@ -125,12 +150,6 @@ impl<C: Connection> Backup<'_, C> {
             keyspace: self.options.keyspace.clone().unwrap_or_default(),
             replicas: self.options.replicas.clone(),
             only_pending: false,
-        }
-    }
-
-    fn skip<'n>(&self, nodes: impl Iterator<Item = &'n String>) {
-        for node in nodes.filter(|node| self.skipped.lock().insert((*node).clone())) {
-            self.job.note(format!("continuing without {node}, which cannot be read"));
         }
     }
 
@@ -181,7 +200,7 @@ impl<C: Connection> Backup<'_, C> {
         };
         let read = || async { self.read_schema().await.transpose().ok_or_else(changing) };
         let Schema { prepared, keyspaces, tables, settings } = retry(read).await??;
-        self.skip(prepared.down.iter());
+        self.job.skip_only(prepared.down.clone());
         let table = |(def, settings): (&TableDef, _)| Table {
             name: def.name.clone(),
             options: def.options.clone(),
@@ -194,6 +213,8 @@ impl<C: Connection> Backup<'_, C> {
         let mut manifest = Manifest {
             id: new_id(started)?,
             started_ms: unix_millis(started),
+            finished_ms: None,
+            followed: self.followed,
             source: Source { cluster, datacenter: prepared.datacenter, keyspace, replicas },
             incarnations,
             unread_nodes: prepared.down.into_iter().chain(prepared.pending).collect(),
@@ -261,9 +282,9 @@ impl<C: Connection> Backup<'_, C> {
                 let Some(saved) = earlier.table(&table.name).filter(is_same) else { continue };
                 for (part, saved) in table.parts.iter_mut().zip(&saved.parts) {
                     if let Some(saved) = saved
-                        && self.is_intact(saved).await?
+                        && is_intact(self.repository, saved).await?
                     {
-                        *part = Some(*saved);
+                        *part = Some(saved.clone());
                     }
                 }
             }
@@ -275,15 +296,7 @@ impl<C: Connection> Backup<'_, C> {
         Ok(())
     }
 
-    async fn is_intact(&self, part: &Part) -> Result<bool> {
-        let Some(chunks) = undamaged(self.repository.read_index(part).await)? else {
-            return Ok(false);
-        };
-        let checks = stream::iter(&chunks).map(|it| self.repository.has_objects(&it.objects));
-        checks.buffer_unordered(PARTS).try_all(async |is_there| is_there).await
-    }
-
-    /// The parts of each table in the newest complete backup that has it.
+    /// The parts of each table in the newest complete backup that has it from the same replicas.
     async fn earlier_parts(&self, of: &Manifest) -> Result<BTreeMap<TableName, Vec<Option<Part>>>> {
         let mut found = BTreeMap::new();
         if self.options.full {
@@ -294,10 +307,18 @@ impl<C: Connection> Backup<'_, C> {
                 break;
             }
             let earlier = undamaged(self.repository.read_manifest(Folder::Complete, &id).await)?;
-            let earlier = earlier.filter(|earlier| earlier.source.cluster == of.source.cluster);
+            let earlier = earlier.filter(|it| {
+                Source { keyspace: of.source.keyspace.clone(), ..it.source.clone() } == of.source
+            });
             for table in earlier.into_iter().flat_map(|earlier| earlier.tables) {
-                if of.table(&table.name).is_some() {
-                    found.entry(table.name).or_insert(table.parts);
+                if let Some(now) = of.table(&table.name) {
+                    let is_same =
+                        is_same_table(&now.identity, &table.identity) && table.parts.len() == PARTS;
+                    found.entry(table.name).or_insert(if is_same {
+                        table.parts
+                    } else {
+                        Vec::new()
+                    });
                 }
             }
         }
@@ -311,22 +332,15 @@ impl<C: Connection> Backup<'_, C> {
         let missing: Vec<_> =
             all.filter(|(table, part)| manifest.tables[*table].parts[*part].is_none()).collect();
         self.job.begin("backing up", missing.len() as u64);
+        let (context, file) =
+            ((self.cluster, self.repository, self.job), Folder::Incomplete.file(&manifest.id));
+        let runner = &Runner::new(context, file, self.options.direct).await?;
         let copies = stream::iter(missing).map(|(table, part)| async move {
             let def = &tables[table];
-            let first_token = part as u64 * PART_TOKENS;
-            let request = ExportRowsRequest {
-                table: def.name.to_string(),
-                table_id: def.id.0,
-                datacenter: source.datacenter.clone(),
-                replicas: source.replicas.clone(),
-                first_token,
-                last_token: first_token + (PART_TOKENS - 1),
-                ..ExportRowsRequest::default()
-            };
-            let earlier = earlier.get(&def.name).and_then(|parts| parts.get(part)?.as_ref());
-            (table, part, self.copy_part(request, earlier).await)
+            let earlier = earlier.get(&def.name).and_then(|parts| parts.get(part)?.clone());
+            (table, part, runner.run(Task::Save(source.range(def, part), earlier), &drop).await)
         });
-        let mut copies = copies.buffer_unordered(self.job.concurrency());
+        let mut copies = copies.buffer_unordered(runner.concurrency);
         let (mut saved_at, mut removed) = (Instant::now(), BTreeMap::new());
         while let Some((table, part, result)) = copies.next().await {
             let def = &tables[table];
@@ -335,7 +349,7 @@ impl<C: Connection> Backup<'_, C> {
                 Ok(saved) => manifest.tables[table].parts[part] = Some(saved),
                 Err(error) => _ = removed.insert(&def.name, self.find_removal(def, error).await?),
             }
-            manifest.unread_nodes.extend(self.skipped.lock().iter().cloned());
+            manifest.unread_nodes.extend(self.job.skipped());
             self.job.advance(1, 0);
             if saved_at.elapsed() >= SAVE_EVERY {
                 self.save(Folder::Incomplete, manifest).await?;
@@ -360,47 +374,6 @@ impl<C: Connection> Backup<'_, C> {
             Removal::Dropped => {
                 manifest.tables.retain(|table| table.name != *name);
                 self.job.note(format!("{name} was dropped meanwhile and is not in the backup"));
-            }
-        }
-    }
-
-    /// Reads a page. If that keeps failing, the nodes that are down or refuse reads are skipped.
-    async fn read_page(&self, request: &mut ExportRowsRequest) -> Result<ExportRowsResponse> {
-        let until = Instant::now() + RETRY_FOR;
-        loop {
-            request.skipped = self.skipped.lock().iter().cloned().collect();
-            match retry_for(WAIT_FOR_REPLICA, || self.cluster.admin(&*request)).await {
-                Err(error) if error.is_retryable && Instant::now() < until => {}
-                result => return Ok(result?),
-            }
-            // If this fails too, the next attempt at the page reports why.
-            if let Ok(found) = self.cluster.admin(&self.prepare_request()).await {
-                self.skip(found.down.iter().chain(&found.refusing));
-            }
-        }
-    }
-
-    async fn copy_part(
-        &self,
-        mut request: ExportRowsRequest,
-        earlier: Option<&Part>,
-    ) -> Result<Part> {
-        let mut writer = PartWriter::new(self.repository, earlier).await?;
-        loop {
-            let page = self.read_page(&mut request).await?;
-            request.cursor = page.cursor;
-            let records = compute(move || from_base64(&page.records)).await?;
-            let records = records.ok_or_else(CallError::unexpected)?;
-            for record in Records::new(&records) {
-                let (record, encoded) = record.map_err(|_invalid| CallError::unexpected())?;
-                if writer.push(&record, encoded) {
-                    writer.flush().await?;
-                }
-            }
-            self.job.advance(0, records.len() as u64);
-            self.job.throttle(records.len()).await;
-            if request.cursor.is_empty() {
-                return writer.finish().await;
             }
         }
     }

@@ -28,3 +28,8 @@ impl Incarnations {
 pub(crate) fn identity_of(table: &TableDef) -> String {
     format!("{:08x}-{:016x}", table.id.0, table.version.stamp.0)
 }
+
+/// Whether two identities are of one table, which may have been altered but not truncated.
+pub(crate) fn is_same_table(one: &str, other: &str) -> bool {
+    one.split('-').next() == other.split('-').next()
+}

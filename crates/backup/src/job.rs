@@ -1,5 +1,6 @@
 //! The limits, progress and cancellation of one command.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,6 +17,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// The throttle saves up unused time for at most this long.
 const BURST: Duration = Duration::from_millis(500);
+
+/// The number of remarks of [`Job::note_once`].
+const MAX_REMARKS: usize = 1_000;
 
 /// How far a command has come.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +44,9 @@ pub struct Job {
     paid_until: Mutex<Instant>,
     progress: Mutex<Progress>,
     notes: Mutex<Vec<String>>,
+    remarks: Mutex<BTreeSet<String>>,
+    /// The nodes whose replicas are no longer read.
+    skipped: Mutex<BTreeSet<String>>,
     stopped: watch::Sender<bool>,
 }
 
@@ -54,6 +61,8 @@ impl Job {
             paid_until: Mutex::new(Instant::now()),
             progress: Mutex::default(),
             notes: Mutex::default(),
+            remarks: Mutex::default(),
+            skipped: Mutex::default(),
             stopped: watch::Sender::new(false),
         }
     }
@@ -85,12 +94,42 @@ impl Job {
 
     pub(crate) fn advance(&self, done: u64, bytes: u64) {
         let mut progress = self.progress.lock();
-        progress.done += done;
+        progress.done = progress.total.min(progress.done + done);
         progress.bytes += bytes;
     }
 
     pub(crate) fn note(&self, text: String) {
         self.notes.lock().push(text);
+    }
+
+    pub(crate) fn note_once(&self, text: String) {
+        let mut remarks = self.remarks.lock();
+        if remarks.len() < MAX_REMARKS && remarks.insert(text.clone()) {
+            self.note(text);
+        }
+    }
+
+    pub(crate) fn skip(&self, nodes: impl IntoIterator<Item = String>) {
+        for node in nodes.into_iter().filter(|node| self.skipped.lock().insert(node.clone())) {
+            self.note_once(format!("continuing without {node}, which cannot be read"));
+        }
+    }
+
+    pub(crate) fn skip_only(&self, nodes: impl IntoIterator<Item = String>) {
+        self.skipped.lock().clear();
+        self.skip(nodes);
+    }
+
+    pub(crate) fn skipped(&self) -> Vec<String> {
+        self.skipped.lock().iter().cloned().collect()
+    }
+
+    pub(crate) const fn rate(&self) -> Option<u64> {
+        self.bytes_per_second
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        *self.stopped.borrow()
     }
 
     /// Runs `work` until it ends or the job is stopped.

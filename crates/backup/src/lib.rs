@@ -8,23 +8,34 @@
 mod chunk;
 mod connection;
 mod create;
+mod encryption;
 mod error;
+mod export;
+mod follow;
 mod identity;
 mod job;
+mod layers;
 mod lease;
 mod manifest;
 mod object;
+mod points;
 mod prune;
 mod repository;
 mod restore;
+mod save;
+mod task;
 mod temporary;
 #[doc(hidden)]
 pub mod type_conflicts;
 mod verify;
+#[doc(hidden)]
+pub mod worker;
 
 pub use connection::{CallError, Connection};
 pub use create::{CreateOptions, create};
+pub use encryption::Key;
 pub use error::BackupError;
+pub use follow::{FAILING, follow};
 pub use job::{Job, Progress};
 pub use manifest::{Listed, Summary, list};
 pub use prune::{PruneOptions, Pruned, prune};

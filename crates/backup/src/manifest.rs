@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
-use meridian_types::{Strength, TableName, TableOptions};
+use meridian_types::{Partitioner, Strength, TableDef, TableName, TableOptions};
+use meridian_wire::operations::ExportRowsRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
 use crate::identity::Incarnations;
-use crate::object::{Digest, Object};
+use crate::object::Object;
 use crate::{BackupError, Repository};
 
-const MAGIC: &str = "meridian-backup";
-const VERSION: &str = "1";
 const SUFFIX: &str = ".manifest";
 
-/// Far more than the manifest of the most tables that a cluster can have.
-const MAX_BYTES: u64 = 256 << 20;
+/// A table is saved as this many equal ranges, which are the units of concurrency and resumption.
+pub(crate) const PARTS: usize = 16;
+const PART_TOKENS: u64 = u64::MAX / PARTS as u64 + 1;
 
 /// Where a manifest is stored. A backup exists once its manifest is in `backups`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +43,12 @@ impl Folder {
 pub(crate) struct Manifest {
     pub(crate) id: String,
     pub(crate) started_ms: u64,
+    /// When the last record had been read.
+    #[serde(default)]
+    pub(crate) finished_ms: Option<u64>,
+    /// Whether recovery points may follow it.
+    #[serde(default)]
+    pub(crate) followed: bool,
     pub(crate) source: Source,
     #[serde(default)]
     pub(crate) incarnations: Incarnations,
@@ -65,6 +71,22 @@ pub(crate) struct Source {
     pub(crate) replicas: String,
 }
 
+impl Source {
+    /// The request for a part of a table.
+    pub(crate) fn range(&self, table: &TableDef, part: usize) -> ExportRowsRequest {
+        let first_token = part as u64 * PART_TOKENS;
+        ExportRowsRequest {
+            table: table.name.to_string(),
+            table_id: table.id.0,
+            datacenter: self.datacenter.clone(),
+            replicas: self.replicas.clone(),
+            first_token,
+            last_token: first_token + (PART_TOKENS - 1),
+            ..ExportRowsRequest::default()
+        }
+    }
+}
+
 /// The active module of a merge function.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Function {
@@ -84,15 +106,43 @@ pub(crate) struct Table {
     pub(crate) parts: Vec<Option<Part>>,
 }
 
-/// One range of a table.
+/// Records in token order.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub(crate) struct Layer {
     /// The list of its chunks; `None` if it has no records.
     pub(crate) index: Option<Object>,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
-    /// The size of the files that were written for it.
+}
+
+/// One range of a table.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Part {
+    #[serde(flatten)]
+    pub(crate) base: Layer,
+    /// Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) changes: Vec<Layer>,
+    /// Orders the keys when layers are merged.
+    #[serde(default)]
+    pub(crate) partitioner: Partitioner,
+    /// What the next backup need not read.
+    #[serde(default)]
+    pub(crate) marks: Option<Object>,
+    /// The size of the records that were read, and of the files that were written for them.
+    #[serde(default)]
+    pub(crate) read_bytes: Option<u64>,
     pub(crate) added_bytes: u64,
+}
+
+impl Part {
+    pub(crate) fn layers(&self) -> impl Iterator<Item = &Layer> {
+        std::iter::once(&self.base).chain(&self.changes)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.layers().map(|layer| layer.bytes).sum()
+    }
 }
 
 /// The description of a backup.
@@ -113,10 +163,16 @@ pub struct Summary {
     pub unread_nodes: BTreeSet<String>,
     /// The tables.
     pub tables: Vec<TableName>,
-    /// The number of values, siblings and elements.
+    /// The number of values, siblings and elements, including those that stored changes replace.
     pub records: u64,
     /// Their uncompressed size.
     pub bytes: u64,
+    /// The size of those that this backup read from the cluster.
+    pub read_bytes: u64,
+    /// The earliest time that `restore --at` takes from this backup.
+    pub finished_ms: Option<u64>,
+    /// The time of its last recovery point.
+    pub followed_until_ms: Option<u64>,
     /// The size of the files that this backup added for them.
     pub added_bytes: u64,
 }
@@ -167,25 +223,15 @@ impl Manifest {
             replicas,
             unread_nodes: self.unread_nodes.clone(),
             tables: self.tables.iter().map(|table| table.name.clone()).collect(),
-            records: self.parts().map(|part| part.records).sum(),
-            bytes: self.parts().map(|part| part.bytes).sum(),
+            records: self.parts().flat_map(Part::layers).map(|layer| layer.records).sum(),
+            bytes: self.parts().map(Part::bytes).sum(),
+            read_bytes: self.parts().map(|part| part.read_bytes.unwrap_or(part.base.bytes)).sum(),
+            finished_ms: self.finished_ms,
+            followed_until_ms: None,
             added_bytes: self.parts().map(|part| part.added_bytes).sum(),
         };
         let state = if folder == Folder::Complete { "complete" } else { "incomplete" };
         Listed { id: self.id.clone(), state, summary: Some(summary), error: None }
-    }
-
-    fn decode(bytes: &[u8]) -> std::result::Result<Self, String> {
-        let text = std::str::from_utf8(bytes).unwrap_or_default();
-        let (header, body) = text.split_once('\n').unwrap_or_default();
-        match header.split(' ').collect::<Vec<_>>()[..] {
-            [MAGIC, VERSION, hash] if hash == Digest::of(body.as_bytes()).to_string() => {
-                serde_json::from_str(body).map_err(|why| format!("cannot be read: {why}"))
-            }
-            [MAGIC, VERSION, ..] => Err("is damaged: its BLAKE3 hash does not match".to_owned()),
-            [MAGIC, ..] => Err("has a format version that this program cannot read".to_owned()),
-            _ => Err("is damaged: it is not a manifest".to_owned()),
-        }
     }
 }
 
@@ -208,18 +254,18 @@ pub(crate) fn new_id(now: SystemTime) -> Result<String> {
 impl Repository {
     pub(crate) async fn write_manifest(&self, folder: Folder, manifest: &Manifest) -> Result<()> {
         let body = to_json(manifest)? + "\n";
-        let text = format!("{MAGIC} {VERSION} {}\n{body}", Digest::of(body.as_bytes()));
-        self.write(&folder.file(&manifest.id), text.into()).await
+        self.write_checked(&folder.file(&manifest.id), body.as_bytes()).await
     }
 
     pub(crate) async fn read_manifest(&self, folder: Folder, id: &str) -> Result<Manifest> {
         let file = folder.file(id);
-        let Some(bytes) = self.read(&file, MAX_BYTES).await? else {
+        let Some(bytes) = self.read_checked(&file).await? else {
             let is_incomplete = self.size_of(&Folder::Incomplete.file(id)).await?.is_some();
             let why = if is_incomplete { "the backup is incomplete" } else { "no such backup" };
             return Err(self.damaged(&file, format_args!("is missing: {why}")));
         };
-        let manifest = Manifest::decode(&bytes).map_err(|why| self.damaged(&file, why))?;
+        let invalid = |why| self.damaged(&file, format!("cannot be read: {why}"));
+        let manifest: Manifest = serde_json::from_slice(&bytes).map_err(invalid)?;
         let has_gaps = manifest.tables.iter().any(|table| table.parts.iter().any(Option::is_none));
         if manifest.id != id {
             Err(self.damaged(&file, "is the manifest of another backup"))
@@ -261,7 +307,15 @@ pub async fn list(repository: &Repository) -> Result<Vec<Listed>> {
     let mut all = Vec::new();
     for (id, folder) in repository.backups().await?.into_iter().rev() {
         all.push(match repository.read_manifest(folder, &id).await {
-            Ok(manifest) => manifest.listed(folder),
+            Ok(manifest) => {
+                let (mut listed, last) =
+                    (manifest.listed(folder), repository.points(&manifest).await?.pop());
+                listed
+                    .summary
+                    .iter_mut()
+                    .for_each(|it| it.followed_until_ms = last.map(|last| last.finished_ms));
+                listed
+            }
             Err(error @ BackupError::Damaged { .. }) => {
                 Listed { id, state: "damaged", summary: None, error: Some(error.to_string()) }
             }

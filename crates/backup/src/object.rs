@@ -1,21 +1,27 @@
-//! Objects: zstd frames that are named by their BLAKE3 hash.
+//! Objects: zstd frames that are named by their BLAKE3 hash, and files that carry their hash.
 
 use std::fmt;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::Repository;
+use crate::encryption::key_id_of;
 use crate::error::Result;
 use crate::job::compute;
+use crate::{BackupError, Key, Repository};
 
 pub(crate) const OBJECTS: &str = "objects";
 
 const LEVEL: i32 = 3;
 
-/// 32 MiB: a patch can refer to all of the largest chunk.
-const PATCH_WINDOW_LOG: u32 = 25;
+/// The start of the first line of a file that carries its hash, and the version that is written.
+const MAGIC: &str = "meridian-backup";
+const VERSION: &str = "2";
+
+/// Far more than the manifest of the most tables that a cluster can have.
+const MAX_CHECKED_BYTES: u64 = 256 << 20;
 
 /// The most memory that a stated length reserves before the bytes have been decompressed.
 const MAX_RESERVED: u64 = 16 << 20;
@@ -67,57 +73,107 @@ pub(crate) struct Object {
     pub(crate) length: u64,
 }
 
-/// An object that has not been written yet.
-pub(crate) struct Packed {
-    pub(crate) object: Object,
-    frame: Bytes,
+pub(crate) fn compress(content: &[u8]) -> Result<Vec<u8>> {
+    zstd::bulk::compress(content, LEVEL)
+        .map_err(|why| BackupError::Refused(format!("zstd failed: {why}")))
 }
 
-fn compress(content: &[u8], base: &[u8]) -> io::Result<Vec<u8>> {
-    if base.is_empty() {
-        return zstd::bulk::compress(content, LEVEL);
-    }
-    let mut encoder = zstd::Encoder::with_ref_prefix(Vec::new(), LEVEL, base)?;
-    encoder.set_pledged_src_size(Some(content.len() as u64))?;
-    encoder.window_log(PATCH_WINDOW_LOG)?;
-    encoder.long_distance_matching(true)?;
-    encoder.write_all(content)?;
-    encoder.finish()
-}
-
-fn unpack(object: Object, frame: &[u8], base: &[u8]) -> io::Result<Bytes> {
-    if Digest::of(frame) != object.hash {
-        return Err(io::Error::other("its BLAKE3 hash does not match"));
-    }
-    let mut content = Vec::with_capacity(object.length.min(MAX_RESERVED).try_into().unwrap_or(0));
+/// `base` is the content that a patch of format 1 refers to.
+pub(crate) fn decompress(frame: &[u8], base: &[u8], length: u64) -> io::Result<Bytes> {
+    let mut content = Vec::with_capacity(length.min(MAX_RESERVED).try_into().unwrap_or(0));
     let decoder = zstd::Decoder::with_ref_prefix(frame, base)?;
-    decoder.take(object.length.saturating_add(1)).read_to_end(&mut content)?;
-    if content.len() as u64 != object.length {
+    decoder.take(length.saturating_add(1)).read_to_end(&mut content)?;
+    if content.len() as u64 != length {
         return Err(io::Error::other("its content has the wrong length"));
     }
     Ok(content.into())
 }
 
+fn encrypt(key: Option<&Key>, content: Vec<u8>) -> Result<Bytes> {
+    let Some(key) = key else { return Ok(content.into()) };
+    key.encrypt(&content).ok_or_else(|| BackupError::Refused("cannot encrypt a file".to_owned()))
+}
+
+fn decrypt(key: Option<&Key>, file: Bytes) -> io::Result<Bytes> {
+    let Some(key) = key else { return Ok(file) };
+    key.decrypt(&file).ok_or_else(|| io::Error::other("it cannot be decrypted"))
+}
+
+fn unpack(key: Option<&Key>, object: Object, file: Bytes, base: &[u8]) -> io::Result<Bytes> {
+    if Digest::of(&file) != object.hash {
+        return Err(io::Error::other("its BLAKE3 hash does not match"));
+    }
+    decompress(&decrypt(key, file)?, base, object.length)
+}
+
+/// The first line and the rest.
+pub(crate) fn split_line(bytes: &Bytes) -> (&str, Bytes) {
+    let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return ("", Bytes::new()) };
+    (str::from_utf8(&bytes[..end]).unwrap_or_default(), bytes.slice(end + 1..))
+}
+
 impl Repository {
-    /// Compresses `content`, as a patch of `base` unless that is empty.
-    pub(crate) async fn pack(&self, content: Bytes, base: Bytes) -> Result<Packed> {
-        let packed = compute(move || {
-            let frame = Bytes::from(compress(&content, &base)?);
-            let (size, length) = (frame.len() as u64, content.len() as u64);
-            Ok(Packed { object: Object { hash: Digest::of(&frame), size, length }, frame })
-        });
-        let failed = |why: io::Error| crate::BackupError::Refused(format!("zstd failed: {why}"));
-        packed.await?.map_err(failed)
+    /// Writes a file whose first line has the format version and the hash of the rest.
+    pub(crate) async fn write_checked(&self, file: &str, body: &[u8]) -> Result<()> {
+        let header = format!("{MAGIC} {VERSION} {}\n", Digest::of(body));
+        self.write(file, encrypt(self.key(), [header.as_bytes(), body].concat())?).await
+    }
+
+    /// Reverses [`Self::write_checked`]. A wrong key is not damage, which commands would pass over.
+    pub(crate) async fn read_checked(&self, file: &str) -> Result<Option<Bytes>> {
+        let Some(bytes) = self.read(file, MAX_CHECKED_BYTES).await? else { return Ok(None) };
+        let refuse =
+            |why: String| Err(BackupError::Refused(format!("{} {why}", self.describe(file))));
+        let decrypted = decrypt(self.key(), bytes.clone());
+        match (key_id_of(&bytes), self.key().map(Key::id)) {
+            (Some(id), None) => {
+                return refuse(format!("is encrypted with the key {id}; pass --key-file"));
+            }
+            (Some(id), Some(own)) if id != own && decrypted.is_err() => {
+                return refuse(format!(
+                    "is encrypted with the key {id}, but the key file holds {own}"
+                ));
+            }
+            (None, Some(_)) if bytes.starts_with(MAGIC.as_bytes()) => {
+                return refuse(
+                    "is not encrypted; omit --key-file, or use another location".to_owned(),
+                );
+            }
+            _ => {}
+        }
+        let bytes = decrypted.map_err(|why| self.damaged(file, format!("is damaged: {why}")))?;
+        let (header, body) = split_line(&bytes);
+        Err(self.damaged(
+            file,
+            match header.split(' ').collect::<Vec<_>>()[..] {
+                [MAGIC, "1" | VERSION, hash] if hash == Digest::of(&body).to_string() => {
+                    return Ok(Some(body));
+                }
+                [MAGIC, "1" | VERSION, ..] => "is damaged: its BLAKE3 hash does not match",
+                [MAGIC, ..] => "has a format version that this program cannot read",
+                _ => "is damaged: it lacks the header",
+            },
+        ))
     }
 
     /// Writes an object. It replaces a file of that name, which may be damaged.
-    pub(crate) async fn write_packed(&self, packed: Packed) -> Result<Object> {
-        self.write(&packed.object.hash.file(), packed.frame).await?;
-        Ok(packed.object)
+    pub(crate) async fn write_object(&self, content: Bytes) -> Result<Object> {
+        let (key, length) = (self.key().cloned(), content.len() as u64);
+        let pack = move || {
+            encrypt(key.as_ref(), compress(&content)?).map(|file| (Digest::of(&file), file))
+        };
+        let (hash, file) = compute(pack).await??;
+        let object = Object { hash, size: file.len() as u64, length };
+        match &self.scratch {
+            Some(scratch) => drop(scratch.lock().insert(hash, file)),
+            None => self.write(&hash.file(), file).await?,
+        }
+        Ok(object)
     }
 
-    pub(crate) async fn write_object(&self, content: Bytes) -> Result<Object> {
-        self.write_packed(self.pack(content, Bytes::new()).await?).await
+    pub(crate) async fn read_json<T: DeserializeOwned>(&self, object: Object) -> Result<T> {
+        let invalid = |why| self.damaged(&object.hash.file(), format!("cannot be read: {why}"));
+        serde_json::from_slice(&self.read_objects(&[object]).await?).map_err(invalid)
     }
 
     /// Reads and checks an object, and applies the patches that follow it.
@@ -125,9 +181,11 @@ impl Repository {
         let mut content = Bytes::new();
         for &object in chain {
             let file = object.hash.file();
-            let frame = self.read(&file, object.size).await?;
+            let kept = self.scratch.as_ref().and_then(|it| it.lock().get(&object.hash).cloned());
+            let frame = if kept.is_some() { kept } else { self.read(&file, object.size).await? };
             let frame = frame.ok_or_else(|| self.damaged(&file, "is missing"))?;
-            let unpacked = compute(move || unpack(object, &frame, &content)).await?;
+            let key = self.key().cloned();
+            let unpacked = compute(move || unpack(key.as_ref(), object, frame, &content)).await?;
             content = unpacked.map_err(|why| self.damaged(&file, format!("is damaged: {why}")))?;
         }
         Ok(content)

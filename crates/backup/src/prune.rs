@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures::TryStreamExt;
 use futures::future::ready;
+use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
 use serde::Serialize;
 
 use crate::error::Result;
 use crate::lease::{Holder, Lease};
-use crate::manifest::{Folder, Manifest, unix_millis};
+use crate::manifest::{Folder, Manifest, Part, unix_millis};
 use crate::object::{Digest, OBJECTS};
+use crate::points::POINTS;
 use crate::restore::CHECKPOINTS;
 use crate::temporary::Temporary;
 use crate::{BackupError, Job, Repository};
@@ -98,7 +99,12 @@ async fn run(
         ready(hash.is_some_and(|hash| !needed.contains(&hash)))
     };
     job.begin("deleting", 0);
-    let (delete, unused) = (&delete, repository.list(OBJECTS).try_filter(is_unused));
+    let kept = BTreeSet::from_iter(pruned.kept.iter().cloned());
+    let is_orphan = |file: &ObjectMeta| {
+        ready(file.location.parts().nth(1).is_some_and(|id| !kept.contains(id.as_ref())))
+    };
+    let orphans = repository.list(POINTS).try_filter(is_orphan);
+    let (delete, unused) = (&delete, repository.list(OBJECTS).try_filter(is_unused).chain(orphans));
     let deletes = unused
         .map_ok(|file| async move { delete(file.location.as_ref()).await.map(|()| file.size) });
     let mut deletes = Box::pin(deletes.try_buffer_unordered(AT_ONCE));
@@ -145,7 +151,12 @@ async fn mark(
         let is_whole = folder == Folder::Complete && manifest.unread_nodes.is_empty();
         let is_newest_whole = is_whole && has_whole.insert(scope.clone());
         let newer: &mut usize = newer.entry(scope).or_default();
-        let is_kept = folder == Folder::Complete && options.keeps(&manifest, *newer);
+        let last_ms = repository
+            .points(&manifest)
+            .await?
+            .pop()
+            .map_or(manifest.started_ms, |it| it.finished_ms);
+        let is_kept = folder == Folder::Complete && options.keeps(last_ms, *newer);
         let stays = *newer == 0 || is_newest_whole || is_kept;
         *newer += usize::from(folder == Folder::Complete);
         if stays {
@@ -159,12 +170,12 @@ async fn mark(
 }
 
 impl PruneOptions {
-    /// Whether a complete backup stays, given the number of newer ones.
-    fn keeps(&self, manifest: &Manifest, newer: usize) -> bool {
+    /// Whether a complete backup stays, given its latest time and the number of newer ones.
+    fn keeps(&self, last_ms: u64, newer: usize) -> bool {
         let since = |age| unix_millis(SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH));
         self.keep.is_none() && self.keep_within.is_none()
             || self.keep.is_some_and(|count| newer < count)
-            || self.keep_within.is_some_and(|age| manifest.started_ms >= since(age))
+            || self.keep_within.is_some_and(|age| last_ms >= since(age))
     }
 }
 
@@ -174,10 +185,11 @@ async fn collect_objects(
     needed: &mut BTreeSet<Digest>,
 ) -> Result<()> {
     needed.extend(manifest.schema_objects().map(|object| object.hash));
-    for part in manifest.parts() {
-        // Backups share the indexes of unchanged ranges.
-        if part.index.is_some_and(|index| needed.insert(index.hash)) {
-            let chunks = repository.read_index(part).await?;
+    needed.extend(manifest.parts().filter_map(|part| part.marks).map(|object| object.hash));
+    for layer in manifest.parts().flat_map(Part::layers) {
+        // Backups share the indexes of unchanged layers.
+        if layer.index.is_some_and(|index| needed.insert(index.hash)) {
+            let chunks = repository.read_index(layer).await?;
             needed.extend(chunks.iter().flat_map(|chunk| &chunk.objects).map(|it| it.hash));
         }
     }

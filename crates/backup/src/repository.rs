@@ -1,5 +1,6 @@
 //! The directory or S3 prefix that holds backups.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
@@ -13,11 +14,12 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, Error, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use crate::BackupError;
 use crate::error::Result;
-use crate::object::OBJECTS;
+use crate::object::{Digest, OBJECTS};
+use crate::{BackupError, Key};
 
 /// How long the S3 client repeats a failing request. A lock must outlast it.
 const RETRY_FOR: Duration = Duration::from_secs(60);
@@ -35,6 +37,9 @@ pub struct Repository {
     connected: OnceCell<()>,
     location: String,
     directory: Option<std::path::PathBuf>,
+    key: Option<Key>,
+    /// If set, new objects stay here instead of being stored.
+    pub(crate) scratch: Option<Arc<Mutex<BTreeMap<Digest, Bytes>>>>,
 }
 
 impl Repository {
@@ -55,7 +60,15 @@ impl Repository {
         };
         let directory = probe.is_none().then(|| location.into());
         let location = location.trim_end_matches('/').to_owned();
-        Ok(Self { store, probe, connected: OnceCell::new(), location, directory })
+        Ok(Self {
+            store,
+            probe,
+            connected: OnceCell::new(),
+            location,
+            directory,
+            key: None,
+            scratch: None,
+        })
     }
 
     /// As [`Self::open`], but creates a missing directory. Only its owner can read the data.
@@ -69,6 +82,16 @@ impl Repository {
             created.map_err(|why| storage_error("open", location.to_owned(), why))?;
         }
         Self::open(location, s3_endpoint)
+    }
+
+    /// Sets the key that encrypts every backup in the location.
+    #[must_use]
+    pub fn with_key(self, key: Option<Key>) -> Self {
+        Self { key, ..self }
+    }
+
+    pub(crate) const fn key(&self) -> Option<&Key> {
+        self.key.as_ref()
     }
 
     pub(crate) fn location(&self) -> &str {
@@ -141,7 +164,7 @@ impl Repository {
     }
 
     /// The files below a folder, in any order.
-    pub(crate) fn list(&self, folder: &'static str) -> impl Stream<Item = Result<ObjectMeta>> {
+    pub(crate) fn list(&self, folder: &str) -> impl Stream<Item = Result<ObjectMeta>> {
         let failed = move |why| storage_error("list", self.describe(folder), why);
         let files =
             self.store().map_ok(move |store| store.list(Some(&Path::from(folder))).map_err(failed));

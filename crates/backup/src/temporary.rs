@@ -26,7 +26,8 @@ impl Temporary {
         let walk = tokio::task::spawn_blocking(move || {
             let mut found = Vec::new();
             find(&root.join(LOCKS), &mut found)?;
-            // Commands write their locks at any time.
+            find(&root.join(crate::points::POINTS), &mut found)?;
+            // Commands write their locks and recovery points at any time.
             found.retain(Self::is_old);
             for folder in [OBJECTS, CHECKPOINTS, Folder::Complete.name(), Folder::Incomplete.name()]
             {

@@ -43,7 +43,13 @@ pub async fn verify(repository: &Repository, ids: &[String], job: &Job) -> Resul
         let manifest = repository.read_manifest(Folder::Complete, &id).await;
         if let Some(manifest) = note_damage(manifest, &mut damaged)? {
             let tables: Vec<_> = manifest.tables.iter().collect();
-            damaged = job.unless_stopped(find_damage(repository, &manifest, &tables, job)).await?;
+            let check =
+                (async |part: &Part| check_part(repository, part, job).await, job.concurrency());
+            damaged =
+                job.unless_stopped(find_damage(repository, &manifest, &tables, job, check)).await?;
+            let names = repository.points(&manifest).await?;
+            let points = repository.read_points(&id, &names).try_for_each(async |_| Ok(()));
+            note_damage(job.unless_stopped(points).await, &mut damaged)?;
         }
         all.push(Verified { id, damaged });
     }
@@ -56,15 +62,16 @@ pub(crate) async fn find_damage(
     manifest: &Manifest,
     tables: &[&Table],
     job: &Job,
+    (check, concurrency): (impl AsyncFn(&Part) -> Result<BTreeSet<String>>, usize),
 ) -> Result<BTreeSet<String>> {
     let parts = || tables.iter().flat_map(|table| table.saved_parts());
-    job.begin("verifying", parts().map(|part| part.bytes).sum());
+    job.begin("verifying", parts().map(Part::bytes).sum());
     let mut damaged = BTreeSet::new();
     for object in manifest.schema_objects() {
         note_damage(repository.read_objects(&[object]).await, &mut damaged)?;
     }
-    let checks = stream::iter(parts()).map(|part| check_part(repository, part, job));
-    let mut checks = checks.buffer_unordered(job.concurrency());
+    let checks = stream::iter(parts().filter(|part| part.bytes() > 0)).map(|part| check(part));
+    let mut checks = checks.buffer_unordered(concurrency);
     while damaged.len() < MAX_DAMAGED
         && let Some(found) = checks.try_next().await?
     {
@@ -73,9 +80,16 @@ pub(crate) async fn find_damage(
     Ok(damaged)
 }
 
-async fn check_part(repository: &Repository, part: &Part, job: &Job) -> Result<BTreeSet<String>> {
+pub(crate) async fn check_part(
+    repository: &Repository,
+    part: &Part,
+    job: &Job,
+) -> Result<BTreeSet<String>> {
     let mut damaged = BTreeSet::new();
-    let chunks = note_damage(repository.read_index(part).await, &mut damaged)?;
+    let mut chunks = Vec::new();
+    for layer in part.layers() {
+        chunks.extend(note_damage(repository.read_index(layer).await, &mut damaged)?);
+    }
     for chunk in chunks.iter().flatten() {
         note_damage(check_chunk(repository, chunk).await, &mut damaged)?;
         job.advance(chunk.length(), chunk.length());

@@ -9,6 +9,7 @@
 )]
 
 mod allocator;
+mod backup_worker;
 mod bench;
 mod cli;
 #[cfg(test)]

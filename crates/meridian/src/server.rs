@@ -49,6 +49,7 @@ pub(crate) async fn run(
     let metrics = Arc::new(Metrics::new());
     let tls = options.tls.as_ref().map(NodeTls::load).transpose()?;
     let _watcher = tls.clone().map(|tls| tokio::spawn(tls.watch()));
+    let serve_backups = crate::backup_worker::prepare(&options.backup)?;
     let mut settings = start_settings(&options);
     settings.tls = tls.clone();
     settings.l2 = options.l2.clone();
@@ -65,6 +66,7 @@ pub(crate) async fn run(
         return Err(why);
     }
     let node = Arc::new(node);
+    serve_backups(&node);
     let health = Arc::new(NodeHealth(Arc::clone(&node), ReadinessProbe::default()));
     let listeners = doors_options(&options);
     let replaceable = Replaceable { password: listeners.password.clone(), tls: tls.clone() };

@@ -2,7 +2,7 @@
 
 use meridian_health::Thresholds;
 
-use crate::keys::{Key, number};
+use crate::key::{Key, number};
 use crate::validate::Validation;
 use crate::{OptionsError, raw};
 

@@ -15,10 +15,12 @@
 #![deny(missing_docs)]
 
 mod alias;
+mod backup;
 mod check;
 mod discovery;
 mod error;
 mod health;
+mod key;
 mod keys;
 mod l2;
 mod log_level;
@@ -37,6 +39,7 @@ mod value;
 mod tests;
 
 pub use alias::key_alias;
+pub use backup::BackupOptions;
 pub use check::{Effective, Loaded};
 pub use discovery::{DiscoveryOptions, Enrollment, MAX_SEEDS, check_name};
 pub use error::OptionsError;

@@ -67,6 +67,8 @@ pub struct Options {
     pub verification: VerificationOptions,
     /// Logs.
     pub telemetry: TelemetryOptions,
+    /// Direct backups.
+    pub backup: crate::BackupOptions,
     /// Trace export.
     pub traces: crate::TraceOptions,
     /// Bounds.

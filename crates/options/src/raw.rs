@@ -21,6 +21,7 @@ pub(crate) struct Raw {
     pub(crate) replication: Replication,
     pub(crate) gc: Forgetting,
     pub(crate) verification: Verification,
+    pub(crate) backup: Backup,
     pub(crate) health: Health,
     pub(crate) telemetry: Telemetry,
     pub(crate) limits: Limits,
@@ -126,6 +127,7 @@ section!(Health {
     network_mb_per_s: u64,
 });
 section!(Verification { enabled: bool, interval_s: u64 });
+section!(Backup { location: String, s3_endpoint: String, key_file: String });
 section!(Telemetry { level: String, format: String, otlp_endpoint: String, trace_one_in: u64 });
 section!(Limits {
     key_bytes: u64,

@@ -94,6 +94,7 @@ impl<'a> Validation<'a> {
             forgetting,
             verification,
             telemetry,
+            backup: self.backup(&raw.backup)?,
             traces,
             limits,
         })

@@ -39,11 +39,13 @@ impl State {
     }
 }
 
-/// The start of a checkpoint's file name. It changes when a target table is truncated.
+/// The start of a checkpoint's file name. It changes when a target table is truncated, and
+/// with the recovery point.
 fn file_prefix(plan: &Plan<'_>, tables: &[TableDef]) -> String {
     let pairs = plan.tables.iter().zip(tables);
     let lines: Vec<String> = pairs
         .map(|(target, def)| format!("{} {} {}", target.source.name, def.name, identity_of(def)))
+        .chain(plan.manifest.followed.then(|| plan.manifest.started_ms.to_string()))
         .collect();
     format!("{CHECKPOINTS}/{}-{}-", plan.manifest.id, Digest::of(lines.join("\n").as_bytes()))
 }
@@ -84,8 +86,8 @@ impl Checkpoint {
         self.state.lock().written.get(&part).copied().unwrap_or(0)
     }
 
-    pub(super) fn advance(&self, part: usize) {
-        *self.state.lock().written.entry(part).or_default() += 1;
+    pub(super) fn set_written(&self, part: usize, pages: usize) {
+        self.state.lock().written.insert(part, pages);
     }
 
     pub(super) async fn save(&self, repository: &Repository) -> Result<()> {

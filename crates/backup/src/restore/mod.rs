@@ -5,21 +5,24 @@ mod rows;
 mod schema;
 mod select;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use meridian_types::{ConsistencyLevel, TableName};
-use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::error::Result;
 use crate::lease::{Holder, Lease};
-use crate::manifest::Manifest;
+use crate::manifest::{Folder, Manifest, Part, unix_millis};
+use crate::points::show_time;
+use crate::task::{Runner, Task};
 use crate::verify::find_damage;
 use crate::{BackupError, Connection, Job, Repository};
 use checkpoint::Checkpoint;
 use select::Plan;
 
 pub(crate) use checkpoint::CHECKPOINTS;
+pub(crate) use rows::{RestorePart, Written, random_id};
 pub use select::Selection;
 
 /// What to restore, and how.
@@ -38,6 +41,10 @@ pub struct RestoreOptions {
     pub allow_non_empty: bool,
     /// Whether to leave out the users when everything else is restored.
     pub skip_users: bool,
+    /// Restores the last saved state before this time, in milliseconds since 1970.
+    pub at_ms: Option<u64>,
+    /// Whether the nodes read the location themselves.
+    pub direct: bool,
 }
 
 impl Default for RestoreOptions {
@@ -49,6 +56,8 @@ impl Default for RestoreOptions {
             consistency: ConsistencyLevel::EachQuorum,
             allow_non_empty: false,
             skip_users: false,
+            at_ms: None,
+            direct: false,
         }
     }
 }
@@ -59,6 +68,8 @@ impl Default for RestoreOptions {
 pub struct Restored {
     /// The backup's id.
     pub id: String,
+    /// The restored data holds the writes that had been acknowledged by this time.
+    pub as_of_ms: u64,
     /// The tables that were written.
     pub tables: Vec<TableName>,
     /// The number of records that this run wrote.
@@ -81,14 +92,11 @@ pub async fn restore(
     options: &RestoreOptions,
     job: &Job,
 ) -> Result<Restored> {
-    let mut restore = Restore {
-        cluster,
-        repository,
-        options,
-        job,
-        is_writable: true,
-        listed_conflicts: Mutex::default(),
-    };
+    // Only the nodes need the merged recovery points in the location, which may be read-only.
+    let mut with_scratch = repository.clone();
+    with_scratch.scratch = (!options.direct).then(Default::default);
+    let mut restore =
+        Restore { cluster, repository: &with_scratch, options, job, is_writable: true };
     match Lease::acquire(repository, Holder::Restore, job).await {
         Ok(lease) => lease.hold(Box::pin(restore.run())).await,
         Err(error @ BackupError::Storage { action: "write", .. }) => {
@@ -109,8 +117,6 @@ struct Restore<'a, C> {
     job: &'a Job,
     /// Whether the repository accepts a lock and a checkpoint.
     is_writable: bool,
-    /// The type conflicts that the operator has been told of.
-    listed_conflicts: Mutex<BTreeSet<String>>,
 }
 
 impl<C: Connection> Restore<'_, C> {
@@ -118,22 +124,46 @@ impl<C: Connection> Restore<'_, C> {
         let unchanged = |error: BackupError| error.leaving("nothing was changed");
         let manifest = self.job.unless_stopped(self.choose()).await.map_err(unchanged)?;
         let plan = Plan::new(&manifest, &self.options.selection).map_err(unchanged)?;
-        let earlier = self.job.unless_stopped(self.check(&plan)).await.map_err(unchanged)?;
+        let (context, file) =
+            ((self.cluster, self.repository, self.job), Folder::Complete.file(&manifest.id));
+        let runner = Runner::new(context, file, self.options.direct).await.map_err(unchanged)?;
+        let earlier =
+            self.job.unless_stopped(self.check(&plan, &runner)).await.map_err(unchanged)?;
         let flag = if self.is_writable { "" } else { " and --allow-non-empty" };
         let advice = format!(
             "the restore is incomplete; repeat the command with --backup {}{flag} to finish it",
             manifest.id
         );
-        self.write(&plan, earlier).await.map_err(|error| error.leaving(advice))
+        self.write(&plan, &runner, earlier).await.map_err(|error| error.leaving(advice))
     }
 
     async fn choose(&self) -> Result<Manifest> {
-        let RestoreOptions { backup, selection, .. } = self.options;
-        selection.choose(self.repository, backup.as_deref()).await
+        let RestoreOptions { backup, selection, at_ms, .. } = self.options;
+        let Some(at) = *at_ms else {
+            return selection.choose(self.repository, backup.as_deref(), None).await;
+        };
+        if at > unix_millis(SystemTime::now()) {
+            return Err(BackupError::Refused(format!("{} is in the future", show_time(at))));
+        }
+        self.job.begin("reading recovery points", 0);
+        let (mut manifest, points) =
+            selection.choose_at(self.repository, backup.as_deref(), at).await?;
+        self.repository
+            .apply_points(&mut manifest, &points, &|table| selection.includes(table))
+            .await?;
+        let gap = humantime::format_duration(std::time::Duration::from_millis(
+            at.saturating_sub(manifest.started_ms),
+        ));
+        self.job.note(format!(
+            "the last saved state is of {}, {gap} before {}",
+            show_time(manifest.started_ms),
+            show_time(at)
+        ));
+        Ok(manifest)
     }
 
     /// Checks the backup and the cluster. Returns the checkpoint of an interrupted restore.
-    async fn check(&self, plan: &Plan<'_>) -> Result<Option<Checkpoint>> {
+    async fn check(&self, plan: &Plan<'_>, runner: &Runner<'_, C>) -> Result<Option<Checkpoint>> {
         use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
         if !matches!(self.options.consistency, LocalQuorum | Quorum | EachQuorum | All) {
             let why = "a restore writes at local-quorum, quorum, each-quorum or all";
@@ -141,7 +171,15 @@ impl<C: Connection> Restore<'_, C> {
         }
         self.check_replication().await?;
         let tables: Vec<_> = plan.tables.iter().map(|target| target.source).collect();
-        let damaged = find_damage(self.repository, plan.manifest, &tables, self.job).await?;
+        let check = async |part: &Part| runner.run(Task::Verify(part.clone()), &drop).await;
+        let damaged = find_damage(
+            self.repository,
+            plan.manifest,
+            &tables,
+            self.job,
+            (check, runner.concurrency),
+        )
+        .await?;
         if let Some(first) = damaged.first() {
             let (id, others) = (&plan.manifest.id, damaged.len() - 1);
             let more =
@@ -157,7 +195,12 @@ impl<C: Connection> Restore<'_, C> {
         self.check_tables(plan).await
     }
 
-    async fn write(&self, plan: &Plan<'_>, earlier: Option<Checkpoint>) -> Result<Restored> {
+    async fn write(
+        &self,
+        plan: &Plan<'_>,
+        runner: &Runner<'_, C>,
+        earlier: Option<Checkpoint>,
+    ) -> Result<Restored> {
         let resumed = earlier.is_some();
         let tables = self.job.unless_stopped(self.create_schema(plan, resumed)).await?;
         let checkpoint = match earlier {
@@ -172,7 +215,7 @@ impl<C: Connection> Restore<'_, C> {
         }
         let is_repeat = resumed || self.options.allow_non_empty;
         let copy = async {
-            let counts = self.copy_rows(plan, &tables, &checkpoint, is_repeat).await?;
+            let counts = self.copy_rows(plan, runner, &tables, &checkpoint, is_repeat).await?;
             // Users come last, because the cluster may then refuse this connection.
             self.import_users(plan).await.map(|()| counts)
         };
@@ -189,6 +232,7 @@ impl<C: Connection> Restore<'_, C> {
         }
         Ok(Restored {
             id: plan.manifest.id.clone(),
+            as_of_ms: plan.manifest.started_ms,
             tables: tables.into_iter().map(|def| def.name).collect(),
             records: counts.sent.saturating_sub(counts.expired),
             expired: counts.expired,

@@ -5,19 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use meridian_types::{ConflictPolicy, TableDef};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef};
 use meridian_wire::operations::ImportRowsRequest;
 use meridian_wire::records::{MAX_IMPORTED, Records, to_base64};
+use serde::{Deserialize, Serialize};
 
 use super::Restore;
 use super::checkpoint::Checkpoint;
 use super::select::Plan;
-use crate::chunk::Chunk;
 use crate::error::{BackupError, Result};
 use crate::job::{compute, retry};
+use crate::layers::Pages;
 use crate::manifest::Part;
+use crate::task::{Runner, Task};
 use crate::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict, may_be_hidden};
-use crate::{CallError, Connection};
+use crate::{CallError, Connection, Job, Repository};
 
 /// A request stays within both limits, unless it is a single record.
 const REQUEST_RECORDS: u64 = MAX_IMPORTED as u64;
@@ -26,18 +28,34 @@ const REQUEST_BYTES: usize = 1 << 20;
 /// The limit on typed tables, where some records need a transaction of their own.
 const TYPED_RECORDS: u64 = 1_000;
 
-/// The number of conflicting keys and fields that are named.
-const LISTED_CONFLICTS: usize = 1_000;
-
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 
 /// Numbers of records.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Counts {
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Counts {
     pub(super) sent: u64,
     pub(super) expired: u64,
     /// These are not part of `sent`.
     pub(super) conflicts: u64,
+}
+
+/// The pages of a part that need not be written again.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Written {
+    pages: usize,
+    counts: Counts,
+}
+
+/// The restore of one part.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RestorePart {
+    part: Part,
+    table: TableDef,
+    consistency: ConsistencyLevel,
+    is_repeat: bool,
+    /// Whether clients may write to the table.
+    is_live: bool,
+    pub(crate) written: Written,
 }
 
 /// The records of one request.
@@ -48,7 +66,7 @@ struct Batch {
     was_sent: AtomicBool,
 }
 
-fn new_batch_id() -> Result<String> {
+pub(crate) fn random_id() -> Result<String> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
         .map_err(|why| BackupError::Refused(format!("no random numbers: {why}")))?;
@@ -82,6 +100,7 @@ impl<C: Connection> Restore<'_, C> {
     pub(super) async fn copy_rows(
         &self,
         plan: &Plan<'_>,
+        runner: &Runner<'_, C>,
         tables: &[TableDef],
         checkpoint: &Checkpoint,
         is_repeat: bool,
@@ -90,16 +109,18 @@ impl<C: Connection> Restore<'_, C> {
             let tables = plan.tables.iter().zip(tables);
             tables.flat_map(|(target, def)| target.source.saved_parts().map(move |it| (def, it)))
         };
-        self.job.begin("restoring", parts().map(|(_, part)| part.bytes).sum());
-        let copies = stream::iter(parts().enumerate()).map(|(number, (def, part))| {
-            let request = ImportRowsRequest {
-                table: def.name.to_string(),
-                table_id: def.id.0,
-                consistency: self.options.consistency.to_string(),
+        self.job.begin("restoring", parts().map(|(_, part)| part.bytes()).sum());
+        let filled = parts().enumerate().filter(|(_, (_, part))| part.bytes() > 0);
+        let copies = stream::iter(filled).map(|(number, (def, part))| async move {
+            let task = Task::Restore(RestorePart {
+                part: part.clone(),
+                table: def.clone(),
+                consistency: self.options.consistency,
                 is_repeat,
-                ..ImportRowsRequest::default()
-            };
-            self.copy_part((request, def), (number, part), checkpoint)
+                is_live: self.options.allow_non_empty,
+                written: Written { pages: checkpoint.written(number), counts: Counts::default() },
+            });
+            runner.run(task, &|written| checkpoint.set_written(number, written.pages)).await
         });
         let add = async |all: Counts, part: Counts| {
             Ok(Counts {
@@ -108,7 +129,7 @@ impl<C: Connection> Restore<'_, C> {
                 conflicts: all.conflicts + part.conflicts,
             })
         };
-        let copy = copies.buffer_unordered(self.job.concurrency()).try_fold(Counts::default(), add);
+        let copy = copies.buffer_unordered(runner.concurrency).try_fold(Counts::default(), add);
         let keep_saving = async {
             loop {
                 tokio::time::sleep(SAVE_EVERY).await;
@@ -121,47 +142,61 @@ impl<C: Connection> Restore<'_, C> {
             never = keep_saving => never,
         }
     }
+}
 
-    /// Sends a part's records in order, because siblings are listed oldest first.
-    async fn copy_part(
+impl RestorePart {
+    /// Prepares another attempt, unless that could undo what clients have written since the first.
+    pub(crate) const fn repeat(&mut self) -> bool {
+        self.is_repeat = true;
+        !self.is_live
+    }
+
+    /// Sends the records in order, because siblings are listed oldest first.
+    pub(crate) async fn run(
         &self,
-        (template, def): (ImportRowsRequest, &TableDef),
-        (number, part): (usize, &Part),
-        checkpoint: &Checkpoint,
+        cluster: &impl Connection,
+        repository: &Repository,
+        job: &Job,
+        on_written: &dyn Fn(Written),
     ) -> Result<Counts> {
-        let (mut counts, written) = (Counts::default(), checkpoint.written(number));
+        let (def, Written { mut pages, mut counts }) = (&self.table, self.written);
         let (is_typed, mut types) =
             (def.options.policy == ConflictPolicy::Typed, SavedTypes::default());
         let max_records = if is_typed { TYPED_RECORDS } else { REQUEST_RECORDS };
-        let chunks = self.repository.read_index(part).await?;
-        let (done, left) = chunks.split_at(written.min(chunks.len()));
-        self.job.advance(done.iter().map(Chunk::length).sum(), 0);
-        for chunk in left {
-            let content = self.repository.read_chunk(chunk).await?;
+        let mut source = Pages::of(repository, &self.part).await?;
+        for _ in 0..pages {
+            let Some(bytes) = source.skip().await? else { break };
+            job.advance(bytes, 0);
+        }
+        while let Some(content) = source.next().await? {
             for batch in compute(move || batches(&content, max_records)).await? {
                 let bytes = batch.encoded.len();
-                self.job.throttle(bytes).await;
+                job.throttle(bytes).await;
                 let typed = Records::new(&batch.encoded).flatten().take_while(|_| is_typed);
                 let saved = Vec::from_iter(typed.map(|(record, _)| types.of(&record)));
-                let (mut is_repeat, batch_id) = (template.is_repeat, new_batch_id()?);
+                let (mut is_repeat, batch_id) = (self.is_repeat, random_id()?);
                 let attempt = || {
                     let is_repeat = std::mem::replace(&mut is_repeat, true);
                     let request = ImportRowsRequest {
                         is_repeat,
                         batch_id: batch_id.clone(),
-                        ..template.clone()
+                        table: def.name.to_string(),
+                        table_id: def.id.0,
+                        consistency: self.consistency.to_string(),
+                        ..ImportRowsRequest::default()
                     };
-                    Box::pin(self.send((request, def), &batch, &saved))
+                    Box::pin(self.send(cluster, request, &batch, &saved))
                 };
                 let (expired, verdicts) = retry(attempt).await?;
                 counts.expired += expired;
                 counts.sent += batch.records;
-                self.report_skipped(def, verdicts, &mut counts);
-                self.job.advance(bytes as u64, bytes as u64);
+                self.report_skipped(job, verdicts, &mut counts);
+                job.advance(bytes as u64, bytes as u64);
             }
             // A resumed restore must find and report the conflicts again.
             if counts.conflicts == 0 {
-                checkpoint.advance(number);
+                pages += 1;
+                on_written(Written { pages, counts });
             }
         }
         Ok(counts)
@@ -171,12 +206,13 @@ impl<C: Connection> Restore<'_, C> {
     /// the verdicts if the table may have held keys of other types.
     async fn send(
         &self,
-        (mut request, TableDef { name, .. }): (ImportRowsRequest, &TableDef),
+        cluster: &impl Connection,
+        mut request: ImportRowsRequest,
         batch: &Batch,
         saved: &[SavedType],
     ) -> std::result::Result<(u64, Vec<Verdict>), CallError> {
-        let call = |request| self.cluster.call(request);
-        let table = LiveTable { name, level: self.options.consistency, call };
+        let call = |request| cluster.call(request);
+        let table = LiveTable { name: &self.table.name, level: self.consistency, call };
         let (mut verdicts, mut checks_again) = (Vec::new(), false);
         if request.is_repeat && !saved.is_empty() {
             verdicts = table.check(saved).await?;
@@ -194,9 +230,8 @@ impl<C: Connection> Restore<'_, C> {
         if request.records.is_empty() {
             return Ok((0, verdicts));
         }
-        request.at_most_once =
-            batch.was_sent.swap(true, Ordering::Relaxed) && self.options.allow_non_empty;
-        let expired = self.cluster.admin(&request).await?.expired;
+        request.at_most_once = batch.was_sent.swap(true, Ordering::Relaxed) && self.is_live;
+        let expired = cluster.admin(&request).await?.expired;
         if checks_again {
             for (verdict, later) in verdicts.iter_mut().zip(table.check(saved).await?) {
                 if matches!(later, Verdict::Conflict(_)) {
@@ -207,12 +242,7 @@ impl<C: Connection> Restore<'_, C> {
         Ok((expired, verdicts))
     }
 
-    fn report_skipped(
-        &self,
-        TableDef { name, .. }: &TableDef,
-        verdicts: Vec<Verdict>,
-        counts: &mut Counts,
-    ) {
+    fn report_skipped(&self, job: &Job, verdicts: Vec<Verdict>, counts: &mut Counts) {
         for verdict in verdicts {
             match verdict {
                 Verdict::Write => {}
@@ -220,11 +250,7 @@ impl<C: Connection> Restore<'_, C> {
                 Verdict::Conflict(why) => {
                     counts.conflicts += 1;
                     counts.sent -= 1;
-                    let (note, mut listed) =
-                        (format!("{name}: {why}"), self.listed_conflicts.lock());
-                    if listed.len() < LISTED_CONFLICTS && listed.insert(note.clone()) {
-                        self.job.note(note);
-                    }
+                    job.note_once(format!("{}: {why}", self.table.name));
                 }
             }
         }

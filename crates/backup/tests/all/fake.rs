@@ -1,4 +1,4 @@
-//! A cluster with at most one table, whose keys are their own tokens.
+//! A cluster with at most one table, whose rows are numbered by their tokens.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,20 +9,49 @@ use meridian_base::random::SplitMix64;
 use meridian_service::{ClusterView, NodeView, Outcome, Request, ScanOutcome, ScanRow};
 use meridian_types::catalog::Version;
 use meridian_types::{
-    Catalog, ConsistencyLevel, Incarnation, NodeId, NodeState, TableDef, TableOptions,
+    Catalog, ConsistencyLevel, Incarnation, NodeId, NodeState, Partitioner, TableDef, TableOptions,
 };
 use meridian_wire::operations::{
-    AdminOperation, ExportRowsRequest, ExportRowsResponse, ExportUsersRequest, ImportRowsRequest,
-    ImportRowsResponse, PrepareExportRequest, PrepareExportResponse,
+    AdminOperation, ChangedRange, ExportRowsRequest, ExportRowsResponse, ExportUsersRequest,
+    ImportRowsRequest, ImportRowsResponse, ListChangesRequest, ListChangesResponse,
+    PrepareExportRequest, PrepareExportResponse, RangeMark,
 };
 use meridian_wire::records::{Record, Records, from_base64, to_base64};
 
+thread_local! {
+    /// The keys by their tokens.
+    static KEYS: BTreeMap<u64, Bytes> = {
+        let keys = (0..100_000_u32).map(|number| Bytes::from(number.to_string()));
+        keys.map(|key| (token(&key), key)).collect()
+    };
+}
+
+fn token(key: &[u8]) -> u64 {
+    Partitioner::Murmur3.token(key).high()
+}
+
+/// The first token of a key at or after a position.
+pub(crate) fn row(position: u64) -> u64 {
+    KEYS.with(|keys| *keys.range(position..).next().unwrap().0)
+}
+
+fn key_of(row: u64) -> Bytes {
+    KEYS.with(|keys| keys[&row].clone())
+}
+
+/// A part has four vnodes.
+const VNODE_MASK: u64 = u64::MAX >> 6;
+const PAGE_KEYS: usize = 5;
 const PAGE_ROWS: usize = 700;
 
 #[derive(Clone, Default)]
 pub(crate) struct Fake {
     pub(crate) table: RefCell<Option<TableDef>>,
     pub(crate) rows: RefCell<BTreeMap<u64, Bytes>>,
+    /// The rows of all writes. A mark is a position in this list.
+    pub(crate) writes: RefCell<Vec<u64>>,
+    /// A token whose vnode does not know its changes.
+    pub(crate) forgetful: Cell<Option<u64>>,
     /// The number of exports or imports that succeed before all fail.
     pub(crate) calls_left: Cell<Option<usize>>,
     /// Whether the last import was marked as a repetition.
@@ -72,7 +101,45 @@ impl Fake {
     /// Writes an incompressible value.
     pub(crate) fn put(&self, key: u64, bytes: usize, random: &mut SplitMix64) {
         let words = (0..bytes / 8).flat_map(|_| random.next_u64().to_le_bytes());
-        self.rows.borrow_mut().insert(key, words.collect());
+        self.rows.borrow_mut().insert(row(key), words.collect());
+        self.writes.borrow_mut().push(row(key));
+    }
+
+    pub(crate) fn delete(&self, key: u64) {
+        self.rows.borrow_mut().remove(&row(key));
+        self.writes.borrow_mut().push(row(key));
+    }
+
+    fn list(&self, ListChangesRequest { range, since }: ListChangesRequest) -> ListChangesResponse {
+        let (range, writes, mut response) =
+            (range.unwrap(), self.writes.borrow(), ListChangesResponse::default());
+        response.partitioner = "murmur3".to_owned();
+        for first in
+            (range.first_token..=range.last_token).step_by(usize::try_from(VNODE_MASK + 1).unwrap())
+        {
+            let (mut changed, mut now) = (ChangedRange::default(), RangeMark::default());
+            let is_here = |row: &u64| row & !VNODE_MASK == first;
+            let cluster = format!("{:?}", self.incarnations);
+            (now.first_token, now.last_token, now.mark) =
+                (first, first + VNODE_MASK, format!("{cluster}{}", writes.len()));
+            let mark = since
+                .iter()
+                .find(|it| it.first_token == first)
+                .and_then(|it| it.mark.strip_prefix(&cluster));
+            (changed.now, changed.whole) =
+                (Some(now), mark.is_none() || self.forgetful.get().iter().any(is_here));
+            let from =
+                range.cursor.parse().unwrap_or(mark.map_or(writes.len(), |it| it.parse().unwrap()));
+            let mut listed = writes.iter().enumerate().skip(from).filter(|it| is_here(it.1));
+            changed.keys_base64 =
+                listed.by_ref().take(PAGE_KEYS).map(|it| to_base64(&key_of(*it.1))).collect();
+            response.ranges.push(changed);
+            if let Some((next, _)) = listed.next() {
+                response.cursor = next.to_string();
+                break;
+            }
+        }
+        response
     }
 
     pub(crate) fn truncate(&self) {
@@ -108,9 +175,15 @@ impl Fake {
     fn export(&self, request: &ExportRowsRequest) -> ExportRowsResponse {
         let (rows, mut bytes) = (self.rows.borrow(), Vec::new());
         let first = request.cursor.parse().unwrap_or(request.first_token);
-        let mut range = rows.range(first..=request.last_token);
-        for (key, value) in range.by_ref().take(PAGE_ROWS) {
-            let key = key.to_be_bytes().to_vec().into();
+        let wanted =
+            Vec::from_iter(request.keys_base64.iter().map(|key| token(&from_base64(key).unwrap())));
+        let mut range = rows
+            .range(first..=request.last_token)
+            .filter(|it| wanted.is_empty() || wanted.contains(it.0));
+        for (key, value) in
+            range.by_ref().take(if wanted.is_empty() { PAGE_ROWS } else { PAGE_KEYS })
+        {
+            let key = key_of(*key);
             Record { key, value: value.clone(), ..Record::default() }.encode(&mut bytes);
         }
         let cursor = range.next().map(|(key, _)| key.to_string()).unwrap_or_default();
@@ -121,7 +194,8 @@ impl Fake {
         self.was_repeat.set(request.is_repeat);
         for record in Records::new(&from_base64(&request.records).unwrap()) {
             let (Record { key, value, .. }, _) = record.unwrap();
-            self.rows.borrow_mut().insert(u64::from_be_bytes(key[..].try_into().unwrap()), value);
+            let replaced = self.rows.borrow_mut().insert(token(&key), value);
+            assert!(replaced.is_none() || request.is_repeat, "{key:?} is written twice");
         }
         ImportRowsResponse::default()
     }
@@ -171,6 +245,9 @@ impl Connection for Fake {
             }
             "GetTableSettings" => self.check_table(None).map(|()| Bytes::new())?,
             ExportUsersRequest::NAME => Bytes::new(),
+            ListChangesRequest::NAME => ListChangesRequest::encode_response(
+                &self.list(ListChangesRequest::decode_request(bytes).unwrap()),
+            ),
             ExportRowsRequest::NAME => {
                 self.spend_call()?;
                 let request = ExportRowsRequest::decode_request(bytes).unwrap();

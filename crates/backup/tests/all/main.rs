@@ -79,18 +79,25 @@ async fn scattered_changes_add_little_and_every_backup_stays_restorable() {
     let (_, full) = folder.back_up(&source).await;
     assert_eq!(folder.back_up(&source).await.1, 0);
     let mut history = Vec::new();
-    // More rounds than a chain has patches.
-    for round in 0..8 {
+    // More rounds than a part has layers.
+    for round in 0..14 {
+        let forgets = [2, 9, 12].contains(&round);
+        source.forgetful.set(forgets.then_some(keys[round]));
         for _ in 0..10 {
             source.put(keys[random.index(keys.len())], 900, &mut random);
             source.put(random.next_u64() >> 4, 1_000, &mut random);
-            source.rows.borrow_mut().remove(&keys[random.index(keys.len())]);
+            source.delete(keys[random.index(keys.len())]);
         }
         let (id, added) = folder.back_up(&source).await;
-        assert!(round >= 6 || added < full / 3, "round {round} added {added} of {full} bytes");
-        assert!(round > 0 || added < full / 50, "the first round added {added} of {full} bytes");
+        assert!(
+            forgets || round >= 8 || added < full / 50,
+            "round {round} added {added} of {full} bytes"
+        );
+        folder.assert_holds(&id, &source).await;
         history.push((id, source.clone()));
     }
+    // A layer that its own backup has merged belongs to none.
+    folder.prune(|_| ()).await.unwrap();
     let files = folder.files();
     let dry = folder.prune(|it| (it.keep, it.dry_run) = (Some(3), true)).await.unwrap();
     assert_eq!(folder.files(), files);
@@ -98,9 +105,9 @@ async fn scattered_changes_add_little_and_every_backup_stays_restorable() {
     let young = folder.prune(|it| (it.keep, it.keep_within) = (Some(1), hour)).await.unwrap();
     assert_eq!((young.removed.len(), young.files), (0, 0));
     let pruned = folder.prune(|it| it.keep = Some(3)).await.unwrap();
-    assert_eq!((pruned.removed.len(), pruned.files), (7, dry.files));
+    assert_eq!((pruned.removed.len(), pruned.files), (13, dry.files));
     assert!(pruned.files > 0);
-    for (id, source) in &history[5..] {
+    for (id, source) in &history[11..] {
         folder.assert_holds(id, source).await;
     }
 }
@@ -120,13 +127,18 @@ async fn prune_keeps_the_newest_backup_that_read_every_node() {
 #[tokio::test]
 async fn damage_to_any_file_is_named_before_the_cluster_changes() {
     let (folder, source, mut random) = (Folder::new(), Fake::with_table(), SplitMix64::new(2));
-    (0..20).for_each(|key| source.put(key, 100, &mut random));
+    (0..20).for_each(|key| source.put(key << 55, 100, &mut random));
     let (first, _) = folder.back_up(&source).await;
     source.put(3, 100, &mut random);
     let (id, _) = folder.back_up(&source).await;
     folder.prune(|it| it.remove = vec![first]).await.unwrap();
-    let files = folder.files();
-    assert_eq!(files.len(), 4, "a manifest, an index, a chunk and a patch: {files:?}");
+    // Only the next backup reads the marks.
+    let is_marks = |file: &PathBuf| {
+        zstd::decode_all(&*std::fs::read(file).unwrap())
+            .is_ok_and(|it| it.starts_with(b"[{\"first_token"))
+    };
+    let files = Vec::from_iter(folder.files().into_iter().filter(|file| !is_marks(file)));
+    assert_eq!(files.len(), 5, "a manifest, and an index and a chunk of two layers: {files:?}");
     for file in &files {
         let intact = std::fs::read(file).unwrap();
         let mut flipped = intact.clone();

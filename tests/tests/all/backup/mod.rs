@@ -1,5 +1,6 @@
 //! `meridian backup` and `meridian restore` on real clusters.
 
+mod changes;
 mod clusters;
 pub(crate) mod data;
 mod live_data;

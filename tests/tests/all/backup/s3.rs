@@ -94,7 +94,7 @@ async fn backups_in_s3_are_created_pruned_verified_and_restored() -> Result<()> 
     location.run(&format!("{restore} app.first --backup {}", first["id"].as_str().unwrap()))?;
     assert_eq!(values(node, "GET /v1/kv/app/first/changed")?, "old");
     let pruned = location.run("backup prune --keep 1")?;
-    assert_eq!((&pruned["kept"], &pruned["files"]), (&json!([third["id"]]), &json!(2)));
+    assert_eq!((&pruned["kept"], &pruned["files"]), (&json!([third["id"]]), &json!(3)));
     assert_eq!(location.run("backup list")?["backups"], json!([third]));
     location.run("backup verify")?;
     location.run(&format!("{restore} other.last"))?;

@@ -26,6 +26,14 @@ impl Connection for Cluster {
     async fn admin<O: AdminOperation>(&self, request: &O) -> Result<O::Response, CallError> {
         Box::pin(self.0.admin(None, request)).await.map_err(call_error)
     }
+
+    async fn admin_on<O: AdminOperation>(
+        &self,
+        node: &str,
+        request: &O,
+    ) -> Result<O::Response, CallError> {
+        Box::pin(self.0.admin(Some(node), request)).await.map_err(call_error)
+    }
 }
 
 fn call_error(failure: Failure) -> CallError {

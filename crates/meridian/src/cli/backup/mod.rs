@@ -4,12 +4,13 @@ mod connection;
 mod progress;
 mod restore;
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args, Subcommand};
 use indicatif::HumanBytes;
 use meridian_backup::{
-    BackupError, CallError, CreateOptions, Job, Listed, PruneOptions, Repository,
+    BackupError, CallError, CreateOptions, Job, Key, Listed, PruneOptions, Repository,
 };
 use meridian_types::Millis;
 use serde_json::json;
@@ -18,7 +19,7 @@ use super::connect::{ConnectArgs, duration};
 use super::output::{Failure, Output, table};
 use super::show;
 use connection::Cluster;
-use progress::watch;
+use progress::{reported, watch};
 
 pub(super) use restore::{RestoreArgs, restore};
 
@@ -35,10 +36,19 @@ pub(super) struct BackupArgs {
 enum BackupCommand {
     /// Back up a running cluster or one keyspace.
     ///
-    /// Reads every reachable replica, and stores only what has changed since the previous backup in
+    /// Reads from every reachable replica what has changed since the previous backup in
     /// LOCATION. If a node cannot be read, the backup is still taken and can be restored, but the
     /// command exits with 1.
     Create(Box<CreateArgs>),
+    /// Take a backup, and then keep saving the changes for `restore --at`.
+    ///
+    /// Runs until it is interrupted, and outlasts failures of the cluster and the location.
+    Follow(Box<FollowArgs>),
+    /// Write a new key for --key-file.
+    Keygen {
+        /// The file to create. Without it, the backups cannot be read.
+        file: PathBuf,
+    },
     /// List the backups, oldest first.
     List(LocationArgs),
     /// Read every file of the backups and check its BLAKE3 hash.
@@ -67,6 +77,9 @@ struct LocationArgs {
     /// URL of an S3-compatible server. Default: Amazon S3.
     #[arg(long, value_name = "URL", env = "MERIDIAN_S3_ENDPOINT")]
     s3_endpoint: Option<String>,
+    /// File with the key that encrypts this location, from `backup keygen`.
+    #[arg(long, value_name = "FILE", env = "MERIDIAN_BACKUP_KEY_FILE")]
+    key_file: Option<PathBuf>,
 }
 
 /// How much load a command puts on the cluster.
@@ -78,10 +91,33 @@ struct ThrottleArgs {
     /// Number of token ranges to copy at once, from 1 to 8.
     #[arg(long, default_value_t = CONCURRENCY, value_parser = clap::value_parser!(u8).range(1..=8))]
     concurrency: u8,
+    /// Let the nodes of the datacenter copy the data in parallel. LOCATION must be their
+    /// `backup.location`.
+    #[arg(long)]
+    direct: bool,
 }
 
 #[derive(Debug, Args)]
 struct CreateArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Exit with 0 even if the backup may lack writes that only unreachable nodes hold.
+    #[arg(long)]
+    allow_unreachable: bool,
+}
+
+#[derive(Debug, Args)]
+struct FollowArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Time between recovery points.
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
+    every: Duration,
+}
+
+/// What a backup reads.
+#[derive(Debug, Args)]
+struct SourceArgs {
     #[command(flatten)]
     location: LocationArgs,
     /// Back up only this keyspace.
@@ -91,10 +127,7 @@ struct CreateArgs {
     /// cluster, all in this datacenter, or a majority of those.
     #[arg(long, default_value = "reachable", value_parser = super::spelling::OneOf(&["reachable", "all", "local", "local-quorum"]))]
     replicas: String,
-    /// Exit with 0 even if the backup may lack writes that only unreachable nodes hold.
-    #[arg(long)]
-    allow_unreachable: bool,
-    /// Write all data again, without building on earlier backups.
+    /// Read and write all data again, without building on earlier backups.
     #[arg(long)]
     full: bool,
     /// Continue the last backup if it was interrupted. It keeps its id, its start time and, even
@@ -115,7 +148,7 @@ struct PruneArgs {
     /// Keep this many of the newest complete backups.
     #[arg(long, group = "rule", value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
-    /// Keep the backups that began within this time, such as 36h or 30d.
+    /// Keep the backups that began or have a recovery point within this time, such as 36h or 30d.
     #[arg(long, group = "rule", value_name = "AGE", value_parser = duration)]
     keep_within: Option<Duration>,
     /// Remove this backup, even if it is the newest or damaged; repeat to remove several.
@@ -140,7 +173,24 @@ fn bytes_per_second(text: &str) -> Result<u64, String> {
 
 impl LocationArgs {
     fn open(&self) -> Result<Repository, BackupError> {
-        Repository::open(&self.location, self.s3_endpoint.as_deref())
+        Ok(Repository::open(&self.location, self.s3_endpoint.as_deref())?.with_key(self.key()?))
+    }
+
+    fn key(&self) -> Result<Option<Key>, BackupError> {
+        self.key_file.as_deref().map(Key::read).transpose()
+    }
+}
+
+impl SourceArgs {
+    async fn open(self) -> Result<(Cluster, Repository, CreateOptions, Job), Failure> {
+        let Self { location, keyspace, replicas, full, resume, throttle, connect } = self;
+        let (key, cluster) = (location.key()?, Cluster::open(connect).await?);
+        let repository =
+            Repository::open_or_create(&location.location, location.s3_endpoint.as_deref())?;
+        let mut options = CreateOptions::default();
+        (options.keyspace, options.replicas) = (keyspace, replicas);
+        (options.full, options.resume, options.direct) = (full, resume, throttle.direct);
+        Ok((cluster, repository.with_key(key), options, throttle.job()))
     }
 }
 
@@ -164,7 +214,15 @@ impl From<CallError> for Failure {
 
 pub(super) fn backup(args: BackupArgs, output: Output) -> Result<(), Failure> {
     match args.command {
-        BackupCommand::Create(args) => run(args.throttle.concurrency, create(*args, output)),
+        BackupCommand::Create(args) => run(args.source.throttle.concurrency, create(*args, output)),
+        BackupCommand::Follow(args) => run(args.source.throttle.concurrency, follow(*args, output)),
+        BackupCommand::Keygen { file } => {
+            let id = Key::generate(&file)?.id();
+            output.answer(
+                &json!({ "key": id }),
+                format_args!("wrote the key {id}; keep a copy away from the backups"),
+            )
+        }
         BackupCommand::List(location) => run(1, list(&location, output)),
         BackupCommand::Verify { location, backup } => {
             run(CONCURRENCY, verify(&location, &backup, output))
@@ -182,32 +240,36 @@ fn run(ranges: u8, command: impl Future<Output = Result<(), Failure>>) -> Result
     builder.build()?.block_on(Box::pin(command))
 }
 
-async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
-    let CreateArgs {
-        location,
-        keyspace,
-        replicas,
-        allow_unreachable,
-        full,
-        resume,
-        throttle,
-        connect,
-    } = args;
-    let cluster = Cluster::open(connect).await?;
-    let repository =
-        Repository::open_or_create(&location.location, location.s3_endpoint.as_deref())?;
-    let mut options = CreateOptions::default();
-    (options.keyspace, options.replicas) = (keyspace, replicas);
-    (options.full, options.resume) = (full, resume);
-    let (job, begun) = (throttle.job(), Instant::now());
+async fn follow(FollowArgs { source, every }: FollowArgs, output: Output) -> Result<(), Failure> {
+    let location = source.location.location.clone();
+    let (cluster, repository, options, job) = source.open().await?;
+    let follow = meridian_backup::follow(&cluster, &repository, &options, every, &job);
+    watch(
+        &job,
+        output,
+        reported((&cluster, &job), ("follow", &location), follow, |()| "stopped".to_owned()),
+    )
+    .await
+}
+
+async fn create(
+    CreateArgs { source, allow_unreachable }: CreateArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    let (location, begun) = (source.location.location.clone(), Instant::now());
+    let (cluster, repository, options, job) = source.open().await?;
     let create = meridian_backup::create(&cluster, &repository, &options, &job);
-    let created = watch(&job, output, create).await?;
+    let summary = |it: &Listed| shortfall(it).unwrap_or_else(|| it.id.clone());
+    let created =
+        watch(&job, output, reported((&cluster, &job), ("create", &location), create, summary))
+            .await?;
     let described = created.summary.as_ref().map(|summary| {
         format!(
-            "{}, {}, {} of data, {} written",
+            "{}, {}, {} of data, {} read, {} written",
             show::count(summary.tables.len(), "table"),
             show::count(summary.records, "record"),
             HumanBytes(summary.bytes),
+            HumanBytes(summary.read_bytes),
             HumanBytes(summary.added_bytes)
         )
     });
@@ -240,8 +302,17 @@ fn shortfall(backup: &Listed) -> Option<String> {
 
 async fn list(location: &LocationArgs, output: Output) -> Result<(), Failure> {
     let backups = meridian_backup::list(&location.open()?).await?;
-    let mut rows =
-        table(["id", "state", "started", "source", "keyspace", "tables", "data", "written"]);
+    let mut rows = table([
+        "id",
+        "state",
+        "started",
+        "source",
+        "keyspace",
+        "tables",
+        "data",
+        "written",
+        "followed until",
+    ]);
     for backup @ Listed { id, state, summary, error, .. } in &backups {
         let mut row = vec![id.clone(), (*state).to_owned()];
         if let Some(summary) = summary {
@@ -252,6 +323,7 @@ async fn list(location: &LocationArgs, output: Output) -> Result<(), Failure> {
                 summary.tables.len().to_string(),
                 HumanBytes(summary.bytes).to_string(),
                 HumanBytes(summary.added_bytes).to_string(),
+                summary.followed_until_ms.map(Millis).map(show::time).unwrap_or_default(),
             ]);
         }
         rows.add_row(row.iter().map(|cell| show::text(cell.as_bytes())));

@@ -5,16 +5,21 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use meridian_backup::{BackupError, Job, Progress};
+use meridian_backup::{BackupError, Connection, FAILING, Job, Progress};
+use meridian_client::operations::{BackupStatus, ReportBackupRequest};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::connection::Cluster;
 use crate::cli::output::{Failure, Output, say};
 
 const REDRAW_EVERY: Duration = Duration::from_millis(200);
 
 /// The interval between progress lines when standard error is not a terminal.
 const LOG_EVERY: Duration = Duration::from_secs(10);
+
+/// The interval between reports to the cluster, and the time limit of one.
+const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 struct Display {
     output: Output,
@@ -41,7 +46,7 @@ impl Display {
                 false => self.bar.suspend(|| say(note)),
             }
         }
-        let Progress { stage, done, total, bytes, .. } = job.progress();
+        let progress @ Progress { stage, done, total, bytes, .. } = job.progress();
         if stage.is_empty() {
             return;
         }
@@ -49,10 +54,8 @@ impl Display {
             self.stage_begun = Instant::now();
             self.bar.reset();
         }
-        let percent = (done * 100).checked_div(total).map(|percent| format!("{percent}%, "));
         let rate = HumanBytes(bytes / self.stage_begun.elapsed().as_secs().max(1));
-        let text =
-            format!("{stage}: {}{}, {rate}/s", percent.unwrap_or_default(), HumanBytes(bytes));
+        let text = format!("{}, {rate}/s", describe(&progress));
         if self.bar.is_hidden() && self.logged.elapsed() >= LOG_EVERY {
             self.logged = Instant::now();
             self.output.note(&text);
@@ -61,6 +64,48 @@ impl Display {
         self.bar.set_position(done);
         self.bar.set_message(text);
     }
+}
+
+fn describe(Progress { stage, done, total, bytes, .. }: &Progress) -> String {
+    let percent = (done * 100).checked_div(*total).map(|percent| format!("{percent}%, "));
+    format!("{stage}: {}{}", percent.unwrap_or_default(), HumanBytes(*bytes))
+}
+
+/// Runs a command, and tells the cluster its state for the console.
+pub(super) async fn reported<T>(
+    (cluster, job): (&Cluster, &Job),
+    (name, location): (&str, &str),
+    command: impl Future<Output = Result<T, BackupError>>,
+    summary: fn(&T) -> String,
+) -> Result<T, BackupError> {
+    let report = async |state: &str, detail: String| {
+        let mut status = BackupStatus::default();
+        (status.command, status.location) = (name.to_owned(), location.to_owned());
+        (status.state, status.detail) = (state.to_owned(), detail);
+        let request = ReportBackupRequest { status: Some(status) };
+        // The command does not depend on its reports.
+        drop(tokio::time::timeout(REPORT_EVERY, cluster.admin(&request)).await);
+    };
+    let keep_reporting = async {
+        loop {
+            tokio::time::sleep(REPORT_EVERY).await;
+            let progress = job.progress();
+            report(
+                if progress.stage == FAILING { "failed" } else { "running" },
+                describe(&progress),
+            )
+            .await;
+        }
+    };
+    let result = tokio::select! {
+        result = Box::pin(command) => result,
+        never = keep_reporting => never,
+    };
+    match &result {
+        Ok(outcome) => report("done", summary(outcome)).await,
+        Err(error) => report("failed", error.to_string()).await,
+    }
+    result
 }
 
 /// Runs a command. The first SIGINT or SIGTERM lets it save its progress; a second one ends it.

@@ -1,6 +1,6 @@
 //! `meridian restore`.
 
-use std::time::Instant;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{ArgGroup, Args};
 use meridian_backup::{Connection, RestoreOptions, Restored, Selection};
@@ -9,9 +9,9 @@ use meridian_types::{ConsistencyLevel, TableName};
 use serde_json::json;
 
 use super::connection::Cluster;
-use super::progress::watch;
+use super::progress::{reported, watch};
 use super::{LocationArgs, ThrottleArgs, keyspace_name, run};
-use crate::cli::connect::ConnectArgs;
+use crate::cli::connect::{ConnectArgs, duration};
 use crate::cli::output::{Failure, Output};
 use crate::cli::schema::replicas;
 use crate::cli::show::count;
@@ -24,6 +24,10 @@ pub(crate) struct RestoreArgs {
     /// The backup to restore. Default: the newest complete one that has the keyspace or table.
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
+    /// Restore the last state that was saved before this time: `now`, one such as
+    /// 2026-12-26T14:30:00Z or 2026-12-26T15:30:00+01:00, or one such as '10m ago'.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    at: Option<u64>,
     /// Restore only this keyspace.
     #[arg(long, group = "selection", value_parser = keyspace_name)]
     keyspace: Option<String>,
@@ -53,6 +57,21 @@ pub(crate) struct RestoreArgs {
     connect: ConnectArgs,
 }
 
+fn time(text: &str) -> Result<u64, String> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let millis = match text.strip_suffix(" ago") {
+        Some(age) => now.saturating_sub(duration(age)?).as_millis().try_into().ok(),
+        None if text == "now" => now.as_millis().try_into().ok(),
+        None => chrono::DateTime::parse_from_rfc3339(text)
+            .ok()
+            .and_then(|it| it.timestamp_millis().try_into().ok()),
+    };
+    millis.ok_or_else(|| {
+        "expected a time with its zone, such as 2026-12-26T14:30:00Z, or `10m ago` or `now`"
+            .to_owned()
+    })
+}
+
 impl RestoreArgs {
     fn selection(&self) -> anyhow::Result<Selection> {
         Ok(match (self.keyspace.clone(), self.table.clone(), self.new_name.as_deref()) {
@@ -76,10 +95,14 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     (options.selection, options.backup) = (args.selection()?, args.backup);
     options.replication = args.replication.into_iter().collect();
     (options.consistency, options.allow_non_empty) = (args.consistency, args.allow_non_empty);
-    options.skip_users = args.skip_users;
+    (options.skip_users, options.at_ms, options.direct) =
+        (args.skip_users, args.at, args.throttle.direct);
     let (repository, job) = (args.location.open()?, args.throttle.job());
     let (cluster, begun) = (Cluster::open(args.connect).await?, Instant::now());
     let restore = meridian_backup::restore(&cluster, &repository, &options, &job);
+    let restore = reported((&cluster, &job), ("restore", &args.location.location), restore, |it| {
+        it.id.clone()
+    });
     let restored = watch(&job, output, restore).await?;
     if !options.replication.is_empty() {
         warn_of_other_replication(&cluster, &options, &restored, output).await;

@@ -1,0 +1,249 @@
+//! A continuous backup: recovery points after each backup, and a new backup when they grow large.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_types::TableDef;
+use meridian_wire::operations::{GetTableActivityRequest, RangeMark};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use crate::connection::list_tables;
+use crate::create::take_backup;
+use crate::error::Result;
+use crate::export::Export;
+use crate::manifest::{Folder, Manifest, PARTS, unix_millis};
+use crate::points::{MAX_BYTES, Point, PointLayer, PointName};
+use crate::save::marks_of;
+use crate::{BackupError, Connection, CreateOptions, Job, Repository};
+
+/// A new backup is due after this time, or this size of changes. No point is larger either.
+const BACKUP_EVERY: Duration = Duration::from_hours(1);
+const BACKUP_AFTER_BYTES: usize = 64 << 20;
+
+/// An empty point tells a restore that nothing had changed.
+const EMPTY_POINT_EVERY: Duration = Duration::from_secs(10);
+
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// Takes a backup, and then saves the changes at an interval until the job is stopped.
+///
+/// # Errors
+/// The first backup failed. Later failures are notes of the job, and are retried.
+pub async fn follow(
+    cluster: &impl Connection,
+    repository: &Repository,
+    options: &CreateOptions,
+    every: Duration,
+    job: &Job,
+) -> Result<()> {
+    // An older release refuses this, which should not wait for the backup.
+    cluster.admin(&GetTableActivityRequest { local: true }).await?;
+    let mut base = take_backup(cluster, repository, options, job, true).await?;
+    while !job.is_stopped() {
+        job.note(format!("created backup {}; following its changes", base.0.id));
+        let mut follower = Follower::new((cluster, repository, job), base);
+        let Ok(is_open) = job.unless_stopped(async { Ok(follower.run(every, true).await) }).await
+        else {
+            break;
+        };
+        let meanwhile = async {
+            if is_open {
+                follower.run(every, false).await;
+            }
+            std::future::pending().await
+        };
+        let next = tokio::select! {
+            next = Box::pin(next_backup(cluster, repository, options, job)) => next,
+            never = meanwhile => never,
+        };
+        let Some(next) = next else { break };
+        base = next;
+    }
+    Ok(())
+}
+
+/// `None` if the job is stopped.
+async fn next_backup(
+    cluster: &impl Connection,
+    repository: &Repository,
+    options: &CreateOptions,
+    job: &Job,
+) -> Option<(Manifest, Vec<TableDef>)> {
+    let mut options = CreateOptions { full: false, resume: false, ..options.clone() };
+    while !job.is_stopped() {
+        match take_backup(cluster, repository, &options, job, true).await {
+            Ok(backup) => return Some(backup),
+            Err(_) if job.is_stopped() => break,
+            Err(error) => job.note(format!("cannot take the next backup, retrying: {error}")),
+        }
+        job.begin(FAILING, 0);
+        options.resume = true;
+        sleep(RETRY_PAUSE).await;
+    }
+    None
+}
+
+/// The stage of a continuous backup that cannot save changes at present.
+pub const FAILING: &str = "failing to save changes";
+
+/// A table's position among all, and the number of one of its parts.
+type Place = (usize, usize);
+
+/// What has been read of a part for one point.
+type Changes = (Place, PointLayer, Vec<u8>, Vec<RangeMark>);
+
+/// Writes the points of one backup.
+struct Follower<'a, C> {
+    cluster: &'a C,
+    repository: &'a Repository,
+    command: &'a Job,
+    /// Keeps its progress and skipped nodes apart from those of a concurrent backup.
+    reads: Job,
+    base: Manifest,
+    tables: Vec<TableDef>,
+    /// Those that are newer than the backup's.
+    marks: BTreeMap<Place, Vec<RangeMark>>,
+    digests: BTreeMap<String, String>,
+    is_failing: bool,
+    points: u64,
+    bytes: usize,
+    written: Option<Instant>,
+}
+
+impl<'a, C: Connection> Follower<'a, C> {
+    fn new(
+        (cluster, repository, command): (&'a C, &'a Repository, &'a Job),
+        (base, tables): (Manifest, Vec<TableDef>),
+    ) -> Self {
+        let reads = Job::new(command.concurrency(), command.rate());
+        let (marks, digests, is_failing, points, bytes, written) = Default::default();
+        Self {
+            cluster,
+            repository,
+            command,
+            reads,
+            base,
+            tables,
+            marks,
+            digests,
+            is_failing,
+            points,
+            bytes,
+            written,
+        }
+    }
+
+    /// Writes points; with `until_due` only until a new backup is due. Returns whether more can follow.
+    async fn run(&mut self, every: Duration, until_due: bool) -> bool {
+        let (begun, mut ticks) = (Instant::now(), interval(every.max(Duration::from_millis(1))));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !until_due || begun.elapsed() < BACKUP_EVERY && self.bytes < BACKUP_AFTER_BYTES {
+            ticks.tick().await;
+            let result = Box::pin(self.write_point()).await;
+            match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
+                (_, Ok(false) | Err(BackupError::Damaged { .. })) => return false,
+                (false, Err(error)) => {
+                    self.command.note(format!("cannot read the changes, retrying: {error}"))
+                }
+                (true, Ok(true)) => self.command.note("saving changes again".to_owned()),
+                _ => {}
+            }
+            self.reads.take_notes().into_iter().for_each(|note| self.command.note(note));
+            if until_due {
+                self.command.begin(if self.is_failing { FAILING } else { "following" }, 0);
+                self.command.advance(0, self.bytes as u64);
+            }
+        }
+        true
+    }
+
+    /// Returns false if only a new backup can hold the changes.
+    async fn write_point(&mut self) -> Result<bool> {
+        let started_ms = unix_millis(SystemTime::now());
+        let activity = self.cluster.admin(&GetTableActivityRequest::default()).await?;
+        let (_, mut tables) = list_tables(self.cluster).await?;
+        tables.retain(|def| {
+            self.base.source.keyspace.as_ref().is_none_or(|it| it == def.name.keyspace())
+        });
+        if tables != self.tables {
+            return Ok(false);
+        }
+        if self.base.source.replicas == "reachable" {
+            // Most refusals last a moment, so a node is skipped only after a failure.
+            let before = self.reads.skipped();
+            let refusing =
+                activity.refusing.into_iter().filter(|it| self.is_failing || before.contains(it));
+            self.reads.skip_only(refusing.chain(activity.silent));
+            if self.reads.skipped() != before {
+                self.digests.clear();
+            }
+        }
+        let is_active = |table: &usize| {
+            let name = tables[*table].name.as_str();
+            self.digests.get(name).is_none_or(|known| activity.digests.get(name) != Some(known))
+        };
+        let places = (0..tables.len())
+            .filter(is_active)
+            .flat_map(|table| (0..PARTS).map(move |part| (table, part)));
+        let room = Cell::new(BACKUP_AFTER_BYTES.min(MAX_BYTES - self.bytes));
+        let reads = stream::iter(places).map(|place| self.read(place, &room));
+        let read: Vec<_> = reads.buffer_unordered(self.reads.concurrency()).try_collect().await?;
+        let Some(read) = Option::<Vec<_>>::from_iter(read) else { return Ok(false) };
+        let name =
+            PointName { number: self.points + 1, finished_ms: unix_millis(SystemTime::now()) };
+        let (mut layers, mut records) = (Vec::new(), Vec::new());
+        for (place, layer, content, marks) in read {
+            layers.extend((!content.is_empty()).then_some(layer));
+            records.extend(content);
+            self.marks.insert(place, marks);
+        }
+        self.digests = activity.digests;
+        if records.is_empty() && self.written.is_some_and(|at| at.elapsed() < EMPTY_POINT_EVERY) {
+            return Ok(true);
+        }
+        (self.points, self.bytes, self.written) =
+            (name.number, self.bytes + records.len(), Some(Instant::now()));
+        let point = Point {
+            file: name.file(&self.base.id),
+            started_ms,
+            unread_nodes: self.reads.skipped(),
+            layers,
+        };
+        let written = self.repository.write_point(&point, records).await;
+        // A failed write leaves a gap, and a prune may have removed the backup.
+        Ok(written.is_ok()
+            && self.repository.size_of(&Folder::Complete.file(&self.base.id)).await?.is_some())
+    }
+
+    /// `None` if the changes exceed the room that is left.
+    async fn read(
+        &self,
+        place @ (table, part): Place,
+        room: &Cell<usize>,
+    ) -> Result<Option<Changes>> {
+        let def = &self.tables[table];
+        let saved = self.base.table(&def.name).and_then(|table| table.saved_parts().nth(part));
+        let since = match (self.marks.get(&place), saved) {
+            (None, Some(saved)) => marks_of(self.repository, saved).await?,
+            (marks, _) => marks.cloned().unwrap_or_default(),
+        };
+        let mut export = Export::new(
+            (self.cluster, &self.reads),
+            self.base.source.range(def, part),
+            &since,
+            false,
+        );
+        let mut content = Vec::new();
+        while room.get() > 0
+            && let Some(records) = export.next().await?
+        {
+            room.set(room.get().saturating_sub(records.len()));
+            content.extend_from_slice(&records);
+        }
+        let partitioner = export.covered.partitioner.unwrap_or_default();
+        let layer = PointLayer { table: def.name.clone(), part, partitioner, bytes: content.len() };
+        Ok((room.get() > 0).then_some((place, layer, content, export.covered.marks)))
+    }
+}

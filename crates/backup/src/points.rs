@@ -1,0 +1,150 @@
+//! Recovery points: the changes that follow a backup, in one file per point.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use meridian_types::{Partitioner, TableName};
+use serde::{Deserialize, Serialize};
+
+use crate::Repository;
+use crate::error::Result;
+use crate::job::compute;
+use crate::layers::Merge;
+use crate::manifest::{Manifest, to_json};
+use crate::object::{compress, decompress, split_line};
+
+pub(crate) const POINTS: &str = "points";
+
+/// The most records in all points of one backup. A restore holds them in memory.
+pub(crate) const MAX_BYTES: usize = 256 << 20;
+
+/// The number of files that are read at once.
+const AT_ONCE: usize = 8;
+
+/// The name of a point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PointName {
+    /// From 1, without gaps.
+    pub(crate) number: u64,
+    /// The point holds no write that began later.
+    pub(crate) finished_ms: u64,
+}
+
+impl PointName {
+    pub(crate) fn file(self, backup: &str) -> String {
+        format!("{POINTS}/{backup}/{:06}-{}", self.number, self.finished_ms)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let (number, finished_ms) = name.split_once('-')?;
+        Some(Self { number: number.parse().ok()?, finished_ms: finished_ms.parse().ok()? })
+    }
+}
+
+/// The description of a point.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Point {
+    /// Its own file, so that a renamed one is noticed.
+    pub(crate) file: String,
+    /// It holds the writes that had been acknowledged by then.
+    pub(crate) started_ms: u64,
+    pub(crate) unread_nodes: Vec<String>,
+    pub(crate) layers: Vec<PointLayer>,
+}
+
+/// The changes of one part.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PointLayer {
+    pub(crate) table: TableName,
+    pub(crate) part: usize,
+    pub(crate) partitioner: Partitioner,
+    pub(crate) bytes: usize,
+}
+
+pub(crate) fn show_time(millis: u64) -> String {
+    const YEAR_9999_MS: u64 = 253_370_764_800_000;
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(millis.min(YEAR_9999_MS)))
+        .to_string()
+}
+
+impl Repository {
+    /// The points of a backup, oldest first.
+    pub(crate) async fn points(&self, manifest: &Manifest) -> Result<Vec<PointName>> {
+        if !manifest.followed {
+            return Ok(Vec::new());
+        }
+        let files: Vec<_> = self.list(&format!("{POINTS}/{}", manifest.id)).try_collect().await?;
+        let mut names =
+            Vec::from_iter(files.iter().filter_map(|it| PointName::parse(it.location.filename()?)));
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// `records` are those of all its layers.
+    pub(crate) async fn write_point(&self, point: &Point, records: Vec<u8>) -> Result<()> {
+        let frame = compute(move || compress(&records)).await??;
+        self.write_checked(&point.file, &[to_json(point)?.as_bytes(), b"\n", &frame].concat()).await
+    }
+
+    /// Reads and checks the first points of a backup.
+    pub(crate) fn read_points(
+        &self,
+        backup: &str,
+        names: &[PointName],
+    ) -> impl Stream<Item = Result<(Point, Bytes)>> {
+        let read = move |(number, name): (u64, &PointName)| {
+            self.read_point(name.file(backup), name.number == number)
+        };
+        stream::iter((1..).zip(names)).map(read).buffered(AT_ONCE)
+    }
+
+    async fn read_point(&self, file: String, is_next: bool) -> Result<(Point, Bytes)> {
+        if !is_next {
+            return Err(self.damaged(&file, "follows a recovery point that is missing"));
+        }
+        let body =
+            self.read_checked(&file).await?.ok_or_else(|| self.damaged(&file, "is missing"))?;
+        let (line, frame) = split_line(&body);
+        let point = serde_json::from_str::<Point>(line).ok().filter(|point| point.file == file);
+        let point = point.ok_or_else(|| self.damaged(&file, "is not this recovery point"))?;
+        let length = point.layers.iter().map(|it| it.bytes).fold(0, usize::saturating_add);
+        if length > MAX_BYTES {
+            return Err(self.damaged(&file, "is too large"));
+        }
+        let records = compute(move || decompress(&frame, &[], length as u64)).await?;
+        Ok((point, records.map_err(|why| self.damaged(&file, format!("is damaged: {why}")))?))
+    }
+
+    /// Advances the wanted tables of a backup to its last given point, with one new layer per part.
+    pub(crate) async fn apply_points(
+        &self,
+        manifest: &mut Manifest,
+        names: &[PointName],
+        is_wanted: &dyn Fn(&TableName) -> bool,
+    ) -> Result<()> {
+        let (mut merges, mut points) =
+            (BTreeMap::new(), Box::pin(self.read_points(&manifest.id, names)));
+        while let Some((point, mut records)) = points.try_next().await? {
+            (manifest.started_ms, manifest.unread_nodes) =
+                (point.started_ms, point.unread_nodes.into_iter().collect());
+            for PointLayer { table, part, partitioner, bytes } in point.layers {
+                let records = records.split_to(bytes);
+                if is_wanted(&table) {
+                    let new = || (partitioner, Merge::new(self, partitioner));
+                    merges.entry((table, part)).or_insert_with(new).1.add_records(records).await?;
+                }
+            }
+        }
+        for table in &mut manifest.tables {
+            for (number, part) in table.parts.iter_mut().flatten().enumerate() {
+                if let Some((partitioner, merge)) = merges.remove(&(table.name.clone(), number)) {
+                    part.partitioner = partitioner;
+                    part.changes.push(merge.store(None, &mut part.added_bytes).await?);
+                }
+            }
+        }
+        Ok(())
+    }
+}

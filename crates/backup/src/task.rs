@@ -1,0 +1,182 @@
+//! The work on one part of a table, which runs in the command's process or on a node.
+
+use std::collections::BTreeMap;
+
+use meridian_wire::operations::{ExportRowsRequest, RunBackupTaskRequest};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::connection::describe_cluster;
+use crate::error::Result;
+use crate::job::retry;
+use crate::manifest::{Part, to_json};
+use crate::restore::{RestorePart, Written, random_id};
+use crate::{BackupError, CallError, Connection, Job, Key, Repository};
+
+/// The most tasks of one command on a node.
+const PER_NODE: usize = 2;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Task {
+    /// With the part of the previous backup.
+    Save(ExportRowsRequest, Option<Part>),
+    Verify(Part),
+    Restore(RestorePart),
+}
+
+impl Task {
+    pub(crate) async fn run(
+        &self,
+        cluster: &impl Connection,
+        repository: &Repository,
+        job: &Job,
+        on_written: &dyn Fn(Written),
+    ) -> Result<Value> {
+        Ok(match self {
+            Self::Save(range, earlier) => json!(
+                Box::pin(crate::save::save_part(cluster, repository, job, range, earlier.as_ref()))
+                    .await?
+            ),
+            Self::Verify(part) => json!(crate::verify::check_part(repository, part, job).await?),
+            Self::Restore(part) => {
+                json!(Box::pin(part.run(cluster, repository, job, on_written)).await?)
+            }
+        })
+    }
+}
+
+/// A task as a node gets it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Order {
+    pub(crate) task: Task,
+    /// A file and the id of the key, by which the node checks that it has the command's location.
+    pub(crate) manifest: String,
+    pub(crate) key: Option<String>,
+    pub(crate) bytes_per_second: Option<u64>,
+    pub(crate) skipped: Vec<String>,
+}
+
+/// What a task has done on a node since its last status.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) done: u64,
+    pub(crate) bytes: u64,
+    pub(crate) notes: Vec<String>,
+    pub(crate) skipped: Vec<String>,
+    pub(crate) written: Option<Written>,
+    pub(crate) result: Option<std::result::Result<Value, String>>,
+}
+
+/// Runs the tasks of one command.
+pub(crate) struct Runner<'a, C> {
+    cluster: &'a C,
+    repository: &'a Repository,
+    job: &'a Job,
+    manifest: String,
+    /// The number of tasks on each usable node; `None` if they run in this process.
+    nodes: Option<Mutex<BTreeMap<String, usize>>>,
+    pub(crate) concurrency: usize,
+}
+
+impl<'a, C: Connection> Runner<'a, C> {
+    /// A direct runner uses the live nodes of the contacted datacenter, which must find `manifest`.
+    pub(crate) async fn new(
+        (cluster, repository, job): (&'a C, &'a Repository, &'a Job),
+        manifest: String,
+        is_direct: bool,
+    ) -> Result<Self> {
+        let (mut nodes, mut concurrency) = (None, job.concurrency());
+        if is_direct {
+            let view = retry(|| describe_cluster(cluster)).await?;
+            let own = view
+                .nodes
+                .iter()
+                .find(|it| it.id == view.answered_by)
+                .ok_or_else(CallError::unexpected)?;
+            let near = view.nodes.iter().filter(|it| it.alive && it.datacenter == own.datacenter);
+            let near = BTreeMap::from_iter(near.map(|it| (it.name.clone(), 0)));
+            concurrency = concurrency.clamp(near.len(), PER_NODE * near.len()).max(1);
+            nodes = Some(Mutex::new(near));
+        }
+        Ok(Self { cluster, repository, job, manifest, nodes, concurrency })
+    }
+
+    pub(crate) async fn run<T: DeserializeOwned>(
+        &self,
+        task: Task,
+        on_written: &dyn Fn(Written),
+    ) -> Result<T> {
+        let result = match &self.nodes {
+            None => task.run(self.cluster, self.repository, self.job, on_written).await?,
+            Some(nodes) => Box::pin(self.run_on_any(nodes, task, on_written)).await?,
+        };
+        Ok(serde_json::from_value(result).map_err(|_invalid| CallError::unexpected())?)
+    }
+
+    async fn run_on_any(
+        &self,
+        nodes: &Mutex<BTreeMap<String, usize>>,
+        mut task: Task,
+        on_written: &dyn Fn(Written),
+    ) -> Result<Value> {
+        loop {
+            let idlest = nodes.lock().iter_mut().min_by_key(|it| *it.1).map(|(node, tasks)| {
+                *tasks += 1;
+                node.clone()
+            });
+            let node =
+                idlest.ok_or_else(|| BackupError::Refused("every node has failed".to_owned()))?;
+            let result = self.run_on(&node, &mut task, on_written).await;
+            nodes.lock().entry(node.clone()).and_modify(|tasks| *tasks -= 1);
+            match result {
+                Err(BackupError::Cluster(error)) if error.is_retryable => {
+                    if let Task::Restore(part) = &mut task
+                        && !part.repeat()
+                    {
+                        return Err(error.into());
+                    }
+                    if nodes.lock().remove(&node).is_some() {
+                        self.job.note(format!("the other nodes take over from {node}: {error}"));
+                    }
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn run_on(
+        &self,
+        node: &str,
+        task: &mut Task,
+        on_written: &dyn Fn(Written),
+    ) -> Result<Value> {
+        let order = Order {
+            task: task.clone(),
+            manifest: self.manifest.clone(),
+            key: self.repository.key().map(Key::id),
+            bytes_per_second: self.job.rate().map(|rate| rate / self.concurrency as u64),
+            skipped: self.job.skipped(),
+        };
+        let mut request = RunBackupTaskRequest { id: random_id()?, task: to_json(&order)? };
+        loop {
+            let response = self.cluster.admin_on(node, &request).await?;
+            let status: Status = serde_json::from_str(&response.status)
+                .map_err(|_invalid| CallError::unexpected())?;
+            request.task.clear();
+            self.job.advance(status.done, status.bytes);
+            self.job.skip(status.skipped);
+            status.notes.into_iter().for_each(|note| self.job.note_once(note));
+            if let (Some(written), Task::Restore(part)) = (status.written, &mut *task) {
+                part.written = written;
+                on_written(written);
+            }
+            if let Some(result) = status.result {
+                let failed =
+                    |why| CallError { message: format!("on {node}: {why}"), is_retryable: false };
+                return Ok(result.map_err(failed)?);
+            }
+        }
+    }
+}
