@@ -123,12 +123,12 @@ fn errors_name_key_file_line_and_what_is_allowed() {
         (
             with_secret("[disk]\nsize = 1\n"),
             "node.toml:4: unknown key `disk.size`; valid sections: node, cluster, internode, \
-             listen, tls, storage, l2, replication, gc, verification, health, telemetry, limits, peers",
+             listen, tls, storage, l2, replication, gc, verification, backup, health, telemetry, limits, peers",
         ),
         (
             "name = 1\n".to_owned(),
             "node.toml:1: unknown key `name`; valid sections: node, cluster, internode, listen, \
-             tls, storage, l2, replication, gc, verification, health, telemetry, limits, peers",
+             tls, storage, l2, replication, gc, verification, backup, health, telemetry, limits, peers",
         ),
         (
             with_secret("[listen]\nresp = \"7001\"\n"),
