@@ -24,6 +24,7 @@ use crate::topology::{Topology, TopologyError};
 pub use edit::Edit;
 pub use movement::{Flow, Movement};
 pub use risk::Risk;
+pub(crate) use unreachable::resized_without;
 
 /// A keyspace and its cluster as they are.
 #[derive(Clone, Copy, Debug)]
@@ -124,7 +125,7 @@ impl Plan {
         let dcs: BTreeSet<DcId> =
             present.map.iter().chain(after.map.iter()).map(|(dc, _)| dc).collect();
         for dc in dcs {
-            let steps = after.layouts_of(dc, present)?;
+            let steps = after.layouts_of(dc, present, &known.down)?;
             if !steps.is_empty() {
                 layouts.insert(dc, steps);
             }
@@ -151,7 +152,12 @@ impl Plan {
 
 impl edit::After {
     /// The layouts that a datacenter goes through; none where nothing changes.
-    fn layouts_of(&self, dc: DcId, present: Present<'_>) -> Result<Vec<Layout>, PlanError> {
+    fn layouts_of(
+        &self,
+        dc: DcId,
+        present: Present<'_>,
+        down: &BTreeSet<NodeId>,
+    ) -> Result<Vec<Layout>, PlanError> {
         // Nodes of a datacenter that goes hold what it has until it is out of the map.
         let goes = self.map.replicas_in(dc) == 0;
         let topology = if goes { present.topology } else { &self.topology };
@@ -181,6 +187,9 @@ impl edit::After {
             let (next, count) = (Epoch(epoch.0 + 1), u8::try_from(replicas).unwrap_or(u8::MAX));
             let vnodes = self.topology.vnode_count();
             let layout = Layout::compute(next, dc, &members, vnodes, count, now.as_ref())?;
+            let resized = now.as_ref().filter(|it| it.width() != replicas && !down.is_empty());
+            let spared = resized.and_then(|it| resized_without(down, it, &layout, &members));
+            let layout = spared.unwrap_or(layout);
             let is_same = steps.last().or(before).is_some_and(|it| it.has_same_nodes(&layout));
             now = Some(layout.clone());
             if !is_same {

@@ -125,7 +125,10 @@ pub(super) fn of(plan: &Plan, present: Present<'_>, known: &Knowledge) -> Vec<Ri
             let held = before.map_or(&[][..], |layout| layout.replicas(vnode));
             let gone = held.iter().filter(|node| known.gone.contains(node)).count();
             unproven += usize::from(held != wanted && 2 * gone > held.len());
-            let changes = |node: &&NodeId| held.contains(node) != wanted.contains(node);
+            // A lower replication factor copies nothing.
+            let changes = |node: &&NodeId| {
+                wanted.len() >= held.len() && held.contains(node) != wanted.contains(node)
+            };
             let down = |node: &&NodeId| known.down.contains(node) && !known.gone.contains(node);
             for node in held.iter().chain(wanted).filter(changes).filter(down) {
                 *waits.entry(*node).or_default() += 1;

@@ -187,6 +187,16 @@ fn risks_are_named() {
 }
 
 #[test]
+fn a_new_replication_factor_is_planned_without_a_node_that_is_down() {
+    let known = Knowledge { down: [NodeId(4)].into(), ..full() };
+    for replicas in [2, 4, 5] {
+        let plan = Cluster::new(3, 3).plan(&[Edit::Replicate { dc: US, replicas }], &known);
+        assert!(plan.movement.flows.keys().all(|(_, to)| *to != NodeId(4)));
+        assert!(!plan.risks.iter().any(|risk| matches!(risk, Risk::Waits { .. })));
+    }
+}
+
+#[test]
 fn edits_that_contradict_the_cluster_are_refused() {
     let cluster = Cluster::new(3, 3);
     let refused = |edit| cluster.try_plan(&[edit], &full()).unwrap_err();

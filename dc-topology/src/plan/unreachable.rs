@@ -1,10 +1,12 @@
 //! Leaves the moves out of a plan that would wait for an unreachable node.
 
+use std::collections::BTreeSet;
+
 use meridian_types::{Epoch, NodeId, VnodeId};
 
 use super::{Knowledge, Movement, Plan, Present, risk};
 use crate::change::Transition;
-use crate::layout::Layout;
+use crate::layout::{Layout, Member};
 
 impl Plan {
     /// Keeps each vnode on its holders in `now` if an unreachable one would give or take it, unless
@@ -44,4 +46,47 @@ impl Plan {
         }
         self
     }
+}
+
+/// Adapts a step of the replication factor to nodes that are down. `None` if it needs them.
+pub(crate) fn resized_without(
+    down: &BTreeSet<NodeId>,
+    before: &Layout,
+    next: &Layout,
+    members: &[Member],
+) -> Option<Layout> {
+    let lists =
+        next.lists().map(|(it, wanted)| spare(it, (before.replicas(it), wanted), members, down));
+    let lists = lists.collect::<Option<Vec<_>>>()?;
+    Layout::of_lists(next.epoch(), next.dc(), next.vnode_count(), lists.iter().map(Vec::as_slice))
+}
+
+/// A vnode's next replicas, such that no node that is down must give or take data, and a majority
+/// stays up. `None` if no live node can join.
+fn spare(
+    vnode: VnodeId,
+    (held, wanted): (&[NodeId], &[NodeId]),
+    members: &[Member],
+    down: &BTreeSet<NodeId>,
+) -> Option<Vec<NodeId>> {
+    if !held.iter().chain(wanted).any(|node| down.contains(node)) {
+        return Some(wanted.to_vec());
+    }
+    let mut list = held.to_vec();
+    if wanted.len() < held.len() {
+        let breaks_majority =
+            2 * held.iter().filter(|it| down.contains(it)).count() >= wanted.len();
+        let leaver = held
+            .iter()
+            .max_by_key(|it| (breaks_majority && down.contains(it), !wanted.contains(it)))?;
+        list.retain(|node| node != leaver);
+    } else {
+        let holders = Vec::from_iter(members.iter().filter(|it| held.contains(&it.node)));
+        let in_rack = |member: &Member| holders.iter().filter(|it| it.rack == member.rack).count();
+        let rotated =
+            members.iter().cycle().skip(vnode.0 as usize % members.len()).take(members.len());
+        let free = rotated.filter(|it| !held.contains(&it.node) && !down.contains(&it.node));
+        list.push(free.min_by_key(|it| (!wanted.contains(&it.node), in_rack(it)))?.node);
+    }
+    Some(list)
 }

@@ -325,13 +325,15 @@ async fn wait_for_end(
     timeout: Option<Duration>,
     output: Output,
 ) -> Result<(), Failure> {
-    let (bar, mut unanswered) = (progress(output), 0);
+    let (bar, mut unanswered, mut planned) = (progress(output), 0, 0);
     let (begun, mut logged, mut last_obstacles) = (Instant::now(), Instant::now(), String::new());
     let (mut bytes, mut measured) = (String::new(), Instant::now());
     while !view.moving.iter().all(|keyspace| only_keeps_copies(view, keyspace)) {
         let sum = |of: fn(&LayoutProgress) -> u64| view.moving.iter().map(of).sum::<u64>();
-        let (moved, planned, obstacles) =
-            (sum(|it| it.moved), sum(|it| it.planned), obstacles(view));
+        // A keyspace that has finished is no longer in the view.
+        planned = planned.max(sum(|it| it.planned));
+        let (moved, obstacles) =
+            (planned - sum(|it| it.planned.saturating_sub(it.moved)), obstacles(view));
         if measured.elapsed() >= MEASURE_EVERY {
             let summary = super::streams::summary(session, &view.datacenter).await;
             (bytes, measured) =

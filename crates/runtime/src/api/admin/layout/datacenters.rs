@@ -86,7 +86,9 @@ impl LayoutAdmin {
         let keyspace = view.keyspaces().find(|keyspace| keyspace.def.name == name);
         let keyspace =
             keyspace.ok_or_else(|| refused("keyspace", format!("`{name}` does not exist")))?;
-        let plan = self.plan_replicas(keyspace, replicas).map_err(|it| self.unfit(&it))?;
+        let mut known = self.owners_change(&ChangeLayout::default())?.known;
+        self.learn_sizes(&mut known).await;
+        let plan = self.plan_replicas(keyspace, replicas, &known).map_err(|it| self.unfit(&it))?;
         if commits {
             let dc = self.cluster.topology().dc_name(self.env.dc()).unwrap_or_default();
             let replicate = |catalog: &mut Catalog, version| {
@@ -127,7 +129,12 @@ impl LayoutAdmin {
         self.schema.define(context, false, Datacenters::All, replicate).await.map(drop)
     }
 
-    fn plan_replicas(&self, keyspace: &KeyspaceView, replicas: u8) -> Result<Plan, ChangeError> {
+    fn plan_replicas(
+        &self,
+        keyspace: &KeyspaceView,
+        replicas: u8,
+        known: &Knowledge,
+    ) -> Result<Plan, ChangeError> {
         let (_, latest) = self.cluster.own_layouts();
         let now = self.topology_changes.keyspace_now(&latest, keyspace)?;
         let topology = latest.cluster(self.cluster.topology()).map_err(SetOffError::from)?;
@@ -135,10 +142,10 @@ impl LayoutAdmin {
         let layouts: Option<BTreeMap<_, _>> = now.layouts.iter().map(aimed).collect();
         let layouts = layouts.ok_or(SetOffError::Uneven(now.id))?;
         let (map, layouts) = (&now.map, &layouts);
-        let present = Present { topology: &topology, map, layouts, vnode_bytes: 0 };
-        let known = Knowledge { down: self.cluster.down(), ..Knowledge::default() };
+        let vnode_bytes = known.vnode_bytes.get(&now.id).copied().unwrap_or(0);
+        let present = Present { topology: &topology, map, layouts, vnode_bytes };
         let edit = [Edit::Replicate { dc: self.env.dc(), replicas }];
-        Ok(Plan::new(present, &edit, &known).map_err(SetOffError::from)?)
+        Ok(Plan::new(present, &edit, known).map_err(SetOffError::from)?)
     }
 
     async fn found_datacenter(
