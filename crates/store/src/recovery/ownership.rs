@@ -134,7 +134,7 @@ impl Ownership<'_> {
         after: &mut Option<PagePosition>,
     ) -> Result<bool, StoreError> {
         let (keyspace, vnode) = locked.id();
-        let snapshot = self.engine.snapshot();
+        let snapshot = self.engine.snapshot().uncached();
         let (mut batch, mut rows) = (WriteBatch::new(), 0);
         for table in self.tables.of_keyspace(keyspace, after.as_ref()) {
             let (first, end) = self.tables.stored_range(vnode);
