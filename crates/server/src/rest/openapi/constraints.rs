@@ -118,6 +118,10 @@ fn admin_rules() -> Vec<Rule> {
             "v1.PrepareExportRequest/replicas! v1.ExportRowsRequest/replicas!",
         ),
         (matching("(LOCAL_QUORUM|QUORUM|EACH_QUORUM|ALL)"), "v1.ImportRowsRequest/consistency!"),
+        (
+            json!({}),
+            "v1.ListChangesRequest/range! v1.ReportBackupRequest/status! v1.RunBackupTaskRequest/id!",
+        ),
         (matching("(check|convert|finish)"), "v1.ConvertSerialRequest/step!"),
         (matching("(serial|plain)?"), "v1.ConvertSerialRequest/keep"),
         (json!({ "minimum": 1 }), "v1.SplitVnodesRequest/vnodes!"),
