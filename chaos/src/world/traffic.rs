@@ -115,6 +115,6 @@ fn purpose(body: &PeerBody) -> &'static str {
         PeerBody::Register(_) | PeerBody::RegisterReply(_) => "register",
         PeerBody::Gossip(_) => "gossip",
         PeerBody::Moves(_) | PeerBody::MovesReply(_) => "moves",
-        PeerBody::Published(_) => "published",
+        PeerBody::Published(_) | PeerBody::PublishedReply(_) => "published",
     }
 }

@@ -124,6 +124,11 @@ impl Front {
         self.service.publish(said);
     }
 
+    /// See [`Service::survey`].
+    pub fn survey(&self, said: &Publication) -> meridian_service::Surveying<'_> {
+        self.service.survey(said)
+    }
+
     /// See [`Service::attend`].
     pub fn attend(&self, audience: Arc<dyn Audience>) {
         self.service.attend(audience);

@@ -17,4 +17,13 @@ pub struct Publication {
 pub trait Audience: Send + Sync + 'static {
     /// Delivers a message to the channel's subscribers without blocking.
     fn hear(&self, said: &Publication);
+
+    /// Delivers a message of a [survey](crate::Service::survey), and returns the answer to it.
+    fn answer(&self, said: &Publication) -> Bytes {
+        self.hear(said);
+        Bytes::new()
+    }
 }
+
+/// The answers of other nodes to a message.
+pub type Surveying<'a> = std::pin::Pin<Box<dyn Future<Output = Vec<Bytes>> + Send + 'a>>;

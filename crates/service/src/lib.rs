@@ -27,7 +27,7 @@ mod wait_line;
 mod watch;
 
 pub use admin::{AdminCall, AdminServing};
-pub use channel::{Audience, Publication};
+pub use channel::{Audience, Publication, Surveying};
 pub use diagnosis::{Aspect, Diagnose, Diagnosis, Finding, NodeFacts, Severity};
 pub use error::{DcShortfall, DcTally, Effect, ErrorCode, RequestError};
 pub use function::{
@@ -199,6 +199,12 @@ pub trait Service: Send + Sync + 'static {
     /// Forwards a published message to the other nodes of the datacenter, in call order.
     /// Unreachable nodes miss the message. The default does nothing.
     fn publish(&self, _said: &Publication) {}
+
+    /// Publishes a message before it returns, and collects the answers that arrive in time.
+    fn survey(&self, said: &Publication) -> Surveying<'_> {
+        self.publish(said);
+        Box::pin(std::future::ready(Vec::new()))
+    }
 
     /// Registers the subscribers that receive messages published on other nodes.
     fn attend(&self, _audience: Arc<dyn Audience>) {}

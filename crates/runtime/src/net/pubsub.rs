@@ -1,17 +1,26 @@
 //! Delivers published messages within a datacenter, at most once and without storing them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_service::{Audience, Publication};
 use meridian_transport::Class;
+use meridian_types::NodeId;
 use meridian_wire::replica::PeerBody;
 use parking_lot::RwLock;
+use tokio::sync::Semaphore;
 
-use super::rpc::{Rpc, encode};
+use super::rpc::{Caller, MAX_IN_FLIGHT, Rpc, RpcError, encode};
 use crate::cluster::ClusterView;
 
 /// The gossip fact that a node accepts published messages. Older releases do not announce it.
 pub(super) const PUBSUB_FACT: &str = "channels";
+
+/// How long a survey waits for a node.
+const ANSWER_MS: u64 = 500;
+/// The same for a node that has been silent since it missed one. It must not stall publishers.
+const LATE_ANSWER_MS: u64 = 10;
 
 /// The local subscribers, once the client listeners have started.
 #[derive(Default)]
@@ -21,12 +30,6 @@ impl Subscribers {
     pub(crate) fn subscribe(&self, audience: Arc<dyn Audience>) {
         *self.0.write() = Some(audience);
     }
-
-    pub(crate) fn hear(&self, said: &Publication) {
-        if let Some(audience) = &*self.0.read() {
-            audience.hear(said);
-        }
-    }
 }
 
 /// Forwards published messages within the datacenter.
@@ -34,31 +37,75 @@ pub(crate) struct PubSub {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     subscribers: Subscribers,
+    late: RwLock<BTreeSet<NodeId>>,
+    /// Keeps surveys from taking the room of other requests.
+    awaited: Semaphore,
 }
 
 impl PubSub {
     pub(crate) fn new(cluster: Arc<ClusterView>, rpc: Arc<Rpc>) -> Self {
-        Self { subscribers: Subscribers::default(), cluster, rpc }
+        let (late, awaited) = (RwLock::default(), Semaphore::new(MAX_IN_FLIGHT / 4));
+        Self { subscribers: Subscribers::default(), late, awaited, cluster, rpc }
     }
 
     pub(crate) fn subscribers(&self) -> &Subscribers {
         &self.subscribers
     }
 
+    fn peers(&self) -> impl Iterator<Item = NodeId> {
+        let peers = self.cluster.others().filter(|peer| peer.takes_channels());
+        peers.map(|peer| peer.id).filter(|peer| self.cluster.is_near(*peer))
+    }
+
+    pub(crate) fn receive(&self, caller: Caller, said: &Publication) {
+        let audience = self.subscribers.0.read().clone();
+        if caller.call == 0 {
+            return audience.iter().for_each(|it| it.hear(said));
+        }
+        let answer = audience.map(|it| it.answer(said)).unwrap_or_default();
+        self.rpc.send_back(caller, PeerBody::PublishedReply(answer));
+    }
+
+    pub(crate) fn answered(&self, caller: Caller, answer: PeerBody) {
+        if self.late.read().contains(&caller.node) {
+            self.late.write().remove(&caller.node);
+        }
+        self.rpc.ask_answered(caller.call, answer);
+    }
+
+    /// Sends a message at once. The future yields the answers that arrive in time.
+    pub(crate) fn survey(&self, said: &Publication) -> impl Future<Output = Vec<Bytes>> + use<'_> {
+        let count = u32::try_from(self.peers().count()).unwrap_or(u32::MAX);
+        let room = self.awaited.try_acquire_many(count).inspect_err(|_| self.publish(said));
+        let asked = Vec::from_iter(self.peers().filter(|_| room.is_ok()).map(|peer| {
+            let is_late = self.late.read().contains(&peer);
+            let timeout_ms = if is_late { LATE_ANSWER_MS } else { ANSWER_MS };
+            let body = PeerBody::Published(said.clone());
+            (peer, self.rpc.ask_now(peer, Class::Foreground, None, body, timeout_ms))
+        }));
+        async move {
+            let (_room, mut answers) = (room, Vec::new());
+            for (peer, answer) in asked {
+                match answer.await {
+                    Ok(PeerBody::PublishedReply(answer)) => answers.push(answer),
+                    Err(RpcError::Late) => _ = self.late.write().insert(peer),
+                    _ => {}
+                }
+            }
+            answers
+        }
+    }
+
     /// Sends a message to the other nodes of the datacenter. It shares the request queues; a link
     /// that refuses it drops and counts it.
     pub(crate) fn publish(&self, said: &Publication) {
         let mut message = None;
-        for peer in self
-            .cluster
-            .others()
-            .filter(|peer| peer.takes_channels() && self.cluster.is_near(peer.id))
-        {
+        for peer in self.peers() {
             let body = || PeerBody::Published(said.clone());
             let message = message.get_or_insert_with(|| encode(0, None, body()));
-            if let Err(why) = self.rpc.send(peer.id, Class::Foreground, message.clone()) {
+            if let Err(why) = self.rpc.send(peer, Class::Foreground, message.clone()) {
                 tracing::debug!(
-                    peer = self.cluster.name_of(peer.id),
+                    peer = self.cluster.name_of(peer),
                     ?why,
                     "cannot forward a published message to the peer"
                 );

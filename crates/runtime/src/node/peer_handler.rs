@@ -214,7 +214,8 @@ impl PeerHandler {
             PeerBody::Gossip(message) => self.env.control().tell_gossip(caller.node, message),
             PeerBody::Register(request) => self.acceptor.register_asked(caller, request),
             PeerBody::Moves(request) => self.migration.migration_asked(caller, request),
-            PeerBody::Published(said) => self.pubsub.subscribers().hear(&said),
+            PeerBody::Published(said) => self.pubsub.receive(caller, &said),
+            body @ PeerBody::PublishedReply(_) => self.pubsub.answered(caller, body),
             body @ (PeerBody::RepairReply(_)
             | PeerBody::MovesReply(_)
             | PeerBody::CatalogReply(_)

@@ -155,6 +155,10 @@ impl Service for Node {
         self.subsystems.pubsub.publish(said);
     }
 
+    fn survey(&self, said: &Publication) -> meridian_service::Surveying<'_> {
+        Box::pin(self.subsystems.pubsub.survey(said))
+    }
+
     fn attend(&self, audience: Arc<dyn Audience>) {
         self.subsystems.attach(move |it| it.pubsub.subscribers().subscribe(Arc::clone(&audience)));
     }

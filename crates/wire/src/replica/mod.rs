@@ -98,8 +98,10 @@ pub enum PeerBody {
     Moves(MovesRequest),
     /// The answer.
     MovesReply(MovesReply),
-    /// What a client published. Nobody waits for an answer.
+    /// What a client published. It is answered unless its call is 0.
     Published(Publication),
+    /// The answer, which only the Redis server interprets.
+    PublishedReply(Bytes),
 }
 
 /// Keeps catalogs the same on all nodes.
@@ -224,6 +226,7 @@ impl PeerMessage {
             PeerBody::Moves(request) => Body::Moves(request.into()),
             PeerBody::MovesReply(reply) => Body::MovesReply(reply.into()),
             PeerBody::Published(said) => Body::Published(said.clone().into()),
+            PeerBody::PublishedReply(reply) => Body::PublishedReply(reply.clone()),
         };
         let trace = self.trace.map(Into::into);
         let Self { call, deadline_ms, .. } = *self;
@@ -303,6 +306,7 @@ impl TryFrom<Body> for PeerBody {
             Body::Moves(request) => Self::Moves(request.try_into()?),
             Body::MovesReply(reply) => Self::MovesReply(reply.try_into()?),
             Body::Published(said) => Self::Published(said.into()),
+            Body::PublishedReply(reply) => Self::PublishedReply(reply),
             Body::Squeezed(_) => {
                 let why = "nested compression is not allowed".to_owned();
                 return Err(WireFault::Invalid { field: "compressed message", why });

@@ -370,4 +370,5 @@ fn what_a_client_published() {
         PeerBody::Published(Publication { sharded: true, ..said }),
         "08ac02c2020f0a046e657773120568656c6c6f1801",
     );
+    golden(PeerBody::PublishedReply(Bytes::from_static(b"2")), "08ac02ca020132");
 }
