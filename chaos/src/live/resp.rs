@@ -287,10 +287,11 @@ fn reply(group: &[Command], frame: &Frame) -> Option<Reply> {
     Some(Reply::Elements(elements))
 }
 
-/// Parses `PREFIX MER-nnnn effect: message`. Any other error has an unknown effect.
+/// Parses the first `MER-nnnn effect`. An error without it has an unknown effect.
 fn failure(message: &str) -> Failure {
-    let mut words = message.split(' ').skip(1);
-    let (id, effect) = (words.next(), words.next().map(|word| word.trim_end_matches(':')));
+    let mut words =
+        message.split([' ', ':', '(', ')']).skip_while(|word| !word.starts_with("MER-"));
+    let (id, effect) = (words.next(), words.next());
     let Some(code) = ErrorCode::EVERY.iter().find(|code| Some(code.id) == id) else {
         return Failure { effect: Effect::Unknown, code: "error" };
     };
@@ -310,6 +311,7 @@ mod tests {
         for (message, effect, code) in [
             ("UNAVAILABLE MER-2001 not_applied: no quorum", Effect::NotApplied, "unavailable"),
             ("TIMEOUT MER-2002 unknown: not_applied", Effect::Unknown, "timeout"),
+            ("WRONGTYPE text (MER-1010 not_applied)", Effect::NotApplied, "wrong_type"),
             ("ERR syntax error", Effect::Unknown, "error"),
         ] {
             assert_eq!(failure(message), Failure { effect, code });

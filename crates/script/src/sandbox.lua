@@ -156,6 +156,9 @@ function globals.unpack(t, first, last)
     return
   elseif not (last - first < MAX_RESULTS and first > -MAX_INT and last < MAX_INT) then
     error("too many results to unpack", 2)
+  elseif first == 1 and last == #t then
+    -- Arguments count towards the limit of the stack.
+    return unpack(t)
   end
   return unpack(t, first, last)
 end

@@ -140,7 +140,7 @@ async fn both_sides_of_a_cut_change_counters_sets_and_maps() -> Result<()> {
         let node = nodes.iter().find(|node| node.datacenter == datacenter);
         put_in_cart(node.expect("the datacenter has nodes"), line)?;
     }
-    assert!(eu.tell(&["GET", "tags"])?.starts_with("-WRONGTYPE MER-1010 not_applied"));
+    assert!(eu.tell(&["GET", "tags"])?.ends_with("kind of value (MER-1010 not_applied)"));
 
     cluster.meridian(&["dev", "heal"])?;
     let create = ["keyspace", "create", &late];

@@ -66,13 +66,13 @@ impl Drop for Reference {
     }
 }
 
-/// Removes what the servers may do differently: error texts, the order of unordered replies, the
+/// Removes what the servers may do differently: our codes in errors, the order of unordered replies, the
 /// spelling of scores and the time that has passed.
 fn normalized(command: &str, reply: Value, start: i64) -> Value {
     let name = command.split(' ').next().unwrap();
     let units = |seconds: i64| Value::Integer((seconds + TTL_UNIT / 2) / TTL_UNIT);
     match (name, reply) {
-        (_, Value::Error(text)) => Value::Error(text.split(' ').next().unwrap().to_owned()),
+        (_, Value::Error(text)) => Value::Error(text.split(" (MER-").next().unwrap().to_owned()),
         ("TTL", Value::Integer(n @ 0..)) => units(n),
         ("PTTL", Value::Integer(n @ 0..)) => units(n / 1_000),
         ("EXPIRETIME", Value::Integer(n @ 0..)) => units(n - start),

@@ -4,8 +4,10 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod blocking;
+mod boundaries;
 mod client;
 mod databases;
+mod datacenter;
 mod differential;
 mod effects;
 mod import;

@@ -105,7 +105,7 @@ fn messages_are_sent_once_after_the_commit(nodes: &mut [Client], subscriber: &mu
     let block = format!(
         "MULTI;EVALSHA {counts} 1 x first;PUBLISH news second;INCR y;EVALSHA {counts} 1 y third;EXEC"
     );
-    assert_eq!(node.tell(&block).items(), [1, 0, 1, 2].map(Integer));
+    assert_eq!(node.tell(&block).items(), [1, 1, 1, 2].map(Integer));
     assert_eq!(node.tell(&format!("EVALSHA {counts} 1 x last")), Integer(2));
     for text in ["first", "second", "third", "last"] {
         assert_eq!(subscriber.read().items()[2].text(), Some(text));

@@ -111,6 +111,8 @@ pub(crate) const TEMPLATES: [&[&str]; 7] = [
         "EXPIREAT $key $at|$at|1 _|NX|XX|GT|LT|XX+LT",
         "PEXPIREAT $key $atmillis _|GT|LT",
         "RENAME|RENAMENX $key $other",
+        "SORT|SORT_RO $key _|ALPHA|ALPHA _|DESC _|LIMIT+$index+$index _|GET+#+GET+no",
+        "SORT $key ALPHA _|GET+no STORE $other",
         "COPY $key $other _|REPLACE",
     ],
     &[

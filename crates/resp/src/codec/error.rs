@@ -59,6 +59,9 @@ pub(crate) enum CommandError {
     /// An error of the service, with its code and effect.
     #[error("{}", error_line(_0))]
     Request(#[from] RequestError),
+    /// The same, where Redis's text depends on the command.
+    #[error("{}", redis_line(_0, _1))]
+    Worded(RequestError, &'static str),
     /// Some or all keys of a multi-key command failed.
     #[error(
         "{} {} {}: {failed} of {of} keys failed, the first: {error}",
@@ -102,7 +105,7 @@ pub(crate) enum CommandError {
 impl CommandError {
     pub(crate) fn effect(&self) -> Effect {
         match self {
-            Self::Request(error) => error.effect(),
+            Self::Request(error) | Self::Worded(error, _) => error.effect(),
             Self::Partly { effect, .. } => *effect,
             Self::UnexpectedOutcome => Effect::Unknown,
             _ => Effect::NotApplied,
@@ -112,7 +115,7 @@ impl CommandError {
     /// The error as the reason why a whole transaction was aborted.
     pub(crate) fn into_request(self) -> RequestError {
         match self {
-            Self::Request(error) | Self::Partly { error, .. } => error,
+            Self::Request(error) | Self::Worded(error, _) | Self::Partly { error, .. } => error,
             Self::TooLarge => RequestError::AnswerFull { limit: MAX_REPLY_BYTES },
             Self::Refused(why) => RequestError::InvalidArgument { what: "command", why },
             other => RequestError::InvalidArgument { what: "command", why: other.to_string() },
@@ -126,25 +129,32 @@ fn too_large() -> String {
     format!("{} {} {}", code.resp, code.id, error.effect().name())
 }
 
-/// Clients match on Redis's text, so it replaces ours where there is one.
 fn error_line(error: &RequestError) -> String {
     let code = error.code();
-    let why = match error {
-        RequestError::InvalidArgument { what: ERROR_LINE, why } => {
-            return why.clone();
-        }
+    let text = match error {
+        RequestError::InvalidArgument { what: ERROR_LINE, why } => return why.clone(),
         RequestError::Mistyped(Mistyped::OtherKind) => {
-            "Operation against a key holding the wrong kind of value".to_owned()
+            "Operation against a key holding the wrong kind of value"
         }
-        RequestError::Mistyped(Mistyped::NotANumber) => {
-            "value is not an integer or out of range".to_owned()
-        }
-        RequestError::Mistyped(Mistyped::Overflow) => {
-            "increment or decrement would overflow".to_owned()
-        }
-        other => other.to_string(),
+        RequestError::Mistyped(Mistyped::NotANumber) => "value is not an integer or out of range",
+        RequestError::Mistyped(Mistyped::Overflow) => "increment or decrement would overflow",
+        _ => return format!("{} {} {}: {error}", code.resp, code.id, error.effect().name()),
     };
-    format!("{} {} {}: {why}", code.resp, code.id, error.effect().name())
+    redis_line(error, text)
+}
+
+/// Clients match on the beginning of Redis's text, so the code and the effect follow it.
+fn redis_line(error: &RequestError, text: &str) -> String {
+    let code = error.code();
+    format!("{} {text} ({} {})", code.resp, code.id, error.effect().name())
+}
+
+/// The error, with a command's own text if a value is not a number.
+pub(crate) fn not_a_number(error: RequestError, text: &'static str) -> CommandError {
+    match error {
+        RequestError::Mistyped(Mistyped::NotANumber) => CommandError::Worded(error, text),
+        _ => error.into(),
+    }
 }
 
 impl From<LoginError> for CommandError {
@@ -179,9 +189,11 @@ pub(crate) fn wrong_type() -> CommandError {
 
 /// Corrects an encoded error of one step that becomes the reply of a command that has written.
 pub(crate) fn with_unknown_effect(reply: Bytes) -> Bytes {
-    match reply.splitn(4, |byte| *byte == b' ').collect::<Vec<_>>()[..] {
-        [kind @ [b'-', ..], id, b"not_applied:", why] if id.starts_with(b"MER-") => {
-            [kind, id, b"unknown:", why].join(&b' ').into()
+    const BEFORE: &[u8] = b" not_applied";
+    let code = reply.windows(4).position(|it| it == b"MER-").filter(|_| reply.starts_with(b"-"));
+    match code.and_then(|at| reply.split_at_checked(at + "MER-0000".len())) {
+        Some((head, rest)) if rest.starts_with(BEFORE) => {
+            [head, b" unknown", &rest[BEFORE.len()..]].concat().into()
         }
         _ => reply,
     }

@@ -197,7 +197,21 @@ pub(crate) fn score_text(score: f64) -> String {
     if score.is_infinite() {
         return if score > 0.0 { "inf" } else { "-inf" }.to_owned();
     }
-    score.to_string()
+    // Redis 7.2 writes the shortest digits, with an exponent in place of many zeros.
+    if score.fract() == 0.0 && score.abs() <= 2f64.powi(62) {
+        return format!("{score:.0}");
+    }
+    let scientific = format!("{score:e}");
+    let Some((mantissa, Ok(exponent))) =
+        scientific.split_once('e').map(|(m, e)| (m, e.parse::<i64>()))
+    else {
+        return scientific;
+    };
+    let last_digit = exponent + 1 - length(mantissa.bytes().filter(u8::is_ascii_digit).count());
+    match (-6..=7).contains(&last_digit) || exponent.abs() < 4 {
+        true => score.to_string(),
+        false => format!("{mantissa}e{exponent:+}"),
+    }
 }
 
 #[cfg(test)]

@@ -34,8 +34,12 @@ fn field(args: Args<'_>, n: usize) -> Result<Field> {
         [b'u', digits @ ..] => (false, width(digits, 63)),
         _ => (false, None),
     };
-    let width =
-        width.ok_or_else(|| refused("Invalid bitfield type; use i1 to i64 or u1 to u63"))?;
+    let width = width.ok_or_else(|| {
+        refused(
+            "Invalid bitfield type. Use something like i16 u8. Note that u64 is not \
+             supported but i64 is.",
+        )
+    })?;
     let offset = match args.get(n + 1) {
         [b'#', index @ ..] => offset(index, width)?,
         bits => offset(bits, 1)?,
@@ -85,8 +89,9 @@ pub(super) fn getbit(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 
 pub(super) fn setbit(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let bit = args.choice(3, &[("0", 0), ("1", 1)]);
-    let bit = bit.ok_or_else(|| refused("bit is not an integer or out of range"))?;
-    one_bit(cx, args, Access::Set(bit, Overflow::Wrap))
+    // Redis reports an invalid offset first.
+    let action = one_bit(cx, args, Access::Set(bit.unwrap_or(0), Overflow::Wrap))?;
+    bit.map(|_| action).ok_or_else(|| refused("bit is not an integer or out of range"))
 }
 
 fn fields(args: Args<'_>) -> Result<Vec<(Field, Access)>> {

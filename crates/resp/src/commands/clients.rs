@@ -1,9 +1,10 @@
 //! The subcommands of `CLIENT`.
 
 use super::connection::parse_name;
+use super::datacenter::{Part, gather, sum, word};
 use super::prelude::*;
 use super::session::ReplyMode;
-use super::shared::clients::{Client, Ending};
+use super::shared::clients::{Client, Clients, Ending};
 
 pub(super) fn id(cx: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
     Reply::count(cx.session.id).into()
@@ -21,18 +22,34 @@ pub(super) fn setname(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 }
 
 pub(super) fn info(cx: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
-    Reply::Verbatim(cx.shared.clients.list(Some(&[cx.session.id]))).into()
+    Reply::Verbatim(cx.shared.clients.list(|id, _| id == cx.session.id)).into()
 }
 
-/// `CLIENT LIST [ID id ...]`.
+/// One node's part of `LIST`, `UNBLOCK` or `KILL`.
+pub(super) fn part(clients: &Clients, asker: u64, args: Args<'_>) -> Result<Part> {
+    Ok(vec![match () {
+        () if args.is(1, "KILL") => word(kill_here(clients, asker, args)?),
+        () if args.is(1, "UNBLOCK") => word(u8::from(unblock_here(clients, args)?)),
+        () => list_here(clients, args)?.into(),
+    }])
+}
+
+/// `CLIENT LIST [TYPE type | ID id ...]`.
 pub(super) fn list(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
-    let ids = (3..args.len()).map(|n| args.integer(n).map(i64::cast_unsigned));
-    let ids = match args.len() {
-        2 => None,
-        4.. if args.is(2, "ID") => Some(ids.collect::<Result<Vec<_>, _>>()?),
+    gather(cx, args, |parts| {
+        Ok(Reply::Verbatim(parts.iter().flatten().map(|it| String::from_utf8_lossy(it)).collect()))
+    })
+}
+
+fn list_here(clients: &Clients, args: Args<'_>) -> Result<String> {
+    let id = |n| Ok(Filter::Id(args.integer(n)?.cast_unsigned()));
+    let filters = match args.len() {
+        2 => return Ok(clients.list(|_, _| true)),
+        4 if args.is(2, "TYPE") => vec![Filter::of_type(args, 3)?],
+        4.. if args.is(2, "ID") => (3..args.len()).map(id).collect::<Result<_>>()?,
         _ => return Err(CommandError::Arity("client|list".to_owned())),
     };
-    Reply::Verbatim(cx.shared.clients.list(ids.as_deref())).into()
+    Ok(clients.list(|id, client| filters.iter().any(|it| it.matches(id, client))))
 }
 
 /// There is no client tracking.
@@ -53,13 +70,16 @@ pub(super) fn reply(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
 pub(super) fn unblock(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+    gather(cx, args, |parts| Ok(Reply::Integer(sum(&parts, 0))))
+}
+
+fn unblock_here(clients: &Clients, args: Args<'_>) -> Result<bool> {
     let ending = match () {
         () if args.len() == 3 || args.is(3, "TIMEOUT") => Ending::Timeout,
         () if args.is(3, "ERROR") => Ending::Unblocked,
         () => return Err(CommandError::Syntax),
     };
-    let was_blocked = cx.shared.clients.unblock(args.integer(2)?.cast_unsigned(), ending);
-    Reply::Integer(was_blocked.into()).into()
+    Ok(clients.unblock(args.integer(2)?.cast_unsigned(), ending))
 }
 
 pub(super) fn setinfo(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
@@ -76,7 +96,7 @@ pub(super) fn setinfo(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 }
 
 #[derive(Debug)]
-enum KillFilter {
+enum Filter {
     Id(u64),
     Peer(String),
     Local(String),
@@ -84,7 +104,14 @@ enum KillFilter {
     User(String),
 }
 
-impl KillFilter {
+impl Filter {
+    fn of_type(args: Args<'_>, n: usize) -> Result<Self> {
+        let is_subscribed = args.choice(n, &[("NORMAL", false), ("PUBSUB", true)]);
+        is_subscribed
+            .map(Self::Subscribed)
+            .ok_or_else(|| refused(format!("Unknown client type '{}'", args.quoted(n))))
+    }
+
     fn matches(&self, id: u64, client: &Client) -> bool {
         match self {
             Self::Id(wanted) => *wanted == id,
@@ -96,29 +123,34 @@ impl KillFilter {
     }
 }
 
-/// `CLIENT KILL address`, or with filters that must all match.
+/// `CLIENT KILL address`, or with filters that must all match. It reaches other nodes only with an
+/// ID or a client's address, so that an operator can close the connections of one node.
 pub(super) fn kill(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+    let is_address = args.len() == 3;
+    if !is_address && !(2..args.len()).step_by(2).any(|n| args.is(n, "ID") || args.is(n, "ADDR")) {
+        return Reply::count(kill_here(&cx.shared.clients, cx.session.id, args)?).into();
+    }
+    gather(cx, args, move |parts| match (is_address, sum(&parts, 0)) {
+        (false, count) => Ok(Reply::Integer(count)),
+        (true, 0) => Err(refused("No such client")),
+        (true, _) => Ok(Reply::OK),
+    })
+}
+
+fn kill_here(clients: &Clients, asker: u64, args: Args<'_>) -> Result<usize> {
     if args.len() == 3 {
-        let address = args.text(2);
-        return match cx.shared.clients.dismiss(|_, client| client.peer.to_string() == address) {
-            0 => Err(refused("No such client")),
-            _ => Reply::OK.into(),
-        };
+        return Ok(clients.dismiss(|_, client| client.peer.to_string() == args.text(2)));
     }
     let (mut filters, mut spares_itself) = (Vec::new(), true);
     for n in (2..args.len()).step_by(2) {
         let value = args.text(n + 1);
         match args.text(n).to_ascii_uppercase().as_str() {
             _ if n + 1 == args.len() => return Err(CommandError::Syntax),
-            "ID" => filters.push(KillFilter::Id(args.integer(n + 1)?.cast_unsigned())),
-            "ADDR" => filters.push(KillFilter::Peer(value.into_owned())),
-            "LADDR" => filters.push(KillFilter::Local(value.into_owned())),
-            "TYPE" => match value.to_ascii_lowercase().as_str() {
-                "normal" => filters.push(KillFilter::Subscribed(false)),
-                "pubsub" => filters.push(KillFilter::Subscribed(true)),
-                _ => return Err(refused(format!("Unknown client type '{value}'"))),
-            },
-            "USER" => filters.push(KillFilter::User(value.into_owned())),
+            "ID" => filters.push(Filter::Id(args.integer(n + 1)?.cast_unsigned())),
+            "ADDR" => filters.push(Filter::Peer(value.into_owned())),
+            "LADDR" => filters.push(Filter::Local(value.into_owned())),
+            "TYPE" => filters.push(Filter::of_type(args, n + 1)?),
+            "USER" => filters.push(Filter::User(value.into_owned())),
             "SKIPME" => match value.to_ascii_lowercase().as_str() {
                 "yes" => spares_itself = true,
                 "no" => spares_itself = false,
@@ -127,9 +159,8 @@ pub(super) fn kill(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
             _ => return Err(CommandError::Syntax),
         }
     }
-    let gone = cx.shared.clients.dismiss(|id, client| {
-        let is_spared = spares_itself && id == cx.session.id;
+    Ok(clients.dismiss(|id, client| {
+        let is_spared = spares_itself && id == asker;
         !is_spared && filters.iter().all(|it| it.matches(id, client))
-    });
-    Reply::count(gone).into()
+    }))
 }

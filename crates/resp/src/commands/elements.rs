@@ -22,6 +22,19 @@ pub(crate) fn change_key(
     Plan::request(change, |done| reply(done.steps)).into()
 }
 
+/// Adds to a number, and replies with the sum. `text` is Redis's error if there is no number.
+pub(crate) fn change_number(
+    cx: &Ctx<'_>,
+    args: Args<'_>,
+    steps: Vec<Step>,
+    text: &'static str,
+    reply: impl FnOnce(Vec<StepOutcome>) -> Replied + Send + Sync + 'static,
+) -> Parsed {
+    let change = Change { shows: Shows::After, ..cx.target().change(args.bytes(1), steps) };
+    Plan::request_or(change, move |error| not_a_number(error, text), |done| reply(done.steps))
+        .into()
+}
+
 /// A command that is one read of the key in its first argument.
 pub(crate) fn read_key(
     cx: &Ctx<'_>,

@@ -5,7 +5,7 @@ use super::elements::{
     has_element, pairs_of, random_elements, read_key,
 };
 use super::prelude::*;
-use super::strings::{add_float, add_integer};
+use super::strings::{add_float, add_integer, float_amounts};
 
 fn pairs(args: Args<'_>) -> Result<Vec<Step>> {
     if !args.len().is_multiple_of(2) {
@@ -40,12 +40,12 @@ pub(super) fn hincrby(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 }
 
 pub(super) fn hincrbyfloat(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
-    let amount = args.float(3)?;
+    let amounts = float_amounts(args, 3)?;
     // Unlike `INCRBYFLOAT`, Redis checks this before the type of the key.
-    if amount.is_infinite() {
+    if amounts.iter().any(|it| it.is_infinite()) {
         return Err(refused("value is NaN or Infinity"));
     }
-    add_float(args.bytes(1), Some(args.bytes(2)), amount)
+    add_float(args.bytes(1), Some(args.bytes(2)), amounts)
 }
 
 pub(super) fn hget(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {

@@ -149,6 +149,12 @@ pub(super) fn lpos(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
             }
             () => return Err(CommandError::Syntax),
         }
+        if rank == i64::MIN {
+            let most = i64::MAX;
+            return Err(refused(format!(
+                "value is out of range, value must between -{most} and {most}"
+            )));
+        }
         if rank == 0 {
             let why = "RANK can't be zero: use 1 to start from the first match, 2 from the second \
                        ... or use negative to start from the end of the list";

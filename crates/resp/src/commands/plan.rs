@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use meridian_auth::Level;
 use meridian_base::boxed::pin_with;
 use meridian_service::{
-    Change, Get, KeyPart, Outcome, Publication, ReadKey, Request, Shows, Touch,
+    Change, Get, KeyPart, Outcome, Publication, ReadKey, Request, RequestError, Shows, Touch,
 };
 use meridian_types::Limits;
 
@@ -19,7 +19,6 @@ use super::scripts::Script;
 use crate::codec::args::RawCommand;
 use crate::codec::budget::{MAX_REPLY_BYTES, ReplyBudget};
 use crate::codec::error::{CommandError, Replied};
-use crate::codec::reply::Reply;
 
 /// The properties of a [`Plan`] that pipelines, `MULTI` and scripts need to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +81,7 @@ impl<D, K, F: FnOnce(D, K) -> T, T: Future<Output = Replied> + Send> SendSteps<D
 type BoxedSteps =
     Box<dyn for<'a> FnOnce(Db<'a>, Vec<Bytes>) -> BoxFuture<'a, Replied> + Send + Sync>;
 
-pub(crate) type MakeReply = Box<dyn FnOnce(Outcome) -> Replied + Send + Sync>;
+pub(crate) type MakeReply = Box<dyn FnOnce(Result<Outcome, RequestError>) -> Replied + Send + Sync>;
 
 pub(crate) enum Body {
     /// One request, and the function that makes the reply. The box allocates only if that captures.
@@ -108,6 +107,15 @@ impl Plan {
         request: T,
         reply: impl FnOnce(T::Outcome) -> Replied + Send + Sync + 'static,
     ) -> Self {
+        Self::request_or(request, CommandError::from, reply)
+    }
+
+    /// A command of one request, with its own texts for errors.
+    pub(crate) fn request_or<T: TypedRequest>(
+        request: T,
+        error: impl FnOnce(RequestError) -> CommandError + Send + Sync + 'static,
+        reply: impl FnOnce(T::Outcome) -> Replied + Send + Sync + 'static,
+    ) -> Self {
         let request = request.into_request();
         let one_write = |is_short| Flags::WRITE | Flags::ONE_WRITE | Flags::GROUPED.when(is_short);
         let flags = match &request {
@@ -118,7 +126,10 @@ impl Plan {
         };
         Self {
             flags,
-            body: Body::Request(Box::new(request), Box::new(|it| reply(T::outcome(it)?))),
+            body: Body::Request(
+                Box::new(request),
+                Box::new(|it| reply(T::outcome(it.map_err(error)?)?)),
+            ),
         }
     }
 
@@ -232,15 +243,15 @@ impl Plan {
         };
         let reply = match self.body {
             Body::Request(request, reply) => reply(match *request {
-                Request::MultiGet(get) => Box::pin(db.get_many(get)).await?,
-                Request::Batch(batch) => Box::pin(db.put_many(batch)).await?,
-                _ => db.call_boxed(request).await?,
+                Request::MultiGet(get) => Ok(Box::pin(db.get_many(get)).await?),
+                Request::Batch(batch) => Ok(Box::pin(db.put_many(batch)).await?),
+                _ => db.call_boxed(request).await,
             }),
             Body::Steps(keys, steps) => steps(db, keys).await,
             Body::Blocking(pop, _) => Box::pin(pop.run(db)).await,
             Body::Publish(publication) => {
                 db.caller()?.authorize(db.shared.channel_permission(Level::Write))?;
-                Ok(Reply::count(db.publish(&publication)?))
+                Box::pin(super::datacenter::publish(db, publication)).await
             }
             Body::Script(script) => Box::pin(script.run(db)).await,
         };

@@ -285,7 +285,14 @@ impl MultiPop {
 /// Seconds with a fraction. Zero waits without limit.
 fn timeout(text: &[u8]) -> Result<Option<Duration>> {
     let invalid = |why: &str| refused(format!("timeout is {why}"));
-    let seconds = parse_float(text).ok_or_else(|| invalid("not a float or out of range"))?;
+    let hexadecimal = || {
+        let whole =
+            u128::from_str_radix(str::from_utf8(text.strip_prefix(b"0x")?).ok()?, 16).ok()?;
+        parse_float(whole.to_string().as_bytes())
+    };
+    let seconds = parse_float(text)
+        .or_else(hexadecimal)
+        .ok_or_else(|| invalid("not a float or out of range"))?;
     if seconds < 0.0 {
         return Err(invalid("negative"));
     }

@@ -14,5 +14,5 @@ pub(crate) use super::plan::{Body, Flags, Plan};
 pub(crate) use super::session::Session;
 pub(crate) use super::{Action, Ctx, Parsed};
 pub(crate) use crate::codec::args::Args;
-pub(crate) use crate::codec::error::{CommandError, Replied, Result, refused};
+pub(crate) use crate::codec::error::{CommandError, Replied, Result, not_a_number, refused};
 pub(crate) use crate::codec::reply::Reply;

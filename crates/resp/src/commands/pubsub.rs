@@ -1,9 +1,12 @@
 //! Publishing and subscribing.
 
+use std::collections::BTreeSet;
+
 use meridian_service::Publication;
 
+use super::datacenter::{Part, gather, sum, word};
 use super::prelude::*;
-use super::shared::channels::ChannelKind;
+use super::shared::channels::{ChannelKind, Channels};
 use super::shared::script_cache::SCRIPT_CHANNEL;
 use super::shared::subscriber::Subscription;
 
@@ -64,22 +67,34 @@ pub(super) fn spublish(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     send(cx, args, true)
 }
 
+/// One node's part of `PUBSUB`: counts for `NUMSUB` and `SHARDNUMSUB`, and otherwise names.
+pub(super) fn part(channels: &Channels, args: Args<'_>) -> Part {
+    use ChannelKind::{Channel, Pattern, Sharded};
+    if let Some(kind) = args.choice(1, &[("NUMSUB", Channel), ("SHARDNUMSUB", Sharded)]) {
+        return args.from(2).map(|name| word(channels.count(&(kind, name)))).collect();
+    }
+    let kind = args.choice(1, &[("CHANNELS", Channel), ("SHARDCHANNELS", Sharded)]);
+    channels.names(kind.unwrap_or(Pattern), if args.len() == 2 { b"*" } else { args.get(2) })
+}
+
+fn distinct(parts: Vec<Part>) -> BTreeSet<Bytes> {
+    parts.into_iter().flatten().collect()
+}
+
 /// `PUBSUB CHANNELS` and `PUBSUB SHARDCHANNELS`.
 pub(super) fn channels(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
-    let kind = if args.is(1, "CHANNELS") { ChannelKind::Channel } else { ChannelKind::Sharded };
-    let pattern = if args.len() == 2 { b"*" } else { args.get(2) };
-    Reply::bulks(cx.shared.channels.names(kind, pattern)).into()
+    gather(cx, args, |parts| Ok(Reply::bulks(distinct(parts))))
 }
 
 /// `PUBSUB NUMSUB` and `PUBSUB SHARDNUMSUB`.
 pub(super) fn numsub(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
-    let kind = if args.is(1, "NUMSUB") { ChannelKind::Channel } else { ChannelKind::Sharded };
-    let count = |name: Bytes| {
-        [Reply::Bulk(name.clone()), Reply::count(cx.shared.channels.count(&(kind, name)))]
-    };
-    Reply::Array(args.from(2).flat_map(count).collect()).into()
+    let names = Vec::from_iter(args.from(2));
+    gather(cx, args, move |parts| {
+        let count = |(n, name)| [Reply::Bulk(name), Reply::Integer(sum(&parts, n))];
+        Ok(Reply::Array(names.into_iter().enumerate().flat_map(count).collect()))
+    })
 }
 
-pub(super) fn numpat(cx: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
-    Reply::count(cx.shared.channels.names(ChannelKind::Pattern, b"*").len()).into()
+pub(super) fn numpat(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+    gather(cx, args, |parts| Ok(Reply::count(distinct(parts).len())))
 }

@@ -56,29 +56,41 @@ pub(super) fn role(_: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
     Reply::Array(master).into()
 }
 
-pub(super) fn config_get(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+/// The settings that tools ask for. The write-ahead log stands in for the append-only file.
+fn settings(cx: &Ctx<'_>) -> Vec<(&'static str, String)> {
     let limits = &cx.shared.options.limits;
-    // The settings that tools ask for. The write-ahead log stands in for the append-only file.
-    let settings = [
+    vec![
         ("appendonly", "yes".to_owned()),
         ("databases", DATABASES.to_string()),
         ("maxclients", limits.connections.to_string()),
         ("maxmemory", "0".to_owned()),
+        ("maxmemory-policy", "noeviction".to_owned()),
+        ("notify-keyspace-events", String::new()),
         ("proto-max-bulk-len", limits.data.value_bytes.to_string()),
         ("save", String::new()),
         ("slowlog-log-slower-than", SLOWER_THAN.as_micros().to_string()),
         ("slowlog-max-len", MAX_KEPT.to_string()),
         ("timeout", "0".to_owned()),
-    ];
+    ]
+}
+
+pub(super) fn config_get(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let asked = |name: &str| {
         (2..args.len()).any(|n| glob::matches(&args.get(n).to_ascii_lowercase(), name.as_bytes()))
     };
-    let shown = settings.into_iter().filter(|(name, _)| asked(name));
+    let shown = settings(cx).into_iter().filter(|(name, _)| asked(name));
     let pair = |(name, value)| (Reply::word(name), Reply::Text(value));
     Reply::Map(shown.map(pair).collect()).into()
 }
 
-pub(super) fn config_set(_: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
+/// Accepts the values that the settings have, which libraries set to be sure of them.
+pub(super) fn config_set(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+    let settings = settings(cx);
+    let holds = |n| settings.iter().any(|(name, value)| args.is(n, name) && args.is(n + 1, value));
+    let has_pairs = args.is(1, "SET") && args.len() > 2 && args.len().is_multiple_of(2);
+    if has_pairs && (2..args.len()).step_by(2).all(holds) {
+        return Reply::OK.into();
+    }
     Err(refused("settings cannot be changed with CONFIG; edit the node's configuration file"))
 }
 

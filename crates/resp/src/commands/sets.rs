@@ -94,6 +94,9 @@ pub(super) fn sdiffstore(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 }
 
 pub(super) fn sintercard(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+    if args.counted_keys(1) == Err(CommandError::Syntax) {
+        return Err(refused("Number of keys can't be greater than number of args"));
+    }
     count_intersection(args, &[Kind::Set], Flags::FIELD)
 }
 

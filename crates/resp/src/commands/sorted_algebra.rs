@@ -25,8 +25,17 @@ struct Combination {
     aggregate: Aggregate,
 }
 
+fn check_key_count(args: Args<'_>, n: usize) -> Result<()> {
+    if args.integer(n)? < 1 {
+        let name = args.text(0).to_lowercase();
+        return Err(refused(format!("at least 1 input key is needed for '{name}' command")));
+    }
+    Ok(())
+}
+
 /// `numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]` at `n`.
 fn combine(args: Args<'_>, n: usize, operator: SetOperator, destination: Option<Bytes>) -> Parsed {
+    check_key_count(args, n)?;
     let (keys, mut n) = args.counted_keys(n)?;
     let (mut weights, mut aggregate, mut with_scores) = (Vec::new(), Aggregate::Sum, false);
     while n < args.len() {
@@ -87,14 +96,22 @@ pub(super) fn zdiffstore(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 }
 
 pub(super) fn zintercard(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+    check_key_count(args, 1)?;
     count_intersection(args, KINDS, Flags::ATOMIC)
 }
 
 impl Combination {
     fn result(&self, all: Vec<Vec<KeyElement>>) -> Vec<Scored> {
         let weights = self.weights.iter().copied().chain(std::iter::repeat(1.0));
-        let mut sets = all.into_iter().zip(weights).map(|(set, weight)| weighed(set, weight));
-        let first = sets.next().unwrap_or_default();
+        let mut sets =
+            Vec::from_iter(all.into_iter().zip(weights).map(|(set, weight)| weighed(set, weight)));
+        // Redis starts with the smallest set, which matters for rounding and for infinities.
+        if self.operator != SetOperator::Difference {
+            sets.sort_by_key(BTreeMap::len);
+        }
+        let mut sets = sets.into_iter();
+        let mut first = sets.next().unwrap_or_default();
+        first.values_mut().for_each(|score| *score = normalized(*score));
         let found = sets.fold(first, |mut found, other| {
             match self.operator {
                 SetOperator::Difference => found.retain(|member, _| !other.contains_key(member)),
@@ -109,7 +126,7 @@ impl Combination {
                 }
                 SetOperator::Union => {
                     for (member, theirs) in other {
-                        let score = found.get(&member).copied();
+                        let (score, theirs) = (found.get(&member).copied(), normalized(theirs));
                         let score = score.map_or(theirs, |mine| self.aggregate.of(mine, theirs));
                         found.insert(member, score);
                     }
@@ -130,7 +147,7 @@ fn normalized(score: f64) -> f64 {
 
 fn weighed(set: Vec<KeyElement>, weight: f64) -> BTreeMap<Bytes, f64> {
     let one = |element: KeyElement| match element.element {
-        Element::Scored(member, score) => Some((member, normalized(score * weight))),
+        Element::Scored(member, score) => Some((member, score * weight + 0.0)),
         Element::Member(member) => Some((member, weight)),
         _ => None,
     };

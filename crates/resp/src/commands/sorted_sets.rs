@@ -6,12 +6,14 @@ use meridian_crdt::typed::{Selection, Span};
 use meridian_service::StepOutcome;
 
 use super::elements::{
-    cardinality, change_key, count_added, count_removed, get_element, get_elements,
+    cardinality, change_key, change_number, count_added, count_removed, get_element, get_elements,
     random_elements, read_indexed, steps_of, store_collection,
 };
 use super::prelude::*;
 use super::sorted_range::{Interval, Scored, SortedRange, scored_members};
 use crate::codec::args::parse_float;
+
+const NAN_SCORE: &str = "resulting score is not a number (NaN)";
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]`.
 pub(super) fn zadd(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
@@ -62,7 +64,7 @@ pub(super) fn zadd(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     };
     let steps = (n..args.len()).step_by(2).map(step).collect::<Result<_>>()?;
     match (adds, counts_changes) {
-        (true, _) => change_key(cx, args, steps, Shows::After, new_score),
+        (true, _) => change_number(cx, args, steps, NAN_SCORE, new_score),
         (false, true) => change_key(cx, args, steps, Shows::Nothing, |steps| {
             Ok(Reply::count(steps.iter().filter(|step| step.changed).count()))
         }),
@@ -79,7 +81,7 @@ fn new_score(mut steps: Vec<StepOutcome>) -> Replied {
 
 pub(super) fn zincrby(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let steps = vec![Step::new(Operation::Raise(args.bytes(3), args.float(2)?))];
-    change_key(cx, args, steps, Shows::After, new_score)
+    change_number(cx, args, steps, NAN_SCORE, new_score)
 }
 
 pub(super) fn zrem(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {

@@ -9,10 +9,14 @@ use super::db::contents::STRING;
 use super::db::multi_key::all_succeeded;
 use super::db::request::TypedRequest;
 use super::db::request::single_value;
-use super::elements::{change_key, found_string, read_key, shown_string};
+use super::elements::{change_key, change_number, found_string, read_key, shown_string};
 use super::expire::{EX, EXAT, PX, PXAT, TimeUnit};
 use super::prelude::*;
 use super::sorted_range::resolve_indexes;
+use crate::codec::args::parse_float;
+
+/// Redis refuses an increment of this length.
+const MAX_FLOAT_BYTES: usize = 5 << 10;
 
 pub(super) fn get(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     Plan::request(cx.target().get(args.bytes(1)), |got| single_value(got).map(Reply::optional))
@@ -57,18 +61,19 @@ fn expiry_option(
 
 /// Parses the options of `SET`, starting at `n`.
 pub(crate) fn set_options(cx: &Ctx<'_>, args: Args<'_>, mut n: usize) -> Result<SetOptions> {
-    let mut options = SetOptions::default();
+    let (mut options, mut unit) = (SetOptions::default(), &b""[..]);
     while n < args.len() {
         if let Some(at) = expiry_option(cx, args, n, "set")? {
-            if options.expiry.replace(Expiry::At(at)).is_some() {
+            let is_repeated = std::mem::replace(&mut unit, args.get(n)).eq_ignore_ascii_case(unit);
+            if options.expiry.replace(Expiry::At(at)).is_some() && !is_repeated {
                 return Err(CommandError::Syntax);
             }
             n += 1;
-        } else if args.is(n, "KEEPTTL") && options.expiry.is_none() {
+        } else if args.is(n, "KEEPTTL") && !matches!(options.expiry, Some(Expiry::At(_))) {
             options.expiry = Some(Expiry::Keep);
-        } else if args.is(n, "NX") && options.condition.is_none() {
+        } else if args.is(n, "NX") && options.condition != Some(Condition::Present) {
             options.condition = Some(Condition::Absent);
-        } else if args.is(n, "XX") && options.condition.is_none() {
+        } else if args.is(n, "XX") && options.condition != Some(Condition::Absent) {
             options.condition = Some(Condition::Present);
         } else if args.is(n, "GET") {
             options.get = true;
@@ -222,13 +227,18 @@ pub(crate) fn add_integer(
     field: Option<Bytes>,
     amount: i64,
 ) -> Parsed {
-    let steps = vec![Step { field, ..Step::new(Operation::Add(amount)) }];
-    change_key(cx, args, steps, Shows::After, |steps| {
+    let (is_field, steps) =
+        (field.is_some(), vec![Step { field, ..Step::new(Operation::Add(amount)) }]);
+    let reply = |steps| {
         let text = shown_string(steps).ok_or(CommandError::UnexpectedOutcome)?;
         let sum = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
         // Concurrent increments in several datacenters can exceed 64 bits.
         sum.map(Reply::Integer).ok_or(CommandError::Overflow)
-    })
+    };
+    match is_field {
+        true => change_number(cx, args, steps, "hash value is not an integer", reply),
+        false => change_key(cx, args, steps, Shows::After, reply),
+    }
 }
 
 pub(super) fn incr(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
@@ -248,17 +258,41 @@ pub(super) fn decrby(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     add_integer(cx, args, None, amount.ok_or_else(|| refused("decrement would overflow"))?)
 }
 
+/// Parses an increment. Sums are exact decimals, but a double carries only 15 digits of one, so
+/// further digits go into further amounts.
+pub(crate) fn float_amounts(args: Args<'_>, n: usize) -> Result<Vec<f64>> {
+    let (whole, text) = (args.float(n)?, args.get(n));
+    if text.len() >= MAX_FLOAT_BYTES {
+        return Err(CommandError::NotAFloat);
+    }
+    let mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+    let digits = mantissa.enumerate().filter(|(_, byte)| byte.is_ascii_digit());
+    let digits = Vec::from_iter(digits.skip_while(|(_, byte)| **byte == b'0').map(|(at, _)| at));
+    let mut zero = text.to_vec();
+    digits.iter().for_each(|at| zero[*at] = b'0');
+    let parts = digits.chunks(f64::DIGITS as usize).filter_map(|positions| {
+        let mut part = zero.clone();
+        positions.iter().for_each(|at| part[*at] = text[*at]);
+        parse_float(&part).filter(|it| it.is_normal())
+    });
+    let parts = Vec::from_iter(parts);
+    Ok(if parts.is_empty() { vec![whole] } else { parts })
+}
+
 /// Adds to the float in a string or in a hash field.
-pub(crate) fn add_float(key: Bytes, field: Option<Bytes>, amount: f64) -> Parsed {
-    let steps = vec![Step { field, ..Step::new(Operation::AddFloat(amount)) }];
+pub(crate) fn add_float(key: Bytes, field: Option<Bytes>, amounts: Vec<f64>) -> Parsed {
+    let step = |amount| Step { field: field.clone(), ..Step::new(Operation::AddFloat(amount)) };
+    let steps = amounts.into_iter().map(step).collect();
     Plan::on_key(key, Flags::UPDATE, async move |db, key| {
         let change = Change { shows: Shows::After, ..db.target().change(key, steps) };
         match db.call(Request::Change(change)).await {
-            Err(RequestError::Mistyped(Mistyped::NotANumber)) => Err(CommandError::NotAFloat),
+            Err(RequestError::Mistyped(Mistyped::NotANumber)) => {
+                Err(field.map_or(CommandError::NotAFloat, |_| refused("hash value is not a float")))
+            }
             Err(RequestError::Mistyped(Mistyped::Overflow)) => {
                 Err(refused("increment would produce NaN or Infinity"))
             }
-            outcome => shown_string(Change::outcome(outcome?)?.steps)
+            outcome => shown_string(Vec::from_iter(Change::outcome(outcome?)?.steps.pop()))
                 .map(Reply::Bulk)
                 .ok_or(CommandError::UnexpectedOutcome),
         }
@@ -267,8 +301,8 @@ pub(crate) fn add_float(key: Bytes, field: Option<Bytes>, amount: f64) -> Parsed
 }
 
 pub(super) fn incrbyfloat(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
-    match args.float(2) {
-        Ok(amount) => add_float(args.bytes(1), None, amount),
+    match float_amounts(args, 2) {
+        Ok(amounts) => add_float(args.bytes(1), None, amounts),
         // Redis reports a key of another type before an invalid increment.
         Err(error) => read_key(cx, args, STRING, |_| Err(error)),
     }
@@ -298,7 +332,8 @@ pub(super) fn setrange(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let (from, part) = (from.ok_or_else(|| refused("offset is out of range"))?, args.bytes(3));
     // Checked before the value grows.
     let end = if part.is_empty() { 0 } else { from.saturating_add(part.len()) };
-    cx.limits().check_value(end).map_err(RequestError::from)?;
+    let text = "string exceeds maximum allowed size (proto-max-bulk-len)";
+    cx.limits().check_value(end).map_err(|error| CommandError::Worded(error.into(), text))?;
     rewrite(args.bytes(1), move |old| (!part.is_empty()).then(|| overwritten(old, from, &part)))
 }
 

@@ -7,7 +7,7 @@ use super::spec::Scope::{Alone, Anywhere, Immediate, Multi};
 use super::spec::{Class, Command, row, sub, unknown_subcommand};
 use super::{
     bits, clients, cluster, collection_scan, connection, copy, expire, extensions, hashes,
-    hyperloglog, info, introspection, keys, lists, pops, pubsub, scan, scripts, server, sets,
+    hyperloglog, info, introspection, keys, lists, pops, pubsub, scan, scripts, server, sets, sort,
     sorted_algebra, sorted_sets, strings, transactions, wait,
 };
 
@@ -200,7 +200,7 @@ pub(crate) static COMMANDS: &[Command] = &[
     row("psubscribe", -2, CHANNEL, NONE, "pubsub", "Subscribes to channel patterns.", pubsub::psubscribe),
     row("pttl", 2, READ, ONE, "generic", "Returns a key's TTL in milliseconds.", expire::pttl),
     row("publish", 3, CHANNEL, NONE, "pubsub", "Publishes a message.", pubsub::publish).needs(PubSub(Write)).runs(Anywhere),
-    row("pubsub", -2, CHANNEL, NONE, "pubsub", "Inspects subscriptions on this node.", unknown_subcommand).with(&[
+    row("pubsub", -2, CHANNEL, NONE, "pubsub", "Inspects the datacenter's subscriptions.", unknown_subcommand).with(&[
         sub("channels", 2..=3, pubsub::channels),
         sub("numpat", 2..=2, pubsub::numpat),
         sub("numsub", 2..=ANY, pubsub::numsub),
@@ -253,6 +253,9 @@ pub(crate) static COMMANDS: &[Command] = &[
     row("smembers", 2, READ, ONE, "set", "Returns all members.", sets::sunion),
     row("smismember", -3, READ, ONE, "set", "Checks whether members exist.", sets::smismember),
     row("smove", 4, WRITE, TWO, "set", "Moves a member to another set.", sets::smove),
+    // Only `STORE` writes, so only its request needs more.
+    row("sort", -2, WRITE_COUNTED, ONE, "generic", "Sorts a list, set or sorted set.", sort::sort).needs(Table(Read)),
+    row("sort_ro", -2, READ_COUNTED, ONE, "generic", "Sorts without storing the result.", sort::sort),
     row("spop", -2, WRITE, ONE, "set", "Removes members and returns them.", pops::spop),
     row("spublish", 3, CHANNEL, ONE, "pubsub", "Publishes to a sharded channel.", pubsub::spublish).needs(PubSub(Write)).runs(Anywhere),
     row("srandmember", -2, READ, ONE, "set", "Returns members at random.", sets::srandmember),

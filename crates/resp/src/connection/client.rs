@@ -571,6 +571,7 @@ impl<'a> Connection<'a> {
             }
         });
         let (writes, is_one_write) = (plan.is_exclusive(), plan.has(Flags::ONE_WRITE));
+        let is_applied = plan.has(Flags::PUBLISHES);
         let mut run = executor.start(task);
         let mut polled = Poll::Pending;
         let cx = &mut Context::from_waker(self.pipeline.next_waker());
@@ -579,6 +580,7 @@ impl<'a> Connection<'a> {
             keys: &self.keys,
             writes,
             is_sequenced: is_sequenced && is_one_write,
+            is_applied,
             commands,
         };
         match polled {

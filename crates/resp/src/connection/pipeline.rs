@@ -51,6 +51,8 @@ pub(crate) struct Claim<'k> {
     pub(crate) writes: bool,
     /// Whether it is a write that later writes cannot overtake.
     pub(crate) is_sequenced: bool,
+    /// Whether it has had its effect, and only waits to learn its reply.
+    pub(crate) is_applied: bool,
     /// The number of commands that it stands for.
     pub(crate) commands: usize,
 }
@@ -75,14 +77,18 @@ struct Held {
 struct Running<'a> {
     number: u64,
     is_sequenced: bool,
+    is_applied: bool,
     future: BoxFuture<'a, Reply>,
 }
 
 impl Future for Running<'_> {
-    type Output = (u64, bool, Reply);
+    type Output = (u64, bool, bool, Reply);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.future.as_mut().poll(cx).map(|reply| (self.number, self.is_sequenced, reply))
+        self.future
+            .as_mut()
+            .poll(cx)
+            .map(|reply| (self.number, self.is_sequenced, self.is_applied, reply))
     }
 }
 
@@ -97,6 +103,8 @@ pub(crate) struct Pipeline<'a> {
     alone: Option<u64>,
     /// How many of the running commands are sequenced.
     sequenced: usize,
+    /// How many of them are applied, and so hold up no other.
+    applied: usize,
     /// The sums over all slots.
     commands: usize,
     queued_bytes: usize,
@@ -112,6 +120,7 @@ impl<'a> Pipeline<'a> {
             held: Vec::new(),
             alone: None,
             sequenced: 0,
+            applied: 0,
             commands: 0,
             queued_bytes: 0,
         }
@@ -151,13 +160,17 @@ impl<'a> Pipeline<'a> {
 
     /// Whether a command must wait for an earlier one.
     pub(crate) fn must_wait(&self, plan: &Plan) -> bool {
-        if self.running.is_empty() || plan.has(Flags::BARRIER) || plan.is_blocking() {
+        if self.running.is_empty() || plan.is_blocking() {
             return !self.running.is_empty();
+        }
+        let active = self.running.len() - self.applied;
+        if active == 0 || plan.has(Flags::BARRIER) {
+            return active > 0;
         }
         let (writes, mut keys, mut in_use) = (plan.is_exclusive(), 0, self.alone.is_some());
         if self.is_ordered && self.sequenced > 0 {
             let may_follow =
-                self.sequenced == self.running.len() && plan.has(Flags::GROUPED | Flags::ONE_WRITE);
+                self.sequenced == active && plan.has(Flags::GROUPED | Flags::ONE_WRITE);
             return !may_follow || self.sequenced == MAX_SEQUENCED;
         }
         if self.is_ordered {
@@ -202,7 +215,7 @@ impl<'a> Pipeline<'a> {
         future: BoxFuture<'a, Reply>,
     ) {
         let number = self.first + self.slots.len() as u64;
-        let Claim { keys, writes, is_sequenced, commands } = claim;
+        let Claim { keys, writes, is_sequenced, is_applied, commands } = claim;
         if self.is_ordered && writes || keys.len() > KEYS_BESIDE_OTHERS {
             self.alone = Some(number);
         }
@@ -210,15 +223,17 @@ impl<'a> Pipeline<'a> {
             self.held.extend(keys.iter().map(|&key| Held { by: number, key, writes }));
         }
         self.sequenced += usize::from(is_sequenced);
+        self.applied += usize::from(is_applied);
         self.commands += commands;
         self.slots.push_back(Slot { envelope, reply: None, commands, bytes: 0 });
-        self.running.push(Running { number, is_sequenced, future });
+        self.running.push(Running { number, is_sequenced, is_applied, future });
     }
 
     /// Is ready once a command has ended.
     pub(crate) fn poll_ended(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.running.poll(cx, |(number, is_sequenced, reply)| {
+        self.running.poll(cx, |(number, is_sequenced, is_applied, reply)| {
             self.sequenced -= usize::from(is_sequenced);
+            self.applied -= usize::from(is_applied);
             self.held.retain(|held| held.by != number);
             if self.alone == Some(number) {
                 self.alone = None;

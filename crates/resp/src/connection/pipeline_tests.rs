@@ -124,7 +124,7 @@ proptest! {
                     break;
                 }
                 let writes = claim(&plan, &mut keys);
-                let claim = Claim { keys: &keys, writes, is_sequenced: false, commands: 1 };
+                let claim = Claim { keys: &keys, writes, is_sequenced: false, is_applied: false, commands: 1 };
                 let run = gated(gate.clone(), n, &plan);
                 start(&mut pipeline, claim, run, &mut out);
             }
@@ -165,7 +165,7 @@ fn reads_of_one_key_run_at_the_same_time_and_a_write_waits() {
     let run = gated(gate.clone(), 0, &first);
     start(
         &mut pipeline,
-        Claim { keys: &keys, writes, is_sequenced: false, commands: 1 },
+        Claim { keys: &keys, writes, is_sequenced: false, is_applied: false, commands: 1 },
         run,
         &mut out,
     );
@@ -195,7 +195,7 @@ fn a_command_with_many_keys_runs_alone() {
     let run = gated(gate.clone(), 0, &many());
     start(
         &mut pipeline,
-        Claim { keys: &keys, writes, is_sequenced: false, commands: 1 },
+        Claim { keys: &keys, writes, is_sequenced: false, is_applied: false, commands: 1 },
         run,
         &mut out,
     );
@@ -212,8 +212,13 @@ fn by_default_only_reads_overlap() {
     let mut cx = Context::from_waker(&waker);
     let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
     for (n, first) in [get(1), put(1)].into_iter().enumerate() {
-        let claim =
-            Claim { keys: &[], writes: first.is_exclusive(), is_sequenced: false, commands: 1 };
+        let claim = Claim {
+            keys: &[],
+            writes: first.is_exclusive(),
+            is_sequenced: false,
+            is_applied: false,
+            commands: 1,
+        };
         start(&mut pipeline, claim, gated(gate.clone(), n, &first), &mut out);
         assert!(pipeline.must_wait(&put(2)));
         assert_eq!(pipeline.must_wait(&get(2)), first.writes());
@@ -226,7 +231,8 @@ fn by_default_only_reads_overlap() {
 #[test]
 fn a_pop_follows_a_sequenced_write_and_a_move_does_not() {
     let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
-    let claim = Claim { keys: &[], writes: true, is_sequenced: true, commands: 1 };
+    let claim =
+        Claim { keys: &[], writes: true, is_sequenced: true, is_applied: false, commands: 1 };
     start(&mut pipeline, claim, gated(Gate::shut(1), 0, &put(0)), &mut out);
     assert!(!pipeline.must_wait(&plan_of("LPOP a")));
     assert!(pipeline.must_wait(&plan_of("LMOVE a b LEFT LEFT")));
@@ -239,7 +245,7 @@ fn only_writes_follow_a_sequenced_write() {
     let mut cx = Context::from_waker(&waker);
     let (mut pipeline, mut out) = (Pipeline::new(PipelineOrder::default()), BytesMut::new());
     for (key, is_sequenced) in [(0, true), (1, true), (2, false)] {
-        let claim = Claim { keys: &[], writes: true, is_sequenced, commands: 1 };
+        let claim = Claim { keys: &[], writes: true, is_sequenced, is_applied: false, commands: 1 };
         start(&mut pipeline, claim, gated(gate.clone(), key.into(), &put(key)), &mut out);
         assert_eq!(pipeline.must_wait(&put(9)), !is_sequenced);
         assert!(pipeline.must_wait(&get(9)));

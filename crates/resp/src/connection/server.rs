@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_front::memory::ClientMemory;
 use meridian_front::{Front, PipelineOrder};
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::client::serve_client;
 use super::executor::Executor;
+use crate::commands::datacenter;
 use crate::commands::interpreter::RedisInterpreter;
 use crate::commands::shared::Shared;
 use crate::commands::shared::script_cache::SCRIPT_CHANNEL;
@@ -85,11 +87,15 @@ struct PeerMessages(Weak<Executor>);
 
 impl Audience for PeerMessages {
     fn hear(&self, publication: &Publication) {
-        let Some(executor) = self.0.upgrade() else { return };
-        if publication.sharded && publication.channel == SCRIPT_CHANNEL {
-            executor.shared.scripts.receive(&executor.front, &publication.message);
-        } else {
-            executor.shared.channels.deliver(publication);
+        self.answer(publication);
+    }
+
+    fn answer(&self, publication: &Publication) -> Bytes {
+        let Some(executor) = self.0.upgrade() else { return Bytes::new() };
+        if !publication.sharded || publication.channel != SCRIPT_CHANNEL {
+            return datacenter::word(executor.shared.channels.deliver(publication));
         }
+        executor.shared.scripts.receive(&executor.front, &publication.message);
+        datacenter::answer(&executor.shared, &publication.message).unwrap_or_default()
     }
 }

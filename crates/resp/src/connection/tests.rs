@@ -520,7 +520,10 @@ fn options_follow_the_keys() {
     ] {
         assert_eq!(bench.error(line), "ERR syntax error", "{line}");
     }
-    assert_eq!(bench.error("ZINTER 0 a"), "ERR numkeys should be greater than 0");
+    assert_eq!(
+        bench.error("ZINTER 0 a"),
+        "ERR at least 1 input key is needed for 'zinter' command"
+    );
 }
 
 fn queued(lines: &[&str]) -> Bench {

@@ -28,6 +28,8 @@ const CHUNK_BYTES: usize = 4_096;
 
 pub(super) fn install(library: &Library<'_>) -> Result<()> {
     library.set("null", Value::NULL)?;
+    // There is no buffer to keep.
+    library.add("encode_keep_buffer", |_, _, keeps: Option<bool>| Ok(keeps.unwrap_or(true)))?;
     library.add("encode", |lua, shared, value: Value| {
         let mut encoder = Encoder { meter: &shared.meter, out: Vec::new() };
         encoder.value(&value, 1)?;

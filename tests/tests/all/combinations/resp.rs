@@ -187,7 +187,8 @@ fn write(key: &str, value: Option<u64>, context: Option<&str>, ttl: Ttl) -> Stri
 fn checked(reply: Value) -> Reply<Value> {
     let Value::ServerError(error) = reply else { return Ok(reply) };
     let message = error.details().unwrap_or_default();
-    let mut words = message.split([' ', ':']).skip_while(|word| !word.starts_with("MER-"));
+    let mut words =
+        message.split([' ', ':', '(', ')']).skip_while(|word| !word.starts_with("MER-"));
     Err(match words.next().zip(words.next()) {
         Some((code, effect)) => Failure::new(code, effect, message),
         None => Failure { code: error.code().to_owned(), message: message.to_owned() },

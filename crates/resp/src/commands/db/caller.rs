@@ -121,11 +121,11 @@ impl<'a> Caller<'a> {
         &self,
         level: ConsistencyLevel,
         (writes, result): (bool, Result<Outcome, RequestError>),
-        reply: impl FnOnce(Outcome) -> Replied,
+        reply: impl FnOnce(Result<Outcome, RequestError>) -> Replied,
     ) -> Reply {
         let own = self.for_next_command();
         own.record(writes, &result, has_effect);
-        own.finish(level, result.map_err(CommandError::from).and_then(reply))
+        own.finish(level, reply(result))
     }
 
     fn record<T>(

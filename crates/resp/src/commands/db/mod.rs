@@ -18,7 +18,7 @@ use meridian_front::validate::{check, check_list};
 use meridian_front::{DoorLimits, Front};
 use meridian_service::{
     ChangeOutcome, Get, KeyOutcome, KeyPart, ListCommand, ListOperation, ListOutcome, Outcome,
-    Publication, ReadKey, Request, RequestError, Results, Step, Transaction, TransactionOutcome,
+    ReadKey, Request, RequestError, Results, Step, Transaction, TransactionOutcome,
 };
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableName};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -280,12 +280,6 @@ impl<'a> Db<'a> {
             return Err(CommandError::UnexpectedOutcome);
         }
         Ok(replies.into_iter().map(Reply::Encoded).collect())
-    }
-
-    /// Sends a message, and returns the number of its receivers on this node.
-    pub(crate) fn publish(self, publication: &Publication) -> Result<usize, RequestError> {
-        self.caller()?.front.publish(publication);
-        Ok(self.shared.channels.deliver(publication))
     }
 
     /// Pauses before an optimistic command starts again, or gives up.

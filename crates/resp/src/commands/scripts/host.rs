@@ -188,6 +188,10 @@ fn parse(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     if spec.command.scope == Scope::Anywhere {
         return spec.parse(cx, args);
     }
+    // No replica has the script's writes yet.
+    if spec.command.name == "wait" {
+        return spec.parse(cx, args).and(Reply::Integer(0).into());
+    }
     if spec.command.flags.contains(&"noscript") {
         return Err(refused("This Redis command is not allowed from script"));
     }

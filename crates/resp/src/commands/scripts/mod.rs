@@ -228,7 +228,8 @@ impl ScriptOutput {
     /// The messages were authorized with the script, and belong to its writes.
     fn send(self, db: Db<'_>) -> Replied {
         for publication in &self.publications {
-            db.publish(publication)?;
+            db.caller()?.front.publish(publication);
+            db.shared.channels.deliver(publication);
         }
         Ok(self.reply)
     }

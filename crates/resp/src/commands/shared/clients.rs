@@ -15,9 +15,10 @@ use tokio_util::sync::CancellationToken;
 use crate::codec::reply::Reply;
 
 /// Updated when a connection opens, closes, blocks or changes a setting.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Clients {
-    last_id: AtomicU64,
+    first_id: u64,
+    opened: AtomicU64,
     connected: Mutex<BTreeMap<u64, Client>>,
 }
 
@@ -67,8 +68,15 @@ impl Client {
 }
 
 impl Clients {
+    /// IDs start at a random number, so that those of different nodes do not collide. They stay
+    /// below 2^53, which JavaScript and Lua hold exactly.
+    pub(crate) fn new() -> Self {
+        let first_id = (xxhash_rust::xxh3::xxh3_64(uuid::Uuid::now_v7().as_bytes()) >> 12) + 1;
+        Self { first_id, opened: AtomicU64::new(0), connected: Mutex::default() }
+    }
+
     pub(crate) fn enter(&self, client: Client) -> u64 {
-        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let id = self.opened.fetch_add(1, Ordering::Relaxed) + self.first_id;
         self.connected.lock().insert(id, client);
         id
     }
@@ -99,7 +107,7 @@ impl Clients {
 
     /// The number of connections since the start.
     pub(crate) fn total(&self) -> u64 {
-        self.last_id.load(Ordering::Relaxed)
+        self.opened.load(Ordering::Relaxed)
     }
 
     /// A client's address and name.
@@ -123,11 +131,11 @@ impl Clients {
         before - connected.len()
     }
 
-    /// One line for each connection, or for some of them.
-    pub(crate) fn list(&self, only: Option<&[u64]>) -> String {
+    /// One line for each matching connection.
+    pub(crate) fn list(&self, matches: impl Fn(u64, &Client) -> bool) -> String {
         let mut out = String::new();
         for (id, client) in self.connected.lock().iter() {
-            if only.is_some_and(|only| !only.contains(id)) {
+            if !matches(*id, client) {
                 continue;
             }
             let Client { peer, name, library, library_version, database, protocol, .. } = client;

@@ -38,7 +38,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(options: Arc<DoorsOptions>, script_metrics: ScriptMetrics) -> Self {
         let scripts = ScriptCache::new(script_metrics.clone());
-        let (clients, channels, stats, slow) = Default::default();
+        let (clients, (channels, stats, slow)) = (Clients::new(), Default::default());
         Self { options, clients, channels, scripts, script_metrics, stats, slow }
     }
 

@@ -89,9 +89,10 @@ pub(super) fn read(request: &Request, frame: Frame) -> Seen {
     };
     match (request, frame) {
         (_, Frame::Error(text)) => {
-            let mut words = text.split(' ').skip(1);
+            let mut words =
+                text.split([' ', ':', '(', ')']).skip_while(|it| !it.starts_with("MER-"));
             let code = words.next().unwrap().to_owned();
-            let effect = words.next().unwrap().trim_end_matches(':').to_owned();
+            let effect = words.next().unwrap().to_owned();
             Seen::Error { code, effect }
         }
         (Request::Get(_), frame) => Seen::Values(bulk(frame)),

@@ -1,0 +1,80 @@
+//! Commands about the clients and subscriptions of all nodes of the datacenter.
+//!
+//! Each node computes its part as a list of words, and the client's node merges the parts. A node
+//! that does not answer in time is left out.
+
+use meridian_service::Publication;
+
+use super::prelude::*;
+use super::shared::Shared;
+use super::shared::script_cache::SCRIPT_CHANNEL;
+use super::{clients, pubsub};
+use crate::codec::budget::ReplyBudget;
+use crate::codec::frame::number;
+use crate::codec::program::{encode_output, take_words};
+
+/// Starts a message on the reserved channel that holds a client's ID and its command.
+const QUESTION: &[u8] = b"?";
+/// The size limit of a question, and of another node's part.
+const MAX_BYTES: usize = 4 << 20;
+const TOO_LARGE: &[u8] = b"!";
+
+pub(super) type Part = Vec<Bytes>;
+
+fn part(shared: &Shared, asker: u64, args: Args<'_>) -> Result<Part> {
+    match args.is(0, "PUBSUB") {
+        true => Ok(pubsub::part(&shared.channels, args)),
+        false => clients::part(&shared.clients, asker, args),
+    }
+}
+
+/// Runs a command on every node. The part of this node comes first.
+pub(super) fn gather(
+    cx: &Ctx<'_>,
+    args: Args<'_>,
+    merge: impl FnOnce(Vec<Part>) -> Replied + Send + Sync + 'static,
+) -> Parsed {
+    let asker = cx.session.id;
+    let words = Vec::from_iter([word(asker)].into_iter().chain(args.from(0)));
+    let message = Bytes::from([QUESTION, &encode_output(&words)].concat());
+    if message.len() > MAX_BYTES {
+        return Err(refused(format!("the command exceeds the limit of {MAX_BYTES} bytes")));
+    }
+    Plan::keyless(Flags::BARRIER, async move |db, ()| {
+        let mut parts = vec![part(db.shared, asker, Args::Words(&words[1..]))?];
+        let question = Publication { channel: SCRIPT_CHANNEL.into(), message, sharded: true };
+        for mut answer in db.caller()?.front.survey(&question).await {
+            if answer == TOO_LARGE {
+                return Err(RequestError::AnswerFull { limit: MAX_BYTES }.into());
+            }
+            parts.extend(take_words(&mut answer));
+        }
+        ReplyBudget::default().admit(merge(parts)?)
+    })
+    .into()
+}
+
+/// This node's part, if the message of another node is a question. That node has checked the rights.
+pub(crate) fn answer(shared: &Shared, message: &Bytes) -> Option<Bytes> {
+    let words = take_words(&mut message.slice_ref(message.strip_prefix(QUESTION)?))?;
+    let (asker, command) = words.split_first()?;
+    let part = part(shared, number(asker)?.cast_unsigned(), Args::Words(command)).ok()?;
+    Some(Some(encode_output(&part)).filter(|it| it.len() <= MAX_BYTES).unwrap_or(TOO_LARGE.into()))
+}
+
+pub(crate) fn word(count: impl ToString) -> Bytes {
+    count.to_string().into()
+}
+
+/// The sum of the `n`th words.
+pub(super) fn sum(parts: &[Part], n: usize) -> i64 {
+    parts.iter().filter_map(|part| number(part.get(n)?)).sum()
+}
+
+/// Sends a message before the first wait, and counts its receivers on all nodes.
+pub(super) async fn publish(db: Db<'_>, publication: Publication) -> Replied {
+    let answers = db.caller()?.front.survey(&publication);
+    let here = i64::try_from(db.shared.channels.deliver(&publication)).unwrap_or_default();
+    drop(publication);
+    Ok(Reply::Integer(here + answers.await.iter().filter_map(|it| number(it)).sum::<i64>()))
+}

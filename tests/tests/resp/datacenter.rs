@@ -1,0 +1,45 @@
+//! The nodes of a datacenter look like one server.
+
+use anyhow::Result;
+use meridian_tests::{Cluster, eventually};
+
+use crate::blocking::words;
+use crate::client::Client;
+
+/// A node that is slow to answer is left out, so a busy machine may need several tries.
+async fn expect(client: &mut Client, command: &str, wanted: &str) -> Result<()> {
+    eventually(command, || std::future::ready(words(&client.tell(command)) == wanted)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_and_subscriptions_of_all_nodes_count() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    let (mut subscribers, asker) = (Client::of_each(&cluster), &mut Client::of_each(&cluster)[0]);
+    let ids = Vec::from_iter(subscribers.iter_mut().map(|it| words(&it.tell("CLIENT ID"))));
+    for (n, subscriber) in subscribers.iter_mut().enumerate() {
+        subscriber.tell(&format!("SUBSCRIBE all;SUBSCRIBE own{n};PSUBSCRIBE a*;SSUBSCRIBE shard"));
+    }
+    expect(asker, "PUBSUB NUMSUB all own2 none", "all 3 own2 1 none 0").await?;
+    asker.tell(&Vec::from_iter((0..500).map(|n| format!("PUBLISH own1 {n}"))).join(";"));
+    for n in 0..500 {
+        assert_eq!(words(&subscribers[1].read()), format!("message own1 {n}"));
+    }
+    for (command, wanted) in [
+        ("PUBSUB CHANNELS", "all own0 own1 own2"),
+        ("PUBSUB NUMPAT", "1"),
+        ("PUBSUB SHARDNUMSUB shard", "shard 3"),
+        ("PUBLISH all m", "6"),
+        ("MULTI;SET k v;SPUBLISH shard m;EXEC", "+OK 3"),
+    ] {
+        expect(asker, command, wanted).await?;
+    }
+    let mut lists_each_once = || {
+        let list = words(&asker.tell("CLIENT LIST TYPE pubsub"));
+        ids.iter().all(|id| list.matches(&format!("id={id} ")).count() == 1)
+    };
+    eventually("all clients are listed", || std::future::ready(lists_each_once())).await?;
+    asker.tell(&format!("CLIENT KILL ID {}", ids[2]));
+    expect(asker, "PUBSUB CHANNELS own*", "own0 own1").await?;
+    assert_eq!(words(&asker.tell("CLIENT KILL TYPE pubsub")), "1");
+    expect(asker, "PUBSUB CHANNELS own*", "own1").await
+}
