@@ -99,6 +99,7 @@ impl Drop for Follower {
 }
 
 /// Waits for a recovery point that began after the call, and returns a time after it.
+#[expect(clippy::disallowed_methods, reason = "`restore --at` takes a time of the wall clock")]
 async fn saved_time(location: &Location, node: &Node) -> Result<String> {
     let now = || {
         u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
