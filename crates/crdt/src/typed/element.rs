@@ -5,7 +5,7 @@ use meridian_types::Millis;
 use meridian_types::varint::DecodeError;
 
 use crate::Row;
-use crate::typed::{Cell, Kind, Part, Registers, Subkey};
+use crate::typed::{Cell, Kind, Part, Registers, Subkey, stream};
 
 /// One element of a typed key or map field, with its siblings merged.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,7 +44,9 @@ impl Element {
             Kind::Value | Kind::GCounter => Cell::value_of(live)?.map(Self::Value),
             Kind::LIST if !member.is_empty() => {
                 let last = live.max_by_key(|entry| (entry.stamp, entry.dot));
-                last.and_then(|entry| entry.value.clone()).map(Self::Value)
+                let values = row.live(Millis(0)).filter_map(|entry| entry.value.as_ref());
+                let joined = (row.entries().len() > 1).then(|| stream::join(member, values));
+                joined.flatten().or_else(|| last?.value.clone()).map(Self::Value)
             }
             Kind::MvRegister => {
                 let versions = row.visible(Millis(0)).filter_map(|entry| entry.value.clone());

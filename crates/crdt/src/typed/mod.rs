@@ -30,6 +30,8 @@ mod reclaim;
 mod selection;
 mod sketch;
 mod slots;
+#[doc(hidden)]
+pub mod stream;
 mod subkey;
 mod tally;
 

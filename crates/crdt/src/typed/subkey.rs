@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, len_u64, put_bytes};
 
+use super::stream::Section;
 use super::{list, sketch};
 
 /// The data type of a key or map field.
@@ -112,6 +113,21 @@ impl Subkey {
             Part::Row(Kind::LIST, position) if !position.is_empty() => Some(position),
             _ => None,
         }
+    }
+
+    /// The name beside the row's element in a page: a map's field, or the position of a stream's row.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn label(&self) -> Option<&Bytes> {
+        self.field.as_ref().or_else(|| self.list_position().filter(|it| Section::of(it).is_some()))
+    }
+
+    /// Whether the row counts towards the size of its key. Those of consumer groups do not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_counted(&self) -> bool {
+        let section = self.list_position().and_then(|position| Section::of(position));
+        matches!(section, None | Some(Section::Header | Section::Entry))
     }
 
     /// What the key must be for this row to be shown.

@@ -68,7 +68,7 @@ fn is_nested(subkey: &Subkey) -> bool {
 
 /// `None` for a row that shows nothing.
 fn digest(subkey: &Subkey, row: &Row) -> Result<Option<u128>, DecodeError> {
-    if Element::of(subkey, row)?.is_none() {
+    if !subkey.is_counted() || Element::of(subkey, row)?.is_none() {
         return Ok(None);
     }
     let mut fields = [0; 32];

@@ -1,0 +1,52 @@
+use meridian_types::Millis;
+
+use super::*;
+use crate::typed::list::is_position;
+
+fn rows() -> [StreamRow; 5] {
+    let (mut header, id) = (Header::default(), StreamId::new(5, 6));
+    let entry = header.append(7, id, vec!["f".into(), "v".into()]);
+    let cursors = [(7, id)].into();
+    let group = Group { name: "g".into(), entries_read: Some(1), cursors, ..Group::default() };
+    let consumer = Consumer { name: "c".into(), seen: Millis(9), active: None };
+    let pending = Pending { id, consumer: "c".into(), delivered: Millis(9), count: 2 };
+    [header.to_row(), entry.to_row(), group.to_row(), consumer.to_row(b"g"), pending.to_row(b"g")]
+}
+
+#[test]
+fn the_format_is_stable() {
+    let hex =
+        |bytes: &Bytes| bytes.iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat();
+    let rows = rows().map(|(position, value)| format!("{} {}\n", hex(&position), hex(&value)));
+    assert_eq!(rows.concat(), include_str!("version-1.txt"));
+}
+
+#[test]
+fn rows_are_list_rows_and_damage_is_noticed() {
+    assert!(rows().is_sorted());
+    for (position, value) in rows() {
+        assert!(is_position(&position) && position < END);
+        assert!(is_valid(&(position.clone(), value.clone())));
+        assert!(!is_valid(&(position.clone(), value.slice(..value.len() - 1))));
+        assert!(!is_valid(&(position, [&[2], &value[1..]].concat().into())));
+    }
+}
+
+#[test]
+fn datacenters_generate_different_ids() {
+    let sequence = |from, lane| StreamId::new(1, from).in_lane(lane).sequence();
+    assert_eq!([sequence(0, 0), sequence(7, 0), sequence(7, 2)], [0, 7, 2_000_000]);
+    assert_eq!([sequence(2_000_001, 2), sequence(2_000_001, 0)], [2_000_001, 64_000_000]);
+    assert_eq!(sequence(u64::MAX, 0), u64::MAX);
+}
+
+#[test]
+fn deliveries_add_up_but_a_position_that_was_set_skips_nothing() {
+    let at = |epoch, cursors: [u128; 2]| Group {
+        epoch,
+        cursors: (0..).zip(cursors.map(StreamId)).collect(),
+        ..Group::default()
+    };
+    assert_eq!(at(1, [5, 2]).join(at(1, [3, 4])), at(1, [5, 4]));
+    assert_eq!(at(1, [5, 2]).join(at(2, [3, 4])), at(2, [3, 2]));
+}
